@@ -109,7 +109,7 @@ def main() -> int:
     parser.add_argument("--picture", type=Path, default=REPOSITORY / "docs/capacity.png")
     settings = parser.parse_args()
     if find_spec("matplotlib") is None:
-        parser.error("it draws with matplotlib, which `make bench-acus` installs")
+        parser.error("it draws with matplotlib, which `make bench NAME=acus` installs")
     table = TextTable(("seconds", "selects a second, asked", "answered", "mean ACUs"))
     return report(
         {"capacity": [table]},

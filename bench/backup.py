@@ -1,6 +1,6 @@
 """Measures a backup to a directory: its lag, its cost for clients and storage nodes, and the time of a restore.
 
-make bench-backup ARGS="--size 200MB"
+make bench NAME=backup ARGS="--size 200MB"
 """
 
 import argparse

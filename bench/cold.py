@@ -2,8 +2,8 @@
 
 The databases take turns. Each turn starts one of them, with its files dropped from the kernel's page cache.
 
-    make bench-cold ARGS="--size 500MB"
-    make bench-cold ARGS="--size 500MB --before ../older"    also measures another checkout
+    make bench NAME=cold ARGS="--size 500MB"
+    make bench NAME=cold ARGS="--size 500MB --before ../older"    also measures another checkout
 """
 
 import argparse

@@ -1,6 +1,6 @@
 """Measures the disk space that a loaded table takes: with its history, after the history has expired, and for a clone.
 
-make bench-disk ARGS="--size 100MB"
+make bench NAME=disk ARGS="--size 100MB"
 """
 
 import argparse

@@ -1,6 +1,6 @@
 """Measures readers and failover: the downtime, the time until a reader shows a commit, and the cost of readers.
 
-make bench-failover ARGS="--failovers 50 --sizes 10MB,5GB"
+make bench NAME=failover ARGS="--failovers 50 --sizes 10MB,5GB"
 """
 
 import os

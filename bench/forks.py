@@ -1,6 +1,6 @@
 """Measures clones and backtrack: the time to the first query, and the cost of retained history.
 
-make bench-forks ARGS="--sizes 10MB,100MB --commits 1000 --clones 16"     a short run
+make bench NAME=forks ARGS="--sizes 10MB,100MB --commits 1000 --clones 16"     a short run
 """
 
 import argparse

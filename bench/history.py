@@ -1,6 +1,6 @@
 """Measures `sixfold when` over many commits, and `sixfold diff` of a large table with a few changed rows.
 
-make bench-history ARGS="--commits 10000 --sizes 100MB"     a short run
+make bench NAME=history ARGS="--commits 10000 --sizes 100MB"     a short run
 """
 
 import argparse

@@ -1,6 +1,6 @@
 """Compares the CPU time for many small tables with a plain PostgreSQL, and measures the memory that they leave behind.
 
-make bench-many-tables ARGS="--copies 100"
+make bench NAME=many-tables ARGS="--copies 100"
 """
 
 import argparse

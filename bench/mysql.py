@@ -1,10 +1,10 @@
 """Compares Sixfold's MySQL with a plain MySQL that has two semi-synchronous replicas. It needs sysbench.
 
-    make bench-mysql                                    read-write on a busy database, for five minutes a side
-    make bench-mysql ARGS="--small"                     short rounds on a small database, in about 5 minutes
-    make bench-mysql ARGS="--quick --only write-only"   a smoke test
-    make bench-mysql ARGS="--keep /var/tmp/kept"        reuses the filled databases
-    make bench-mysql ARGS="--before ../older"           also measures another checkout
+    make bench NAME=mysql                                    read-write on a busy database, for five minutes a side
+    make bench NAME=mysql ARGS="--small"                     short rounds on a small database, in about 5 minutes
+    make bench NAME=mysql ARGS="--quick --only write-only"   a smoke test
+    make bench NAME=mysql ARGS="--keep /var/tmp/kept"        reuses the filled databases
+    make bench NAME=mysql ARGS="--before ../older"           also measures another checkout
 
 A ratio above 1 means that Sixfold is better. docs/reference/benchmarks.md describes the method.
 """

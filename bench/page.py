@@ -25,7 +25,7 @@ def with_section(page: str, name: str, text: str) -> str:
 
 def command_of(module: str, words: Sequence[str]) -> str:
     """Return the make command that repeats `python -m MODULE WORDS`."""
-    target = module.removesuffix(".run").replace(".", "-").replace("_", "-")
+    target = module.removesuffix(".run").replace(".", " NAME=").replace("_", "-")
     options = [
         word
         for previous, word in zip(("", *words), words, strict=False)

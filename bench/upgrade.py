@@ -1,6 +1,6 @@
 """Measures how long an upgrade of the engine makes a client of the gateway wait, with one reader.
 
-    make bench-upgrade ARGS="--cases 1GB,10GB,10000-tables,mysql,minor"
+    make bench NAME=upgrade ARGS="--cases 1GB,10GB,10000-tables,mysql,minor"
 
 A size is filled by pgbench. `mysql` upgrades about 100 MB from 8.4 to 9, and `minor` upgrades PostgreSQL 18.4.
 """

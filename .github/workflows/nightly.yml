@@ -20,9 +20,9 @@ jobs:
           - name: long tests
             target: test-long
           - name: planted bugs
-            target: sim-bugs
+            target: sim NAME=bugs
           - name: simulation seeds
-            target: sim-seeds
+            target: sim NAME=seeds
           - name: model-based test
             target: model
     steps:
@@ -33,6 +33,6 @@ jobs:
         with:
           python-version: "3.11"
       # As root: the tests mount file systems and make namespaces.
-      - run: sudo make "$TARGET" "PYTHON=$(command -v python)"
+      - run: sudo make $TARGET "PYTHON=$(command -v python)"
         env:
           TARGET: ${{ matrix.target }}

@@ -38,7 +38,7 @@ def test_commits_on_the_fast_path_survive_a_crash_of_all_processes(cluster: Clus
 
 
 def test_acknowledged_commits_survive_a_crash_of_all_processes_under_load(cluster: Cluster) -> None:
-    """`make kill-loop` does the same fifty times."""
+    """`make stress NAME=kill` does the same fifty times."""
     seed = random.SystemRandom().randrange(1 << 32)
     rng = random.Random(seed)
     ledger = Ledger(cluster.connect)

@@ -1,4 +1,4 @@
-"""`make sim-bugs`: checks that the simulations detect all injected bugs."""
+"""`make sim NAME=bugs`: checks that the simulations detect all injected bugs."""
 
 import sys
 from typing import Final

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.timeout(600)
 """The tests wait for worker processes, which have their own time limits."""
 
 _SEEDS: Final = (4500221, 4500246, 4500292, 14, 37, 40, 41, 44, 42, 18, 21, 34, 31, 10, 7, 35, 23, 43)
-"""Together they cover every kind of fault; the most varied come first. `make sim-long` runs new seeds."""
+"""Together they cover every kind of fault; the most varied come first. `make sim NAME=long` runs new seeds."""
 
 _MORE_SEEDS: Final = range(50, 110)
 """For kinds of faults that `_SEEDS` no longer cover, because any code change alters what a seed does."""

@@ -262,7 +262,9 @@ def run_script(tmp_path, monkeypatch):
 def test_write_replaces_only_the_scripts_section(run_script):
     status, page = run_script("--write", "--rounds", "2")
     assert status == 0
-    assert page.startswith('prose\n<!-- bench: idle -->\n\n- Command: `make bench-idle ARGS="--rounds 2"`\n')
+    assert page.startswith(
+        'prose\n<!-- bench: idle -->\n\n- Command: `make bench NAME=idle ARGS="--rounds 2"`\n'
+    )
     assert page.endswith("| rest |   0.5 |\n\n<!-- end -->\n<!-- bench: idle-2 -->\nother\n<!-- end -->\n")
     assert "\nold\n" not in page
 
@@ -280,4 +282,4 @@ def test_the_page_changes_only_after_a_complete_measurement_of_this_checkout(run
 def test_the_recorded_command_omits_the_paths_of_one_machine():
     words = ["--keep=/data", "--only", "TPC-B, 1", "--base-port", "21000", "--write"]
     assert command_of("bench.run", words) == "make bench ARGS=\"--only 'TPC-B, 1'\""
-    assert command_of("bench.many_groups", ["--write"]) == "make bench-many-groups"
+    assert command_of("bench.many_groups", ["--write"]) == "make bench NAME=many-groups"

@@ -31,7 +31,7 @@ class BaseCluster(ABC):
     SETTING: str
     """For the report: what the cluster consists of."""
     TARGET: str
-    """For the report: the Makefile's target."""
+    """For the report: the NAME for `make stress`."""
 
     def __init__(self, engine: EngineName, password: str, nodes: list[str], instances: list[str]) -> None:
         self.engine = engine

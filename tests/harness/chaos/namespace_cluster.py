@@ -38,7 +38,7 @@ _DISK: Final = "3g"
 
 
 class Cluster(Processes):
-    """The cluster of `make chaos` and `make failovers`, with each process in its own network namespace."""
+    """The cluster of `make stress NAME=chaos` and `make stress NAME=failovers`, with each process in its own network namespace."""
 
     SETTING = "Seven storage nodes in three zones, a control plane and three db instances, each in a network namespace of its own"
     TARGET = "chaos"

@@ -35,7 +35,7 @@ class Run:
     setting: str = ""
     """What the cluster consists of."""
     target: str = "chaos"
-    """Of the Makefile."""
+    """The NAME for `make stress`."""
 
     @property
     def silence_s(self) -> float:
@@ -52,7 +52,7 @@ def markdown(run: Run, plot: str | None) -> str:
     parts = [
         "# Chaos",
         f"{run.setting}, with {len(_happened(run.records))} faults in {seconds:.0f} s. Seed {run.seed}:"
-        f' `make {run.target} ARGS="--engine {run.engine} --minutes {seconds / 60:.3g} --seed {run.seed}"`.',
+        f' `make stress NAME={run.target} ARGS="--engine {run.engine} --minutes {seconds / 60:.3g} --seed {run.seed}"`.',
         f"Verdict: **{'passed' if run.passed else 'VIOLATED'}**."
         f" Longest time without a commit: {run.silence_s:.1f} s.",
         *([f"![throughput and latency over time]({plot})"] if plot else []),
