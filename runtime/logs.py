@@ -1,9 +1,15 @@
-"""Structured logging. Each event is one line of JSON in the service's log file, with a name "noun.verb" and fields."""
+"""Structured logging. Each event is one line of JSON in the service's log file.
+
+It has a name "noun.verb", the message that log_events.py gives for that name, and fields.
+"""
 
 import logging
+from collections.abc import Mapping
 from logging.handlers import RotatingFileHandler
 from pathlib import Path
 from typing import Any, Final
+
+from runtime.log_events import MESSAGES
 
 _FILE_BYTES_MAX: Final = 32 * 1024 * 1024
 _FILES_KEPT: Final = 3
@@ -21,6 +27,7 @@ def configure(path: Path) -> None:
     root.setLevel(logging.INFO)
     structlog.configure(
         processors=[
+            _add_message,
             structlog.stdlib.add_log_level,
             structlog.processors.TimeStamper(fmt="iso"),
             structlog.processors.format_exc_info,
@@ -29,6 +36,12 @@ def configure(path: Path) -> None:
         wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
         logger_factory=structlog.stdlib.LoggerFactory(),
     )
+
+
+def _add_message(logger: object, level: str, fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Put the event's name and its message before the other fields."""
+    event = fields["event"]
+    return {"event": event, "message": MESSAGES.get(event, event), **fields}
 
 
 def get_logger(name: str) -> Any:

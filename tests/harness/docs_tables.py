@@ -24,6 +24,7 @@ from db_instance.roles import reader
 from launcher import data_directory, etcd_files
 from launcher.local_instances import CLONES_MAX, INSTANCES_MAX
 from runtime.encryption import encrypted_disk, master_key
+from runtime.log_events import MESSAGES
 from runtime.objects import keyring
 from runtime.rpc import socket_transport, stream_format
 from runtime.tls import directory as tls_directory
@@ -32,6 +33,7 @@ from storage_node import compactor, hot_log, manifest, scrub
 from storage_node.layers import layer_file
 from tests.harness.docs_commands import command_reference
 from tests.harness.docs_environment import environment_reference
+from tests.harness.log_events import levels_in_code
 from volume import frame, limits, timeline
 from volume_client.local import index
 from volume_client.local.cache import FREE_BYTES_MIN
@@ -195,6 +197,13 @@ def _metrics_in(file: Path) -> Iterator[tuple[str, str, str]]:
                 yield from ((name, "gauge", each[0]) for name, each in ast.literal_eval(table).items())
 
 
+def event_rows() -> Rows:
+    yield "Event", "Level", "Message"
+    levels = levels_in_code(ROOT)
+    for event, message in sorted(MESSAGES.items()):
+        yield f"`{event}`", ", ".join(sorted(levels.get(event, ()))), message
+
+
 def _size(size_bytes: int) -> str:
     gib = size_bytes / limits.GIB
     return f"{gib:g} GiB" if gib < 1024 else f"{gib / 1024:g} TiB"
@@ -210,6 +219,7 @@ TABLES: Final = {
     "limits": lambda: _markdown(limit_rows()),
     "formats": lambda: _markdown(format_rows()),
     "metrics": lambda: _markdown(metric_rows()),
+    "events": lambda: _markdown(event_rows()),
     "commands": command_reference,
     "environment": environment_reference,
 }
