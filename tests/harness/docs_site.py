@@ -6,14 +6,19 @@ Its navigation comes from the index, docs/README.md.
 
 import posixpath
 import re
+import sys
 from pathlib import Path
 from typing import Final
 
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
+from mkdocs.structure.pages import Page
+from mkdocs.utils import get_relative_url
 
 _ROOT: Final = Path(__file__).resolve().parents[2]
 _PUBLISHED: Final = ("*.md", "docs/**/*.*", "tests/stored/README.md")
+_MERMAID: Final = Path(sys.prefix) / "mermaid.min.js"
+"""The Makefile downloads it. Without it, the theme loads Mermaid from unpkg.com."""
 
 
 def on_config(config: MkDocsConfig) -> None:
@@ -30,4 +35,13 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
     theme = [file for file in files if file.src_dir != config.docs_dir]
     paths = sorted(path.relative_to(_ROOT) for pattern in _PUBLISHED for path in _ROOT.glob(pattern))
     own = [File(str(path), str(_ROOT), config.site_dir, config.use_directory_urls) for path in paths]
+    if _MERMAID.exists():
+        own.append(File.generated(config, _MERMAID.name, abs_src_path=str(_MERMAID)))
     return Files([*own, *theme])
+
+
+def on_page_content(html: str, page: Page, config: MkDocsConfig, files: Files) -> str:
+    """Load Mermaid only in the pages with a diagram, because it is large."""
+    if 'class="mermaid"' not in html or not _MERMAID.exists():
+        return html
+    return f'{html}<script src="{get_relative_url(_MERMAID.name, page.url)}"></script>'
