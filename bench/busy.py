@@ -16,11 +16,12 @@ from psycopg.conninfo import make_conninfo
 from bench import pgbench, sysbench
 from bench.commands import run, start
 from bench.errors import BenchFailed
-from bench.mysql_side import SixfoldMySql, ask, connect
+from bench.mysql_side import Connection, SixfoldMySql, ask, connect
 from bench.side import PROGRAMS
 from bench.sixfold_side import SixfoldSide
 from bench.sustained import third_mib
 from cluster.engine import Login
+from runtime.addresses import host_and_port
 
 CLIENTS: Final = 16
 _FOREVER_S: Final = 86_400
@@ -33,7 +34,7 @@ SELECT total = ALL (VALUES ((SELECT sum(abalance) FROM pgbench_accounts)), ((SEL
 
 
 class BusyDatabase(Protocol):
-    """What differs between the engines. `port` is that of a cluster's endpoint."""
+    """What differs between the engines. `address` is HOST:PORT of a cluster's endpoint."""
 
     side: SixfoldSide
     options: Sequence[str]
@@ -44,10 +45,10 @@ class BusyDatabase(Protocol):
     def fill(self) -> None:
         """Create the tables, unless they exist."""
 
-    def ask(self, port: int, statement: str) -> Any:
+    def ask(self, address: str, statement: str) -> Any:
         """Run a statement on a new connection, and return its first value, if any."""
 
-    def check(self, port: int) -> None:
+    def check(self, address: str) -> None:
         """Check the tables with the engine's own tools. Raises BenchFailed."""
 
 
@@ -65,16 +66,19 @@ class BusyPostgres:
         if not pgbench.is_filled(self.side):
             pgbench.fill(self.side, scale=self._scale)
 
-    def ask(self, port: int, statement: str) -> Any:
-        with psycopg.connect(self.side.dsn, port=port, autocommit=True) as connection:
+    def ask(self, address: str, statement: str) -> Any:
+        with psycopg.connect(self._dsn(address), autocommit=True) as connection:
             cursor = connection.execute(statement)
             return cursor.fetchall()[0][0] if cursor.description else None
 
-    def check(self, port: int) -> None:
-        if not self.ask(port, _SUMS_AGREE):
+    def check(self, address: str) -> None:
+        if not self.ask(address, _SUMS_AGREE):
             raise BenchFailed("the balances of pgbench's accounts, tellers and branches differ")
-        dsn = make_conninfo(self.side.dsn, port=port)
-        run([PROGRAMS / "pg_amcheck", "--install-missing", "--heapallindexed", dsn])
+        run([PROGRAMS / "pg_amcheck", "--install-missing", "--heapallindexed", self._dsn(address)])
+
+    def _dsn(self, address: str) -> str:
+        host, port = host_and_port(address)
+        return make_conninfo(self.side.dsn, host=host, port=port)
 
 
 class BusyMySql:
@@ -97,22 +101,27 @@ class BusyMySql:
     def fill(self) -> None:
         # sysbench creates a table's secondary index last.
         indexes = f"FROM information_schema.statistics WHERE table_schema = '{Login().database}' AND index_name LIKE 'k\\_%'"
-        if self.ask(self._side.port, f"SELECT count(*) {indexes}") < self._tables.number:
+        if self.ask(self.side.folder.load().endpoint, f"SELECT count(*) {indexes}") < self._tables.number:
             sysbench.fill(self._side, self._tables)
 
-    def ask(self, port: int, statement: str) -> Any:
-        with connect(port) as connection:
+    def ask(self, address: str, statement: str) -> Any:
+        with _connect(address) as connection:
             rows = ask(connection, statement)
             return rows[0][0] if rows else None
 
-    def check(self, port: int) -> None:
-        with connect(port) as connection:
+    def check(self, address: str) -> None:
+        with _connect(address) as connection:
             for table in (f"sbtest{number + 1}" for number in range(self._tables.number)):
                 if (verdict := ask(connection, f"CHECK TABLE {table}")[-1][-1]) != "OK":
                     raise BenchFailed(f"CHECK TABLE {table}: {verdict}")
                 # Each transaction inserts the row that it has deleted.
                 if (rows := ask(connection, f"SELECT count(*) FROM {table}")[0][0]) != self._tables.rows:
                     raise BenchFailed(f"{table} has {rows} rows instead of {self._tables.rows}")
+
+
+def _connect(address: str) -> "Connection[Any]":
+    host, port = host_and_port(address)
+    return connect(port, host)
 
 
 class Clients:

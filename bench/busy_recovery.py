@@ -20,7 +20,6 @@ from bench.script import say
 from bench.sixfold_side import ANSWER_S_MAX, POLL_EVERY_S
 from bench.tables import TextTable
 from launcher import pids
-from runtime.addresses import host_and_port
 
 COLUMNS: Final = ("Measurement", "Idle", "Under load, median", "Maximum", "Throughput, ratio to before")
 CLONE, PAST_CLONE, BACKTRACK = "clone of the present", "clone of a past moment", "backtrack"
@@ -59,7 +58,7 @@ class BusyRecovery:
         self._side = database.side
         self._checks = checks
         self._cluster = Cluster(database.side)
-        self._port = host_and_port(database.side.folder.load().endpoint)[1]
+        self._endpoint = database.side.folder.load().endpoint
         self._killed_s = time.monotonic()
         self._operations: dict[str, Callable[[], Timed]] = {
             CLONE: lambda: self._clone(self._mark()),
@@ -68,7 +67,7 @@ class BusyRecovery:
             RESTART: self._kill,
             FAILOVER: self._kill,
         }
-        database.ask(self._port, "CREATE TABLE IF NOT EXISTS bench_mark (n bigint PRIMARY KEY)")
+        database.ask(self._endpoint, "CREATE TABLE IF NOT EXISTS bench_mark (n bigint PRIMARY KEY)")
 
     def measure(self, name: str, rounds: int, wait_s: int, table: TextTable) -> None:
         """Add a row to the table. Each round under load begins after a random delay of up to `wait_s`."""
@@ -102,7 +101,7 @@ class BusyRecovery:
     def _finish(self, name: str, *, checks: bool) -> None:
         is_clone = name in (CLONE, PAST_CLONE)
         if checks:
-            self._database.check(self._clone_port() if is_clone else self._port)
+            self._database.check(self._clone_endpoint() if is_clone else self._endpoint)
         if is_clone:
             self._side.command("delete", _CLONE)
 
@@ -116,8 +115,8 @@ class BusyRecovery:
 
     def _mark(self) -> int:
         """Commit the next number, and return it."""
-        number = int(self._database.ask(self._port, _LAST_MARK)) + 1
-        self._database.ask(self._port, f"INSERT INTO bench_mark VALUES ({number})")
+        number = int(self._database.ask(self._endpoint, _LAST_MARK)) + 1
+        self._database.ask(self._endpoint, f"INSERT INTO bench_mark VALUES ({number})")
         return number
 
     def _past_moment(self) -> tuple[int, str]:
@@ -134,16 +133,16 @@ class BusyRecovery:
     def _clone(self, number: int, *options: str) -> Timed:
         began_s = time.monotonic()
         self._side.command("clone", _CLONE, *options)
-        return self._until_answer(began_s, self._clone_port(), number)
+        return self._until_answer(began_s, self._clone_endpoint(), number)
 
-    def _clone_port(self) -> int:
-        return host_and_port(self._side.folder.load().endpoint_of(_CLONE))[1]
+    def _clone_endpoint(self) -> str:
+        return self._side.folder.load().endpoint_of(_CLONE)
 
     def _backtrack(self) -> Timed:
         number, moment = self._past_moment()
         began_s = time.monotonic()
         self._side.command("backtrack", moment)
-        return self._until_answer(began_s, self._port, number)
+        return self._until_answer(began_s, self._endpoint, number)
 
     def _kill(self) -> Timed:
         time.sleep(max(0.0, self._killed_s + LIFETIME_S - time.monotonic()))
@@ -153,22 +152,22 @@ class BusyRecovery:
         os.kill(writer.pid, signal.SIGKILL)
         began_s = time.monotonic()
         until(lambda: self._cluster.epoch() > epoch)  # the engine outlives its instance by a moment
-        self._first_answer(self._port, f"UPDATE bench_mark SET n = -n WHERE n = {number}")
+        self._first_answer(self._endpoint, f"UPDATE bench_mark SET n = -n WHERE n = {number}")
         self._killed_s = time.monotonic()
-        if self._database.ask(self._port, f"SELECT count(*) FROM bench_mark WHERE n = {-number}") != 1:
+        if self._database.ask(self._endpoint, f"SELECT count(*) FROM bench_mark WHERE n = {-number}") != 1:
             raise BenchFailed(f"the acknowledged commit number {number} is lost")
-        self._database.ask(self._port, f"UPDATE bench_mark SET n = -n WHERE n = {-number}")
+        self._database.ask(self._endpoint, f"UPDATE bench_mark SET n = -n WHERE n = {-number}")
         return Timed(began_s, self._killed_s)
 
-    def _until_answer(self, began_s: float, port: int, number: int) -> Timed:
-        if (found := self._first_answer(port, _LAST_MARK)) != number:
+    def _until_answer(self, began_s: float, address: str, number: int) -> Timed:
+        if (found := self._first_answer(address, _LAST_MARK)) != number:
             raise BenchFailed(f"the copy ends with commit number {found} instead of {number}")
         return Timed(began_s, time.monotonic())
 
-    def _first_answer(self, port: int, statement: str) -> Any:
+    def _first_answer(self, address: str, statement: str) -> Any:
         deadline_s = time.monotonic() + ANSWER_S_MAX
         while time.monotonic() < deadline_s:
             with suppress(psycopg.OperationalError, pymysql.OperationalError):
-                return self._database.ask(port, statement)
+                return self._database.ask(address, statement)
             time.sleep(POLL_EVERY_S)
-        raise BenchFailed(f"the database at port {port} does not answer")
+        raise BenchFailed(f"the database at {address} does not answer")
