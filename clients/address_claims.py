@@ -23,7 +23,8 @@ async def claim_addresses(tls: Tls, addresses: Iterable[str]) -> set[str]:
 
 async def _claim(tls: Tls, address: str) -> str:
     try:
-        theirs = ca_hash(await asyncio.wait_for(ca_at(address), _PROBE_S))
+        async with asyncio.timeout(_PROBE_S):
+            theirs = ca_hash(await ca_at(address))
     except (VolumeError, TimeoutError):
         return ""
     if theirs in map(ca_hash, cas_in(tls.authority)):

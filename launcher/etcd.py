@@ -133,7 +133,8 @@ async def _terminate(etcd: asyncio.subprocess.Process) -> None:
     with suppress(ProcessLookupError):
         etcd.terminate()
         try:
-            await asyncio.wait_for(etcd.wait(), _STOP_S)
+            async with asyncio.timeout(_STOP_S):
+                await etcd.wait()
         except TimeoutError:
             etcd.kill()
     await etcd.wait()

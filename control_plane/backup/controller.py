@@ -187,7 +187,8 @@ class BackupController:
 
         async def write(uploader: Uploader) -> None:
             with suppress(TimeoutError, VolumeError):
-                await asyncio.wait_for(uploader.catch_up(exactly=True), _LAST_LOG_S)
+                async with asyncio.timeout(_LAST_LOG_S):
+                    await uploader.catch_up(exactly=True)
 
         await asyncio.gather(
             *(write(each) for name, each in self.uploaders.items() if cluster in (None, name))

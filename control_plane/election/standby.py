@@ -67,7 +67,8 @@ class Standby:
             self._pending_connections.leave(caller.end)
         while not caller.is_closing and self._leader() in (address, ""):
             with suppress(TimeoutError):
-                await asyncio.wait_for(caller.closed.wait(), 1.0)
+                async with asyncio.timeout(1.0):
+                    await caller.closed.wait()
 
     async def _connect_to_leader(self, caller: "_Relayed") -> str:
         """Connect the caller to the leader. Returns its address, or "" if the caller has disconnected."""

@@ -77,7 +77,8 @@ class DirectoryObjectStore:
 
     async def _do(self, doing: str, work: Callable[[], T]) -> T:
         try:
-            return await asyncio.wait_for(asyncio.to_thread(work), _FOLDER_S)
+            async with asyncio.timeout(_FOLDER_S):
+                return await asyncio.to_thread(work)
         except OSError as error:
             raise StoreUnavailable(f"{doing} in {self.url}: {error.strerror or 'no answer'}") from None
 

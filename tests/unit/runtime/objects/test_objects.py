@@ -1,6 +1,8 @@
 """Directories and buckets behave alike, and keys stay secret. No request leaves loopback."""
 
+import asyncio
 import json
+import os
 import ssl
 import subprocess
 import sys
@@ -15,7 +17,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from backup.store import BackupStore
 from runtime.objects.access import ObjectStoreAccess, access_from_environment
 from runtime.objects.keyring import KEYS_FILE, Keyring
-from runtime.objects.opening import open_objects
+from runtime.objects.opening import DirectoryObjectStore, open_objects
 from runtime.tls.certificates import make_ca, make_key, make_request, sign
 from tests.harness.s3 import BUCKET, s3_server
 from volume.errors import InvalidRequest, ObjectExists, ObjectMissing, StoreUnavailable
@@ -78,7 +80,7 @@ async def test_a_store_that_overwrites_is_refused(s3, bucket) -> None:
 _EXITS_DURING_A_CALLBACK = """
 import asyncio, time
 from runtime.objects.access import access_from_environment
-from runtime.objects.opening import open_objects
+from runtime.objects.opening import DirectoryObjectStore, open_objects
 
 class SlowLoop(asyncio.SelectorEventLoop):
     def call_soon_threadsafe(self, *args, **options):
@@ -194,3 +196,17 @@ def test_keys_survive_a_restart_in_a_private_file(tmp_path) -> None:
     assert Keyring(tmp_path).access(BUCKET) == access and "dummy" not in repr(access)
     Keyring(tmp_path).keep_only(())
     assert "dummy" not in (tmp_path / KEYS_FILE).read_text()
+
+
+async def test_a_cancellation_is_never_lost_while_a_directory_answers(tmp_path):
+    store, cancelled = DirectoryObjectStore(tmp_path), 0
+    for turns in list(range(1, 12)) * 20:
+        reading = asyncio.create_task(store.delete(["nothing"]))
+        for _ in range(turns):
+            await asyncio.sleep(0)
+            os.sched_yield()  # lets the store's thread finish
+        if reading.cancel():
+            cancelled += 1
+            with pytest.raises(asyncio.CancelledError):
+                await reading
+    assert cancelled
