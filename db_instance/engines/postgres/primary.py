@@ -21,7 +21,7 @@ from db_instance.engines.postgres.maintenance import Maintenance
 from db_instance.engines.postgres.monitor import Monitor
 from db_instance.engines.postgres.postmaster import Postmaster
 from db_instance.engines.postgres.recovery_check import RecoveryCheck
-from db_instance.engines.postgres.recovery_target import RecoveryTarget
+from db_instance.engines.postgres.recovery_time import RecoveryTimeTarget
 from db_instance.engines.postgres.replay_prefetch import prefetch_catalogs, prefetch_for_replay
 from db_instance.engines.postgres.sessions import RESTORE_LOGIN, NoLoginAccepted, has_rows
 from db_instance.engines.postgres.settings import WRITER, implied
@@ -55,7 +55,7 @@ class Primary:
         self._takeover = takeover
         self._monitor = monitor
         self._recovery = RecoveryCheck(server.data)
-        self._recovery_target = RecoveryTarget(server)
+        self._recovery_time = RecoveryTimeTarget(server)
         self._is_prepared = asyncio.Event()
         self._maintenance = Maintenance(server)
         self._is_locked_out = server.env.local / "doors-closed"
@@ -189,7 +189,7 @@ class Primary:
     async def activity(self) -> Activity:
         ask = self._monitor.of_writer
         activity = await (self._idleness.observe(ask) if self._idleness else ask())
-        self._recovery_target.observe(activity, self._monitor.checkpoints)
+        self._recovery_time.observe(activity, self._monitor.checkpoints)
         return activity._replace(
             stale_indexes=self._maintenance.stale_indexes, disabled=self._takeover.disabled
         )

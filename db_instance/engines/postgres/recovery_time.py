@@ -22,7 +22,7 @@ _SHARE_OF_TIMEOUT: Final = 1 / 10
 """6 s by default: the least time between checkpoints, which limits their cost in throughput."""
 
 
-class RecoveryTarget:
+class RecoveryTimeTarget:
     """Starts a writer's additional checkpoints. A user who raises `max_wal_size` or `checkpoint_timeout` gets fewer."""
 
     def __init__(self, server: Postmaster) -> None:
