@@ -12,10 +12,10 @@ from pathlib import Path
 
 from clients.pki import with_tls_renewal
 from runtime import logs
-from runtime.addresses import address_argument, host_and_port
-from runtime.aws_signature import KEY_FILE, AccessKey, ensure_access_key, read_access_key
+from runtime.aws.signature import KEY_FILE, AccessKey, ensure_access_key, read_access_key
 from runtime.deployment import add_deployment_option
 from runtime.lifecycle import run
+from runtime.network.addresses import address_argument, host_and_port
 from runtime.rpc.leader_discovery import control_argument
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.tls.directory import Tls, add_tls_option
@@ -34,7 +34,7 @@ async def serve(
     if stopping.is_set():
         return 0
     from api.control_client import ControlClient
-    from api.web_server import serve_until
+    from api.server.web_server import serve_until
 
     transport, region_transport = SocketTransport(tls, deployment=deployment), SocketTransport(tls)
     client = ControlClient(transport, control, folder, region_transport=region_transport)

@@ -16,19 +16,20 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from api import autoscaling, cloudwatch, sts
+from api import autoscaling, sts
+from api.cloudwatch import operations as cloudwatch
 from api.console.routes import BrowserConsole, host_of
 from api.control_client import Caller, ControlClient
 from api.current_request import REQUEST_ID, REQUEST_REGION
 from api.data.service import DataApi
 from api.errors import ApiError, from_control_error
 from api.fallback import Fallback
-from api.query import error_xml
+from api.protocols.query import error_xml
 from api.rds import dispatch
 from api.secretsmanager import dispatch as secrets_manager
-from cluster.roles import ROOT_KEY_PRINCIPAL, Principal, key_id_in
+from cluster.security.roles import ROOT_KEY_PRINCIPAL, Principal, key_id_in
 from runtime import logs
-from runtime.aws_signature import REGION, AccessKey, BadSignature, SignatureScope, check_request, service_in
+from runtime.aws.signature import REGION, AccessKey, BadSignature, SignatureScope, check_request, service_in
 from volume.errors import VolumeError
 
 log = logs.get_logger("api")

@@ -8,7 +8,7 @@ from typing import Final
 
 from api.current_request import REQUEST_REGION
 from api.errors import invalid
-from runtime.aws_signature import REGION
+from runtime.aws.signature import REGION
 
 ACCOUNT: Final = "000000000000"
 

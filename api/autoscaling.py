@@ -17,13 +17,13 @@ from api.arns import ACCOUNT
 from api.control_client import ControlClient
 from api.current_request import REQUEST_REGION
 from api.errors import ApiError
-from api.json_protocol import read_json
+from api.protocols.json_protocol import read_json
 from api.rds.tags import with_tags
 from api.records import ApiRecord, Fields, despite_conflicts, get_records, pick, put_records
 from cluster.capacity import COOLDOWN_S_MAX, READERS_MAX, Load
-from cluster.roles import Action
+from cluster.security.roles import Action
 from proto.capacity_pb2 import Scaling, SetScalingRequest
-from runtime.aws_signature import SignatureScope
+from runtime.aws.signature import SignatureScope
 from volume.errors import InvalidRequest
 
 SERVICE: Final = "application-autoscaling"

@@ -1,9 +1,9 @@
 """Applies a cluster's allowed networks to the Data API and the console. The engines see only the API's own address."""
 
 from api.control_client import ControlClient
-from cluster.networks import contains
+from cluster.routing.networks import contains
 from proto.control_pb2 import GetEndpointsReply, GetEndpointsRequest
-from runtime.addresses import is_loopback
+from runtime.network.addresses import is_loopback
 from volume.errors import NotAllowed
 
 

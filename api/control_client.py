@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 from clients.access import RIGHTS, AccessClient
 from clients.service import Reply, service_of
 from clients.versions import check_supported
-from cluster.roles import ROOT_KEY_PRINCIPAL, Action, Principal, denial_reason, is_allowed
+from cluster.security.roles import ROOT_KEY_PRINCIPAL, Action, Principal, denial_reason, is_allowed
 from proto.clusters_pb2 import Cluster, DescribeReply, DescribeRequest
 from proto.rights_pb2 import ActForReply, ActForRequest, Behalf
 from runtime.rpc.transport import Transport

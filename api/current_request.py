@@ -3,7 +3,7 @@
 from contextvars import ContextVar
 from typing import Final
 
-from runtime.aws_signature import REGION
+from runtime.aws.signature import REGION
 
 REQUEST_ID: Final = ContextVar("request_id", default="")
 """The ID that the response carries in its header and in its body."""

@@ -19,9 +19,9 @@ from starlette.responses import Response
 from api.arns import ACCOUNT
 from api.control_client import ControlClient
 from api.errors import ApiError
-from cluster.roles import Action
-from runtime.aws_fallback import FALLBACK_FILE, read_fallback
-from runtime.aws_signature import service_in
+from cluster.security.roles import Action
+from runtime.aws.fallback import FALLBACK_FILE, read_fallback
+from runtime.aws.signature import service_in
 
 _SILENCE_S_MAX: Final = 50.0
 _ANSWER_S_MAX: Final = 55.0

@@ -13,7 +13,7 @@ from typing import Any, Final
 from api.arns import in_region
 from api.control_client import ControlClient
 from api.current_request import REQUEST_REGION
-from cluster.protection import cluster_in_key, cluster_record
+from cluster.security.protection import cluster_in_key, cluster_record
 from proto import clusters_pb2 as pb
 from volume.errors import RecordChanged
 

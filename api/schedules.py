@@ -1,10 +1,10 @@
-"""Reads and changes the API records of a cluster's recurring jobs (cluster/schedules.py)."""
+"""Reads and changes the API records of a cluster's recurring jobs (cluster/scheduling/schedules.py)."""
 
 from dataclasses import asdict
 
 from api.control_client import ControlClient
 from api.records import ApiRecord, get_records
-from cluster.schedules import Schedule, schedule_key
+from cluster.scheduling.schedules import Schedule, schedule_key
 
 
 def new_schedule_record(cluster: str, name: str) -> ApiRecord:

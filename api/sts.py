@@ -9,10 +9,10 @@ from starlette.responses import Response
 from api.arns import ACCOUNT
 from api.control_client import ControlClient
 from api.errors import ApiError
-from api.query import QueryCodec
+from api.protocols.query import QueryCodec
 from api.records import Fields
-from cluster.roles import Action, Principal
-from runtime.aws_signature import SignatureScope
+from cluster.security.roles import Action, Principal
+from runtime.aws.signature import SignatureScope
 
 
 @cache

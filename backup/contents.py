@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from cluster.engine import EngineName
-from cluster.parameters import NO_PARAMETERS, ClusterParameters
+from cluster.settings.parameters import NO_PARAMETERS, ClusterParameters
 from volume.ids import LSN_ZERO, GroupId, Lsn, VolumeId
 from volume.limits import MIB
 from volume.timeline import Timeline

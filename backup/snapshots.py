@@ -8,7 +8,7 @@ from itertools import count
 from typing import Final
 
 from backup.contents import BackupIndex, BackupSnapshot
-from cluster.schedules import SnapshotRetention
+from cluster.scheduling.schedules import SnapshotRetention
 from volume.ids import VolumeId
 
 _SCHEDULED: Final = "scheduled:%Y-%m-%d"

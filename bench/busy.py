@@ -21,7 +21,7 @@ from bench.side import PROGRAMS
 from bench.sixfold_side import SixfoldSide
 from bench.sustained import third_mib
 from cluster.engine import Login
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 
 CLIENTS: Final = 16
 _FOREVER_S: Final = 86_400

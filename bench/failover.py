@@ -24,10 +24,10 @@ from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from clients.as_json import json_object
 from cluster.engine import Login
-from control_plane.state.model import WriterTerm
+from control_plane.state.models.core import WriterTerm
 from launcher import pids
-from runtime.addresses import host_and_port
-from sixfold.control_client import ControlClient
+from runtime.network.addresses import host_and_port
+from sixfold.connections.control_client import ControlClient
 from sixfold.local.layout import parse_size
 from volume.errors import VolumeError
 

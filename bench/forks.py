@@ -28,10 +28,10 @@ from bench.side import PROGRAMS
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from cluster.engine import Login
-from control_plane.state.model import WINDOW_S
+from control_plane.state.models.core import WINDOW_S
 from proto import control_pb2 as pb
-from runtime.addresses import host_and_port
-from sixfold.control_client import ControlClient
+from runtime.network.addresses import host_and_port
+from sixfold.connections.control_client import ControlClient
 from sixfold.local.layout import parse_size
 
 CLIENTS: Final = 50

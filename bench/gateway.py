@@ -31,8 +31,8 @@ from cluster.processes import DesiredState
 from control_plane.failover.rules import STEADY_S
 from launcher import pids
 from proto import clusters_pb2 as pb
-from runtime.addresses import host_and_port
-from sixfold.control_client import ControlClient
+from runtime.network.addresses import host_and_port
+from sixfold.connections.control_client import ControlClient
 from sixfold.local.settings import is_taken
 from sixfold.options import control_address
 

@@ -23,14 +23,14 @@ from cluster.engine import EngineName
 from db_instance.engines.load_source import LoadSource
 from db_instance.engines.mysql.load import MysqlLoad
 from db_instance.engines.mysql.sessions import SqlSession
-from db_instance.engines.postgres.load import PostgresLoad
-from db_instance.engines.postgres.monitor import Monitor
+from db_instance.engines.postgres.monitoring.load import PostgresLoad
+from db_instance.engines.postgres.monitoring.monitor import Monitor
 from db_instance.engines.postgres.sessions import APPLICATION
 from db_instance.load.files import LoadFiles
 from db_instance.load.history import LoadHistory
 from db_instance.load.sampler import LoadSampler
 from runtime.clock import RealClock
-from runtime.processor_time import children_of
+from runtime.system.processor_time import children_of
 from sixfold.testing import Cluster, temporary_cluster
 from sixfold.testing.drivers import DRIVERS
 

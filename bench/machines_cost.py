@@ -13,7 +13,7 @@ from bench.rounds import spread
 from bench.script import say
 from bench.tables import TextTable
 from bench.turns import take_turns
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from tests.machines.hosts import SQL_PORT, Host, hosts
 
 COLUMNS: Final = (

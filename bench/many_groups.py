@@ -24,7 +24,7 @@ from control_plane.probes.health import RepairTimeouts
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state import rules
-from control_plane.state.model import Node, NodeId, segments_by_node
+from control_plane.state.models.core import Node, NodeId, segments_by_node
 from control_plane.state.state import State
 from control_plane.status.gauges import Gauges
 from control_plane.storage_controller import CLUSTER_EVERY_S, IDLE_EVERY_S, POLL_S_MAX, StorageController

@@ -37,7 +37,7 @@ from bench.script import (
 )
 from bench.side import HOST
 from bench.turns import take_turns
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 
 PORT_STEP: Final = 100
 BUSY_THREADS: Final = 16

@@ -19,7 +19,7 @@ from bench.side import HOST
 from bench.sixfold_side import ANSWER_S_MAX, POLL_EVERY_S, REPOSITORY, SixfoldSide
 from cluster.engine import Login
 from db_instance.engines import programs
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 
 Connection = pymysql.connections.Connection
 

@@ -12,7 +12,7 @@ from bench.mysql_side import MySqlSide, SixfoldMySql, ask, connect, first_answer
 from bench.processes import until_idle
 from bench.sixfold_side import ANSWER_S_MAX
 from launcher import pids
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 
 POLL_EVERY_S: Final = 0.01
 

@@ -1,8 +1,8 @@
 """Measures crash recovery.
 
-make bench-recovery ARGS="--sizes 10MB,100MB"     kill -9 of the only instance, by the WAL since the last checkpoint
-make bench-recovery ARGS="--busy postgres"        clones, backtrack, restart and failover under pgbench, in an hour
-make bench-recovery ARGS="--busy mysql --scale 25 --rounds 3 --only clone"      under sysbench
+make bench NAME=recovery ARGS="--sizes 10MB,100MB"     kill -9 of the only instance, by the WAL since the last checkpoint
+make bench NAME=recovery ARGS="--busy postgres"        clones, backtrack, restart and failover under pgbench, in an hour
+make bench NAME=recovery ARGS="--busy mysql --scale 25 --rounds 3 --only clone"      under sysbench
 """
 
 import argparse

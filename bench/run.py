@@ -46,7 +46,7 @@ from bench.script import (
 from bench.side import value_of
 from bench.sixfold_side import REPOSITORY, SixfoldSide, sixfold_side
 from bench.turns import take_turns
-from db_instance.load_skipping import UNUSED_S
+from db_instance.roles.load_skipping import UNUSED_S
 from sixfold.local.layout import parse_size
 from volume.limits import LOCAL_CACHE_BYTES
 

@@ -26,7 +26,7 @@ from bench.side import dsn_of, wal_replication
 from cluster.engine import Login
 from launcher import pids
 from launcher.data_directory import DataDirectory, ProcessSpec
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 
 REPOSITORY: Final = Path(__file__).resolve().parent.parent
 BASE_PORT: Final = 26440

@@ -5,9 +5,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from clients.service import Service
-from cluster.roles import AccessRole, Principal
+from cluster.security.roles import AccessRole, Principal
 from proto import rights_pb2 as pb
-from runtime.aws_signature import AccessKey, BadSignature
+from runtime.aws.signature import AccessKey, BadSignature
 from runtime.rpc.transport import Transport
 from volume.errors import VolumeError
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from clients.services import MACHINES
 from proto import machines_pb2 as pb
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.tls_by_token import ca_at
 from runtime.tls.directory import Tls, ca_hash, cas_in

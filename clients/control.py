@@ -4,8 +4,8 @@ from typing import Final, NamedTuple
 
 from clients.as_json import json_object
 from clients.service import Service
-from cluster.endpoint import ClusterRoute, Endpoint, Target, parse_balancing_policy
 from cluster.engine import EngineName, parse_engine_name
+from cluster.routing.endpoint import ClusterRoute, Endpoint, Target, parse_balancing_policy
 from proto import control_pb2 as pb
 from runtime.rpc.transport import Transport
 

@@ -10,10 +10,10 @@ from clients.regions import progress_from, region_state_from, region_state_messa
 from clients.service import Service
 from cluster.assignment import Assignment, UpgradeAssignment
 from cluster.engine import Database, Login, LoginRules
+from cluster.engines.software import Software
 from cluster.imports import Import
-from cluster.parameters import Admin, ClusterParameters, Sibling
 from cluster.regions import Progress
-from cluster.software import Software
+from cluster.settings.parameters import Admin, ClusterParameters, Sibling
 from cluster.writer_group import GroupAssignment, GroupBootstrap, Peer
 from proto import instance_pb2 as pb
 from proto import regions_pb2

@@ -8,7 +8,7 @@ from clients.as_json import json_object
 from clients.service import Service
 from cluster.regions import GlobalTopology, PrimaryTerm, Progress, Region, RegionFacts, RegionState
 from proto import regions_pb2 as pb
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from runtime.rpc.transport import Transport
 from volume.errors import InvalidRequest
 from volume.typed_json import typed

@@ -4,9 +4,9 @@ from dataclasses import dataclass, field
 
 from cluster.capacity import NO_CAPACITY, Capacity
 from cluster.engine import NO_DATABASE, Database
+from cluster.engines.software import DEFAULT_SOFTWARE, Software
 from cluster.imports import Import
-from cluster.parameters import NO_PARAMETERS, ClusterParameters, Sibling
-from cluster.software import DEFAULT_SOFTWARE, Software
+from cluster.settings.parameters import NO_PARAMETERS, ClusterParameters, Sibling
 from cluster.writer_group import GroupAssignment
 
 
@@ -49,7 +49,7 @@ class Assignment:
     writer_serves: bool = False
     """The writer serves clients, so readers must receive its changes."""
     software: Software = DEFAULT_SOFTWARE
-    """What was requested for the cluster. `cluster.software.needed_by` says when it applies."""
+    """What was requested for the cluster. `cluster.engines.software.needed_by` says when it applies."""
     upgrade: UpgradeAssignment | None = None
     importing: Import | None = None
     is_staging: bool = False

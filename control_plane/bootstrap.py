@@ -6,25 +6,25 @@ process is recorded, the metadata defines it, and cluster.json has a copy.
 
 from dataclasses import replace
 
-from cluster.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, Endpoint
-from cluster.software import Software, parse_version
+from cluster.engines.software import Software, parse_version
+from cluster.routing.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, Endpoint
 from cluster.versions import VERSION
 from control_plane.config import Config, instance_of
 from control_plane.machines.join_rules import found
 from control_plane.machines.loopback import endpoints_at
 from control_plane.machines.process_rules import managed_ids
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.cluster_specs import as_configured, move_to_port
-from control_plane.state.machine_model import LOOPBACK, Machine, SharedSettings
-from control_plane.state.model import Node, NodeId
-from control_plane.state.multi_writer import put_members
+from control_plane.state.clusters.cluster_specs import as_configured, move_to_port
+from control_plane.state.clusters.multi_writer import put_members
+from control_plane.state.clusters.software import request_software
+from control_plane.state.models.core import Node, NodeId
+from control_plane.state.models.machines import LOOPBACK, Machine, SharedSettings
 from control_plane.state.rules import change_spec, create_volume, put_endpoints, put_nodes
-from control_plane.state.software import request_software
 from control_plane.state.state import State
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from launcher.local_instances import instance_at
-from runtime.addresses import host_and_port
 from runtime.clock import RealClock
+from runtime.network.addresses import host_and_port
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 

@@ -7,11 +7,11 @@ from pathlib import Path
 
 from cluster.engine import EngineName
 from control_plane.probes.health import RepairTimeouts
-from control_plane.state.model import Instance, Node, NodeId
+from control_plane.state.models.core import Instance, Node, NodeId
 from launcher.data_directory import AURORA_DEFAULTS, AWAITS_RESTORE, ENGINE_VERSION, ProcessSpec
-from runtime.addresses import address_argument
 from runtime.deployment import add_deployment_option
 from runtime.encryption.master_key import add_encryption_option
+from runtime.network.addresses import address_argument
 from runtime.tls.directory import Tls, add_tls_option
 from volume.limits import SEGMENT_SIZE_BYTES
 

@@ -27,11 +27,12 @@ from control_plane.probes.deployment_clock import DeploymentClock
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients, member_messages
 from control_plane.regions.router import RegionRouter
-from control_plane.state import multi_writer, rules
-from control_plane.state.cluster_specs import check_not_idle, idle_reason
-from control_plane.state.machine_model import LOOPBACK
-from control_plane.state.model import Node, NodeId, PlacedVolume, segments_by_node
-from control_plane.state.software import misleading_label
+from control_plane.state import rules
+from control_plane.state.clusters import multi_writer
+from control_plane.state.clusters.cluster_specs import check_not_idle, idle_reason
+from control_plane.state.clusters.software import misleading_label
+from control_plane.state.models.core import Node, NodeId, PlacedVolume, segments_by_node
+from control_plane.state.models.machines import LOOPBACK
 from control_plane.state.state import State
 from control_plane.status.cluster_status import StatusSources, describe
 from control_plane.status.machine_status import add_machines, add_metadata, add_rotation

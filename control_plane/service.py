@@ -25,11 +25,11 @@ from launcher.fork_server import ForkServer
 from launcher.local_processes import ProcessSupervisor
 from launcher.supervisor import SupervisorProcess
 from runtime import lifecycle, logs
-from runtime.addresses import host_and_port
 from runtime.clock import Clock, RealClock
 from runtime.encryption.master_key import load_data_key
 from runtime.loops import cancel_and_wait
 from runtime.metrics import serve_metrics
+from runtime.network.addresses import host_and_port
 from runtime.rpc.local_users import local_owners
 from volume.errors import VolumeError
 

@@ -11,7 +11,7 @@ from typing import Final
 from control_plane.machines.registry import MachineRegistry
 from control_plane.probes.health import Health
 from control_plane.probes.node_poller import NodePoller
-from control_plane.state.model import NodeId
+from control_plane.state.models.core import NodeId
 from control_plane.status.gauges import Gauges
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.repair_controller import RepairController

@@ -15,7 +15,7 @@ from clients.load import LOAD
 from clients.pki import TRUST
 from clients.regions import REGIONS
 from clients.services import BACKUP, CLUSTERS, ETCD_MEMBERSHIP, MACHINES, METER, RESTORES, UPGRADES
-from cluster.ports import CONTROL_PORT
+from cluster.routing.ports import CONTROL_PORT
 from control_plane.backup.controller import BackupController
 from control_plane.backup.restore_controller import RestoreController
 from control_plane.backup.restore_rpc import RestoreHandlers
@@ -49,7 +49,7 @@ from control_plane.regions.router import RegionRouter
 from control_plane.rpc import ControlServer, own_status
 from control_plane.schedules.jobs import backup_jobs, cluster_jobs
 from control_plane.schedules.scheduler import Scheduler
-from control_plane.state.machine_model import SharedSettings
+from control_plane.state.models.machines import SharedSettings
 from control_plane.state.state import State
 from control_plane.status.gauges import Gauges
 from control_plane.storage_controller import StorageController

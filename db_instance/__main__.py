@@ -14,17 +14,18 @@ from db_instance.metrics import registry_of
 from db_instance.mount.mounting import CannotMount, enter_own_namespace
 from db_instance.mount.server import Mount
 from db_instance.server import InstanceService
-from runtime import engine_lock, logs
-from runtime.addresses import host_and_port
+from runtime import logs
 from runtime.clock import RealClock
 from runtime.encryption.master_key import load_data_key
+from runtime.files import engine_lock
 from runtime.lifecycle import run
 from runtime.metrics import serve_metrics
-from runtime.other_users import add_owners_of
-from runtime.processor_time import process_tree_cpu_s
+from runtime.network.addresses import host_and_port
+from runtime.network.other_users import add_owners_of
+from runtime.network.socket_owner import keep_user_namespace
 from runtime.rpc.local_users import OwnersOnly
 from runtime.rpc.socket_transport import SocketTransport
-from runtime.socket_owner import keep_user_namespace
+from runtime.system.processor_time import process_tree_cpu_s
 from volume.errors import VolumeError
 from volume_client.local.encrypted_files import EncryptedCacheFiles
 from volume_client.local.files import CacheDirectory, CacheFiles

@@ -14,7 +14,7 @@
 #include <unistd.h>
 
 #define INSTANCE_SOCKET "/sixfold/local/run/admission"
-#define OTHER_USER_HOST 0xC0000008 /* 192.0.0.8, as in cluster/networks.py */
+#define OTHER_USER_HOST 0xC0000008 /* 192.0.0.8, as in cluster/routing/networks.py */
 
 /* The C libraries declare these functions with different types, so ours get their names from the assembler. */
 int checked_accept(int listener, struct sockaddr *peer, socklen_t *size) __asm__("accept");

@@ -4,9 +4,9 @@ from dataclasses import replace
 from enum import StrEnum
 
 from cluster.assignment import Assignment
-from cluster.aurora_parameters import translate
 from cluster.engine import EngineName
-from cluster.formulas import InstanceSize
+from cluster.settings.aurora_parameters import translate
+from cluster.settings.formulas import InstanceSize
 from db_instance.engines.engine import DesiredParameters
 
 

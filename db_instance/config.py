@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cluster.engine import EngineName
-from runtime.addresses import address_argument
 from runtime.deployment import add_deployment_option
 from runtime.encryption.master_key import add_encryption_option
+from runtime.network.addresses import address_argument
 from runtime.password_file import read_password
 from runtime.rpc.leader_discovery import control_argument
 from runtime.tls.directory import Tls, add_tls_option

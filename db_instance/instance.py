@@ -20,9 +20,9 @@ from typing import Any
 
 from cluster.assignment import Assignment
 from cluster.engine import UpgradeCheck
-from cluster.formulas import size_on_machine
+from cluster.engines.software import series_of
 from cluster.load import ClientSession
-from cluster.software import series_of
+from cluster.settings.formulas import size_on_machine
 from db_instance.assignment import Role, desired_parameters
 from db_instance.capacity.controller import CapacityController
 from db_instance.config import InstanceConfig
@@ -32,23 +32,23 @@ from db_instance.engines.lease_file import LeaseFile
 from db_instance.load.files import LoadFiles
 from db_instance.load.history import LoadHistory
 from db_instance.load.sampler import LoadSampler
+from db_instance.management.parameter_applier import ParameterApplier, split_valid
+from db_instance.management.software import Installations
+from db_instance.management.usage_counters import UsageCounters
 from db_instance.mount.mounting import CannotMount
-from db_instance.parameter_applier import ParameterApplier, split_valid
 from db_instance.roles.member import MemberWriter
 from db_instance.roles.reader import Reader
 from db_instance.roles.role import InstanceContext, InstanceRole, events
 from db_instance.roles.upgrader import Upgrader
 from db_instance.roles.writer import Writer
 from db_instance.served_files import NewMount
-from db_instance.software import Installations
 from db_instance.tasks import until_first_ends
-from db_instance.usage_counters import UsageCounters
-from runtime.addresses import host_and_port
-from runtime.cgroups import usable_cpus
 from runtime.clock import Clock
 from runtime.encryption.ciphers import Key
 from runtime.loops import Signal
+from runtime.network.addresses import host_and_port
 from runtime.rpc.transport import Transport
+from runtime.system.cgroups import usable_cpus
 from volume.errors import VolumeError
 from volume_client.local.cache import LocalCache
 from volume_client.local.files import CacheFiles

@@ -9,10 +9,10 @@ from typing import Any, NamedTuple
 from db_instance.engines.owner import Owner, engine_user
 from db_instance.files import ROOT
 from db_instance.files.file_names import FileNames
-from db_instance.local_pages import LocalPages
 from db_instance.mount.server import Mount
 from db_instance.scratch import SCRATCH_NAMES, MemoryStore
-from db_instance.volume_files import PageStore, VolumeFiles
+from db_instance.volume_io.local_pages import LocalPages
+from db_instance.volume_io.volume_files import PageStore, VolumeFiles
 from runtime.clock import Clock
 
 NewMount = Callable[[Path, VolumeFiles, Clock, int, bool], Mount]

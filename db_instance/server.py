@@ -7,8 +7,8 @@ from typing import Final
 
 from clients.instance import INSTANCE, assignment_from, software_from
 from clients.load import LOAD
+from cluster.engines.software import Software, check_software
 from cluster.regions import Progress
-from cluster.software import Software, check_software
 from cluster.writer_group import MemberState
 from db_instance.engines.engine import (
     Activity,
@@ -20,7 +20,7 @@ from db_instance.engines.engine import (
 )
 from db_instance.instance import DbInstance
 from db_instance.load.rpc import LoadHandlers
-from db_instance.log_files import list_logs, read_log
+from db_instance.management.log_files import list_logs, read_log
 from db_instance.mount.native_commit import HAS_FAST_PATH
 from db_instance.roles.member import MemberWriter
 from db_instance.roles.reader import Reader
@@ -28,8 +28,8 @@ from db_instance.roles.upgrader import Upgrader
 from db_instance.roles.writer import Writer
 from proto import instance_pb2 as pb
 from proto import regions_pb2
-from runtime.cgroups import usable_cpus
 from runtime.rpc.transport import Handlers
+from runtime.system.cgroups import usable_cpus
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.limits import PAGE_SIZE_BYTES
 from volume.typed_json import as_object

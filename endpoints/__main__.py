@@ -15,8 +15,8 @@ from typing import Final
 
 from clients.control import endpoints_after
 from clients.pki import with_tls_renewal
-from cluster.endpoint import PRIMARY_REGION, WRITER_ENDPOINT, BalancingPolicy, Endpoint, Target
 from cluster.engine import EngineName
+from cluster.routing.endpoint import PRIMARY_REGION, WRITER_ENDPOINT, BalancingPolicy, Endpoint, Target
 from endpoints.balancing import rank_targets
 from endpoints.gateway.cluster_proxy import WRITER_TIMEOUT_S
 from endpoints.gateway.gateways import STARTUP_HANDLERS, Gateway
@@ -24,13 +24,13 @@ from endpoints.gateway.listener import GatewayListener
 from endpoints.gateway.metrics import registry_of
 from endpoints.relay import RegionRelay, Relay
 from runtime import logs
-from runtime.addresses import address_argument, address_at, host_and_port
 from runtime.clock import RealClock
 from runtime.deployment import add_deployment_option
 from runtime.lifecycle import run
 from runtime.loops import cancel_and_wait
 from runtime.metrics import serve_metrics
-from runtime.other_users import add_owners_of
+from runtime.network.addresses import address_argument, address_at, host_and_port
+from runtime.network.other_users import add_owners_of
 from runtime.rpc.leader_discovery import control_argument
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Transport

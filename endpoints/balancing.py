@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 
-from cluster.endpoint import BalancingPolicy, Endpoint, Target
+from cluster.routing.endpoint import BalancingPolicy, Endpoint, Target
 
 
 def rank_targets(

@@ -15,7 +15,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final
 
-from cluster.endpoint import Target
+from cluster.routing.endpoint import Target
 from endpoints.gateway.postgres.messages import ASKS_FOR_GSS, ASKS_FOR_TLS, CANCEL, OPENING
 
 _CANCEL_SIZES: Final = range(16, 12 + 256 + 1)

@@ -5,11 +5,11 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
-from cluster.endpoint import ClusterRoute
-from cluster.networks import contains
+from cluster.routing.endpoint import ClusterRoute
+from cluster.routing.networks import contains
 from endpoints.sockets import host_of
-from runtime.addresses import is_loopback
 from runtime.logs import get_logger
+from runtime.network.addresses import is_loopback
 
 events = get_logger("endpoints")
 

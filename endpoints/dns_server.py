@@ -21,9 +21,9 @@ import dns.rdataclass
 import dns.rdatatype
 import dns.rrset
 
-from cluster.endpoint import DOMAIN, Target, domain_of
+from cluster.routing.endpoint import DOMAIN, Target, domain_of
 from endpoints.balancing import readers_or_writer
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 
 TTL_S: Final = 5
 

@@ -8,13 +8,13 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Any, Final
 
-from cluster.endpoint import Target
+from cluster.routing.endpoint import Target
 from endpoints.cancel_routing import Session, StartupParser, prefer_awaited
 from endpoints.sockets import client_of, connect_for, enable_fast_keepalive, host_of, may_connect
-from runtime.addresses import host_and_port, is_loopback
 from runtime.logs import get_logger
 from runtime.loops import cancel_and_wait, poll_until
-from runtime.other_users import RELAYED_USER_HOST
+from runtime.network.addresses import host_and_port, is_loopback
+from runtime.network.other_users import RELAYED_USER_HOST
 from runtime.rpc.pipe import PipeEnd
 from volume.limits import CALL_TIMEOUT_S
 

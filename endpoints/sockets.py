@@ -9,9 +9,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, Literal, TypeVar
 
-from runtime.addresses import is_loopback
-from runtime.endpoint_network import is_proxy
-from runtime.other_users import RELAYED_USER_HOST, client_host
+from runtime.network.addresses import is_loopback
+from runtime.network.endpoint_network import is_proxy
+from runtime.network.other_users import RELAYED_USER_HOST, client_host
 
 P = TypeVar("P", bound=asyncio.Protocol)
 

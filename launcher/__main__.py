@@ -18,7 +18,7 @@ from launcher.machine_processes import MachineProcesses
 from proto import control_pb2
 from proto import machines_pb2 as pb
 from runtime import lifecycle, logs
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from runtime.rpc.leader_discovery import control_argument
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.tls.directory import add_tls_option

@@ -5,9 +5,9 @@ import sys
 from pathlib import Path
 
 from cluster.engine import EngineName
-from cluster.ports import CONTROL_METRICS_PORT, CONTROL_PORT, GATEWAY_METRICS_PORT
+from cluster.routing.ports import CONTROL_METRICS_PORT, CONTROL_PORT, GATEWAY_METRICS_PORT
 from launcher.data_directory import AGENT, MODULES, SUPERVISOR, DataDirectory, DeploymentSpec, ProcessSpec
-from runtime.aws_signature import KEY_FILE
+from runtime.aws.signature import KEY_FILE
 from runtime.installation import module_name
 
 

@@ -32,13 +32,13 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 from cluster.engine import EngineName
-from cluster.ports import GROUP_PORTS
+from cluster.engines.software import LAST_SOFTWARE, Software
 from cluster.processes import DesiredState
-from cluster.software import LAST_SOFTWARE, Software
-from runtime.addresses import address_at
+from cluster.routing.ports import GROUP_PORTS
 from runtime.deployment import ID_LENGTH
 from runtime.encryption.encrypted_disk import is_encrypted_file
 from runtime.encryption.master_key import ENCRYPTION_FILE
+from runtime.network.addresses import address_at
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_DEFAULT

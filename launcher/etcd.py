@@ -16,11 +16,12 @@ from launcher.command_lines import argument_parser
 from launcher.etcd_files import OPERATIONS_MAX, REQUEST_BYTES_MAX, EtcdFiles, LocalEtcdMember
 from launcher.etcd_program import MINORS, EtcdProgram, ask_cluster_minor, choose_program, find_etcd_programs
 from proto import etcd_members_pb2 as pb
-from runtime import lifecycle, linux, logs
-from runtime.addresses import address_at, host_and_port
+from runtime import lifecycle, logs
 from runtime.loops import ErrorLog
+from runtime.network.addresses import address_at, host_and_port
 from runtime.rpc.leader_discovery import control_argument
 from runtime.rpc.socket_transport import SocketTransport
+from runtime.system import linux
 from runtime.tls import certificates
 from runtime.tls.directory import Tls
 from volume.errors import VolumeError

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 
 from db_instance.engines import programs
 from launcher.etcd_files import EtcdFiles, LocalEtcdMember
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from volume.errors import InvalidRequest
 from volume.typed_json import MALFORMED
 

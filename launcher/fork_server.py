@@ -21,8 +21,8 @@ from typing import Final
 
 from launcher import pids
 from launcher.data_directory import MODULES
-from runtime import linux
 from runtime.installation import module_name
+from runtime.system import linux
 
 _PROGRAM: Final = [sys.executable, "-P", "-m"]
 _FORK_SERVER: Final = [*_PROGRAM, module_name("launcher.fork_server")]

@@ -1,6 +1,6 @@
 """Chooses the name, zone and addresses of the next instance of a loopback deployment. Pure.
 
-Every instance has its own loopback address, so all instances use the same ports (cluster/ports.py).
+Every instance has its own loopback address, so all instances use the same ports (cluster/routing/ports.py).
 """
 
 from collections.abc import Collection, Iterable
@@ -9,9 +9,9 @@ from itertools import count
 from typing import Final
 
 from cluster.engine import EngineName
-from cluster.ports import INSTANCE_METRICS_PORT, INSTANCE_PORT
+from cluster.routing.ports import INSTANCE_METRICS_PORT, INSTANCE_PORT
 from launcher.data_directory import DataDirectoryError, DeploymentSpec, ProcessSpec
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_DEFAULT
 

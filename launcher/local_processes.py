@@ -25,10 +25,11 @@ from launcher import pids
 from launcher.command_lines import command_line
 from launcher.data_directory import DataDirectory, DataDirectoryError, DeploymentSpec, ProcessSpec
 from launcher.fork_server import ForkServer
-from runtime import engine_lock, linux
 from runtime.clock import LONG_IDLE_TICK_S, Clock, until_tick
+from runtime.files import engine_lock
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, Signal, poll_until
+from runtime.system import linux
 from volume.errors import InvalidRequest, VolumeBusy
 
 events = get_logger("control.processes")

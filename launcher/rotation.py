@@ -14,7 +14,7 @@ from launcher.etcd_files import ETCD_ID, EtcdFiles
 from launcher.machine_processes import MachineProcesses
 from proto import etcd_members_pb2, trust_pb2
 from proto import machines_pb2 as pb
-from runtime.aws_signature import KEY_FILE
+from runtime.aws.signature import KEY_FILE
 from runtime.objects.opening import write_privately
 from runtime.password_file import read_replica_password, write_password, write_replica_password
 from runtime.rpc.transport import Transport

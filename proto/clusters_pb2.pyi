@@ -299,7 +299,7 @@ Global___Cluster: _TypeAlias = Cluster  # noqa: Y015
 
 @_typing.final
 class BackupSchedule(_message.Message):
-    """cluster/schedules.py explains these fields. In a request, an empty expression deletes the schedule."""
+    """cluster/scheduling/schedules.py explains these fields. In a request, an empty expression deletes the schedule."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

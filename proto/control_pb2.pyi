@@ -1069,7 +1069,7 @@ Global___GetEndpointsReply: _TypeAlias = GetEndpointsReply  # noqa: Y015
 
 @_typing.final
 class ClusterRoute(_message.Message):
-    """cluster/endpoint.py explains these fields."""
+    """cluster/routing/endpoint.py explains these fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -235,7 +235,7 @@ Global___AttendRequest: _TypeAlias = AttendRequest  # noqa: Y015
 
 @_typing.final
 class Software(_message.Message):
-    """cluster/software.py explains these fields."""
+    """cluster/engines/software.py explains these fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -284,7 +284,7 @@ Global___FetchRequest: _TypeAlias = FetchRequest  # noqa: Y015
 
 @_typing.final
 class FetchReply(_message.Message):
-    """Download in cluster/software.py explains these fields."""
+    """Download in cluster/engines/software.py explains these fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -311,7 +311,7 @@ Global___FetchReply: _TypeAlias = FetchReply  # noqa: Y015
 
 @_typing.final
 class Options(_message.Message):
-    """cluster/parameters.py explains these fields."""
+    """cluster/settings/parameters.py explains these fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -73,7 +73,7 @@ Global___GetUsageReply: _TypeAlias = GetUsageReply  # noqa: Y015
 
 @_typing.final
 class Usage(_message.Message):
-    """control_plane/state/usage_model.py explains the fields."""
+    """control_plane/state/models/usage.py explains the fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

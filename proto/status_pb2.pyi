@@ -462,7 +462,7 @@ class Machine(_message.Message):
     version: _builtins.str
     """of Sixfold, or "older" for a release that reports none; absent if unknown"""
     safe_to_stop: _builtins.bool
-    """the command line sets it (sixfold/rolling_upgrade.py)"""
+    """the command line sets it (sixfold/display/rolling_upgrade.py)"""
     @_builtins.property
     def stands_in_for(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """other zones for which temporary storage nodes run here"""

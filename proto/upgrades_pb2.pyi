@@ -95,7 +95,7 @@ Global___CancelUpgradeRequest: _TypeAlias = CancelUpgradeRequest  # noqa: Y015
 
 @_typing.final
 class Upgrade(_message.Message):
-    """Upgrade in control_plane/state/upgrade_model.py explains these fields."""
+    """Upgrade in control_plane/state/models/upgrades.py explains these fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -11,7 +11,7 @@ from typing import Final
 
 import uvloop
 
-from runtime.memory import release_when_idle
+from runtime.system.memory import release_when_idle
 
 _FILES_MAX: Final = 1 << 20
 

@@ -10,9 +10,9 @@ import secrets
 from pathlib import Path
 from typing import Final
 
-from cluster.passwords import is_one_line
+from cluster.security.passwords import is_one_line
+from runtime.files.user_files import read_text
 from runtime.objects.opening import write_privately
-from runtime.user_files import read_text
 from volume.errors import InvalidRequest
 
 _KEEP_SPACES: Final = "\nkeep-spaces"

@@ -7,10 +7,10 @@ from launcher import pids
 from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import DataDirectory, ProcessSpec
 from proto import status_pb2 as pb
+from sixfold.connections.names import suggestion
+from sixfold.display.rolling_upgrade import complete_machines
 from sixfold.errors import CommandFailed
-from sixfold.names import suggestion
 from sixfold.options import connect
-from sixfold.rolling_upgrade import complete_machines
 from volume.errors import NotAllowed, NotTrusted, VolumeError
 from volume.ids import MAIN_VOLUME
 

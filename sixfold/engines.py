@@ -13,11 +13,11 @@ import typer
 
 from clients.instance import login_from
 from cluster.engine import EngineName, Login, parse_engine_name
-from cluster.software import DEFAULT_SERIES, DEFAULT_SOFTWARE, OFFERED, Software, series_of
+from cluster.engines.software import DEFAULT_SERIES, DEFAULT_SOFTWARE, OFFERED, Software, series_of
 from db_instance.engines import programs
 from launcher.data_directory import DataDirectory
 from proto import status_pb2 as pb
-from runtime.addresses import address_at, host_and_port
+from runtime.network.addresses import address_at, host_and_port
 from runtime.password_file import read_password
 from sixfold.errors import CommandFailed
 from sixfold.mysql import client as mysql

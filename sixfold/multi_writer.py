@@ -11,7 +11,7 @@ from cluster.writer_group import INCOMPATIBLE_TABLES_MAX, MEMBERS_MAX, MEMBERS_M
 from launcher.data_directory import DeploymentSpec
 from proto import status_pb2 as pb
 from proto.instance_pb2 import CheckTablesReply, CheckTablesRequest
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import new_table
 from sixfold.errors import CommandFailed
 from volume.errors import VolumeError

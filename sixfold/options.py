@@ -8,14 +8,14 @@ from typing import Annotated, Final
 
 import typer
 
-from cluster.ports import BASE_PORT, CONTROL_PORT
+from cluster.routing.ports import BASE_PORT, CONTROL_PORT
 from launcher import pids
 from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import DataDirectory, DeploymentSpec, Stage
-from runtime.addresses import address_at
-from sixfold.control_client import ControlClient, ControlTarget
+from runtime.network.addresses import address_at
+from sixfold.connections.control_client import ControlClient, ControlTarget
+from sixfold.connections.names import check_cluster_exists, cluster_names, instance_names, snapshot_names
 from sixfold.errors import REPORTED_ERRORS, CommandFailed
-from sixfold.names import check_cluster_exists, cluster_names, instance_names, snapshot_names
 from sixfold.parsing.hosts import parse_address
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME

@@ -4,7 +4,7 @@ from cluster.engine import EngineName, Login, parse_engine_name
 from launcher import pids
 from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from sixfold.cluster_status import ask_instances, status_of
 from sixfold.display.region_status import is_secondary
 from sixfold.engines import login_of

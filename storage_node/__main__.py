@@ -10,13 +10,13 @@ from typing import Final
 
 from clients.pki import with_tls_renewal
 from runtime import logs
-from runtime.addresses import address_argument, host_and_port
 from runtime.clock import RealClock
 from runtime.deployment import add_deployment_option
-from runtime.disk import RealDisk, locked_directory
 from runtime.encryption.master_key import add_encryption_option, load_data_key
+from runtime.files.disk import RealDisk, locked_directory
 from runtime.lifecycle import run
 from runtime.metrics import serve_metrics
+from runtime.network.addresses import address_argument, host_and_port
 from runtime.objects.keyring import Keyring
 from runtime.rpc.local_users import OwnersOnly
 from runtime.rpc.socket_transport import SocketTransport
@@ -25,7 +25,7 @@ from storage_node.encryption import disk_for
 from storage_node.metrics import registry_of
 from storage_node.native_append import native_append
 from storage_node.node import StorageNode
-from storage_node.server import StorageService
+from storage_node.rpc.server import StorageService
 from volume.errors import VolumeError
 
 RESTART: Final = 4

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
-from runtime.disk import Disk
 from runtime.encryption.ciphers import Key
 from runtime.encryption.encrypted_disk import EncryptedDisk, check_key
-from storage_node.manifest import MANIFEST
+from runtime.files.disk import Disk
+from storage_node.store.manifest import MANIFEST
 
 
 def disk_for(bare: Disk, key: Key | None) -> Disk:

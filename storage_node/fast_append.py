@@ -9,12 +9,12 @@ import errno
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple, Protocol
 
-from runtime.disk import File
+from runtime.files.disk import File
 from runtime.rpc.transport import Stream
-from storage_node.bulk_file import BULK_FRAME_BYTES
-from storage_node.flusher import Flusher
-from storage_node.segment_host import SegmentHost
-from storage_node.segment_store import SegmentStore
+from storage_node.log.bulk_file import BULK_FRAME_BYTES
+from storage_node.store.flusher import Flusher
+from storage_node.store.segment_host import SegmentHost
+from storage_node.store.segment_store import SegmentStore
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
 from volume.limits import KIB
 

@@ -6,7 +6,7 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from runtime.metrics import memory_metrics
-from storage_node.compactor import backlog_of
+from storage_node.compaction.compactor import backlog_of
 from storage_node.node import StorageNode
 
 

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from typing import cast
 
-from runtime.disk import QUICK_SYNC_S
 from runtime.fast_path import LoopMonitor
+from runtime.files.disk import QUICK_SYNC_S
 from runtime.rpc.socket_stream import SocketStream
 from storage_node.fast_append import AppendGrant, AppendReport, RunAppend
 

@@ -11,28 +11,28 @@ import random
 from typing import Final
 
 from runtime.clock import LONG_IDLE_TICK_S, Clock, until_tick
-from runtime.disk import Disk
+from runtime.files.disk import Disk
 from runtime.logs import get_logger
 from runtime.objects.keyring import Keyring
 from runtime.rpc.transport import Transport
 from runtime.uninterrupted import uninterruptible
-from storage_node import layer_changes
-from storage_node.backup_reads import BackupReads
-from storage_node.compactor import Compactor
+from storage_node.compaction.compactor import Compactor
 from storage_node.fast_append import FastAppend, RunAppend
-from storage_node.fetching import LayerFetcher
-from storage_node.flusher import Flusher
-from storage_node.forking import SegmentOrigin, prepare_source
-from storage_node.gossip import Gossip
-from storage_node.hot_log import SegmentKey
-from storage_node.leases import Leases
-from storage_node.manifest import MANIFEST, clear_folder
-from storage_node.restoring import Restorer
-from storage_node.scrub import Scrubber
+from storage_node.log.hot_log import SegmentKey
+from storage_node.repair.gossip import Gossip
+from storage_node.repair.scrub import Scrubber
+from storage_node.restore.backup_reads import BackupReads
+from storage_node.restore.fetching import LayerFetcher
+from storage_node.restore.restoring import Restorer
 from storage_node.segment.condition import SegmentHealth
-from storage_node.segment_host import SegmentHost
-from storage_node.segment_store import SegmentStore
-from storage_node.volume_retention import VolumeRetention
+from storage_node.store import layer_changes
+from storage_node.store.flusher import Flusher
+from storage_node.store.forking import SegmentOrigin, prepare_source
+from storage_node.store.leases import Leases
+from storage_node.store.manifest import MANIFEST, clear_folder
+from storage_node.store.segment_host import SegmentHost
+from storage_node.store.segment_store import SegmentStore
+from storage_node.store.volume_retention import VolumeRetention
 from volume.errors import CorruptRecord, InvalidRequest, SegmentFailed, StaleMembership
 from volume.frame import FrameHeader
 from volume.ids import Epoch, GroupId, Lsn, SegmentId, VolumeId

@@ -16,7 +16,7 @@ from api.console.state import state
 from api.console.tables import list_tables, read_table
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from cluster.roles import CHANGES, Action
+from cluster.security.roles import CHANGES, Action
 from proto import clusters_pb2
 from proto import control_pb2 as pb
 from runtime import logs

@@ -13,7 +13,7 @@ from typing import Any, Final
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid
 from launcher.data_directory import DataDirectory
-from runtime import linux
+from runtime.system import linux
 
 RUN_S_MAX: Final = 110
 """The page waits two minutes for a response."""

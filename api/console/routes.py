@@ -22,9 +22,9 @@ from api.console.actions import perform
 from api.console.sessions import CODE_S, SESSION_S, ConsoleSession, ConsoleSessions
 from api.control_client import Caller, ControlClient
 from api.errors import ApiError, invalid
-from cluster.roles import Principal
+from cluster.security.roles import Principal
 from runtime import logs
-from runtime.aws_signature import BadSignature, SignatureScope
+from runtime.aws.signature import BadSignature, SignatureScope
 from volume.errors import DeadlineExceeded, LsnCollected, NotAllowed, PeerUnavailable, VolumeError
 from volume.ids import MAIN_VOLUME
 

@@ -10,7 +10,7 @@ import hashlib
 import secrets
 from typing import Final, NamedTuple
 
-from cluster.roles import ROOT_KEY_PRINCIPAL, Principal
+from cluster.security.roles import ROOT_KEY_PRINCIPAL, Principal
 
 CODE_S: Final = 120
 SESSION_S: Final = 12 * 3600

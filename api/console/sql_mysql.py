@@ -11,7 +11,7 @@ import aiomysql
 from api.console.sql_output import ROLLED_BACK, SqlOutput
 from api.mysql_tls import with_tls_if_required
 from cluster.engine import Login
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 
 _CANCEL_S_MAX: Final = 2.0
 _ROWS_PER_TURN: Final = 200

@@ -11,7 +11,7 @@ from psycopg.pq.abc import PGresult
 
 from api.console.sql_output import ROLLED_BACK, RUN_S_MAX, SqlOutput, StatementResult
 from cluster.engine import Login
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 
 _CANCEL_S_MAX: Final = 2.0
 _ROWS_PER_TURN: Final = 200

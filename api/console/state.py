@@ -12,7 +12,7 @@ from api.control_client import ControlClient
 from api.errors import ApiError
 from api.resume import is_resuming
 from clients.as_json import json_object
-from cluster.roles import Action, Principal, is_allowed
+from cluster.security.roles import Action, Principal, is_allowed
 from proto import clusters_pb2
 from proto import control_pb2 as pb
 from proto.status_pb2 import ClusterStatus

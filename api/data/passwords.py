@@ -4,7 +4,7 @@ import hashlib
 import hmac
 import math
 
-from cluster.passwords import is_scram_of
+from cluster.security.passwords import is_scram_of
 
 
 def matches(user: str, password: str, stored: str) -> bool:

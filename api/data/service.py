@@ -14,10 +14,10 @@ from api.data.results import MAX_JSON_BYTES, MAX_RESULT_BYTES, Result, Rows
 from api.data.session import DataSession
 from api.data.target import CallTarget, find_target
 from api.errors import ApiError, bad_request
-from api.json_protocol import read_json
+from api.protocols.json_protocol import read_json
 from api.records import Fields
-from cluster.roles import Action
-from runtime.aws_signature import SignatureScope
+from cluster.security.roles import Action
+from runtime.aws.signature import SignatureScope
 from volume.errors import NotAllowed, VolumeError
 
 _STATUS: Final = {

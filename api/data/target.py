@@ -14,7 +14,7 @@ from api.records import ApiRecord, Fields, get_records
 from api.resume import is_resuming, resume
 from api.secretsmanager.store import find_secret
 from cluster.engine import Login
-from cluster.roles import Action, is_allowed
+from cluster.security.roles import Action, is_allowed
 from proto import clusters_pb2 as pb
 
 

@@ -9,19 +9,19 @@ from base64 import b32encode
 from typing import Final
 
 from api.control_client import ControlClient
-from api.rds.engines import ENGINES, family_of
+from api.rds.engine.engines import ENGINES, family_of
+from api.rds.engine.upgrades import is_upgrading
+from api.rds.engine.versions import running_series, version_of
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.serverless import SCALING, scaling_of
-from api.rds.upgrades import is_upgrading
-from api.rds.versions import running_series, version_of
 from api.records import Fields
 from api.resume import is_resuming
-from cluster.aurora_versions import RUNS_AS
 from cluster.engine import EngineName, Login
+from cluster.engines.aurora_versions import RUNS_AS
 from cluster.phase import PAUSED_PHASES, STOPPED_PHASES, Flags, Phase, phase_of
-from cluster.protection import PROTECTION
+from cluster.security.protection import PROTECTION
 from proto import clusters_pb2 as pb
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 
 DAY_S: Final = 86_400
 BACKUP_WINDOW: Final = "03:00-03:30"

@@ -1,4 +1,4 @@
-"""Dispatches an action to its function in any module of this package: CreateDBCluster to
+"""Dispatches an action to its function in any module below this package: CreateDBCluster to
 `create_db_cluster`.
 """
 
@@ -15,15 +15,15 @@ from starlette.responses import Response
 
 from api.control_client import ControlClient
 from api.errors import ApiError
-from api.rds.empty_lists import empty_lists
-from api.rds.idempotency import Operation, created_earlier
-from api.rds.model import CODEC
-from api.rds.published import with_published_hosts
-from api.rds.unsupported import check_supported
+from api.rds.protocol.empty_lists import empty_lists
+from api.rds.protocol.idempotency import Operation, created_earlier
+from api.rds.protocol.model import CODEC
+from api.rds.protocol.published import with_published_hosts
+from api.rds.protocol.unsupported import check_supported
 from api.records import INVOCATION_ID, Fields, despite_conflicts
-from cluster.roles import Action
+from cluster.security.roles import Action
 from runtime import logs
-from runtime.aws_signature import SignatureScope
+from runtime.aws.signature import SignatureScope
 
 log = logs.get_logger("api")
 
@@ -33,8 +33,8 @@ _ID_LENGTH_MAX: Final = 64
 def _operations() -> dict[str, Operation]:
     actions = {xform_name(action): action for action in CODEC.model.operation_names}
     found = empty_lists()
-    for each in pkgutil.iter_modules([str(Path(__file__).parent)]):
-        module = importlib.import_module(f"{__package__}.{each.name}")
+    for each in pkgutil.walk_packages([str(Path(__file__).parent)], f"{__package__}."):
+        module = importlib.import_module(each.name)
         for name, function in inspect.getmembers(module, inspect.iscoroutinefunction):
             if name in actions:
                 found[actions[name]] = function

@@ -8,7 +8,7 @@ from api.control_client import ControlClient
 from api.errors import ApiError, invalid
 from api.rds.descriptions import zones_of
 from api.rds.inventory import Inventory, read_inventory
-from api.rds.listing import paged
+from api.rds.protocol.listing import paged
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, pick, put_records
 

@@ -9,11 +9,11 @@ from starlette.responses import JSONResponse, Response
 
 from api.control_client import ControlClient
 from api.errors import ApiError
-from api.json_protocol import read_json
+from api.protocols.json_protocol import read_json
 from api.records import despite_conflicts
 from api.secretsmanager import listing, rotation, secrets, versions
-from cluster.roles import Action
-from runtime.aws_signature import SignatureScope
+from cluster.security.roles import Action
+from runtime.aws.signature import SignatureScope
 
 OPERATIONS: Final = {
     each.__name__.title().replace("_", ""): each

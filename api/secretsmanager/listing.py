@@ -9,7 +9,7 @@ from api.errors import ApiError
 from api.records import Fields, pick
 from api.secretsmanager.store import all_secrets, existing_secret, invalid_parameter, live_secret
 from api.secretsmanager.versions import value_of
-from cluster.secret_versions import versions_of
+from cluster.security.secret_versions import versions_of
 
 Item = TypeVar("Item")
 

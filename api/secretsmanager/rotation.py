@@ -7,16 +7,16 @@ from dataclasses import replace
 from typing import Final
 
 from api.control_client import ControlClient
-from api.rds.failover import wait_until
+from api.rds.cluster.failover import wait_until
+from api.rds.cluster.regions import HAS_PRIMARYS_PASSWORDS, is_secondary
 from api.rds.inventory import read_inventory
-from api.rds.regions import HAS_PRIMARYS_PASSWORDS, is_secondary
 from api.records import ApiRecord, Fields, pick, put_records
 from api.schedules import schedule_record, with_schedule
 from api.secretsmanager.store import invalid_parameter, invalid_request, live_secret
 from api.secretsmanager.versions import version_id_in
-from cluster.schedule_expressions import next_time_s
-from cluster.schedules import Job, Schedule
-from cluster.secret_versions import PASSWORD_BYTES, versions_of, with_password
+from cluster.scheduling.expressions import next_time_s
+from cluster.scheduling.schedules import Job, Schedule
+from cluster.security.secret_versions import PASSWORD_BYTES, versions_of, with_password
 from proto import clusters_pb2 as pb
 from volume.errors import InvalidRequest
 

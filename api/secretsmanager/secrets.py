@@ -20,7 +20,7 @@ from api.secretsmanager.store import (
     save_secret,
 )
 from api.secretsmanager.versions import added_version, has_value, version_id_in
-from cluster.secret_versions import CURRENT, VALUES
+from cluster.security.secret_versions import CURRENT, VALUES
 
 _DAY_S: Final = 24 * 3600
 _ATTRIBUTES: Final = ("Description", "KmsKeyId", "Type")

@@ -1,4 +1,4 @@
-"""Finds and stores secrets. A secret is one API record with all its versions (cluster/secret_versions.py)."""
+"""Finds and stores secrets. A secret is one API record with all its versions (cluster/security/secret_versions.py)."""
 
 import re
 import time

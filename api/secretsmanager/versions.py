@@ -9,7 +9,7 @@ from api.control_client import ControlClient
 from api.errors import ApiError
 from api.records import Fields, pick
 from api.secretsmanager.store import check_unmanaged, invalid_parameter, live_secret, save_secret
-from cluster.secret_versions import CURRENT, VALUES, versions_of, with_stage, with_version
+from cluster.security.secret_versions import CURRENT, VALUES, versions_of, with_stage, with_version
 
 _STAGES_MAX: Final = 20
 

@@ -6,7 +6,7 @@ from typing import Any, Final
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 
-from cluster.roles import METHODS, TOKEN, Action
+from cluster.security.roles import METHODS, TOKEN, Action
 from control_plane.state.legacy_records import IMPORT_PREFIXES, OF_ADMINISTRATORS, SECRET_PREFIXES
 from proto.clusters_pb2 import DESCRIPTOR, GetRecordsRequest
 from proto.control_pb2 import ScrubRequest

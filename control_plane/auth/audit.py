@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, Metric
 
-from cluster.roles import Principal
+from cluster.security.roles import Principal
 from control_plane.metadata.metadata import Metadata
 from control_plane.state.audit_entries import ENTRIES_MAX, AuditCategory, AuditEntry, printable, with_entries
 from runtime.clock import Clock

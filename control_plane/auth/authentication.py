@@ -4,7 +4,7 @@ import pwd
 from functools import cache
 from typing import Final
 
-from cluster.roles import AccessRole, Principal
+from cluster.security.roles import AccessRole, Principal
 from control_plane.state.access_tokens import principal_of
 from control_plane.state.state import State
 from runtime.rpc.callers import Caller

@@ -4,7 +4,7 @@ from functools import partial
 from typing import Final
 
 from clients.access import RIGHTS
-from cluster.roles import CHANGES, REPEATED, ROOT_KEY_PRINCIPAL, Principal, denial_reason, is_allowed
+from cluster.security.roles import CHANGES, REPEATED, ROOT_KEY_PRINCIPAL, Principal, denial_reason, is_allowed
 from control_plane.auth.actions import action_of, describe_request, short_name
 from control_plane.auth.audit import AuditedRequest, AuditLog
 from control_plane.auth.authentication import authenticate

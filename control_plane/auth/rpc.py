@@ -4,7 +4,7 @@ import secrets
 from collections.abc import Callable
 from dataclasses import asdict, replace
 
-from cluster.roles import parse_role
+from cluster.security.roles import parse_role
 from control_plane.auth.audit import AuditLog
 from control_plane.metadata.metadata import Metadata
 from control_plane.state import access_tokens

@@ -20,8 +20,8 @@ from control_plane.backup.uploader import Uploader
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.deployment_clock import DeploymentClock
 from control_plane.probes.rpc_clients import RpcClients
-from control_plane.state.backups import BackupSchedule, backup_of, check_location, put_backup
-from control_plane.state.model import Backup
+from control_plane.state.models.core import Backup
+from control_plane.state.volumes.backups import BackupSchedule, backup_of, check_location, put_backup
 from control_plane.volumes.restore_points import RestorePointFinder
 from runtime.clock import Clock
 from runtime.logs import get_logger

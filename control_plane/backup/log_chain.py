@@ -16,9 +16,14 @@ from control_plane.backup.log_fetching import fetch_chunk, is_collected, known_e
 from control_plane.backup.log_positions import LogPositions
 from control_plane.backup.nodes import BackupNodes
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.backups import BackupSchedule, properties_of, used_since_us, volumes_to_back_up
 from control_plane.state.clock_history import ClockHistory
-from control_plane.state.model import Backup
+from control_plane.state.models.core import Backup
+from control_plane.state.volumes.backups import (
+    BackupSchedule,
+    properties_of,
+    used_since_us,
+    volumes_to_back_up,
+)
 from runtime.clock import Clock
 from runtime.logs import get_logger
 from volume.commit_stamps import wall_us

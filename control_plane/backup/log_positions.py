@@ -4,8 +4,8 @@ from contextlib import suppress
 
 from backup.contents import LogPosition
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.fork_points import ANY_TIME, Bound
-from control_plane.state.model import PlacedVolume
+from control_plane.state.models.core import PlacedVolume
+from control_plane.state.volumes.fork_points import ANY_TIME, Bound
 from control_plane.volumes.restore_points import RestorePointFinder
 from volume.errors import LsnCollected, VolumeBusy
 from volume.ids import LSN_ZERO, VolumeId

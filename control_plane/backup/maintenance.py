@@ -7,7 +7,7 @@ from backup.locks import release
 from backup.pruning import confirm_stored
 from backup.snapshots import with_scheduled_snapshot, without_expired_snapshots
 from backup.verification import BackupVerifier
-from cluster.schedules import SnapshotRetention
+from cluster.scheduling.schedules import SnapshotRetention
 from control_plane.backup.uploader import Uploader
 from runtime.clock import Clock
 from volume.errors import VolumeBusy, VolumeError

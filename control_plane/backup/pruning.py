@@ -9,8 +9,8 @@ from backup.retention import trimmed
 from backup.snapshots import with_snapshot
 from control_plane.backup.log_chain import BackupContext
 from control_plane.backup.uploader import Uploader
-from control_plane.state.backups import snapshots_to_back_up
-from control_plane.state.model import PlacedVolume
+from control_plane.state.models.core import PlacedVolume
+from control_plane.state.volumes.backups import snapshots_to_back_up
 from runtime.logs import get_logger
 from runtime.loops import run_loop
 

@@ -20,7 +20,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.fan_out import gather_responses
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
-from control_plane.state.model import (
+from control_plane.state.models.core import (
     Group,
     NodeId,
     PlacedVolume,

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from control_plane.backup.restore_controller import RestoreController
-from control_plane.state.model import NodeReport, RestoreSpec, RestoreState
+from control_plane.state.models.core import NodeReport, RestoreSpec, RestoreState
 from control_plane.state.rules import check_name
 from control_plane.state.state import State
 from control_plane.volumes.restore_rules import restore_of

@@ -9,8 +9,8 @@ from backup.restore_plan import earliest_us
 from control_plane.backup.controller import BackupController
 from control_plane.backup.schedule_status import schedule_metrics, schedule_status
 from control_plane.backup.uploader import Uploader
-from control_plane.state.backups import backup_of
-from control_plane.state.model import WriterTerm
+from control_plane.state.models.core import WriterTerm
+from control_plane.state.volumes.backups import backup_of
 from proto import archive_pb2 as pb
 from runtime.objects.access import ObjectStoreAccess
 from runtime.uninterrupted import uninterrupted

@@ -5,10 +5,10 @@ from collections.abc import Iterator, Mapping
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from backup.snapshots import scheduled_snapshots
-from cluster.schedules import Job
+from cluster.scheduling.schedules import Job
 from control_plane.backup.uploader import Uploader
-from control_plane.state.backups import backup_schedule
 from control_plane.state.state import State
+from control_plane.state.volumes.backups import backup_schedule
 from proto import archive_pb2 as pb
 
 

@@ -8,9 +8,9 @@ from backup.restore_plan import plan_restore
 from backup.store import BackupStore
 from backup.takeover import period_that_keeps_all_s, taken_over
 from control_plane.backup.log_chain import BackupContext
-from control_plane.state.backups import backup_of, properties_of, put_backup
-from control_plane.state.model import Backup
+from control_plane.state.models.core import Backup
 from control_plane.state.state import State
+from control_plane.state.volumes.backups import backup_of, properties_of, put_backup
 from control_plane.volumes.restore_rules import restore_of
 from runtime.logs import get_logger
 from volume.commit_stamps import JUMP_S, wall_us

@@ -14,8 +14,8 @@ from backup.contents import BackupIndex, BaseBackupEntry, LogPosition, Span
 from backup.store import BackupStore
 from control_plane.backup.base_backup import BaseCopier
 from control_plane.backup.log_chain import BackupContext, ChainEnd, LogChain
-from control_plane.state.backups import record_backed_up, volumes_to_back_up
-from control_plane.state.model import Backup
+from control_plane.state.models.core import Backup
+from control_plane.state.volumes.backups import record_backed_up, volumes_to_back_up
 from runtime.logs import get_logger
 from runtime.loops import Signal, run_loop
 from volume.errors import LsnCollected, VolumeBusy, VolumeError

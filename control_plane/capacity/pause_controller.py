@@ -19,7 +19,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.health import answers
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
-from control_plane.state.model import InstanceReport
+from control_plane.state.models.core import InstanceReport
 from control_plane.state.state import State
 from launcher.data_directory import DataDirectoryError
 from runtime.clock import LONG_IDLE_TICK_S, Clock, until_tick

@@ -11,7 +11,7 @@ from control_plane.clusters import capacity_rules
 from control_plane.clusters.controller import ClusterController
 from control_plane.metadata.metadata import Metadata
 from control_plane.routing.gateway_registry import GatewayRegistry
-from control_plane.state.cluster_specs import check_not_stopped
+from control_plane.state.clusters.cluster_specs import check_not_stopped
 from control_plane.state.state import State
 from proto import capacity_pb2 as pb
 from proto.status_pb2 import ClusterStatus

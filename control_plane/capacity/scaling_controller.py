@@ -12,7 +12,7 @@ from control_plane.machines.operations import start_instance
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
-from control_plane.state.model import ClusterSpec, Instance, InstanceReport
+from control_plane.state.models.core import ClusterSpec, Instance, InstanceReport
 from control_plane.state.state import State
 from launcher.data_directory import DataDirectoryError
 from runtime.clock import Clock

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from cluster.capacity import DRAIN_S_MAX, Load, Scaling
-from control_plane.state.cluster_specs import change_instance
+from control_plane.state.clusters.cluster_specs import change_instance
 from control_plane.state.rules import change_spec
 from control_plane.state.state import State
 from volume.errors import InvalidRequest

@@ -13,14 +13,14 @@ from cluster.capacity import (
     Scaling,
     check_capacity,
 )
-from cluster.endpoint import WRITER_ENDPOINT
 from cluster.engine import EngineName
 from cluster.phase import Transition
-from control_plane.state.cluster_specs import change_instance
-from control_plane.state.model import InstanceReport
+from cluster.routing.endpoint import WRITER_ENDPOINT
+from control_plane.state.clusters.cluster_specs import change_instance
+from control_plane.state.clusters.upgrades import is_upgrading
+from control_plane.state.models.core import InstanceReport
 from control_plane.state.rules import change_spec, transition
 from control_plane.state.state import State
-from control_plane.state.upgrades import is_upgrading
 from volume.errors import InvalidRequest
 
 _WHO_MAX: Final = 200

@@ -12,7 +12,8 @@ from control_plane.clusters.lifecycle import Clusters
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.deployment_clock import DeploymentClock
-from control_plane.state import cluster_specs, rules
+from control_plane.state import rules
+from control_plane.state.clusters import cluster_specs
 from control_plane.state.state import Rule, State
 from launcher.data_directory import DataDirectoryError
 from runtime.clock import LONG_IDLE_TICK_S, until_tick

@@ -1,8 +1,8 @@
 """Decides whether and when a cluster or snapshot is deleted. Every deletion starts here. Pure."""
 
 from cluster.phase import Phase, Transition
-from cluster.protection import check_unprotected
-from control_plane.state.imports import check_no_import
+from cluster.security.protection import check_unprotected
+from control_plane.state.clusters.imports import check_no_import
 from control_plane.state.rules import check_no_regions, transition
 from control_plane.state.state import State
 

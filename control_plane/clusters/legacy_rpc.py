@@ -5,14 +5,19 @@ Each one translates its request for the operation that `Clusters` uses, and keep
 
 from dataclasses import replace
 
-from cluster.endpoint import SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint, parse_balancing_policy
+from cluster.routing.endpoint import (
+    SAME_PORT_READER_ENDPOINT,
+    WRITER_ENDPOINT,
+    Endpoint,
+    parse_balancing_policy,
+)
 from control_plane.clusters.rpc import ClusterHandlers
 from control_plane.clusters.volume_rpc import bound_of, moment_of
 from control_plane.routing.custom_endpoints import put_custom
 from control_plane.state import rules
-from control_plane.state.cluster_specs import check_not_idle, check_tier
-from control_plane.state.machine_model import LOOPBACK
-from control_plane.state.model import Instance
+from control_plane.state.clusters.cluster_specs import check_not_idle, check_tier
+from control_plane.state.models.core import Instance
+from control_plane.state.models.machines import LOOPBACK
 from control_plane.state.state import State
 from proto import control_pb2 as pb
 from proto.clusters_pb2 import MakeClusterRequest, MakeInstanceRequest

@@ -26,13 +26,13 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.routing_table import RoutingTable
 from control_plane.state import rules
-from control_plane.state.backups import needed_by_backups
-from control_plane.state.fork_points import ANY_LSN, Bound, RestorePoint
-from control_plane.state.model import WriterTerm
-from control_plane.state.networks import inherit_networks
-from control_plane.state.retention import is_pending
+from control_plane.state.clusters.networks import inherit_networks
+from control_plane.state.models.core import WriterTerm
 from control_plane.state.rules import check_name_unused, rename
 from control_plane.state.state import Rule, State, unchanged
+from control_plane.state.volumes.backups import needed_by_backups
+from control_plane.state.volumes.fork_points import ANY_LSN, Bound, RestorePoint
+from control_plane.state.volumes.retention import is_pending
 from control_plane.volumes.forks import Forks, format_restore_point
 from control_plane.volumes.restore_rules import assign_name
 from runtime.clock import LONG_IDLE_TICK_S, Clock, until_tick

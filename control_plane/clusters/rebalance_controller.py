@@ -14,8 +14,8 @@ from control_plane.machines.process_rules import hold
 from control_plane.machines.rebalance_rules import instances_to_move, move_instance, rebalance
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.machine_model import ProcessOverride
-from control_plane.state.model import Instance
+from control_plane.state.models.core import Instance
+from control_plane.state.models.machines import ProcessOverride
 from control_plane.state.state import State
 from runtime.clock import Clock
 from runtime.logs import get_logger

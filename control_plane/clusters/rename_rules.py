@@ -7,12 +7,12 @@ from dataclasses import replace
 
 from cluster import volume_names
 from control_plane.state import rules
-from control_plane.state.backups import backup_of
-from control_plane.state.cluster_specs import check_cluster, check_instance_name
-from control_plane.state.retention import is_pending
+from control_plane.state.clusters.cluster_specs import check_cluster, check_instance_name
+from control_plane.state.clusters.upgrades import has_work, upgrade_of
 from control_plane.state.rules import check_no_regions
 from control_plane.state.state import State
-from control_plane.state.upgrades import has_work, upgrade_of
+from control_plane.state.volumes.backups import backup_of
+from control_plane.state.volumes.retention import is_pending
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 

@@ -5,20 +5,20 @@ from collections.abc import Iterable, Iterator
 
 from clients.capacity import capacity_message, scaling_message
 from clients.instance import software_message
-from cluster.endpoint import (
+from cluster.routing.endpoint import (
     BUILT_IN_ENDPOINTS,
     READER_ENDPOINT,
     SAME_PORT_READER_ENDPOINT,
     WRITER_ENDPOINT,
     Target,
 )
-from cluster.parameters import ClusterParameters, canonical_name
+from cluster.settings.parameters import ClusterParameters, canonical_name
 from control_plane.probes.node_poller import NodePoller
-from control_plane.state.history_starts import readable_samples
-from control_plane.state.model import Instance, InstanceReport, SegmentReport
-from control_plane.state.retention import forkable_from, time_of
-from control_plane.state.software import known_version
+from control_plane.state.clusters.software import known_version
+from control_plane.state.models.core import Instance, InstanceReport, SegmentReport
 from control_plane.state.state import State, VolumeRecord
+from control_plane.state.volumes.history_starts import readable_samples
+from control_plane.state.volumes.retention import forkable_from, time_of
 from control_plane.status.upgrade_status import upgrade_status
 from proto import clusters_pb2 as pb
 from volume.ids import VolumeId

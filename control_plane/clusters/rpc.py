@@ -7,11 +7,11 @@ from dataclasses import asdict
 from clients.capacity import capacity_from
 from clients.instance import import_from, import_message, software_from
 from cluster.capacity import check_capacity
-from cluster.endpoint import WRITER_ENDPOINT, Endpoint, parse_balancing_policy
 from cluster.engine import EngineName, parse_engine_name
-from cluster.parameters import NO_PARAMETERS, ClusterParameters, new_admin, validate_settings
-from cluster.passwords import SALT_BYTES
-from cluster.software import Software, check_software, parse_version
+from cluster.engines.software import Software, check_software, parse_version
+from cluster.routing.endpoint import WRITER_ENDPOINT, Endpoint, parse_balancing_policy
+from cluster.security.passwords import SALT_BYTES
+from cluster.settings.parameters import NO_PARAMETERS, ClusterParameters, new_admin, validate_settings
 from control_plane.clusters import capacity_rules
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
@@ -26,19 +26,20 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.custom_endpoints import check_custom, put_custom
-from control_plane.state import aurora, clones, cluster_specs, rules
-from control_plane.state.fork_points import RestorePoint
-from control_plane.state.imports import set_import
+from control_plane.state import rules
+from control_plane.state.clusters import aurora, clones, cluster_specs
+from control_plane.state.clusters.imports import set_import
+from control_plane.state.clusters.software import request_software
+from control_plane.state.clusters.upgrades import is_upgrading
 from control_plane.state.legacy_records import put_client_records, records_for_clients
-from control_plane.state.model import ApiRecord, Instance, WriterTerm
-from control_plane.state.software import request_software
+from control_plane.state.models.core import ApiRecord, Instance, WriterTerm
 from control_plane.state.state import Rule, State
-from control_plane.state.upgrades import is_upgrading
+from control_plane.state.volumes.fork_points import RestorePoint
 from proto import clusters_pb2 as pb
 from proto.control_pb2 import BacktrackReply
 from proto.instance_pb2 import FetchReply
-from runtime.addresses import host_and_port
 from runtime.clock import Clock
+from runtime.network.addresses import host_and_port
 from runtime.uninterrupted import uninterrupted
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME

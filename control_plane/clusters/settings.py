@@ -6,16 +6,17 @@ from dataclasses import replace
 from clients.capacity import capacity_from, scaling_from
 from clients.instance import import_from, software_from
 from cluster.engine import EngineName
-from cluster.networks import parse_networks
-from cluster.parameters import ClusterParameters, canonical_name, new_admin, validate_settings
-from cluster.passwords import SALT_BYTES
-from cluster.schedules import Schedule, check_schedule
+from cluster.routing.networks import parse_networks
+from cluster.scheduling.schedules import Schedule, check_schedule
+from cluster.security.passwords import SALT_BYTES
+from cluster.settings.parameters import ClusterParameters, canonical_name, new_admin, validate_settings
 from control_plane.clusters import capacity_rules
-from control_plane.state import aurora, cluster_specs, rules
-from control_plane.state.backups import backup_schedule, set_backup_schedule
-from control_plane.state.imports import set_import
-from control_plane.state.software import request_software
+from control_plane.state import rules
+from control_plane.state.clusters import aurora, cluster_specs
+from control_plane.state.clusters.imports import set_import
+from control_plane.state.clusters.software import request_software
 from control_plane.state.state import State
+from control_plane.state.volumes.backups import backup_schedule, set_backup_schedule
 from proto import clusters_pb2 as pb
 from volume.errors import InvalidRequest
 

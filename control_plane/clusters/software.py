@@ -3,9 +3,9 @@
 import asyncio
 from collections.abc import Iterable
 
-from cluster.software import Download, Software
+from cluster.engines.software import Download, Software
 from control_plane.probes.rpc_clients import RpcClients
-from control_plane.state.model import Instance
+from control_plane.state.models.core import Instance
 from volume.errors import VolumeError
 
 

@@ -7,13 +7,13 @@ from control_plane.clusters.lifecycle import Clusters
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.state import rules
-from control_plane.state.cluster_specs import check_not_idle
-from control_plane.state.fork_points import ANY_LSN, ANY_TIME, Bound, RestorePoint
-from control_plane.state.history_starts import readable_samples
-from control_plane.state.imports import check_no_import
-from control_plane.state.model import PlacedVolume, SegmentReport
-from control_plane.state.regions import check_backtrack_allowed
-from control_plane.state.retention import VdlSample, forkable_from, time_of
+from control_plane.state.clusters.cluster_specs import check_not_idle
+from control_plane.state.clusters.imports import check_no_import
+from control_plane.state.clusters.regions import check_backtrack_allowed
+from control_plane.state.models.core import PlacedVolume, SegmentReport
+from control_plane.state.volumes.fork_points import ANY_LSN, ANY_TIME, Bound, RestorePoint
+from control_plane.state.volumes.history_starts import readable_samples
+from control_plane.state.volumes.retention import VdlSample, forkable_from, time_of
 from proto import control_pb2 as pb
 from runtime.uninterrupted import uninterrupted
 from volume.ids import MAIN_VOLUME, Lsn

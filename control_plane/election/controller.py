@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Final
 
-from cluster.ports import ETCD_PORT
+from cluster.routing.ports import ETCD_PORT
 from control_plane.election import rules as election_rules
 from control_plane.election.leadership import Leadership
 from control_plane.metadata.metadata import Metadata

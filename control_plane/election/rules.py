@@ -11,9 +11,9 @@ Pure.
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
-from cluster.ports import CONTROL_PORT, ETCD_PEER_PORT
-from control_plane.state.etcd_model import ETCD_MEMBERS, EtcdMember, EtcdMemberRecord
-from control_plane.state.machine_model import Machine
+from cluster.routing.ports import CONTROL_PORT, ETCD_PEER_PORT
+from control_plane.state.models.etcd import ETCD_MEMBERS, EtcdMember, EtcdMemberRecord
+from control_plane.state.models.machines import Machine
 from control_plane.state.state import State
 
 

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from runtime.addresses import host_and_port
 from runtime.loops import cancel_and_wait
+from runtime.network.addresses import host_and_port
 from runtime.rpc.admission import caller_at
 from runtime.rpc.pending_connections import PendingConnections
 from runtime.rpc.pipe import PipeEnd

@@ -29,11 +29,12 @@ from control_plane.probes.instance_watch import InstanceWatch
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.routing_table import RoutingTable
-from control_plane.state import rules, upgrades
-from control_plane.state.aurora import assignment_for
-from control_plane.state.cluster_specs import assignment_of, change_instance
-from control_plane.state.model import Instance, WriterTerm
-from control_plane.state.software import record_release
+from control_plane.state import rules
+from control_plane.state.clusters import upgrades
+from control_plane.state.clusters.aurora import assignment_for
+from control_plane.state.clusters.cluster_specs import assignment_of, change_instance
+from control_plane.state.clusters.software import record_release
+from control_plane.state.models.core import Instance, WriterTerm
 from control_plane.state.state import State
 from launcher.data_directory import DataDirectoryError
 from runtime.clock import Clock, until_tick

@@ -4,13 +4,13 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from cluster.endpoint import Target
 from cluster.processes import DesiredState, ProcessStatus
+from cluster.routing.endpoint import Target
 from control_plane.failover.lease_check import LeaseStatus
 from control_plane.failover.rules import Candidate, Liveness
 from control_plane.machines.registry import MachineRegistry
 from control_plane.probes.instance_watch import InstanceWatch, PollResult
-from control_plane.state.model import Instance, InstanceReport
+from control_plane.state.models.core import Instance, InstanceReport
 from runtime.clock import Clock
 
 _FROZEN_S: Final = 1.5

@@ -13,7 +13,7 @@ from typing import Final
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.fan_out import gather_responses
 from control_plane.probes.rpc_clients import RpcClients
-from control_plane.state.model import NodeReport, PlacedVolume, SegmentReport
+from control_plane.state.models.core import NodeReport, PlacedVolume, SegmentReport
 from volume.ids import GroupId
 from volume.quorum import READ_QUORUM
 

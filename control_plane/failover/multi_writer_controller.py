@@ -12,7 +12,7 @@ from functools import partial
 
 from cluster import volume_names
 from cluster.assignment import Assignment
-from cluster.endpoint import Target
+from cluster.routing.endpoint import Target
 from cluster.writer_group import GroupAssignment, GroupBootstrap, MemberState, Peer, majority_of
 from control_plane.failover.instance_health import InstanceHealth
 from control_plane.failover.multi_writer_rules import (
@@ -31,12 +31,13 @@ from control_plane.probes.instance_watch import InstanceWatch
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.routing_table import RoutingTable
-from control_plane.state import multi_writer, rules
-from control_plane.state.aurora import assignment_for
-from control_plane.state.cluster_specs import assignment_of
-from control_plane.state.fork_points import Bound, RestorePoint
-from control_plane.state.model import GroupMember, Instance, WriterTerm
+from control_plane.state import rules
+from control_plane.state.clusters import multi_writer
+from control_plane.state.clusters.aurora import assignment_for
+from control_plane.state.clusters.cluster_specs import assignment_of
+from control_plane.state.models.core import GroupMember, Instance, WriterTerm
 from control_plane.state.state import State
+from control_plane.state.volumes.fork_points import Bound, RestorePoint
 from control_plane.volumes.forks import Forks, format_restore_point
 from launcher.data_directory import DataDirectoryError
 from runtime.clock import Clock, until_tick

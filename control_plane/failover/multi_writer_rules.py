@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from cluster.writer_group import GroupBootstrap, MemberState
-from control_plane.state.model import GroupMember, WriterGroup
+from control_plane.state.models.core import GroupMember, WriterGroup
 
 COPY_PAUSE_S: Final = 600.0
 """A member that cannot join even with a new copy retries for this long before it gets another."""

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 from clients.address_claims import claim_addresses
-from cluster.ports import CONTROL_PORT
+from cluster.routing.ports import CONTROL_PORT
 from control_plane.metadata.metadata import Metadata
 from launcher.conflict_files import ConflictFiles
 from runtime.clock import Clock, until_tick

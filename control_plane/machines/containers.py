@@ -8,19 +8,19 @@ from dataclasses import replace
 from itertools import count
 from typing import Final
 
-from cluster.endpoint import READER_ENDPOINT, Endpoint
 from cluster.processes import DesiredState
+from cluster.routing.endpoint import READER_ENDPOINT, Endpoint
 from control_plane.machines.placement_rules import machine_for
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.machine_model import Machine
-from control_plane.state.model import Instance
+from control_plane.state.models.core import Instance
+from control_plane.state.models.machines import Machine
 from control_plane.state.state import State
 from launcher.data_directory import ProcessSpec
 from proto import control_pb2 as pb
 from proto.machines_pb2 import ReportRequest, Running
-from runtime.addresses import host_and_port
 from runtime.clock import Clock
+from runtime.network.addresses import host_and_port
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import MAIN_VOLUME
 

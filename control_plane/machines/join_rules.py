@@ -10,11 +10,12 @@ from ipaddress import ip_address
 from itertools import count, cycle
 from typing import Any, Final
 
-from cluster.endpoint import BUILT_IN_ENDPOINTS, WRITER_ENDPOINT
+from cluster.routing.endpoint import BUILT_IN_ENDPOINTS, WRITER_ENDPOINT
 from control_plane.machines import placement_rules
 from control_plane.machines.rebalance_rules import rebalance
-from control_plane.state.cluster_specs import RESERVED_NAMES
-from control_plane.state.machine_model import (
+from control_plane.state.clusters.cluster_specs import RESERVED_NAMES
+from control_plane.state.models.core import Instance
+from control_plane.state.models.machines import (
     LOOPBACK,
     ZONE_NAMES,
     JoinToken,
@@ -22,7 +23,6 @@ from control_plane.state.machine_model import (
     SharedSettings,
     is_full_name,
 )
-from control_plane.state.model import Instance
 from control_plane.state.rules import put_endpoints, put_nodes
 from control_plane.state.state import State
 from control_plane.volumes.deletion_rules import skip_volume_ids

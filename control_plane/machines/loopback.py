@@ -8,23 +8,23 @@ import socket
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 
-from cluster.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
-from cluster.ports import READER_PORT
 from cluster.processes import DesiredState, ProcessStatus
+from cluster.routing.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
+from cluster.routing.ports import READER_PORT
 from control_plane.config import instance_of
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.cluster_specs import PORTS
-from control_plane.state.machine_model import LOOPBACK, Machine
-from control_plane.state.model import Instance
+from control_plane.state.clusters.cluster_specs import PORTS
+from control_plane.state.models.core import Instance
+from control_plane.state.models.machines import LOOPBACK, Machine
 from control_plane.state.state import State
 from launcher.assignment import with_local_fields
 from launcher.data_directory import DeploymentSpec
 from launcher.local_instances import INSTANCE_PORTS, check_zone, emptiest_zone, free_endpoint, next_instance
 from launcher.local_processes import ProcessSupervisor
 from proto import control_pb2 as pb
-from runtime.addresses import host_and_port
 from runtime.clock import Clock
+from runtime.network.addresses import host_and_port
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 

@@ -8,9 +8,9 @@ from typing import Final, NamedTuple
 from control_plane.machines.placement_rules import next_node
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.cluster_specs import check_instance_name, check_not_stopped, check_tier
-from control_plane.state.model import Instance, Node
-from control_plane.state.networks import inherit_networks
+from control_plane.state.clusters.cluster_specs import check_instance_name, check_not_stopped, check_tier
+from control_plane.state.clusters.networks import inherit_networks
+from control_plane.state.models.core import Instance, Node
 from control_plane.state.rules import begin_cluster, put_nodes
 from control_plane.state.state import Rule, State, unchanged
 from launcher.data_directory import DataDirectoryError

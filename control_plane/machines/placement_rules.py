@@ -1,6 +1,6 @@
 """Assigns machines and ports to processes and endpoints. Pure.
 
-A machine uses the fixed ports of cluster/ports.py.
+A machine uses the fixed ports of cluster/routing/ports.py.
 Other ports are the lowest free ones above them. Every machine listens on the ports of all endpoints; the metadata
 advertises one machine's host for them.
 """
@@ -10,10 +10,10 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Final
 
-from cluster.endpoint import READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
-from cluster.ports import FIRST_FREE_PORT, FIXED_PORTS, READER_PORT, STORAGE_PORTS, metrics_port
-from control_plane.state.machine_model import Machine
-from control_plane.state.model import Instance, Node, NodeId
+from cluster.routing.endpoint import READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
+from cluster.routing.ports import FIRST_FREE_PORT, FIXED_PORTS, READER_PORT, STORAGE_PORTS, metrics_port
+from control_plane.state.models.core import Instance, Node, NodeId
+from control_plane.state.models.machines import Machine
 from control_plane.state.rules import put_nodes
 from control_plane.state.state import State
 from volume.errors import InvalidRequest, VolumeBusy

@@ -4,10 +4,10 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
-from cluster.ports import API_PORT, CONTROL_PORT, ETCD_PORT, READER_PORT
 from cluster.processes import DesiredState
+from cluster.routing.ports import API_PORT, CONTROL_PORT, ETCD_PORT, READER_PORT
 from control_plane.machines.placement_rules import metrics_of
-from control_plane.state.machine_model import ProcessOverride
+from control_plane.state.models.machines import ProcessOverride
 from control_plane.state.state import State
 from launcher.data_directory import ProcessSpec
 from volume.errors import InvalidRequest

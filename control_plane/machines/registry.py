@@ -14,13 +14,13 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from cluster.endpoint import Endpoint
 from cluster.processes import DesiredState, ProcessStatus, plan_processes
+from cluster.routing.endpoint import Endpoint
 from control_plane.machines import placement_rules
 from control_plane.machines.process_rules import full_name, hold, processes_of, targets_of
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.cluster_specs import PORTS
-from control_plane.state.model import Instance
+from control_plane.state.clusters.cluster_specs import PORTS
+from control_plane.state.models.core import Instance
 from control_plane.state.state import State
 from launcher.data_directory import ProcessSpec
 from launcher.local_instances import check_instance_limit, next_name

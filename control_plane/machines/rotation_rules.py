@@ -7,10 +7,10 @@ import hashlib
 from collections.abc import Collection
 from dataclasses import replace
 
-from cluster.passwords import check_chosen
+from cluster.security.passwords import check_chosen
 from control_plane.pki.certificate_authority import pki_of, trusted_cas
 from control_plane.state.machine_versions import older_machines
-from control_plane.state.pki_model import Rotation, RotationStep
+from control_plane.state.models.pki import Rotation, RotationStep
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
 

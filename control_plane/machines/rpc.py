@@ -14,13 +14,13 @@ from control_plane.machines.process_rules import release
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.pki.certificate_authority import certify, policy_of, trusted_cas, trusted_etcd_cas
-from control_plane.state.machine_model import JoinToken
 from control_plane.state.machine_versions import older_machines, record_version
-from control_plane.state.model import segments_by_node
-from control_plane.state.pki_model import Rotation, RotationStep
+from control_plane.state.models.core import segments_by_node
+from control_plane.state.models.machines import JoinToken
+from control_plane.state.models.pki import Rotation, RotationStep
 from control_plane.state.state import State
 from proto import machines_pb2 as pb
-from runtime.aws_signature import KEY_FILE, access_key_text, new_access_key
+from runtime.aws.signature import KEY_FILE, access_key_text, new_access_key
 from runtime.clock import Clock, until_tick
 from runtime.encryption.master_key import DataKey
 from runtime.password_file import new_password, new_replica_password, read_password, read_replica_password

@@ -12,7 +12,7 @@ from typing import Any, Final
 from cluster.versions import PREVIOUS
 from control_plane.state.audit_entries import AuditEntry
 from control_plane.state.legacy_records import NEW_FIELDS, to_format_8
-from control_plane.state.model import ApiRecord, Event
+from control_plane.state.models.core import ApiRecord, Event
 from control_plane.state.state import State, VolumeRecord
 from volume.errors import UnknownFormat
 from volume.stored_names import API_RECORD_PREFIX

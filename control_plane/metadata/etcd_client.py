@@ -13,7 +13,7 @@ import grpc
 import grpc.aio
 from google.protobuf.message import Message
 
-from control_plane.state.etcd_model import EtcdMember
+from control_plane.state.models.etcd import EtcdMember
 from launcher.etcd_files import REQUEST_BYTES_MAX, LocalEtcdMember
 from proto import etcd_pb2 as pb
 from volume.errors import VolumeBusy

@@ -7,10 +7,10 @@ import sqlite3
 from collections import defaultdict
 from typing import Any
 
-from cluster.endpoint import Endpoint
-from control_plane.state import model
-from control_plane.state.retention import VdlSample
+from cluster.routing.endpoint import Endpoint
+from control_plane.state.models import core as model
 from control_plane.state.state import State, VolumeRecord
+from control_plane.state.volumes.retention import VdlSample
 from volume.timeline import Timeline
 
 _Row = dict[str, Any]

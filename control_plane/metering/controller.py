@@ -20,10 +20,10 @@ from control_plane.metering.history import STEP_S, MeterHistory, Sample, SeriesN
 from control_plane.metering.rules import Metering, Reading
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.reports import RESTART_S
-from control_plane.state.backups import backup_of
-from control_plane.state.model import Instance, InstanceReport
+from control_plane.state.models.core import Instance, InstanceReport
+from control_plane.state.models.usage import MeterState
 from control_plane.state.state import State, VolumeRecord
-from control_plane.state.usage_model import MeterState
+from control_plane.state.volumes.backups import backup_of
 from runtime.clock import Clock
 from runtime.loops import ErrorLog, poll_until, run_loop
 from volume.errors import VolumeError

@@ -5,7 +5,7 @@ from typing import Final
 
 from clients.load import LOAD, add_reply, empty_summary, reply_of
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.model import Instance
+from control_plane.state.models.core import Instance
 from proto import load_pb2 as pb
 from runtime.rpc.transport import Transport
 from volume.errors import InvalidRequest, VolumeError

@@ -6,7 +6,7 @@ from prometheus_client.core import CounterMetricFamily, Metric
 
 from control_plane.metering.controller import UsageMeter
 from control_plane.metering.history import Sample
-from control_plane.state.usage_model import Usage, end_of_month, month_of
+from control_plane.state.models.usage import Usage, end_of_month, month_of
 from proto import meter_pb2 as pb
 from volume.typed_json import as_object
 

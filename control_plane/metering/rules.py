@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from cluster.usage import UsageCounts
 from control_plane.probes.reports import RESTART_S
-from control_plane.state.usage_model import (
+from control_plane.state.models.usage import (
     DAY_S,
     CounterCheckpoint,
     InstanceTime,

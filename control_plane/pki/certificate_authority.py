@@ -8,9 +8,9 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.pki_model import Pki, RotationStep
+from control_plane.state.models.pki import Pki, RotationStep
 from control_plane.state.state import State
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.tls.directory import (
     AUTHORITY_KEY_FILE,

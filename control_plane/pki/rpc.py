@@ -10,11 +10,11 @@ from typing import Final
 from clients.pki import policy_message
 from control_plane.metadata.metadata import Metadata
 from control_plane.pki.certificate_authority import certify, name_of, pki_of, policy_of, renewed, trusted_cas
-from control_plane.state.pki_model import Pki, RegionToken
+from control_plane.state.models.pki import Pki, RegionToken
 from control_plane.state.state import State
 from proto import trust_pb2 as pb
-from runtime.addresses import host_and_port
 from runtime.clock import Clock
+from runtime.network.addresses import host_and_port
 from runtime.rpc.callers import caller
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.tls_by_token import AUTHORITY_METHOD, check_token

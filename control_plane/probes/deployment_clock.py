@@ -9,7 +9,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 
 from control_plane.metadata.metadata import Metadata
 from control_plane.state.clock_history import ClockHistory
-from control_plane.state.model import NodeId
+from control_plane.state.models.core import NodeId
 from control_plane.state.state import State
 from runtime.clock import LONG_IDLE_TICK_S, SKEW_S, Clock
 from runtime.logs import get_logger

@@ -29,7 +29,14 @@ from statistics import median
 from typing import Final
 
 from cluster.processes import DesiredState, ProcessStatus
-from control_plane.state.model import InstanceReport, Node, NodeId, NodeReport, PlacedVolume, segments_by_node
+from control_plane.state.models.core import (
+    InstanceReport,
+    Node,
+    NodeId,
+    NodeReport,
+    PlacedVolume,
+    segments_by_node,
+)
 from volume.segment_state import SegmentState
 
 SUSPECT_AFTER_S: Final = 3.0

@@ -14,7 +14,7 @@ from clients.instance import assignment_message
 from cluster.assignment import Assignment
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
-from control_plane.state.model import Instance, InstanceReport
+from control_plane.state.models.core import Instance, InstanceReport
 from runtime.clock import Clock, until_tick
 from runtime.loops import cancel_and_wait
 from volume.errors import DeadlineExceeded, VolumeError

@@ -13,7 +13,7 @@ from control_plane.probes.health import GONE_AFTER_S, NodeHealth, answers, node_
 from control_plane.probes.out_of_space import NodesOutOfSpace
 from control_plane.probes.reports import RESTART_S, AgedReport
 from control_plane.probes.rpc_clients import RpcClients
-from control_plane.state.model import InstanceReport, Node, NodeId, NodeReport
+from control_plane.state.models.core import InstanceReport, Node, NodeId, NodeReport
 from runtime.clock import Clock
 from runtime.loops import cancel_and_wait
 from volume.errors import VolumeError

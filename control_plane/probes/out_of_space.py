@@ -7,7 +7,7 @@ since the failure.
 import math
 from typing import Final
 
-from control_plane.state.model import NodeId, NodeReport
+from control_plane.state.models.core import NodeId, NodeReport
 from volume.segment_state import SegmentState
 
 REFUSED_S: Final = 300.0

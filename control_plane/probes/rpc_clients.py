@@ -8,10 +8,9 @@ from backup.restore_plan import RestorePlan
 from clients.instance import INSTANCE, software_message
 from clients.storage import StorageClient
 from cluster.engine import UpgradeCheck
-from cluster.software import Download, Software
+from cluster.engines.software import Download, Software
 from control_plane.probes.reports import MembershipAck
-from control_plane.state.fork_points import Bound, CommitLookup
-from control_plane.state.model import (
+from control_plane.state.models.core import (
     Fill,
     Group,
     InstanceReport,
@@ -22,6 +21,7 @@ from control_plane.state.model import (
     SegmentReport,
     SlotHolder,
 )
+from control_plane.state.volumes.fork_points import Bound, CommitLookup
 from proto import instance_pb2
 from proto import storage_pb2 as pb
 from proto.archive_pb2 import ObjectAccess

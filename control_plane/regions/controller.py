@@ -11,8 +11,8 @@ from clients.regions import meet
 from cluster.regions import Progress, Region, RegionFacts, RegionState, cluster_option
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.metadata.metadata import Metadata
-from control_plane.state import regions as rules
-from control_plane.state.model import Instance
+from control_plane.state.clusters import regions as rules
+from control_plane.state.models.core import Instance
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, Signal, run_loop

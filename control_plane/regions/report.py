@@ -10,7 +10,7 @@ from cluster.regions import Region, RegionFacts
 from control_plane.metadata.metadata import Metadata
 from control_plane.regions.controller import LOST, RegionController
 from control_plane.regions.registry import RegionControllers
-from control_plane.state.regions import lost_snapshot_suffix
+from control_plane.state.clusters.regions import lost_snapshot_suffix
 from control_plane.state.state import State
 from proto import regions_pb2 as pb
 from runtime.clock import Clock

@@ -19,7 +19,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.regions.controller import SOON_S, RegionController, events
 from control_plane.regions.report import global_status
-from control_plane.state import regions as rules
+from control_plane.state.clusters import regions as rules
 from proto import regions_pb2 as pb
 from runtime.clock import Clock
 from runtime.rpc.transport import Transport

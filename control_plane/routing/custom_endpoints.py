@@ -7,7 +7,12 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
-from cluster.endpoint import BUILT_IN_ENDPOINTS, CUSTOM_ENDPOINTS_MAX, SAME_PORT_READER_ENDPOINT, Endpoint
+from cluster.routing.endpoint import (
+    BUILT_IN_ENDPOINTS,
+    CUSTOM_ENDPOINTS_MAX,
+    SAME_PORT_READER_ENDPOINT,
+    Endpoint,
+)
 from control_plane.machines.placement_rules import advertised_machine, endpoint_at, free_ports, port_of
 from control_plane.state.rules import put_endpoints
 from control_plane.state.state import State

@@ -4,7 +4,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from cluster.endpoint import (
+from cluster.phase import PAUSED_PHASES
+from cluster.regions import GlobalTopology
+from cluster.routing.endpoint import (
     GATEWAY_ENDPOINT,
     PRIMARY_REGION,
     WRITER_ENDPOINT,
@@ -13,19 +15,17 @@ from cluster.endpoint import (
     Endpoint,
     Target,
 )
-from cluster.phase import PAUSED_PHASES
-from cluster.ports import GATEWAY_PORT
-from cluster.regions import GlobalTopology
+from cluster.routing.ports import GATEWAY_PORT
 from control_plane.metadata.metadata import Metadata
 from control_plane.routing.gateway_registry import GatewayRegistry
-from control_plane.state.cluster_specs import idle_reason
-from control_plane.state.networks import admitted_networks
-from control_plane.state.proxies import proxy_endpoints
+from control_plane.state.clusters.cluster_specs import idle_reason
+from control_plane.state.clusters.networks import admitted_networks
+from control_plane.state.clusters.proxies import proxy_endpoints
+from control_plane.state.clusters.upgrades import lineage_of
 from control_plane.state.state import State
-from control_plane.state.upgrades import lineage_of
-from runtime.addresses import address_at, host_and_port
 from runtime.clock import RealClock
 from runtime.loops import Signal
+from runtime.network.addresses import address_at, host_and_port
 from volume.ids import MAIN_VOLUME
 
 

@@ -7,9 +7,9 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
-from cluster.passwords import SALT_BYTES
-from cluster.schedules import Job
-from cluster.secret_versions import PASSWORD_BYTES
+from cluster.scheduling.schedules import Job
+from cluster.security.passwords import SALT_BYTES
+from cluster.security.secret_versions import PASSWORD_BYTES
 from control_plane.backup import maintenance
 from control_plane.backup.controller import BackupController
 from control_plane.backup.uploader import Uploader
@@ -19,8 +19,8 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.schedules import rules
 from control_plane.schedules.rules import StoredSchedule
 from control_plane.schedules.scheduler import JobRunner
-from control_plane.state.backups import backup_of
 from control_plane.state.state import State
+from control_plane.state.volumes.backups import backup_of
 from runtime.logs import get_logger
 
 events = get_logger("control.schedules")

@@ -7,16 +7,16 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
-from cluster.parameters import new_admin
-from cluster.schedule_expressions import next_time_s
-from cluster.schedules import BACKUP_JOBS, SCHEDULE_PREFIX, Job, Schedule, parse_schedule
-from cluster.secret_versions import with_password
+from cluster.scheduling.expressions import next_time_s
+from cluster.scheduling.schedules import BACKUP_JOBS, SCHEDULE_PREFIX, Job, Schedule, parse_schedule
+from cluster.security.secret_versions import with_password
+from cluster.settings.parameters import new_admin
 from control_plane.state.api_records import put_api_records
-from control_plane.state.backups import set_backup_schedule
-from control_plane.state.cluster_specs import set_parameters
-from control_plane.state.model import ApiRecord
+from control_plane.state.clusters.cluster_specs import set_parameters
+from control_plane.state.models.core import ApiRecord
 from control_plane.state.rules import change_spec
 from control_plane.state.state import State
+from control_plane.state.volumes.backups import set_backup_schedule
 from volume.errors import InvalidRequest, RecordChanged
 
 _NAME_LENGTH_MAX: Final = 63

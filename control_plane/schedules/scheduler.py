@@ -1,4 +1,4 @@
-"""Runs the jobs of the clusters' schedules (cluster/schedules.py) when they are due.
+"""Runs the jobs of the clusters' schedules (cluster/scheduling/schedules.py) when they are due.
 
 A job stores the time of its next run in the same transaction as its effect. So a new leader neither repeats a
 run nor skips one, and a run that was missed while the deployment was down follows at its start.

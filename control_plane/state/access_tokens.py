@@ -5,7 +5,7 @@ import re
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from cluster.roles import TOKEN, AccessRole, Principal, aws_secret_of, digest_of, key_id_of
+from cluster.security.roles import TOKEN, AccessRole, Principal, aws_secret_of, digest_of, key_id_of
 from volume.errors import InvalidRequest
 
 TOKENS_MAX: Final = 500

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
 
-from control_plane.state.model import ApiRecord
+from control_plane.state.models.core import ApiRecord
 from control_plane.state.state import State
 from volume.errors import InvalidRequest, RecordChanged
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import Final
 
-from control_plane.state.model import ClusterSpec
+from control_plane.state.models.core import ClusterSpec
 from volume.commit_stamps import JUMP_S
 
 PROBATION_S: Final = 24 * 3600.0

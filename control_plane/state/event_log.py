@@ -8,11 +8,11 @@ from collections.abc import Hashable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
-from control_plane.state.machine_model import LOOPBACK, Machine
-from control_plane.state.model import Event, Instance
+from control_plane.state.clusters.upgrades import TERM_REASON
+from control_plane.state.models.core import Event, Instance
+from control_plane.state.models.machines import LOOPBACK, Machine
+from control_plane.state.models.upgrades import Step, Upgrade
 from control_plane.state.state import State, VolumeRecord
-from control_plane.state.upgrade_model import Step, Upgrade
-from control_plane.state.upgrades import TERM_REASON
 from volume.ids import MAIN_VOLUME
 
 EVENTS_KEPT: Final = 1000

@@ -14,20 +14,20 @@ from contextlib import suppress
 from dataclasses import fields, replace
 from typing import Any, Final, NamedTuple, TypeVar
 
+from cluster.engines.software import DEFAULT_SOFTWARE, Software, check_software
 from cluster.imports import Import
-from cluster.networks import parse_networks
-from cluster.protection import PROTECTION, cluster_in_key, cluster_key, cluster_record
-from cluster.schedules import BACKUP_JOBS, parse_schedule
-from cluster.software import DEFAULT_SOFTWARE, Software, check_software
+from cluster.routing.networks import parse_networks
+from cluster.scheduling.schedules import BACKUP_JOBS, parse_schedule
+from cluster.security.protection import PROTECTION, cluster_in_key, cluster_key, cluster_record
 from control_plane.state.api_records import put_api_records
-from control_plane.state.backups import set_backup_schedule
 from control_plane.state.clock_history import ClockHistory
-from control_plane.state.clones import set_script
-from control_plane.state.machine_model import Machine
-from control_plane.state.model import ApiRecord, ClusterSpec, Instance
+from control_plane.state.clusters.clones import set_script
+from control_plane.state.models.core import ApiRecord, ClusterSpec, Instance
+from control_plane.state.models.machines import Machine
+from control_plane.state.models.upgrades import Upgrade
 from control_plane.state.rules import change_record, change_spec
 from control_plane.state.state import State, VolumeRecord
-from control_plane.state.upgrade_model import Upgrade
+from control_plane.state.volumes.backups import set_backup_schedule
 from volume.errors import InvalidRequest
 from volume.ids import VolumeId
 from volume.typed_json import MALFORMED, as_json, typed

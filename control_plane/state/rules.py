@@ -8,10 +8,10 @@ from dataclasses import replace
 from typing import Any, Final
 
 from cluster import volume_names
-from cluster.endpoint import Endpoint
 from cluster.engine import EngineName
 from cluster.phase import TRANSITIONS, Transition, flags_for
-from control_plane.state.model import (
+from cluster.routing.endpoint import Endpoint
+from control_plane.state.models.core import (
     WINDOW_S,
     ClusterSpec,
     Group,
@@ -25,8 +25,8 @@ from control_plane.state.model import (
     WriterTerm,
     segments_by_node,
 )
-from control_plane.state.retention import VdlSample, is_pending
 from control_plane.state.state import State, VolumeRecord
+from control_plane.state.volumes.retention import VdlSample, is_pending
 from volume.errors import InvalidRequest, StaleEpoch, StaleMembership
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
 from volume.quorum import COPIES

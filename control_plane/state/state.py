@@ -3,19 +3,17 @@
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 
-from cluster.endpoint import Endpoint
 from cluster.engine import Database, EngineName
 from cluster.phase import PAUSED_PHASES, STOPPED_PHASES, Phase, phase_of
-from cluster.ports import CONTROL_PORT
 from cluster.regions import NO_REGION_STATE, Region, RegionState
+from cluster.routing.endpoint import Endpoint
+from cluster.routing.ports import CONTROL_PORT
 from cluster.versions import OLDER
 from cluster.volume_names import USER_NAME, without_member
 from control_plane.state.access_tokens import AccessToken
 from control_plane.state.audit_entries import AuditEntry
 from control_plane.state.clock_history import ClockHistory
-from control_plane.state.etcd_model import EtcdCluster
-from control_plane.state.machine_model import JoinToken, Machine, ProcessOverride, SharedSettings
-from control_plane.state.model import (
+from control_plane.state.models.core import (
     DEFAULT_SPEC,
     ApiRecord,
     Backup,
@@ -29,10 +27,12 @@ from control_plane.state.model import (
     WriterGroup,
     WriterTerm,
 )
-from control_plane.state.pki_model import Pki, RegionToken, Rotation
-from control_plane.state.retention import VdlSample
-from control_plane.state.upgrade_model import Upgrade
-from control_plane.state.usage_model import MeterState
+from control_plane.state.models.etcd import EtcdCluster
+from control_plane.state.models.machines import JoinToken, Machine, ProcessOverride, SharedSettings
+from control_plane.state.models.pki import Pki, RegionToken, Rotation
+from control_plane.state.models.upgrades import Upgrade
+from control_plane.state.models.usage import MeterState
+from control_plane.state.volumes.retention import VdlSample
 from volume.errors import InvalidRequest
 from volume.ids import LSN_ZERO, MAIN_VOLUME, Lsn, VolumeId
 

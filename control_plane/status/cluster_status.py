@@ -17,7 +17,7 @@ from control_plane.probes.health import (
     process_state,
 )
 from control_plane.probes.reports import AgedReport
-from control_plane.state.model import (
+from control_plane.state.models.core import (
     Group,
     Instance,
     InstanceReport,

@@ -3,14 +3,14 @@
 from collections import Counter
 from collections.abc import Collection, Mapping
 
-from cluster.ports import CONTROL_PORT
+from cluster.routing.ports import CONTROL_PORT
 from control_plane.machines import rotation_rules
 from control_plane.machines.placement_rules import advertised_machine, port_of
 from control_plane.machines.rebalance_rules import instances_to_move
 from control_plane.probes.health import answers
 from control_plane.probes.reports import AgedReport
-from control_plane.state.machine_model import Machine
-from control_plane.state.model import NodeId, NodeReport, segments_by_node
+from control_plane.state.models.core import NodeId, NodeReport, segments_by_node
+from control_plane.state.models.machines import Machine
 from control_plane.state.state import State
 from proto import status_pb2 as pb
 from volume.quorum import COPIES, READ_QUORUM, WRITE_QUORUM

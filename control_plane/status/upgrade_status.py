@@ -1,7 +1,7 @@
 """Builds the message that describes a cluster's running or last engine upgrade. Pure."""
 
+from control_plane.state.clusters.upgrades import upgrade_of
 from control_plane.state.state import State
-from control_plane.state.upgrades import upgrade_of
 from proto import upgrades_pb2 as pb
 from volume.typed_json import as_object
 

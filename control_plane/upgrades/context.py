@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from cluster.engine import UpgradeCheck
-from cluster.software import Software, version_key
+from cluster.engines.software import Software, version_key
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.clusters.software import fetch_everywhere
@@ -12,9 +12,9 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.health import answers
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
-from control_plane.state.model import Instance, InstanceReport
+from control_plane.state.models.core import Instance, InstanceReport
+from control_plane.state.models.upgrades import Upgrade
 from control_plane.state.state import State
-from control_plane.state.upgrade_model import Upgrade
 from runtime.clock import Clock
 from volume.errors import InvalidRequest, VolumeBusy
 

@@ -11,9 +11,10 @@ from typing import Final
 
 from cluster import volume_names
 from control_plane.machines.operations import ClusterStartOptions
-from control_plane.state import cluster_specs, rules, upgrades
+from control_plane.state import rules
+from control_plane.state.clusters import cluster_specs, upgrades
+from control_plane.state.models.upgrades import Step, Upgrade
 from control_plane.state.state import State
-from control_plane.state.upgrade_model import Step, Upgrade
 from control_plane.upgrades.context import UpgradeContext, Waiting
 from volume.errors import InvalidRequest, VolumeBusy, VolumeError
 

@@ -5,11 +5,11 @@ Each start of an engine uses the requested release, so the instances' reports sa
 
 from functools import partial
 
-from cluster.software import version_key
-from control_plane.state import cluster_specs, upgrades
-from control_plane.state.model import Instance
+from cluster.engines.software import version_key
+from control_plane.state.clusters import cluster_specs, upgrades
+from control_plane.state.models.core import Instance
+from control_plane.state.models.upgrades import Step, Upgrade
 from control_plane.state.state import State
-from control_plane.state.upgrade_model import Step, Upgrade
 from control_plane.upgrades.context import UpgradeContext, Waiting
 from volume.errors import InvalidRequest, VolumeBusy
 

@@ -6,10 +6,10 @@ from typing import Final
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
-from control_plane.state import upgrades
-from control_plane.state.cluster_specs import check_cluster, check_not_idle
+from control_plane.state.clusters import upgrades
+from control_plane.state.clusters.cluster_specs import check_cluster, check_not_idle
+from control_plane.state.models.upgrades import Step
 from control_plane.state.state import State
-from control_plane.state.upgrade_model import Step
 from control_plane.status.upgrade_status import upgrade_status
 from control_plane.upgrades.context import UpgradeContext
 from control_plane.upgrades.controller import UpgradeController

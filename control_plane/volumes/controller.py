@@ -14,10 +14,10 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state import rules
-from control_plane.state.model import Node, NodeId, PlacedVolume, SlotHolder, segments_by_node
-from control_plane.state.retention import is_incomplete_fork
+from control_plane.state.models.core import Node, NodeId, PlacedVolume, SlotHolder, segments_by_node
 from control_plane.state.rules import mark_created
 from control_plane.state.state import State
+from control_plane.state.volumes.retention import is_incomplete_fork
 from control_plane.volumes.extended_leases import ExtendedLeases
 from control_plane.volumes.placement_rules import place
 from control_plane.volumes.retention_controller import RetentionController

@@ -12,7 +12,7 @@ from itertools import islice
 from typing import Final
 
 from cluster import volume_names
-from control_plane.state.model import NodeId, NodeReport, Origin, PlacedVolume, RestoreState
+from control_plane.state.models.core import NodeId, NodeReport, Origin, PlacedVolume, RestoreState
 from control_plane.state.state import State, VolumeRecord
 from control_plane.volumes.restore_rules import first_ancestor, unfinished
 from volume.ids import LSN_ZERO, Epoch, GroupId, VolumeId

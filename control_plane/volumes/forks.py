@@ -16,7 +16,10 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.fan_out import gather_responses
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state import rules
-from control_plane.state.fork_points import (
+from control_plane.state.clusters.multi_writer import volume_in_use
+from control_plane.state.models.core import Group, PlacedVolume
+from control_plane.state.state import State, VolumeRecord
+from control_plane.state.volumes.fork_points import (
     ANY_TIME,
     Bound,
     LogEnd,
@@ -25,10 +28,7 @@ from control_plane.state.fork_points import (
     origin_of,
     volume_at,
 )
-from control_plane.state.history_starts import check_readable, inherit_history_start
-from control_plane.state.model import Group, PlacedVolume
-from control_plane.state.multi_writer import volume_in_use
-from control_plane.state.state import State, VolumeRecord
+from control_plane.state.volumes.history_starts import check_readable, inherit_history_start
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.restore_points import RestorePointFinder
 from runtime.logs import get_logger

@@ -8,7 +8,7 @@ is deterministic, so a control plane that restarts halfway places a group in the
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
-from control_plane.state.model import Group, Node, NodeId, SlotHolder
+from control_plane.state.models.core import Group, Node, NodeId, SlotHolder
 from volume.errors import QuorumLost
 from volume.quorum import COPIES, COPIES_PER_ZONE
 

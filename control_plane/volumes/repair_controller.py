@@ -17,7 +17,7 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.reports import MembershipAck
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state import rules
-from control_plane.state.model import Group, Node, NodeId, PlacedVolume, SegmentReport, SlotHolder
+from control_plane.state.models.core import Group, Node, NodeId, PlacedVolume, SegmentReport, SlotHolder
 from control_plane.state.rules import begin_change, end_change
 from control_plane.state.state import State
 from control_plane.volumes.deletion_rules import OrphanSegment, orphan_segments, prune_records

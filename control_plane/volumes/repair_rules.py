@@ -22,7 +22,7 @@ from typing import Final
 
 from control_plane.probes.health import SUSPECT_AFTER_S, RepairTimeouts
 from control_plane.probes.reports import MembershipAck
-from control_plane.state.model import (
+from control_plane.state.models.core import (
     Group,
     Node,
     NodeId,

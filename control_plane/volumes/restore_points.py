@@ -12,7 +12,8 @@ from typing import Any, Final, TypeVar
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.fan_out import gather_responses
 from control_plane.probes.rpc_clients import RpcClients
-from control_plane.state.fork_points import (
+from control_plane.state.models.core import PlacedVolume
+from control_plane.state.volumes.fork_points import (
     ANY_TIME,
     Bound,
     CommitLookup,
@@ -24,7 +25,6 @@ from control_plane.state.fork_points import (
     last_commit,
     neighbors,
 )
-from control_plane.state.model import PlacedVolume
 from runtime.time_search import stamp_at
 from volume.commit_stamps import Neighbors
 from volume.errors import LsnCollected, QuorumLost, VolumeBusy, VolumeError

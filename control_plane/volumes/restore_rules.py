@@ -12,7 +12,7 @@ from typing import Any
 
 from backup.restore_plan import RestorePlan
 from cluster.volume_names import restoring
-from control_plane.state.model import (
+from control_plane.state.models.core import (
     ClusterSpec,
     Group,
     NodeId,

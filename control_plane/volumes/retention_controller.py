@@ -7,9 +7,10 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state import rules
-from control_plane.state.backups import needed_by_backups
-from control_plane.state.model import NodeId, PlacedVolume, SegmentReport
-from control_plane.state.retention import (
+from control_plane.state.models.core import NodeId, PlacedVolume, SegmentReport
+from control_plane.state.state import State
+from control_plane.state.volumes.backups import needed_by_backups
+from control_plane.state.volumes.retention import (
     VdlSample,
     forkable_from,
     is_due,
@@ -18,7 +19,6 @@ from control_plane.state.retention import (
     time_of,
     window_from,
 )
-from control_plane.state.state import State
 from runtime.clock import Clock
 from runtime.logs import get_logger
 from volume.errors import VolumeError

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
-from control_plane.state.model import Group, NodeId, PlacedVolume, SlotHolder
+from control_plane.state.models.core import Group, NodeId, PlacedVolume, SlotHolder
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,10 +15,10 @@ from cluster.capacity import ACU_STEP, BYTES_PER_ACU, Capacity
 from db_instance.capacity.cgroup import PERIOD_US, Cgroup, Pressure
 from db_instance.capacity.parent_cgroup import NoCgroup, ParentCgroup, prepare_parent
 from db_instance.capacity.policy import CapacityPolicy, Demand
-from runtime.cgroups import usable_bytes
 from runtime.clock import Clock
 from runtime.logs import get_logger
-from runtime.processor_time import engine_cpu_s, engine_processes
+from runtime.system.cgroups import usable_bytes
+from runtime.system.processor_time import engine_cpu_s, engine_processes
 
 events = get_logger("instance")
 

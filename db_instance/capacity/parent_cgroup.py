@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from db_instance.capacity.own_processes import is_ours, name_of
-from runtime.cgroups import find_cgroup
+from runtime.system.cgroups import find_cgroup
 
 SERVICES: Final = "sixfold-services"
 

@@ -11,11 +11,11 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
-from cluster.networks import contains
-from runtime.addresses import is_loopback
+from cluster.routing.networks import contains
 from runtime.logs import get_logger
 from runtime.loops import until_readable
-from runtime.other_users import RELAYED_USER_HOST, client_host, unmapped
+from runtime.network.addresses import is_loopback
+from runtime.network.other_users import RELAYED_USER_HOST, client_host, unmapped
 
 events = get_logger("instance")
 

@@ -11,16 +11,16 @@ from typing import Any, Generic, NamedTuple, Protocol, TypeVar, runtime_checkabl
 
 from clients.access import AccessClient
 from cluster.engine import EngineUpgrade, Login, LoginRules, SessionDetails, StaleIndex, UpgradeCheck
-from cluster.parameters import NO_PARAMETERS, ClusterParameters, Sibling
 from cluster.regions import Progress
+from cluster.settings.parameters import NO_PARAMETERS, ClusterParameters, Sibling
 from cluster.writer_group import GroupAssignment, MemberState, Peer
 from db_instance.engines.admission import ClientAdmission
 from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.owner import Owner
 from db_instance.files.file_names import FileNames
-from runtime.cgroups import usable_bytes
 from runtime.clock import Clock
+from runtime.system.cgroups import usable_bytes
 from volume.limits import GIB, MIB
 
 Programs = TypeVar("Programs")

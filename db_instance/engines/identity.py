@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from clients.sql_certificate import SqlCertificate
-from cluster.endpoint import domain_of
+from cluster.routing.endpoint import domain_of
 from db_instance.engines.paths import LOCAL
 from runtime.tls.directory import Tls
 from volume.ids import MAIN_VOLUME

@@ -5,9 +5,9 @@ from typing import Any
 from cluster.engine import EngineName
 from db_instance.engines.engine import EngineKind
 from db_instance.engines.postgres.binaries import check_settings, data_version, find_binaries
-from db_instance.engines.postgres.file_names import FILE_NAMES
+from db_instance.engines.postgres.files.file_names import FILE_NAMES
 from db_instance.engines.postgres.server import Postgres
-from db_instance.engines.postgres.trial_start import try_start
+from db_instance.engines.postgres.startup.trial_start import try_start
 
 
 def kind_of(engine: EngineName) -> EngineKind[Any]:
@@ -16,7 +16,9 @@ def kind_of(engine: EngineName) -> EngineKind[Any]:
             engine.label, FILE_NAMES, find_binaries, check_settings, try_start, Postgres, None, data_version
         )
     # Imported only here, so that PostgreSQL clusters do not load MySQL's driver.
-    from db_instance.engines.mysql import binaries, file_names, group, server
+    from db_instance.engines.mysql import binaries, server
+    from db_instance.engines.mysql.files import file_names
+    from db_instance.engines.mysql.replication import group
 
     return EngineKind(
         engine.label,

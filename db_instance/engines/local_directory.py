@@ -11,7 +11,7 @@ from pathlib import Path
 from db_instance.engines.engine import EngineError
 from db_instance.engines.owner import Owner
 from db_instance.engines.paths import LOCAL
-from runtime.user_files import UserFile
+from runtime.files.user_files import UserFile
 from volume.errors import InvalidRequest
 
 

@@ -3,7 +3,7 @@
 import os
 from typing import NamedTuple
 
-from runtime.other_users import ROOT_ENGINE_USER
+from runtime.network.other_users import ROOT_ENGINE_USER
 
 
 class Owner(NamedTuple):

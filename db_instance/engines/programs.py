@@ -103,7 +103,7 @@ ETCD: Final = Package("etcd", "3.4", "etcd", ("etcd >=3.4.16,<3.5",))
 
 
 def package_of(engine: str, version: str = "", extensions: Sequence[str] = ()) -> Package:
-    """Return the package of a series or a release (cluster/software.py), with these extensions."""
+    """Return the package of a series or a release (cluster/engines/software.py), with these extensions."""
     default = PACKAGES[engine]
     if not version and not extensions:
         return default

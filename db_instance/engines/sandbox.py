@@ -18,7 +18,7 @@ from db_instance.engines.paths import LOCAL, VOLUME
 from db_instance.engines.process import EngineProcess
 from db_instance.engines.watchdog import Launch
 from runtime.clock import Clock
-from runtime.other_users import admission_library
+from runtime.network.other_users import admission_library
 from volume.limits import MIB
 
 _LOG_CHECK_S: Final = 60.0

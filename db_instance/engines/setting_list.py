@@ -2,7 +2,7 @@
 
     python -m db_instance.engines.ENGINE.setting_list SERIES BINDIR
 
-prints a JSON list of `cluster.parameters.ListedSetting`. Without a server in BINDIR, it has only those that Sixfold
+prints a JSON list of `cluster.settings.parameters.ListedSetting`. Without a server in BINDIR, it has only those that Sixfold
 sets. This module has the part that the engines share.
 """
 
@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
-from cluster.parameters import ListedSetting
+from cluster.settings.parameters import ListedSetting
 
 _TIMEOUT_S: Final = 20.0
 

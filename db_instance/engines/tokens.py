@@ -10,9 +10,9 @@ from collections.abc import Collection
 from pathlib import Path
 
 from clients.access import AccessClient
-from cluster.roles import Action, Principal, denial_reason, is_allowed, key_id_in
-from runtime.aws_signature import AccessKey, BadSignature, check_token, read_access_key
-from runtime.endpoint_network import published
+from cluster.security.roles import Action, Principal, denial_reason, is_allowed, key_id_in
+from runtime.aws.signature import AccessKey, BadSignature, check_token, read_access_key
+from runtime.network.endpoint_network import published
 from volume.errors import VolumeError
 
 

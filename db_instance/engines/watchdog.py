@@ -24,7 +24,8 @@ from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
 from db_instance.engines.lease_file import LeaseFile
-from runtime import engine_lock, linux
+from runtime.files import engine_lock
+from runtime.system import linux
 
 MARGIN_S: Final = 0.1
 """On a busy machine, the kernel needs a few milliseconds to kill a hundred processes."""

@@ -1,6 +1,6 @@
 """Free pages that still hold content of deleted files. Pure.
 
-Storage nodes keep this content until the writer zeroes the pages (db_instance/space_reclamation.py). The highest
+Storage nodes keep this content until the writer zeroes the pages (db_instance/management/space_reclamation.py). The highest
 pages come first: files take low pages, so new content may soon overwrite the old there.
 """
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from db_instance.mount.protocol import TRANSFER_BYTES_MAX
-from runtime import linux
+from runtime.system import linux
 
 _DEVICE: Final = Path("/dev/fuse")
 _TYPE: Final = "fuse.sixfold"

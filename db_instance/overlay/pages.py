@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from db_instance.local_pages import LocalPages
+from db_instance.volume_io.local_pages import LocalPages
 from volume.ids import PageNumber
 
 _RUN_SLOTS_MAX: Final = 256

@@ -30,11 +30,11 @@ from db_instance.files.extents import Extent, Extents
 from db_instance.files.file_names import Purpose
 from db_instance.files.free_space import bitmap_page, free_runs, used_bits
 from db_instance.files.pages import GROUP_PAGES, PAGE
-from db_instance.local_pages import LocalPages
 from db_instance.overlay import evict
 from db_instance.overlay.shared import SharedPages, common_runs
 from db_instance.overlay.store import LocalOverlay
-from db_instance.volume_files import VolumeFiles
+from db_instance.volume_io.local_pages import LocalPages
+from db_instance.volume_io.volume_files import VolumeFiles
 from runtime.clock import Clock
 from volume.ids import PageNumber
 from volume_client.view import ReadSnapshot

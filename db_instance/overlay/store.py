@@ -12,7 +12,7 @@ from typing import Final, Self, cast
 from db_instance.files.extents import Extent
 from db_instance.overlay.pages import OverlayPages
 from db_instance.overlay.shared import SharedPages
-from db_instance.volume_files import Content
+from db_instance.volume_io.volume_files import Content
 from volume.errors import VolumeError
 from volume.ids import Lsn, PageNumber
 from volume.limits import PAGE_SIZE_BYTES

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from clients.access import AccessClient
 from cluster.assignment import Assignment
+from cluster.engines.software import DOWNLOADING
 from cluster.load import ClientSession
-from cluster.software import DOWNLOADING
 from db_instance.assignment import Role
 from db_instance.capacity.controller import CapacityController
 from db_instance.config import InstanceConfig
@@ -29,18 +29,18 @@ from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.load_source import ActiveSessions, HasLoadSource, LoadSource
 from db_instance.load.sampler import LoadSampler
-from db_instance.parameter_applier import ParameterApplier
-from db_instance.passwords import current_passwords, keep_passwords_set
-from db_instance.prefetch import prefetch_blocks
+from db_instance.management.parameter_applier import ParameterApplier
+from db_instance.management.passwords import current_passwords, keep_passwords_set
+from db_instance.management.software import Installation, Installations
+from db_instance.management.usage_counters import UsageCounters
 from db_instance.served_files import NewMount, ServedFiles, served_files
-from db_instance.software import Installation, Installations
-from db_instance.start_pages import StartPages
 from db_instance.tasks import until_first_ends
-from db_instance.usage_counters import UsageCounters
-from db_instance.volume_files import PageStore, VolumeFiles
-from runtime.addresses import host_and_port
+from db_instance.volume_io.prefetch import prefetch_blocks
+from db_instance.volume_io.start_pages import StartPages
+from db_instance.volume_io.volume_files import PageStore, VolumeFiles
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
+from runtime.network.addresses import host_and_port
 from runtime.rpc.transport import Transport
 from volume.errors import VolumeError
 from volume_client.local.cache import LocalCache

@@ -14,10 +14,10 @@ from typing import NamedTuple
 from cluster.assignment import Assignment, UpgradeAssignment
 from cluster.engine import EngineUpgrade
 from db_instance.engines.engine import EngineError, EngineKilled, UpgradesMajorVersion
+from db_instance.management.software import record
 from db_instance.roles.role import InstanceContext, events
 from db_instance.roles.writer import Writer
 from db_instance.served_files import ServedFiles
-from db_instance.software import record
 from db_instance.tasks import start, until_first_ends
 from runtime.loops import Signal
 from runtime.uninterrupted import uninterruptible_exit_stack

@@ -14,17 +14,17 @@ from typing import Any, Final
 
 from cluster.assignment import Assignment
 from cluster.engine import EngineUpgrade, Login
-from cluster.software import DEFAULT_SOFTWARE
+from cluster.engines.software import DEFAULT_SOFTWARE
 from db_instance.assignment import Role
 from db_instance.engines.engine import Engine, EngineError, EngineKilled, UpgradesData, Upstream
-from db_instance.importing import ImportController
+from db_instance.management.importing import ImportController
+from db_instance.management.software import record
+from db_instance.management.space_reclamation import empty_free_pages
 from db_instance.roles.region import RegionReplication
 from db_instance.roles.role import InstanceContext, InstanceRole, events
+from db_instance.roles.upgrade_snapshot import snapshot_before
 from db_instance.served_files import ServedFiles
-from db_instance.software import record
-from db_instance.space_reclamation import empty_free_pages
 from db_instance.tasks import start, until_first_ends
-from db_instance.upgrading import snapshot_before
 from runtime.uninterrupted import uninterruptible_exit_stack
 from volume.errors import VolumeBusy, VolumeError
 from volume.limits import LEASE_S

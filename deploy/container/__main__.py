@@ -22,8 +22,8 @@ from container.network import choose_network, claim_network, own_interfaces
 from container.settings import CannotStart, accounts_of, cluster_environment, engine_of, up_command
 from db_instance.engines.programs import package_of
 from launcher.data_directory import DataDirectory, DataDirectoryError
-from runtime import linux
-from runtime.endpoint_network import NETWORK_VARIABLE
+from runtime.network.endpoint_network import NETWORK_VARIABLE
+from runtime.system import linux
 from volume.ids import MAIN_VOLUME
 
 _DATA: Final = Path("/data")

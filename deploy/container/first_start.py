@@ -20,9 +20,9 @@ from cluster.engine import EngineName
 from container.mysql_first_start import create_accounts, script_environment
 from container.settings import INNER_PORT, Account, CannotStart, accounts_of, cluster_environment
 from launcher.data_directory import DataDirectory
+from runtime.files.user_files import UserFile, chunks_of, read_text
 from runtime.loops import poll_until_blocking
-from runtime.user_files import UserFile, chunks_of, read_text
-from sixfold.client_programs import decoded_script
+from sixfold.connections.client_programs import decoded_script
 from sixfold.errors import CommandFailed
 from volume.errors import InvalidRequest
 

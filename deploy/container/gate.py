@@ -1,5 +1,5 @@
 """The container's proxy. It forwards the fixed ports to the current writers, and the addresses of the endpoint
-network (runtime/endpoint_network.py) to the endpoints and instances on loopback.
+network (runtime/network/endpoint_network.py) to the endpoints and instances on loopback.
 
 The engines trust loopback. The proxy connects from addresses that they do not trust (pg_hba.conf), so they ask for a
 password. Relays and gateways keep those source addresses.
@@ -14,13 +14,13 @@ from typing import Final, NoReturn
 
 from clients.control import endpoints_after
 from clients.service import service_of
-from cluster.ports import CONTROL_PORT
+from cluster.routing.ports import CONTROL_PORT
 from container.settings import INNER_PORT
 from endpoints.sockets import connect_for, enable_keepalive
 from proto.clusters_pb2 import DescribeReply, DescribeRequest
 from runtime import lifecycle
-from runtime.addresses import host_and_port
-from runtime.endpoint_network import PORT_PROXY_HOST, endpoint_network, network_proxy_host, published
+from runtime.network.addresses import host_and_port
+from runtime.network.endpoint_network import PORT_PROXY_HOST, endpoint_network, network_proxy_host, published
 from runtime.rpc.pipe import PipeEnd
 from runtime.rpc.socket_transport import SocketTransport
 from volume.errors import VolumeError

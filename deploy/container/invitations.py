@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
-from runtime.addresses import address_at
+from runtime.network.addresses import address_at
 from runtime.objects.opening import write_privately
 
 FOLDER: Final = Path("/invitations")

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
-from cluster.ports import BASE_PORT, CONTROL_PORT
+from cluster.routing.ports import BASE_PORT, CONTROL_PORT
 from container import invitations, reporting
 from launcher.data_directory import DataDirectory
 from runtime.loops import poll_until_blocking

@@ -8,7 +8,7 @@ import pymysql
 from pymysql.cursors import Cursor
 
 from cluster.engine import EngineName, Login
-from cluster.passwords import SALT_BYTES, verifier_of
+from cluster.security.passwords import SALT_BYTES, verifier_of
 from container.settings import INNER_PORT, Account
 from db_instance.engines.listening import proxy_host
 

@@ -1,4 +1,4 @@
-"""Chooses the endpoint network (runtime/endpoint_network.py), and makes the container answer at its addresses."""
+"""Chooses the endpoint network (runtime/network/endpoint_network.py), and makes the container answer at its addresses."""
 
 import errno
 import fcntl
@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import Final
 
 from container.settings import CannotStart
-from runtime.endpoint_network import NETWORK_VARIABLE
+from runtime.network.endpoint_network import NETWORK_VARIABLE
 
 _GET_ADDRESS, _SET_ADDRESS, _GET_MASK, _SET_MASK = 0x8915, 0x8916, 0x891B, 0x891C
 """The requests of netdevice(7)."""

@@ -10,7 +10,7 @@ from typing import Final
 
 from cluster.engine import EngineName
 from launcher.data_directory import DataDirectory
-from runtime.user_files import read_text
+from runtime.files.user_files import read_text
 from volume.errors import InvalidRequest
 
 INNER_PORT: Final = 6440

@@ -11,7 +11,7 @@ from contextlib import suppress
 from enum import Enum, auto
 from typing import Any, Final, Protocol
 
-from cluster.endpoint import ClusterRoute, Target
+from cluster.routing.endpoint import ClusterRoute, Target
 from endpoints.gateway.connection import Connection
 from runtime.logs import get_logger
 from volume.errors import VolumeError

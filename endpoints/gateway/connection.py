@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from endpoints.sockets import client_of, connect_for, enable_fast_keepalive, host_of, may_connect
-from runtime.addresses import host_and_port, is_loopback
+from runtime.network.addresses import host_and_port, is_loopback
 from runtime.tls.layer import TlsLayer
 
 _CONNECT_S: Final = 1.0

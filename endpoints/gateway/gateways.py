@@ -8,8 +8,8 @@ from typing import Final
 from clients.capacity import report_gateway, wake
 from clients.control import Routes
 from cluster.capacity import GatewayCounts
-from cluster.endpoint import ClusterRoute, Endpoint
 from cluster.engine import EngineName
+from cluster.routing.endpoint import ClusterRoute, Endpoint
 from endpoints.client_filter import ClientFilter
 from endpoints.gateway.cluster_proxy import ClusterProxy, PinState, StartupHandler
 from endpoints.gateway.listener import GatewayListener

@@ -7,7 +7,7 @@ from typing import Final
 from endpoints.gateway.cluster_proxy import ClusterProxy, StartupHandler
 from endpoints.gateway.connection import Connection
 from endpoints.sockets import enable_keepalive
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 
 _BACKLOG: Final = 4096
 

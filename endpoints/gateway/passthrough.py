@@ -1,6 +1,6 @@
 """Pass-through sessions, whose bytes the gateway forwards without parsing them."""
 
-from cluster.endpoint import Target
+from cluster.routing.endpoint import Target
 from endpoints.gateway.cluster_proxy import ClusterProxy, PinState, is_same_writer
 from endpoints.gateway.connection import Connection
 

@@ -22,9 +22,9 @@ from pathlib import Path
 from typing import Final
 from weakref import WeakValueDictionary
 
-from runtime.disk import Disk, File
 from runtime.encryption.ciphers import Key, KeyStream
 from runtime.fast_path import FileEnd
+from runtime.files.disk import Disk, File
 from volume.errors import InvalidRequest, UnknownFormat
 
 ENCRYPTED_FORMAT: Final = 1

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Final
 
 from runtime.encryption.ciphers import KEY_BYTES, AeadCipher, Key
+from runtime.files.user_files import decode_text
 from runtime.objects.opening import write_privately
-from runtime.user_files import decode_text
 from volume.errors import InvalidRequest, UnknownFormat, VolumeError
 from volume.typed_json import MALFORMED, as_json, typed
 

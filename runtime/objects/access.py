@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote, unquote
 
-from runtime.user_files import read_text
+from runtime.files.user_files import read_text
 from volume.errors import InvalidRequest
 
 MACHINE_ROLE: Final = "machine_role"

@@ -8,9 +8,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeVar
 
-from runtime.directories import make_folder, sync_folder
 from runtime.encryption.ciphers import Key
 from runtime.encryption.encrypted_objects import EncryptedObjectStore
+from runtime.files.directories import make_folder, sync_folder
 from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess
 from runtime.objects.bucket import Bucket
 from runtime.objects.store import ObjectStore

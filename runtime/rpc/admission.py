@@ -3,7 +3,7 @@
 import asyncio
 from typing import Final
 
-from runtime.addresses import address_at
+from runtime.network.addresses import address_at
 from runtime.rpc.callers import Caller
 from runtime.rpc.pending_connections import PendingConnections
 from runtime.tls.directory import Tls

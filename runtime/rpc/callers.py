@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Final
 
-from runtime.addresses import host_and_port
-from runtime.socket_owner import owner_of
+from runtime.network.addresses import host_and_port
+from runtime.network.socket_owner import owner_of
 
 
 @dataclass(frozen=True)

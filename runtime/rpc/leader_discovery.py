@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Final
 
-from runtime.addresses import address_argument, host_and_port
+from runtime.network.addresses import address_argument, host_and_port
 from volume.errors import DeadlineExceeded, NotTrusted, PeerUnavailable, VolumeError
 
 ADDRESS_METHOD: Final = "/sixfold.runtime.Streams/WhoAnswers"

@@ -3,8 +3,8 @@
 import os
 from pathlib import Path
 
-from runtime.addresses import host_and_port, is_loopback
 from runtime.logs import get_logger
+from runtime.network.addresses import host_and_port, is_loopback
 from runtime.rpc.admission import AdmissionPolicy
 from runtime.rpc.callers import Caller
 

@@ -8,7 +8,7 @@ import asyncio
 from ipaddress import ip_address
 from typing import Any, cast
 
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from volume.errors import InvalidRequest
 
 

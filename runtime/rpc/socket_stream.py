@@ -15,9 +15,9 @@ from weakref import WeakKeyDictionary, WeakSet
 
 from runtime.clock import until_tick
 from runtime.fast_path import Channel
-from runtime.memory import unfilled_bytes
 from runtime.rpc.stream_format import END, ERROR, HEAD, MESSAGE, PING
 from runtime.rpc.transport import InlineHandler
+from runtime.system.memory import unfilled_bytes
 from runtime.tls.layer import TlsLayer
 from volume.errors import InvalidRequest, PeerUnavailable, VolumeError, error_as_text, error_from_text
 from volume.limits import MESSAGE_BYTES_MAX, MIB

@@ -11,8 +11,8 @@ from functools import partial
 from typing import Final
 
 from proto import runtime_pb2
-from runtime.addresses import host_and_port
 from runtime.deployment import ID_METHOD
+from runtime.network.addresses import host_and_port
 from runtime.rpc.admission import Admission, AdmissionPolicy
 from runtime.rpc.calls import Calls, calls_handler
 from runtime.rpc.grpc_bridge import GrpcBridge, call_once

@@ -5,7 +5,7 @@ import ssl
 from collections.abc import Awaitable, Callable
 from typing import Final, cast
 
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from runtime.rpc.socket_stream import SocketStream
 from runtime.rpc.stream_format import ERROR, GRPC_SERVER, HEAD, RELAY_METHOD, WELCOME, hello_for
 from runtime.tls.directory import ClientTls

@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from runtime.clock import until_tick
-from runtime.directories import sync_folder
+from runtime.files.directories import sync_folder
 from runtime.logs import get_logger
 from volume.errors import InvalidRequest
 

@@ -11,7 +11,7 @@ from runtime.objects.access import access_from_environment
 from sixfold.backups.schedules import ScheduleOptions, changed_schedules
 from sixfold.backups.takeover import take_over_backup
 from sixfold.clusters.catch_up import catch_up
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.backup_status import backup_line
 from sixfold.display.output import print_progress
 from sixfold.errors import CommandFailed

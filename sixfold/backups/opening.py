@@ -12,7 +12,7 @@ from runtime.encryption.master_key import KeySource
 from runtime.objects.access import ARCHIVE_KEY, access_from_environment
 from runtime.objects.opening import open_objects
 from sixfold.errors import CommandFailed
-from sixfold.master_key import backup_access, key_source_of
+from sixfold.local.master_key import backup_access, key_source_of
 from sixfold.options import connect
 
 

@@ -18,8 +18,8 @@ from sixfold.display.output import console, json_result, print_lines, text_outpu
 from sixfold.engines import login_of, writer_connection_lines
 from sixfold.errors import CommandFailed
 from sixfold.local.launch import next_steps
+from sixfold.local.master_key import backup_access, key_source_of
 from sixfold.local.settings import Settings
-from sixfold.master_key import backup_access, key_source_of
 from sixfold.options import connect
 from sixfold.parsing.times import format_duration, format_time_us, parse_time_us
 from volume.commit_stamps import wall_us

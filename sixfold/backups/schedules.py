@@ -6,11 +6,11 @@ from typing import Annotated, Final, NamedTuple
 
 import typer
 
-from cluster.schedule_expressions import next_time_s
-from cluster.schedules import SNAPSHOTS_KEPT_MAX, Job
+from cluster.scheduling.expressions import next_time_s
+from cluster.scheduling.schedules import SNAPSHOTS_KEPT_MAX, Job
 from proto.clusters_pb2 import BackupSchedule, ChangeClusterRequest
 from sixfold.clusters.software import described
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.parsing.times import parse_duration
 

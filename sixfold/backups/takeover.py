@@ -5,7 +5,7 @@ from typing import Annotated, Final
 import typer
 
 from proto.archive_pb2 import SetBackupReply, SetBackupRequest
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import console
 
 _TIMEOUT_S: Final = 120.0

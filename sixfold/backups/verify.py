@@ -23,12 +23,12 @@ from proto.archive_pb2 import BackupStatus
 from proto.status_pb2 import ClusterStatus
 from runtime.encryption.master_key import KeySource
 from runtime.loops import poll_until_blocking
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import console, counted, size_text
 from sixfold.engines import CLIENTS, bindir_of
 from sixfold.errors import CommandFailed
+from sixfold.local.master_key import use_master_key
 from sixfold.local.readiness import status_with_retry
-from sixfold.master_key import use_master_key
 from sixfold.options import connect
 from sixfold.parsing.times import format_time_us
 from sixfold.testing.temporary import reserved_ports, temporary_folder

@@ -10,7 +10,7 @@ from launcher.data_directory import DataDirectory
 from proto.meter_pb2 import GetUsageReply, GetUsageRequest, Usage
 from sixfold.billing.charges import SERVERLESS, Quantities, charges, quantities, totals
 from sixfold.billing.prices import Prices
-from sixfold.control_client import SLOW_S_MAX
+from sixfold.connections.control_client import SLOW_S_MAX
 from sixfold.errors import CommandFailed
 from sixfold.options import connect
 

@@ -7,7 +7,7 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any, Final
 
-from runtime.user_files import read_text
+from runtime.files.user_files import read_text
 from sixfold.errors import CommandFailed
 from volume.errors import InvalidRequest
 

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 from proto import control_pb2 as pb
 from sixfold.clusters.clones import explaining_early_times
-from sixfold.control_client import SLOW_S_MAX, ControlClient
+from sixfold.connections.control_client import SLOW_S_MAX, ControlClient
 from sixfold.local.readiness import wait_for_writer
 
 

@@ -10,7 +10,7 @@ import typer
 from clients.capacity import capacity_from
 from cluster.capacity import PAUSE_AFTER_S_MAX, check_capacity
 from proto.capacity_pb2 import Capacity, SetCapacityRequest
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import READY_S_MAX
 from sixfold.local.settings import is_taken

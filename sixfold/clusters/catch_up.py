@@ -8,7 +8,7 @@ import typer
 
 from cluster.regions import cluster_option
 from proto.regions_pb2 import CatchUpRequest
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from volume.errors import InvalidRequest, VolumeBusy
 
 

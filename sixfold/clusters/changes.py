@@ -12,7 +12,7 @@ from proto.control_pb2 import SetWindowRequest
 from sixfold.clusters.scaling import changed_policy
 from sixfold.clusters.settings import change_settings, settings_of
 from sixfold.clusters.software import described
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import confirm
 from sixfold.parsing.times import format_duration
 

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from cluster.engine import parse_engine_name
-from cluster.software import parse_version
+from cluster.engines.software import parse_version
 from launcher.data_directory import DataDirectory
 from proto.capacity_pb2 import Capacity
 from proto.clusters_pb2 import MakeClusterReply, MakeClusterRequest
@@ -15,7 +15,7 @@ from proto.status_pb2 import ClusterStatus
 from sixfold.clusters.catch_up import catch_up
 from sixfold.clusters.software import described
 from sixfold.clusters.upgrades import upgrade_clone
-from sixfold.control_client import SLOW_S_MAX, ControlClient
+from sixfold.connections.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import print_copy_json, print_disabled
 from sixfold.display.output import console, print_lines, text_output

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from cluster.endpoint import (
+from cluster.routing.endpoint import (
     GATEWAY_ENDPOINT,
     READER_ENDPOINT,
     SAME_PORT_READER_ENDPOINT,
@@ -12,13 +12,13 @@ from cluster.endpoint import (
     BalancingPolicy,
     Endpoint,
 )
-from cluster.networks import parse_networks
-from cluster.ports import CUSTOM_PORTS, READER_PORT
+from cluster.routing.networks import parse_networks
+from cluster.routing.ports import CUSTOM_PORTS, READER_PORT
 from endpoints.balancing import rank_targets, readers_or_writer
 from proto import control_pb2 as pb
 from proto.clusters_pb2 import ChangeClusterRequest, CustomEndpoint, PutEndpointRequest
-from runtime.addresses import host_and_port
-from sixfold.control_client import ControlClient
+from runtime.network.addresses import host_and_port
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.display.region_status import is_secondary
 from sixfold.errors import CommandFailed

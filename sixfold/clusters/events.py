@@ -1,7 +1,7 @@
 """The events of clusters, each as its time and one line of text."""
 
 from proto.clusters_pb2 import GetEventsReply, GetEventsRequest
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.region_status import primary_changes
 
 

@@ -11,7 +11,7 @@ from cluster.engine import EngineName
 from launcher.data_directory import DataDirectory
 from proto.instance_pb2 import StatusReply
 from proto.status_pb2 import ClusterStatus
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.engines import use_password
 from sixfold.errors import CommandFailed

@@ -3,14 +3,14 @@
 from pathlib import Path
 
 from cluster.engine import parse_engine_name
-from cluster.software import parse_version, series_of
+from cluster.engines.software import parse_version, series_of
 from launcher.data_directory import DataDirectory
 from proto import control_pb2 as pb
 from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
 from proto.status_pb2 import ClusterStatus
 from sixfold.clusters.clones import make_cluster, wait_for_new_cluster
 from sixfold.clusters.settings import settings_of
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.engines import fetch_for, running_version
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import wait_until_ready

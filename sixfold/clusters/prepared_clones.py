@@ -1,4 +1,4 @@
-"""Runs the script of `clone --prepare` and `reset` in a staging clone (control_plane/state/clones.py)."""
+"""Runs the script of `clone --prepare` and `reset` in a staging clone (control_plane/state/clusters/clones.py)."""
 
 import json
 import subprocess
@@ -17,10 +17,10 @@ from proto.clusters_pb2 import (
     MakeClusterReply,
     MakeClusterRequest,
 )
-from runtime.user_files import read_text
+from runtime.files.user_files import read_text
 from sixfold.clusters.clones import make_cluster
 from sixfold.clusters.temporary_clone import TemporaryClone, temporary_clone
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.engines import use_password
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server

@@ -8,7 +8,7 @@ from psycopg import sql
 
 from cluster.engine import EngineName, StaleIndex
 from launcher.data_directory import DataDirectory
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from sixfold.display.output import console
 from sixfold.engines import use_password
 from sixfold.errors import CommandFailed

@@ -9,7 +9,7 @@ from proto.control_pb2 import BacktrackReply
 from proto.status_pb2 import ClusterStatus
 from sixfold.clusters.catch_up import catch_up
 from sixfold.clusters.prepared_clones import read_script, staging_clone, stored_script
-from sixfold.control_client import SLOW_S_MAX, ControlClient
+from sixfold.connections.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.disabled import print_disabled
 from sixfold.display.output import confirm, console
 from sixfold.local.readiness import status_with_retry, wait_for_writer

@@ -4,11 +4,11 @@ import time
 from collections.abc import Sequence
 
 from cluster.engine import EngineName
-from cluster.parameters import canonical_name
+from cluster.settings.parameters import canonical_name
 from proto import clusters_pb2 as pb
 from sixfold.clusters.capacity import wait_until_settled
 from sixfold.clusters.software import described, restart_instance
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import POLL_S, READY_S_MAX
 from volume.errors import no_such_cluster

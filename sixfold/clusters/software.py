@@ -4,11 +4,11 @@ import time
 from typing import Final
 
 from clients.instance import software_message
-from cluster.protection import PROTECTION, cluster_key, cluster_record
-from cluster.software import Software
+from cluster.engines.software import Software
+from cluster.security.protection import PROTECTION, cluster_key, cluster_record
 from proto import clusters_pb2 as pb
 from proto.instance_pb2 import FetchReply
-from sixfold.control_client import SLOW_S_MAX, ControlClient
+from sixfold.connections.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import POLL_S, READY_S_MAX, StartDeadline, status_with_retry

@@ -19,7 +19,7 @@ from proto.control_pb2 import DeleteClusterRequest, Moment
 from proto.status_pb2 import ClusterStatus
 from sixfold.clusters.catch_up import catch_up
 from sixfold.clusters.clones import make_cluster
-from sixfold.control_client import ControlClient, ControlTarget
+from sixfold.connections.control_client import ControlClient, ControlTarget
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import wait_until_ready
 from sixfold.options import connect, control_address

@@ -4,13 +4,13 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from cluster.engine import parse_engine_name
-from cluster.software import parse_version
-from control_plane.state.upgrade_model import Step
+from cluster.engines.software import parse_version
+from control_plane.state.models.upgrades import Step
 from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
 from proto.upgrades_pb2 import StartUpgradeRequest, Upgrade
 from sixfold.clusters.upgrades import follow, has_failed, is_current, running_release, target_version
-from sixfold.control_client import SLOW_S_MAX, ControlClient
+from sixfold.connections.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
 from sixfold.display.upgrade_status import is_running

@@ -5,13 +5,13 @@ import time
 from typing import Final
 
 from cluster.engine import parse_engine_name
-from cluster.software import parse_version, series_of, version_key
-from control_plane.state.upgrade_model import Step
+from cluster.engines.software import parse_version, series_of, version_key
+from control_plane.state.models.upgrades import Step
 from db_instance.engines.programs import package_of
 from proto.control_pb2 import DeleteClusterRequest
 from proto.status_pb2 import ClusterStatus
 from proto.upgrades_pb2 import GetUpgradeRequest, StartUpgradeRequest, Upgrade
-from sixfold.control_client import SLOW_S_MAX, ControlClient
+from sixfold.connections.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.output import console
 from sixfold.display.upgrade_status import is_running, step_text
 from sixfold.errors import CommandFailed

@@ -31,7 +31,7 @@ from sixfold.backups.takeover import TakeOver
 from sixfold.backups.verify import RestoreTest, verify
 from sixfold.display.backup_status import backup_line
 from sixfold.display.output import confirm, console, print_json
-from sixfold.master_key import MasterKeyCommand, MasterKeyFile, key_source
+from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes, connect
 from sixfold.parsing.times import format_duration
 from volume.ids import MAIN_VOLUME

@@ -43,6 +43,7 @@ from sixfold.clusters.scaling import (
 )
 from sixfold.clusters.settings import parameters_of, restart_cluster
 from sixfold.clusters.software import described
+from sixfold.connections.names import snapshot_names
 from sixfold.display.cluster_list import cluster_object, clusters_table
 from sixfold.display.cluster_settings import (
     change_lines,
@@ -57,7 +58,6 @@ from sixfold.display.disabled import print_copy_json
 from sixfold.display.output import confirm, console, json_result, print_json, print_lines, text_output
 from sixfold.engines import AuroraDefaults, EngineVersion, parse_engine, writer_connection_lines
 from sixfold.errors import CommandFailed
-from sixfold.names import snapshot_names
 from sixfold.options import (
     DEFAULT_DIR,
     AsJson,

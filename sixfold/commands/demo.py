@@ -6,7 +6,7 @@ from typing import Annotated, Final
 import typer
 
 from cluster.engine import EngineName
-from sixfold.demo import run_demo
+from sixfold.demo.steps import run_demo
 from sixfold.display.output import console, json_result
 from sixfold.engines import EngineOption
 from sixfold.options import AsJson

@@ -14,7 +14,7 @@ from typing import Annotated, Final
 
 import typer
 
-from cluster.endpoint import READER_ENDPOINT, Endpoint
+from cluster.routing.endpoint import READER_ENDPOINT, Endpoint
 from proto.clusters_pb2 import DropEndpointRequest
 from sixfold.clusters.endpoints import allow_networks, put_endpoint, routes_of
 from sixfold.display.output import console, json_result, print_json, text_table

@@ -16,11 +16,11 @@ from proto.clusters_pb2 import ChangeInstanceRequest
 from proto.control_pb2 import AddInstanceReply, AddInstanceRequest, RemoveInstanceRequest
 from sixfold.clusters.lifecycle import check_not_stopped
 from sixfold.clusters.software import restart_instance
-from sixfold.control_client import SLOW_S_MAX
+from sixfold.connections.control_client import SLOW_S_MAX
+from sixfold.connections.names import cluster_of_instance
 from sixfold.display.output import console, json_result, print_json
 from sixfold.display.status import print_instances
 from sixfold.local.readiness import wait_for_writer, wait_until_ready
-from sixfold.names import cluster_of_instance
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance, connect
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_DEFAULT, TIER_MAX

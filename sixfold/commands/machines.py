@@ -24,16 +24,16 @@ from sixfold.deployment.take_over import take_over_control
 from sixfold.deployment.up_options import check_json_detaches
 from sixfold.display.machine_status import machines_table, metadata_line
 from sixfold.display.output import confirm, console, json_result, print_json, text_output
+from sixfold.display.rolling_upgrade import complete_machines
 from sixfold.display.status import status_object
 from sixfold.errors import CommandFailed
 from sixfold.local.launch import run
+from sixfold.local.master_key import MasterKeyCommand, key_source
 from sixfold.local.options import Api, Detach, Dns, MySql, Postgres, engine_options
 from sixfold.local.systemd import UNITS
-from sixfold.master_key import MasterKeyCommand, key_source
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes, connect
 from sixfold.parsing.hosts import own_address, parse_address, parse_zone
 from sixfold.regions.steps import leave_region
-from sixfold.rolling_upgrade import complete_machines
 from volume.ids import MAIN_VOLUME
 
 Zone = Annotated[

@@ -25,10 +25,10 @@ from sixfold.display.command_hints import command
 from sixfold.display.disabled import print_copy_json, print_disabled
 from sixfold.display.output import console, print_json, text_output
 from sixfold.errors import CommandFailed
+from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
 from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
 from sixfold.local.readiness import status_with_retry
 from sixfold.local.settings import Settings
-from sixfold.master_key import MasterKeyCommand, MasterKeyFile, key_source
 from sixfold.options import (
     DEFAULT_DIR,
     AsJson,

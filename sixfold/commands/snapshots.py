@@ -14,10 +14,10 @@ import typer
 from proto import control_pb2 as pb
 from sixfold.clusters.catch_up import catch_up
 from sixfold.clusters.clones import explaining_early_times
-from sixfold.control_client import SLOW_S_MAX
+from sixfold.connections.control_client import SLOW_S_MAX
+from sixfold.connections.names import snapshot_names, suggestion
 from sixfold.display.output import confirm, console, json_result, print_json, text_table
 from sixfold.errors import CommandFailed
-from sixfold.names import snapshot_names, suggestion
 from sixfold.options import DEFAULT_DIR, AsJson, At, Cluster, Control, Dir, Yes, complete_snapshot, connect
 from sixfold.parsing.times import format_time, format_time_us, parse_time_us
 from volume.ids import MAIN_VOLUME

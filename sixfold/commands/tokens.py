@@ -10,7 +10,7 @@ from typing import Annotated, Final
 import typer
 
 from clients.as_json import json_object
-from cluster.roles import TOKEN, aws_secret_of, key_id_of, parse_role, role_label
+from cluster.security.roles import TOKEN, aws_secret_of, key_id_of, parse_role, role_label
 from proto import rights_pb2 as pb
 from sixfold.display.output import console, counted, print_json, text_table
 from sixfold.options import DEFAULT_DIR, AsJson, Control, Dir, connect

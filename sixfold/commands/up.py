@@ -32,11 +32,11 @@ from sixfold.display.output import console, json_result, print_json, text_output
 from sixfold.display.status import status_object
 from sixfold.engines import AuroraDefaults, EngineOption, EngineVersion
 from sixfold.local.launch import run
+from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source, use_master_key
 from sixfold.local.options import Api, BasePort, Detach, Dns, MySql, Postgres, Set, engine_options
 from sixfold.local.settings import requiring_passwords
 from sixfold.local.starting import check_exists
 from sixfold.local.stop import running, stop
-from sixfold.master_key import MasterKeyCommand, MasterKeyFile, key_source, use_master_key
 from sixfold.options import DEFAULT_DIR, AsJson, Dir, connect
 from sixfold.parsing.locales import parse_locale
 

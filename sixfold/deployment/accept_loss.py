@@ -5,7 +5,7 @@ import re
 import typer
 
 from proto.control_pb2 import AcceptLossReply, AcceptLossRequest
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import console, print_lines
 from sixfold.display.status_warnings import restore_advice, without_read_quorum
 from sixfold.errors import CommandFailed

@@ -15,17 +15,17 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Final
 
-from cluster.roles import KEY_PREFIX, aws_secret_of, key_id_of
+from cluster.security.roles import KEY_PREFIX, aws_secret_of, key_id_of
 from launcher import pids
 from launcher.data_directory import DataDirectory
-from runtime.addresses import address_at, host_and_port
-from runtime.aws_signature import KEY_FILE, REGION, AccessKey, read_access_key
+from runtime.aws.signature import KEY_FILE, REGION, AccessKey, read_access_key
 from runtime.deployment import wrong_deployment
+from runtime.network.addresses import address_at, host_and_port
 from runtime.objects.opening import write_privately
-from sixfold.api_access import parse_api, url_of
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.command_hints import command
 from sixfold.errors import CommandFailed
+from sixfold.local.api_access import parse_api, url_of
 from sixfold.local.settings import is_taken
 from sixfold.options import control_address, token_in_environment
 

@@ -8,7 +8,7 @@ from typing import Final
 
 import typer
 
-from runtime.user_files import UserFile, chunks_of, decode_text
+from runtime.files.user_files import UserFile, chunks_of, decode_text
 from sixfold.errors import CommandFailed
 from sixfold.options import token_in_environment
 

@@ -11,7 +11,7 @@ from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
 from launcher.local_instances import check_zone, emptiest_zone
 from proto import status_pb2 as pb
 from proto.control_pb2 import AddNodeReply, AddNodeRequest, DrainReply, DrainRequest
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import console, counted, on_interrupt, print_progress
 from sixfold.display.status_tables import copy_progress, segment_name
 from sixfold.errors import CommandFailed

@@ -7,7 +7,7 @@ from typing import Final
 from rich.progress import BarColumn, Progress, TaskID, TextColumn
 
 from proto.control_pb2 import NodeScrub, ScrubReply, ScrubRequest
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import console, counted, on_interrupt, size_text
 from sixfold.errors import CommandFailed
 from volume.errors import VolumeError

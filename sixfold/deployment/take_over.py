@@ -12,7 +12,7 @@ from launcher import pids
 from launcher.data_directory import AGENT, DataDirectory
 from launcher.etcd_files import ETCD_ID, EtcdFiles
 from proto.machines_pb2 import LeaveRequest
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
 from sixfold.options import connect

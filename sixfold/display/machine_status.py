@@ -6,9 +6,9 @@ from typing import Final
 from rich.table import Table
 from rich.text import Text
 
-from cluster.ports import BASE_PORT, BASE_PORTS, CONTROL_PORT
+from cluster.routing.ports import BASE_PORT, BASE_PORTS, CONTROL_PORT
 from proto import status_pb2 as pb
-from runtime.addresses import address_at, host_and_port
+from runtime.network.addresses import address_at, host_and_port
 from sixfold.display.output import counted, new_table
 from volume.quorum import COPIES
 

@@ -7,7 +7,7 @@ from rich.table import Table
 from rich.text import Text
 
 from cluster.engine import EngineName
-from control_plane.state.model import InstanceReport
+from control_plane.state.models.core import InstanceReport
 from proto import status_pb2 as pb
 from sixfold.display.output import new_table, size_text
 from volume.quorum import COPIES

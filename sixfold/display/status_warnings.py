@@ -14,9 +14,9 @@ from sixfold.display.import_status import import_notes
 from sixfold.display.machine_status import conflict_notes, machine_notes
 from sixfold.display.output import size_text
 from sixfold.display.region_status import region_notes
+from sixfold.display.rolling_upgrade import version_warning
 from sixfold.display.upgrade_status import upgrade_notes
 from sixfold.parsing.times import format_time
-from sixfold.rolling_upgrade import version_warning
 from volume.quorum import COPIES, WRITE_QUORUM
 from volume.segment_state import SegmentState
 

@@ -13,7 +13,7 @@ from proto.control_pb2 import FindPointReply, FindPointRequest, Moment
 from sixfold.clusters.catch_up import catch_up
 from sixfold.clusters.clones import explaining_early_times
 from sixfold.clusters.temporary_clone import TemporaryClone, temporary_clone
-from sixfold.control_client import SLOW_S_MAX, ControlClient
+from sixfold.connections.control_client import SLOW_S_MAX, ControlClient
 from sixfold.engines import client_bindir, use_password
 from sixfold.errors import CommandFailed
 from sixfold.history.bisection import Commit

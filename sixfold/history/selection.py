@@ -5,8 +5,8 @@ from typing import Annotated
 
 import typer
 
-from sixfold.client_programs import print_notice
 from sixfold.comparison.tables import TableName, TableReader
+from sixfold.connections.client_programs import print_notice
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import HistoryEngine
 

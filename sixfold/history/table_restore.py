@@ -1,6 +1,6 @@
 """Brings one table back from a point in time."""
 
-from sixfold.client_programs import print_notice
+from sixfold.connections.client_programs import print_notice
 from sixfold.display.differences import printable
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed

@@ -9,9 +9,9 @@ from contextlib import ExitStack, closing, suppress
 from typing import Any
 
 from proto.control_pb2 import DeleteClusterRequest, ForkVolumeReply, ForkVolumeRequest
-from sixfold.client_programs import print_notice
 from sixfold.comparison.compare import TableDifference, other_differences
-from sixfold.control_client import SLOW_S_MAX
+from sixfold.connections.client_programs import print_notice
+from sixfold.connections.control_client import SLOW_S_MAX
 from sixfold.display.command_hints import command
 from sixfold.display.differences import difference_json, printable, summary_lines
 from sixfold.display.output import console, counted, print_lines, text_output

@@ -14,7 +14,7 @@ from launcher.data_directory import DataDirectory
 from proto.clusters_pb2 import ChangeClusterRequest, GetImportRequest, ImportVersion
 from proto.instance_pb2 import ImportStatus
 from sixfold.clusters.software import described
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.import_status import import_report
 from sixfold.engines import client_bindir, login_of, use_password
@@ -33,7 +33,7 @@ _ERROR_S_MAX: Final = 15.0
 
 def engine_import(engine: EngineName) -> EngineImport:
     """Load the engine's module. Each imports a driver, which is slow."""
-    return cast(EngineImport, import_module(f"sixfold.{engine}.importing"))
+    return cast(EngineImport, import_module(f"sixfold.{engine}.imports.importer"))
 
 
 @contextmanager

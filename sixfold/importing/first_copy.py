@@ -9,8 +9,8 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from cluster.engine import EngineName
+from cluster.engines.software import OFFERED, parse_version, series_of, version_key
 from cluster.imports import ID_PREFIX, Import, ImportPhase, ImportSource
-from cluster.software import OFFERED, parse_version, series_of, version_key
 from db_instance.engines.programs import PACKAGES
 from launcher.data_directory import DataDirectory
 from proto.clusters_pb2 import MakeClusterRequest, Options
@@ -193,7 +193,7 @@ def _create_cluster(
 
 def _add_extensions(cluster: ImportingCluster, report: SourceReport, options: ImportOptions) -> None:
     if report.extensions:
-        from sixfold.postgres.import_extensions import add_extensions  # it loads PostgreSQL's driver
+        from sixfold.postgres.imports.extensions import add_extensions  # it loads PostgreSQL's driver
 
         cluster.wait_for_phase(ImportPhase.COPYING)
         add_extensions(

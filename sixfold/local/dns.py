@@ -6,7 +6,7 @@ from typing import Final
 
 from cluster.processes import DesiredState
 from launcher.data_directory import DeploymentSpec, ProcessSpec
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from sixfold.errors import CommandFailed
 
 _OPTION: Final = "--names="

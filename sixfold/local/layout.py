@@ -1,6 +1,6 @@
 """The processes of a new local deployment, and their addresses. Pure.
 
-cluster/ports.py has the ports. The hosts are:
+cluster/routing/ports.py has the ports. The hosts are:
 
 127.0.0.1     the cluster endpoint, and every process except the instances
 127.0.0.2     the reader endpoint once more, on the cluster endpoint's port
@@ -16,7 +16,7 @@ from itertools import islice
 from typing import Final
 
 from cluster.engine import EngineName
-from cluster.ports import (
+from cluster.routing.ports import (
     API_PORT,
     BASE_PORT,
     CONTROL_METRICS_PORT,
@@ -29,7 +29,7 @@ from cluster.ports import (
 )
 from launcher.data_directory import DeploymentSpec, ProcessSpec
 from launcher.local_instances import emptiest_zone, next_instance
-from runtime.addresses import PORT_MAX, host_and_port
+from runtime.network.addresses import PORT_MAX, host_and_port
 from sixfold.errors import CommandFailed
 from volume.ids import MAIN_VOLUME
 from volume.limits import SEGMENT_SIZE_BYTES

@@ -3,11 +3,11 @@
 from dataclasses import replace
 from typing import Final
 
-from cluster.ports import BASE_PORTS, CONTROL_PORT
+from cluster.routing.ports import BASE_PORTS, CONTROL_PORT
 from launcher.data_directory import DataDirectory, DeploymentSpec, MachineSpec, Stage
 from proto import status_pb2 as pb
 from proto.machines_pb2 import MakeJoinTokenReply, MakeJoinTokenRequest
-from runtime.addresses import address_at
+from runtime.network.addresses import address_at
 from runtime.password_file import new_password, password_in_environment, read_password, write_password
 from sixfold.display.command_hints import command
 from sixfold.display.output import console

@@ -7,8 +7,8 @@ from typing import Annotated, Final
 import typer
 
 from cluster.engine import EngineName
-from cluster.ports import BASE_PORT_MAX, BASE_PORTS
-from sixfold.api_access import parse_api
+from cluster.routing.ports import BASE_PORT_MAX, BASE_PORTS
+from sixfold.local.api_access import parse_api
 from sixfold.local.settings import Settings
 
 # Each declares an option under its heading in --help.

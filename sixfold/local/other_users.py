@@ -6,8 +6,8 @@ from contextlib import suppress
 from typing import Final
 
 from cluster.engine import EngineName, Login
-from runtime.addresses import host_and_port
-from runtime.other_users import RELAYED_USER_HOST
+from runtime.network.addresses import host_and_port
+from runtime.network.other_users import RELAYED_USER_HOST
 
 WITHOUT_LIBRARY: Final = (
     "Every user of this machine can log in to SQL without a password, and the instances' own ports ignore allowed"

@@ -5,10 +5,10 @@ import time
 from pathlib import Path
 from typing import Final
 
-from cluster.passwords import check_chosen
+from cluster.security.passwords import check_chosen
 from launcher import pids
 from launcher.data_directory import DataDirectory
-from runtime.aws_signature import KEY_FILE, new_access_key, write_access_key
+from runtime.aws.signature import KEY_FILE, new_access_key, write_access_key
 from runtime.password_file import (
     new_password,
     new_replica_password,

@@ -6,12 +6,12 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
+from cluster.engines.software import DOWNLOADING
 from cluster.processes import DesiredState
-from cluster.software import DOWNLOADING
 from launcher.data_directory import DataDirectory
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import WakeRequest
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
 from sixfold.display.region_status import is_halted

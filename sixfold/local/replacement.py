@@ -3,7 +3,7 @@
 from typing import Final
 
 from proto.machines_pb2 import LeaveReply, LeaveRequest, MakeJoinTokenReply, MakeJoinTokenRequest
-from sixfold.control_client import SLOW_S_MAX, ControlClient, ControlTarget
+from sixfold.connections.control_client import SLOW_S_MAX, ControlClient, ControlTarget
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
 from volume.errors import NotAllowed

@@ -8,15 +8,15 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 
 from cluster.engine import EngineName
-from cluster.ports import BASE_PORTS
-from cluster.postgres_settings import REQUIRE_PASSWORDS
+from cluster.engines.software import DEFAULT_SERIES, DEFAULT_SOFTWARE, Software, parse_version, series_of
 from cluster.processes import DesiredState
-from cluster.software import DEFAULT_SERIES, DEFAULT_SOFTWARE, Software, parse_version, series_of
+from cluster.routing.ports import BASE_PORTS
+from cluster.settings.postgres_settings import REQUIRE_PASSWORDS
 from db_instance.engines.programs import package_of
 from launcher.data_directory import AURORA_DEFAULTS, ENGINE_VERSION, DataDirectory, DeploymentSpec
-from runtime.addresses import host_and_port
-from runtime.aws_signature import AccessKey
+from runtime.aws.signature import AccessKey
 from runtime.installation import module_name
+from runtime.network.addresses import host_and_port
 from sixfold.display.command_hints import command
 from sixfold.engines import CLIENTS, bindir_of, fetch
 from sixfold.errors import CommandFailed

@@ -11,7 +11,7 @@ from launcher.command_lines import command_line, machine_command_line
 from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import CONTROL_LOCK, DataDirectory, DeploymentSpec, Stage
 from launcher.etcd_files import EtcdFiles
-from runtime.aws_signature import KEY_FILE, ensure_access_key
+from runtime.aws.signature import KEY_FILE, ensure_access_key
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
 from sixfold.local import machine_up

@@ -8,7 +8,7 @@ from launcher import pids
 from launcher.data_directory import DataDirectory, DeploymentSpec, Stage
 from proto import status_pb2 as pb
 from proto.control_pb2 import AddInstanceRequest
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
 from sixfold.display.region_status import is_secondary

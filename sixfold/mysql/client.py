@@ -12,8 +12,8 @@ from urllib.parse import quote
 
 from cluster.engine import Login
 from db_instance.engines.programs import MYSQL
-from runtime.addresses import host_and_port, is_loopback
-from sixfold.client_programs import client_program, print_notice, program_command, run_script
+from runtime.network.addresses import host_and_port, is_loopback
+from sixfold.connections.client_programs import client_program, print_notice, program_command, run_script
 from sixfold.errors import CommandFailed
 from sixfold.mysql.dumps import adapted
 

@@ -6,7 +6,7 @@ from typing import Any
 import pymysql
 from pymysql.constants import CLIENT, ER
 
-from runtime.addresses import host_and_port, is_loopback
+from runtime.network.addresses import host_and_port, is_loopback
 from runtime.tls.unverified import unverified_tls
 from sixfold.history.engine import Server
 

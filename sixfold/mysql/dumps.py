@@ -10,7 +10,7 @@ from functools import cache
 from io import BytesIO
 from typing import Final
 
-from sixfold.client_programs import whole_lines
+from sixfold.connections.client_programs import whole_lines
 from sixfold.mysql.other_servers import OtherServerDump
 
 _LOG_AND_GTIDS: Final = re.compile(

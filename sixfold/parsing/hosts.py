@@ -8,8 +8,8 @@ from typing import NamedTuple
 
 import typer
 
-from control_plane.state.machine_model import ZONE_NAMES, is_full_name
-from runtime.addresses import PORT_MAX, address_at, is_loopback
+from control_plane.state.models.machines import ZONE_NAMES, is_full_name
+from runtime.network.addresses import PORT_MAX, address_at, is_loopback
 from sixfold.errors import CommandFailed
 
 

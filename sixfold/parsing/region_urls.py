@@ -5,9 +5,9 @@ from typing import Final
 from urllib.parse import parse_qs, urlsplit
 
 from cluster.engine import EngineName
-from cluster.ports import BASE_PORT, BASE_PORTS, CONTROL_PORT
 from cluster.regions import Region
-from runtime.addresses import host_and_port
+from cluster.routing.ports import BASE_PORT, BASE_PORTS, CONTROL_PORT
+from runtime.network.addresses import host_and_port
 from sixfold.errors import CommandFailed
 
 _SCHEMES: Final = ("", "postgresql", "postgres", "mysql", "sixfold")

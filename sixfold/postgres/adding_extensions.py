@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from clients.instance import software_from, software_message
-from cluster.software import Software, version_key
+from cluster.engines.software import Software, version_key
 from proto.clusters_pb2 import ChangeClusterRequest
 from proto.instance_pb2 import StatusReply
 from proto.status_pb2 import ClusterStatus
 from sixfold.clusters.software import described, fetch_everywhere, restart_instance
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
 from sixfold.postgres import extensions

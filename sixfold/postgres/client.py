@@ -11,8 +11,8 @@ from urllib.parse import quote
 
 from cluster.engine import Login
 from db_instance.engines.programs import POSTGRES
-from runtime.addresses import host_and_port
-from sixfold.client_programs import client_program, print_notice, program_command, run_script
+from runtime.network.addresses import host_and_port
+from sixfold.connections.client_programs import client_program, print_notice, program_command, run_script
 from sixfold.postgres.dumps import WHY_IN_PLACE, DumpAdapter, makes_tablespace_elsewhere
 from sixfold.postgres.locales import asks_for_byte_order, byte_order_warnings
 from sixfold.postgres.script_parts import Script

@@ -8,8 +8,8 @@ from psycopg.adapt import AdaptersMap
 from psycopg.conninfo import make_conninfo
 
 from db_instance.engines.programs import POSTGRES
-from runtime.addresses import host_and_port
-from sixfold.client_programs import client_program
+from runtime.network.addresses import host_and_port
+from sixfold.connections.client_programs import client_program
 from sixfold.history.engine import Server
 
 

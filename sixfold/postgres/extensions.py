@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 import psycopg
 from psycopg.sql import SQL, Identifier, Literal
 
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from sixfold.errors import CommandFailed
 
 Session = psycopg.Connection[Any]
@@ -15,7 +15,7 @@ PACKAGE_OF: Final = dict.fromkeys(
     ("address_standardizer", "postgis", "postgis_raster", "postgis_tiger_geocoder", "postgis_topology"),
     "postgis",
 )
-"""The extensions that need a download, each with its package of `cluster.software.ADDONS`."""
+"""The extensions that need a download, each with its package of `cluster.engines.software.ADDONS`."""
 
 PRELOADED: Final = frozenset(
     (

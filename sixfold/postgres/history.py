@@ -15,8 +15,8 @@ from sixfold.errors import CommandFailed
 from sixfold.history.engine import ANSWER_ROWS_MAX, Answer, Result, Server
 from sixfold.postgres import connections
 from sixfold.postgres.connections import error_text as error_text
-from sixfold.postgres.restore_table import restore_table as restore_table
 from sixfold.postgres.table_reader import PostgresReader
+from sixfold.postgres.table_restore.restore_table import restore_table as restore_table
 from sixfold.postgres.undo_dialect import PostgresUndo
 
 ERROR: Final = psycopg.Error

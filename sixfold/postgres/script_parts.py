@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from sixfold.client_programs import whole_lines
+from sixfold.connections.client_programs import whole_lines
 
 
 class PartKind(Enum):

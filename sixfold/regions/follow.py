@@ -14,8 +14,8 @@ from cluster.regions import Region, RegionState
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from proto import regions_pb2 as pb
 from proto.status_pb2 import ClusterStatus
-from runtime.addresses import address_at, host_and_port
 from runtime.encryption.master_key import KeySource
+from runtime.network.addresses import address_at, host_and_port
 from runtime.objects.access import ObjectStoreAccess
 from runtime.objects.opening import open_objects, write_privately
 from runtime.password_file import password_in_environment, write_password
@@ -23,9 +23,9 @@ from sixfold.backups.restore import restore_from
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
+from sixfold.local.master_key import backup_access, use_master_key
 from sixfold.local.settings import Settings, check_engines, check_ports, new_spec
 from sixfold.local.source_binaries import with_source_binaries
-from sixfold.master_key import backup_access, use_master_key
 from sixfold.options import DEFAULT_DIR, connect
 from sixfold.parsing.region_urls import names_control_plane, parse_region
 from sixfold.regions.steps import check_supports_regions, wait_for_regions

@@ -7,7 +7,7 @@ import typer
 from cluster.regions import PrimaryTerm, RegionState
 from proto import regions_pb2 as pb
 from proto.status_pb2 import ClusterStatus
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.disabled import print_disabled
 from sixfold.display.output import console
 from sixfold.display.region_status import backup_warning, exact_time

@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable
 
 from proto import regions_pb2 as pb
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.disabled import print_disabled
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed, OlderCluster

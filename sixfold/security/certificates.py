@@ -5,7 +5,7 @@ from pathlib import Path
 from clients.pki import policy_from
 from proto import trust_pb2 as pb
 from runtime.tls.directory import AUTHORITY_FILE, KEY_FILE, cas_in, write_identity, write_policy
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.errors import CommandFailed
 
 

@@ -15,10 +15,10 @@ from launcher.data_directory import DataDirectory
 from runtime.encryption.master_key import Encryption, KeySource
 from runtime.objects.access import access_from_environment
 from runtime.objects.opening import open_objects
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
-from sixfold.master_key import check_outside, make_if_missing, not_encrypted
+from sixfold.local.master_key import check_outside, make_if_missing, not_encrypted
 from sixfold.options import connect
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME

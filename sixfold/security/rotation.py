@@ -8,7 +8,7 @@ from launcher.data_directory import DataDirectory
 from proto.machines_pb2 import RotateReply, RotateRequest
 from proto.status_pb2 import RotationStatus
 from runtime.password_file import read_password
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import print_progress
 from sixfold.display.status_warnings import rotation_line
 from sixfold.errors import CommandFailed

@@ -6,7 +6,7 @@ from typing import Any, Final, Self
 import boto3
 from botocore.config import Config
 
-from runtime.aws_signature import KEY_FILE, REGION, read_access_key
+from runtime.aws.signature import KEY_FILE, REGION, read_access_key
 from sixfold.testing.cluster import Cluster
 
 

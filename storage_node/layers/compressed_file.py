@@ -19,7 +19,7 @@ from typing import Final
 
 import zstandard
 
-from runtime.disk import File, Readable
+from runtime.files.disk import File, Readable
 from volume.errors import CorruptPage
 from volume.limits import KIB
 from volume.page import checksum, extend_checksum

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
 
-from runtime.disk import TOO_MANY_FILES, Disk, File
+from runtime.files.disk import TOO_MANY_FILES, Disk, File
 from storage_node.layers.coverage import LayerInfo
 from storage_node.layers.delta_writing import LoggedRecords
 from storage_node.layers.layer_file import (

@@ -11,7 +11,7 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from runtime.aws_signature import KEY_FILE, REGION, read_access_key
+from runtime.aws.signature import KEY_FILE, REGION, read_access_key
 from tests.harness.real_cluster import Cluster
 
 QUICKLY: Final = {"Delay": 0.25, "MaxAttempts": 400}

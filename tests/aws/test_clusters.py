@@ -9,8 +9,8 @@ import pytest
 
 from api.app import BODY_BYTES_MAX
 from api.arns import arn
-from runtime.addresses import host_and_port
-from runtime.aws_signature import read_access_key
+from runtime.aws.signature import read_access_key
+from runtime.network.addresses import host_and_port
 from tests.aws.aws_tools import key_file_of, refused, url_of, wait
 
 PASSWORD = "it's a password"

@@ -11,9 +11,9 @@ from botocore.config import Config
 from botocore.parsers import ResponseParserError
 
 from api.control_client import ControlClient
-from api.web_server import serve_until
-from runtime.aws_fallback import FALLBACK_FILE
-from runtime.aws_signature import AccessKey
+from api.server.web_server import serve_until
+from runtime.aws.fallback import FALLBACK_FILE
+from runtime.aws.signature import AccessKey
 from runtime.rpc.socket_transport import SocketTransport
 from tests.aws.aws_tools import refused
 

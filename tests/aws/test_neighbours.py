@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from runtime.aws_signature import KEY_FILE
-from runtime.endpoint_network import NETWORK_VARIABLE
+from runtime.aws.signature import KEY_FILE
+from runtime.network.endpoint_network import NETWORK_VARIABLE
 from sixfold.testing import Cluster
 from sixfold.testing.aws import AwsClients
 from sixfold.testing.commands import Commands

@@ -8,7 +8,7 @@ from urllib.request import urlopen
 import psycopg
 
 from clients.services import CLUSTERS
-from cluster.ports import GATEWAY_METRICS_PORT, GATEWAY_PORT
+from cluster.routing.ports import GATEWAY_METRICS_PORT, GATEWAY_PORT
 from endpoints.gateway.postgres.messages import HEAD, OPENING, field, message
 from proto import clusters_pb2
 from runtime.rpc.socket_transport import SocketTransport

@@ -13,7 +13,7 @@ import pytest
 from launcher.data_directory import DataDirectory
 from proto.capacity_pb2 import WakeRequest
 from proto.clusters_pb2 import ChangeInstanceRequest, DropInstanceRequest
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import control_address
 from sixfold.testing.drivers import DRIVERS, rows

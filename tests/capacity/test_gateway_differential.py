@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 import pytest
 
 from cluster.engine import EngineName
-from cluster.ports import GATEWAY_PORT
+from cluster.routing.ports import GATEWAY_PORT
 from endpoints.gateway.mysql import handshake
 from endpoints.gateway.mysql.packets import packet
 from endpoints.gateway.postgres.messages import ASKS_FOR_TLS, OPENING

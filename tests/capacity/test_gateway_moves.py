@@ -22,7 +22,7 @@ from db_instance.engines.programs import POSTGRES
 from endpoints.gateway.postgres.messages import HEAD, SYNC, message, parse
 from endpoints.gateway.postgres.state import state_of
 from proto import clusters_pb2
-from runtime.aws_signature import KEY_FILE, read_access_key
+from runtime.aws.signature import KEY_FILE, read_access_key
 from tests.capacity.gateway_tools import GatewayCluster, RawClient, pid_of, value
 from tests.harness.ports import free_ports
 

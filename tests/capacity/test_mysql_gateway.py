@@ -19,7 +19,7 @@ from pymysql.constants import CLIENT
 from cluster.engine import EngineName
 from db_instance.engines.programs import MYSQL
 from endpoints.gateway.mysql.packets import Command, packet
-from runtime.aws_signature import REGION, read_access_key
+from runtime.aws.signature import REGION, read_access_key
 from tests.harness.dialects import version_under_test
 from tests.harness.real_cluster import Cluster
 

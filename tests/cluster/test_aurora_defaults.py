@@ -5,7 +5,7 @@ import pymysql
 import pytest
 
 from cluster.engine import EngineName
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from tests.harness.real_cluster import Cluster
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]

@@ -12,7 +12,7 @@ import pytest
 
 from control_plane.config import instance_of
 from proto.control_pb2 import AddInstanceRequest, BacktrackRequest
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.parsing.times import parse_time_us
 from sixfold.testing.commands import SIXFOLD
 from tests.harness.real_cluster import Cluster

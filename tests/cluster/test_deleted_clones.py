@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from cluster.ports import GATEWAY_METRICS_PORT
+from cluster.routing.ports import GATEWAY_METRICS_PORT
 from db_instance.capacity.parent_cgroup import NoCgroup, find_parent
 from launcher.pids import find
 from tests.harness.real_cluster import Cluster

@@ -6,9 +6,9 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from db_instance import volume_files
 from db_instance.files import free_space, temporary_file
 from db_instance.mount import server
+from db_instance.volume_io import volume_files
 from tests.harness.engine_host import EngineHost
 from tests.harness.mounted_volume import MountedVolume, needs_mount
 from volume.limits import MIB, PAGE_SIZE_BYTES

@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from tests.cluster import fuzzing
 from tests.harness.real_cluster import Cluster
 

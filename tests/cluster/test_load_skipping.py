@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from cluster.engine import EngineName
-from db_instance.load_skipping import UNUSED_S
+from db_instance.roles.load_skipping import UNUSED_S
 from tests.harness.dialects import ERRORS
 from tests.harness.real_cluster import Cluster
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from cluster.ports import GATEWAY_PORT, READER_PORT
-from runtime.aws_signature import KEY_FILE
+from cluster.routing.ports import GATEWAY_PORT, READER_PORT
+from runtime.aws.signature import KEY_FILE
 from tests.harness.real_cluster import Cluster
 
 pytestmark = [

@@ -15,11 +15,11 @@ from typing import Final
 
 import pytest
 
-from db_instance import volume_files
 from db_instance.files.file_system import FileSystem
 from db_instance.files.free_space import ORPHANS
-from db_instance.local_pages import LocalPages
-from db_instance.volume_files import VolumeFiles
+from db_instance.volume_io import volume_files
+from db_instance.volume_io.local_pages import LocalPages
+from db_instance.volume_io.volume_files import VolumeFiles
 from tests.harness.mounted_volume import MountedVolume, needs_mount
 from tests.harness.waiting import wait_until
 from volume.errors import CorruptPage

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from db_instance.engines.postgres.data import DataDirectory
-from db_instance.engines.postgres.replay_prefetch import prefetch_for_replay
+from db_instance.engines.postgres.files.data import DataDirectory
+from db_instance.engines.postgres.startup.replay_prefetch import prefetch_for_replay
 from tests.harness.engine_host import EngineHost
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until, wait_until_async

@@ -14,7 +14,7 @@ from typing import Final
 
 import pytest
 
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from tests.harness.own_network import own_network_or_skip
 from tests.harness.postgres_database import Database
 from tests.harness.real_cluster import Cluster

@@ -9,7 +9,7 @@ import pytest
 
 from cluster.engine import Login, StaleIndex
 from db_instance.engines.engine import EngineError, EngineKilled
-from db_instance.engines.postgres.trial_start import try_start
+from db_instance.engines.postgres.startup.trial_start import try_start
 from tests.harness.engine_host import EngineHost, nothing
 from tests.harness.waiting import wait_until_async
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.software import DEFAULT_SERIES, OFFERED
+from cluster.engines.software import DEFAULT_SERIES, OFFERED
 from tests.cluster.restore_loop import remove, restore
 from tests.harness.real_cluster import Cluster
 

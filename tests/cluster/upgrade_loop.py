@@ -21,7 +21,7 @@ from itertools import product
 from pathlib import Path
 from typing import Final
 
-from cluster.software import DEFAULT_SERIES, OFFERED, series_of
+from cluster.engines.software import DEFAULT_SERIES, OFFERED, series_of
 from launcher import pids
 from launcher.data_directory import SUPERVISOR
 from proto.upgrades_pb2 import GetUpgradeRequest, StartUpgradeRequest, Upgrade

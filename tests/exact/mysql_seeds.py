@@ -9,7 +9,8 @@ from cluster.engine import EngineName, Login
 from cluster.imports import Import, ImportSource
 from sixfold.history.engine import Server
 from sixfold.history.undo_script import UndoScript
-from sixfold.mysql import history, importing
+from sixfold.mysql import history
+from sixfold.mysql.imports import importer as importing
 from tests.exact import mysql_judge as judge
 from tests.exact.mysql_generator import DATABASE, SESSION, Database, quoted
 from tests.exact.mysql_servers import PASSWORD, VERSIONS, bindir, connect, plain_mysql, run

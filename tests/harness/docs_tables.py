@@ -11,13 +11,13 @@ from pathlib import Path
 from typing import Final
 
 from backup import envelope
-from cluster import ports
-from cluster.ports import CUSTOM_PORTS, GATEWAY_METRICS_PORT, GATEWAY_PORT
 from cluster.regions import SECONDARY_REGIONS_MAX
+from cluster.routing import ports
+from cluster.routing.ports import CUSTOM_PORTS, GATEWAY_METRICS_PORT, GATEWAY_PORT
 from cluster.writer_group import MEMBERS_MAX
 from control_plane.metadata import sqlite_store
 from control_plane.probes.health import GONE_AFTER_S
-from control_plane.state.model import WINDOW_S
+from control_plane.state.models.core import WINDOW_S
 from db_instance.files import superblock
 from db_instance.load import files as load_files
 from db_instance.roles import reader, rebasing
@@ -29,8 +29,11 @@ from runtime.objects import keyring
 from runtime.rpc import socket_transport, stream_format
 from runtime.tls import directory as tls_directory
 from sixfold.local import layout
-from storage_node import compactor, hot_log, manifest, scrub
+from storage_node.compaction import compactor
 from storage_node.layers import layer_file
+from storage_node.log import hot_log
+from storage_node.repair import scrub
+from storage_node.store import manifest
 from tests.harness.docs_commands import command_reference
 from tests.harness.docs_environment import environment_reference
 from tests.harness.log_events import levels_in_code

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from control_plane.state.model import Reason
+from control_plane.state.models.core import Reason
 
 _LOG_CALL: Final = re.compile(r"_?(?:events|log|logger)\.(info|warning|error|exception)")
 

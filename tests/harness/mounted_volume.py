@@ -12,11 +12,11 @@ from typing import Any, TypeVar
 
 import pytest
 
-from db_instance.engines.postgres.file_names import FILE_NAMES
-from db_instance.local_pages import LocalPages
+from db_instance.engines.postgres.files.file_names import FILE_NAMES
 from db_instance.mount import mounting
 from db_instance.mount.server import Mount
-from db_instance.volume_files import VolumeFiles
+from db_instance.volume_io.local_pages import LocalPages
+from db_instance.volume_io.volume_files import VolumeFiles
 from tests.harness.small_storage import SmallStorage
 from volume.limits import MIB
 from volume_client.volume import Volume

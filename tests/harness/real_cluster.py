@@ -14,7 +14,7 @@ from typing import Any, Final
 from cluster.engine import EngineName
 from launcher.data_directory import SUPERVISOR, DataDirectory, DeploymentSpec
 from launcher.pids import find, has_exited
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from sixfold.cluster_status import status_of
 from sixfold.display.status import status_object
 from sixfold.local.layout import cluster_spec
@@ -39,7 +39,7 @@ _ROOT: Final = Path(__file__).parents[2]
 _SEGMENT_BYTES: Final = 10_240 * MIB
 _CONNECT_S: Final = 5
 _PORTS: Final = 42
-"""All that `sixfold up` takes lie in so many ports (cluster/ports.py)."""
+"""All that `sixfold up` takes lie in so many ports (cluster/routing/ports.py)."""
 
 
 class Cluster:

@@ -18,8 +18,8 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from cluster.ports import GATEWAY_PORT
-from runtime.addresses import host_and_port
+from cluster.routing.ports import GATEWAY_PORT
+from runtime.network.addresses import host_and_port
 from tests.harness.chaos.checks import Finding, check_all, scrub_all, wait_until_converged, wait_until_served
 from tests.harness.chaos.clients import Gate
 from tests.harness.chaos.history import History

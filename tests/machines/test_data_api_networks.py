@@ -8,7 +8,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from api.arns import arn
-from runtime.aws_signature import REGION, read_access_key
+from runtime.aws.signature import REGION, read_access_key
 from tests.machines.hosts import hosts, needs_root
 from tests.machines.joining import create_deployment
 

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from cluster.engine import EngineName
-from cluster.software import Software
+from cluster.engines.software import Software
 from sixfold.engines import fetch
 from tests.harness.plaintext import MARK, places_with_mark
 from tests.harness.waiting import wait_until

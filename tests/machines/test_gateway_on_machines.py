@@ -3,7 +3,7 @@
 import psycopg
 import pytest
 
-from cluster.ports import GATEWAY_PORT
+from cluster.routing.ports import GATEWAY_PORT
 from tests.harness.waiting import wait_until
 from tests.machines.hosts import SQL_PORT, hosts, needs_root
 from tests.machines.joining import grow

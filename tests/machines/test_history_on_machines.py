@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 import pytest
 
 from cluster.engine import EngineName
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from sixfold.engines import CLIENTS
 from tests.machines.hosts import hosts, needs_root
 from tests.machines.joining import create_deployment, join

@@ -11,7 +11,7 @@ from pathlib import Path
 import pymysql
 import pytest
 
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from tests.harness import mysql_dialect
 from tests.harness.dialects import contents, differences
 from tests.harness.ledger import Ledger, Load, until_acknowledged

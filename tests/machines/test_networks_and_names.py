@@ -10,7 +10,7 @@ import dns.query
 import psycopg
 import pytest
 
-from cluster.ports import GATEWAY_METRICS_PORT, GATEWAY_PORT, READER_PORT
+from cluster.routing.ports import GATEWAY_METRICS_PORT, GATEWAY_PORT, READER_PORT
 from tests.harness.waiting import wait_until
 from tests.machines.hosts import SQL_PORT, hosts, needs_root
 from tests.machines.joining import grow

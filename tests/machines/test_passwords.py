@@ -9,7 +9,7 @@ import psycopg
 import pymysql
 import pytest
 
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from tests.harness.waiting import wait_until
 from tests.machines.hosts import SQL_PORT, hosts, needs_root
 

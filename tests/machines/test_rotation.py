@@ -13,9 +13,9 @@ import pymysql
 import pytest
 
 from cluster.engine import EngineName
-from cluster.ports import CONTROL_PORT, ETCD_PEER_PORT, GATEWAY_PORT
+from cluster.routing.ports import CONTROL_PORT, ETCD_PEER_PORT, GATEWAY_PORT
 from db_instance.engines.mysql.passwords import token_password_of, token_verifier_of
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from tests.harness.dialects import ERRORS
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until

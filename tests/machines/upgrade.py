@@ -19,7 +19,7 @@ from typing import Any, Final
 from cluster.engine import EngineName
 from proto.control_pb2 import StatusReply, StatusRequest
 from runtime.tls.directory import read_policy
-from sixfold.control_client import ControlClient, ControlTarget
+from sixfold.connections.control_client import ControlClient, ControlTarget
 from tests.harness.chaos.base_cluster import BaseCluster
 from tests.harness.chaos.checks import Finding, check_all, scrub_all, wait_until_converged
 from tests.harness.chaos.clients import Gate

@@ -14,8 +14,8 @@ from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
 from cluster.engine import EngineName
-from runtime.addresses import address_at, host_and_port
-from runtime.aws_signature import KEY_FILE, REGION, read_access_key
+from runtime.aws.signature import KEY_FILE, REGION, read_access_key
+from runtime.network.addresses import address_at, host_and_port
 from tests.harness.dialects import ERRORS
 from tests.model.deployment import Deployment, NotYet, eventually, rows_at
 from tests.model.ledger import Violation, compare

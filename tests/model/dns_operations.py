@@ -6,8 +6,8 @@ import dns.exception
 import dns.message
 import dns.query
 
-from cluster.endpoint import domain_of
-from runtime.addresses import host_and_port
+from cluster.routing.endpoint import domain_of
+from runtime.network.addresses import host_and_port
 from sixfold.local.dns import dns_address
 from tests.model.deployment import Deployment, NotYet, eventually
 from tests.model.operations import LONG_WEIGHTS, operation

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from cluster.software import OFFERED
+from cluster.engines.software import OFFERED
 from tests.model.ledger import Violation
 from tests.model.operations import OPERATIONS
 from tests.model.world import World

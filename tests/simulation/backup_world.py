@@ -11,8 +11,8 @@ from control_plane.backup.controller import BackupController
 from control_plane.backup.restore_controller import RestoreController
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
-from control_plane.state.backups import BackupSchedule
 from control_plane.state.state import State
+from control_plane.state.volumes.backups import BackupSchedule
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.forks import Forks
 from control_plane.volumes.restore_rules import assign_name

@@ -23,21 +23,21 @@ import backup.merging
 import backup.store
 import control_plane.backup.nodes
 import control_plane.volumes.restore_points
-import storage_node.compactor
-import storage_node.fetching
+import storage_node.compaction.compactor
 import storage_node.node
+import storage_node.restore.fetching
 from backup.contents import BackupIndex
 from backup.restore_plan import chunks_from, earliest_us, plan_restore
 from backup.snapshots import without_snapshot
 from backup.store import BackupStore
 from backup.verification import BackupVerifier
-from cluster.schedules import SnapshotRetention
+from cluster.scheduling.schedules import SnapshotRetention
 from cluster.volume_names import restoring
 from control_plane.backup import maintenance
 from control_plane.state import rules
-from control_plane.state.backups import snapshots_to_back_up
-from control_plane.state.fork_points import ANY_LSN, Bound
-from control_plane.state.model import RestoreSpec
+from control_plane.state.models.core import RestoreSpec
+from control_plane.state.volumes.backups import snapshots_to_back_up
+from control_plane.state.volumes.fork_points import ANY_LSN, Bound
 from runtime.objects.access import ObjectStoreAccess
 from tests.simulation.backup_faults import BackupFaultInjector, store_is_full
 from tests.simulation.backup_ledger import Entry
@@ -63,8 +63,8 @@ _SMALL: Final = {
     control_plane.backup.nodes: {"_TIMEOUT_S": 2.0},
     control_plane.volumes.restore_points: {"_POLL_S": 0.25},
     storage_node.node: {"_IDLE_TICK_S": 0.3},
-    storage_node.compactor: {"_IDLE_TICK_S": 0.3},
-    storage_node.fetching: {"_OPENING_S": 1.5, "_RETRY_S_MAX": 2.0},
+    storage_node.compaction.compactor: {"_IDLE_TICK_S": 0.3},
+    storage_node.restore.fetching: {"_OPENING_S": 1.5, "_RETRY_S_MAX": 2.0},
 }
 
 

@@ -26,7 +26,7 @@ def quorum_of_three() -> None:
 
 
 def acknowledged_before_the_sync() -> None:
-    from storage_node.segment_host import SegmentHost
+    from storage_node.store.segment_host import SegmentHost
 
     def sync_segments_inline(self: Any, segments: Any) -> bool:
         for segment in segments:
@@ -38,7 +38,7 @@ def acknowledged_before_the_sync() -> None:
 
 def log_joins_a_sync_that_has_begun() -> None:
     """The callback of a sync also acknowledges the log that has arrived during the sync."""
-    from storage_node.connected_writer import ConnectedWriter
+    from storage_node.rpc.connected_writer import ConnectedWriter
 
     on_synced = ConnectedWriter._on_synced
 
@@ -51,7 +51,7 @@ def log_joins_a_sync_that_has_begun() -> None:
 
 
 def promise_not_persisted() -> None:
-    from storage_node.segment_store import SegmentStore
+    from storage_node.store.segment_store import SegmentStore
 
     async def promise(self: Any, epoch: Any) -> None:
         self.check()
@@ -61,7 +61,7 @@ def promise_not_persisted() -> None:
 
 
 def promise_after_the_report() -> None:
-    from storage_node.server import StorageService
+    from storage_node.rpc.server import StorageService
     from volume.ids import Epoch
 
     async def promise(self: Any, request: Any) -> Any:
@@ -81,7 +81,7 @@ def old_epochs_accepted() -> None:
 
 
 def truncation_not_persisted() -> None:
-    from storage_node.segment_store import SegmentStore
+    from storage_node.store.segment_store import SegmentStore
 
     install = SegmentStore.install
 
@@ -136,7 +136,7 @@ def _accept_any_page() -> None:
 
 def checksums_not_checked() -> None:
     """Neither frames that are read back nor the resulting pages are verified."""
-    import storage_node.hot_log as hot_log
+    import storage_node.log.hot_log as hot_log
 
     hot_log.check_against = lambda header, frame: None  # type: ignore[assignment]
     _accept_any_page()
@@ -223,13 +223,13 @@ def nothing_sent_again_after_a_broken_stream() -> None:
 
 
 def hot_log_released_before_the_flush() -> None:
-    from storage_node.flusher import Flusher
+    from storage_node.store.flusher import Flusher
 
     Flusher.released_lsn = lambda self, key: 2**63  # type: ignore[method-assign, assignment, return-value]
 
 
 def bulk_file_not_synced() -> None:
-    from storage_node.hot_log import HotLog
+    from storage_node.log.hot_log import HotLog
 
     append = HotLog.append
 
@@ -242,7 +242,7 @@ def bulk_file_not_synced() -> None:
 
 
 def bulk_file_not_read_back() -> None:
-    from storage_node.hot_log import HotLog
+    from storage_node.log.hot_log import HotLog
 
     replay = HotLog._replay_file
 
@@ -253,7 +253,7 @@ def bulk_file_not_read_back() -> None:
 
 
 def index_points_at_one_of_several_records() -> None:
-    from storage_node import bulk_file
+    from storage_node.log import bulk_file
 
     index_frames = bulk_file.index_frames
 
@@ -265,7 +265,7 @@ def index_points_at_one_of_several_records() -> None:
 
 
 def stale_membership_accepted() -> None:
-    from storage_node.connected_writer import ConnectedWriter
+    from storage_node.rpc.connected_writer import ConnectedWriter
     from storage_node.segment.group_slot import GroupMembership
 
     GroupMembership.check_epoch = lambda self, epoch: None  # type: ignore[method-assign]
@@ -392,7 +392,7 @@ def local_cache_trusted_after_a_restart() -> None:
 
 
 def changed_pages_without_deltas() -> None:
-    from storage_node import changed_pages
+    from storage_node.store import changed_pages
 
     async def nothing(segment: Any, name: Any, since: Any) -> Any:
         return set()
@@ -534,7 +534,7 @@ def hole_of_a_layer_too_long() -> None:
 
 
 def clean_stop_forgets_what_looks_half_written() -> None:
-    from db_instance.volume_files import VolumeFiles
+    from db_instance.volume_io.volume_files import VolumeFiles
 
     VolumeFiles.flush = VolumeFiles.sync_all  # type: ignore[method-assign]
 
@@ -566,7 +566,7 @@ def fast_path_acknowledges_before_the_sync() -> None:
 
 def grant_outlives_a_promise() -> None:
     """A writer's segments are still granted after they have promised a newer epoch."""
-    from storage_node.connected_writer import ConnectedWriter
+    from storage_node.rpc.connected_writer import ConnectedWriter
 
     ordinary = ConnectedWriter.ordinary_segments
 
@@ -641,7 +641,7 @@ def change_logged_against_an_unverified_page() -> None:
 
 
 def fast_path_lets_the_log_overtake_a_table() -> None:
-    from db_instance.fast_tables import FastTables
+    from db_instance.volume_io.fast_tables import FastTables
 
     grant = FastTables.grant
     FastTables.grant = lambda self, ino: (it := grant(self, ino)) and it._replace(precedes_log=False)  # type: ignore[method-assign]

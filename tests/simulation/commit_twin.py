@@ -12,10 +12,10 @@ from enum import IntEnum
 from functools import partial
 from typing import Final
 
-from db_instance.fast_commit import CommitGrant, Window, WindowReport
 from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
 from db_instance.mount.protocol import HEADER_BYTES, Operation
+from db_instance.volume_io.fast_commit import CommitGrant, Window, WindowReport
 from runtime.clock import Clock
 from runtime.rpc.log_messages import encode_log
 from tests.simulation.twin_io import VARINT, Channel, number_of

@@ -19,7 +19,7 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.rpc import ControlServer, own_status
 from control_plane.state import rules
-from control_plane.state.model import Group, Instance, Node, NodeId
+from control_plane.state.models.core import Group, Instance, Node, NodeId
 from control_plane.status.gauges import Gauges
 from control_plane.storage_controller import StorageController
 from control_plane.volumes.controller import Volumes

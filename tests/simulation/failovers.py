@@ -26,11 +26,11 @@ import control_plane.volumes.extended_leases
 import control_plane.volumes.repair_rules
 import db_instance.roles.reader
 import db_instance.roles.writer
-import storage_node.flusher
-import storage_node.leases
+import storage_node.store.flusher
+import storage_node.store.leases
 import volume_client.writing.lease
 import volume_client.writing.lease_renewal
-from control_plane.state import model
+from control_plane.state.models import core as model
 from db_instance.config import InstanceConfig
 from db_instance.instance import DbInstance
 from db_instance.overlay.store import LocalOverlay
@@ -413,7 +413,7 @@ def simulate(seed: int, *, echo: bool = False, seconds: float = SECONDS) -> Outc
 _WITH_LEASES: Final = (
     control_plane.volumes.repair_rules,
     control_plane.volumes.extended_leases,
-    storage_node.leases,
+    storage_node.store.leases,
     volume_client.writing.lease,
 )
 
@@ -429,7 +429,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "BUSY_HEARTBEAT_S": 0.1,
         "STALL_TOLERANCE_S": 1.5,
     },
-    storage_node.flusher: {"_SEGMENT_FLUSH_BYTES": 4_000},
+    storage_node.store.flusher: {"_SEGMENT_FLUSH_BYTES": 4_000},
 }
 
 

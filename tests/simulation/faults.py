@@ -11,7 +11,7 @@ from itertools import permutations
 from typing import Final
 
 from control_plane.state import rules
-from control_plane.state.model import NodeId
+from control_plane.state.models.core import NodeId
 from tests.simulation.sim_disk import DiskFaults
 from tests.simulation.sim_transport import NetworkFaults
 from tests.simulation.world import World, Writer

@@ -4,7 +4,7 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from control_plane.state.model import Group
+from control_plane.state.models.core import Group
 from tests.harness.direct_reads import DirectReads
 from tests.simulation.high_pages import compared_pages
 from tests.simulation.process import Process

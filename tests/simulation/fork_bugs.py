@@ -39,7 +39,7 @@ def the_sources_later_records_count_in_the_fork() -> None:
 def fork_without_unflushed_log() -> None:
     """The layers are linked without a flush, but the chain continues from the end of the log."""
     import storage_node.node as node
-    from storage_node.forking import _check_source
+    from storage_node.store.forking import _check_source
 
     async def without_a_flush(source: Any, origin: Any, flusher: Any) -> None:
         _check_source(source, origin)
@@ -48,14 +48,14 @@ def fork_without_unflushed_log() -> None:
 
 
 def fork_of_log_that_is_not_durable() -> None:
-    import control_plane.state.fork_points as forks
+    import control_plane.state.volumes.fork_points as forks
 
     forks.complete = lambda answers, end, epoch: [*answers] * 4
 
 
 def reads_of_segments_that_are_behind() -> None:
     """A read snapshot relies on the segment's refusal. A writer knows the SCLs, and rarely needs it."""
-    from storage_node import segment_reads
+    from storage_node.store import segment_reads
 
     read = segment_reads.read_pages
 
@@ -80,14 +80,14 @@ def fork_without_the_last_commits() -> None:
 
 
 def pins_ignored_by_collection() -> None:
-    from storage_node.retention import Retention
+    from storage_node.store.retention import Retention
 
     Retention.pin = lambda self, holder, lsn, until_s: None  # type: ignore[method-assign]
 
 
 def a_new_writer_drops_the_pins() -> None:
     """The pins' holders count as clients of the old writer, and cannot renew them."""
-    from storage_node.segment_store import SegmentStore
+    from storage_node.store.segment_store import SegmentStore
 
     promise = SegmentStore.promise
 
@@ -101,7 +101,7 @@ def a_new_writer_drops_the_pins() -> None:
 
 
 def pins_forgotten_at_a_start() -> None:
-    from storage_node.retention import Retention
+    from storage_node.store.retention import Retention
 
     Retention.begin = lambda self, retained_from, kept_points, knows_pins_s: None  # type: ignore[method-assign]
 
@@ -114,7 +114,7 @@ def collection_below_an_image_of_the_future() -> None:
 
 
 def copies_forget_how_far_back_they_reach() -> None:
-    from storage_node import copying
+    from storage_node.repair import copying
 
     reach_of = copying._coverage_of
     copying._coverage_of = lambda listed: dataclasses.replace(reach_of(listed), retained_from=0)
@@ -122,7 +122,7 @@ def copies_forget_how_far_back_they_reach() -> None:
 
 def deleting_a_volume_clears_what_forks_share() -> None:
     """The files are truncated, not just unlinked."""
-    import storage_node.segment_store as segment_store
+    import storage_node.store.segment_store as segment_store
 
     clear = segment_store.clear_folder
 

@@ -16,10 +16,10 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from control_plane.state.model import PlacedVolume as VolumeModel
+from control_plane.state.models.core import PlacedVolume as VolumeModel
 from proto import control_pb2
-from storage_node import segment_reads
-from storage_node.segment_store import SegmentStore
+from storage_node.store import segment_reads
+from storage_node.store.segment_store import SegmentStore
 from tests.harness.direct_reads import DirectReads
 from tests.simulation import control, faults
 from tests.simulation.command_line import main

@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import Final
 
 from db_instance.files.file_names import FileNames
-from db_instance.local_pages import LocalPages
-from db_instance.space_reclamation import empty_free_pages
-from db_instance.volume_files import VolumeFiles
+from db_instance.management.space_reclamation import empty_free_pages
+from db_instance.volume_io.local_pages import LocalPages
+from db_instance.volume_io.volume_files import VolumeFiles
 from runtime.clock import Clock
 from runtime.rpc.transport import Transport
 from tests.simulation.open_files import OpenFiles

@@ -21,8 +21,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from db_instance.engines.mysql import file_names as mysql
-from db_instance.engines.postgres import file_names as postgres
+from db_instance.engines.mysql.files import file_names as mysql
+from db_instance.engines.postgres.files import file_names as postgres
 from db_instance.files.file_names import FileNames
 from db_instance.files.pages import PAGE
 from tests.simulation import table_program

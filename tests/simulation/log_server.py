@@ -28,9 +28,9 @@ from db_instance.engines.engine import (
     EngineKind,
     Upstream,
 )
-from db_instance.engines.postgres.file_names import FILE_NAMES
+from db_instance.engines.postgres.files.file_names import FILE_NAMES
 from db_instance.overlay.store import LocalOverlay
-from db_instance.volume_files import VolumeFiles
+from db_instance.volume_io.volume_files import VolumeFiles
 from runtime.clock import Clock
 from tests.simulation.process import Process, current_process
 from volume.errors import VolumeError

@@ -5,26 +5,21 @@ from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
 
-import control_plane.state.retention
 import control_plane.state.rules
+import control_plane.state.volumes.retention
 import control_plane.volumes.extended_leases
 import control_plane.volumes.repair_rules
-import db_instance.fast_commit
 import db_instance.files.free_runs
 import db_instance.files.free_space
 import db_instance.files.inodes
 import db_instance.files.new_blocks
-import db_instance.space_reclamation
-import db_instance.volume_files
-import storage_node.bulk_file
-import storage_node.cold_chunks
-import storage_node.compactor
-import storage_node.compressor
-import storage_node.copying
+import db_instance.management.space_reclamation
+import db_instance.volume_io.fast_commit
+import db_instance.volume_io.volume_files
+import storage_node.compaction.cold_chunks
+import storage_node.compaction.compactor
+import storage_node.compaction.compressor
 import storage_node.fast_append
-import storage_node.flusher
-import storage_node.gossip
-import storage_node.hot_log
 import storage_node.layers.compaction
 import storage_node.layers.compressed_file
 import storage_node.layers.coverage
@@ -32,16 +27,21 @@ import storage_node.layers.delta_writing
 import storage_node.layers.image_writing
 import storage_node.layers.layer_file
 import storage_node.layers.native_search
-import storage_node.leases
-import storage_node.native_log
+import storage_node.log.bulk_file
+import storage_node.log.hot_log
+import storage_node.log.native_log
 import storage_node.node
-import storage_node.scrub
+import storage_node.repair.copying
+import storage_node.repair.gossip
+import storage_node.repair.scrub
+import storage_node.rpc.server
 import storage_node.segment.chain
 import storage_node.segment.hot_pages
 import storage_node.segment.memory_table
-import storage_node.segment_host
-import storage_node.server
-import storage_node.volume_retention
+import storage_node.store.flusher
+import storage_node.store.leases
+import storage_node.store.segment_host
+import storage_node.store.volume_retention
 import volume.frame
 import volume.page_parts
 import volume.recovery
@@ -64,7 +64,7 @@ from runtime.encryption.ciphers import Key
 from runtime.objects.keyring import Keyring
 from storage_node.encryption import disk_for
 from storage_node.node import StorageNode
-from storage_node.server import StorageService
+from storage_node.rpc.server import StorageService
 from tests.simulation.process import Process
 from tests.simulation.sim_append import SimAppend
 from tests.simulation.sim_clock import SimClock
@@ -82,27 +82,27 @@ LEASE_S: Final = 0.6
 
 _SMALL: Final[dict[Any, dict[str, Any]]] = {
     storage_node.node: {"_IDLE_TICK_S": 0.1},
-    storage_node.flusher: {
+    storage_node.store.flusher: {
         "_SEGMENT_FLUSH_BYTES": 12_000,
         "_NODE_FLUSH_BYTES": 40_000,
         "_HOT_LOG_FLUSH_BYTES": 80_000,
         "HOT_BYTES_MAX": 60_000,
         "_CHECK_EVERY_BYTES": 1_000,
     },
-    storage_node.leases: {"LEASE_S": LEASE_S},
-    storage_node.volume_retention: {"PIN_S": PIN_S},
-    storage_node.compactor: {
+    storage_node.store.leases: {"LEASE_S": LEASE_S},
+    storage_node.store.volume_retention: {"PIN_S": PIN_S},
+    storage_node.compaction.compactor: {
         "_SYNC_BYTES": 4_000,
         "_SLICE_STEPS": 1,
         "_IDLE_TICK_S": 0.1,
         "_OPENING_S": 0.3,
         "_CALM_S": 0.1,
     },
-    storage_node.compressor: {"_PLAN_EVERY_S": 0.3, "_SYNC_BYTES": 4_000},
-    storage_node.cold_chunks: {"_SAMPLE_PAGES": 4, "_PAGES_PER_STEP": 8},
+    storage_node.compaction.compressor: {"_PLAN_EVERY_S": 0.3, "_SYNC_BYTES": 4_000},
+    storage_node.compaction.cold_chunks: {"_SAMPLE_PAGES": 4, "_PAGES_PER_STEP": 8},
     storage_node.layers.compressed_file: {"_CHUNK_BYTES": 1_500},
     storage_node.layers.coverage: {"SPARSE_DELTAS": 3},
-    storage_node.bulk_file: {
+    storage_node.log.bulk_file: {
         "BULK_FRAME_BYTES": 500,
         "_LOAD_BYTES": 1_000,
         "_SMALL_FRAME_WEIGHT": 200,
@@ -110,7 +110,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "is_bulk": lambda frame: len(frame) > 1_000 or len(frame) % 4 == 0,
     },
     storage_node.fast_append: {"BULK_FRAME_BYTES": 1_500, "_RUN_BYTES_MAX": 3_000},
-    storage_node.hot_log: {"_FILE_BYTES": 30_000},
+    storage_node.log.hot_log: {"_FILE_BYTES": 30_000},
     storage_node.layers.image_writing: {"_BLOCKS_PER_STEP": 1, "_RANGE_PAGES": 16},
     storage_node.layers.compaction: {
         "_STEP_DELTAS": 3,
@@ -128,18 +128,18 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "_READ_BYTES": 2_000,
     },
     storage_node.layers.native_search: {"find_pages": None, "pack_blocks": None},
-    storage_node.native_log: {"native": None},
+    storage_node.log.native_log: {"native": None},
     storage_node.segment.chain: {"WAITING_BYTES_MAX": 20_000},
     storage_node.segment.hot_pages: {"_PAGES_MAX": 4},
     storage_node.segment.memory_table: {"_FRAMES_PER_STEP": 3},
-    storage_node.scrub: {"_SLICE_BYTES": 4_000, "_SLICE_STEPS": 4},
-    storage_node.server: {"LAYER_CHUNK_BYTES": 2_000},
-    storage_node.gossip: {"GOSSIP_REPLY_BYTES_MAX": 10_000},
-    storage_node.copying: {"_SYNC_BYTES": 4_000, "_SYNC_AHEAD_BYTES": 8_000},
+    storage_node.repair.scrub: {"_SLICE_BYTES": 4_000, "_SLICE_STEPS": 4},
+    storage_node.rpc.server: {"LAYER_CHUNK_BYTES": 2_000},
+    storage_node.repair.gossip: {"GOSSIP_REPLY_BYTES_MAX": 10_000},
+    storage_node.repair.copying: {"_SYNC_BYTES": 4_000, "_SYNC_AHEAD_BYTES": 8_000},
     volume.page_parts: {"_RECORDS_BYTES_MAX": 400},
     volume.frame: {"FRAME_BYTES_MAX": 3_000},
     volume.recovery: {"LSN_ALLOCATION_LIMIT": _LSN_ALLOCATION_LIMIT},
-    db_instance.fast_commit: {
+    db_instance.volume_io.fast_commit: {
         "_WINDOW_PAGES": 8,
         "_WINDOW_PAGES_MIN": 5,
         "_PREALLOCATED_PAGES": 10,
@@ -149,15 +149,15 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     db_instance.files.new_blocks: {"PORTION_PAGES": 8},
     db_instance.files.free_space: {"_SPARE": 30, "_LOOSE_PAGES": 4, "_ROOM_TO_MOVE": 40},
     db_instance.files.free_runs: {"_LONG": 8, "_FOR_INODES": 30},
-    db_instance.space_reclamation: {"_POLL_S": 0.1, "_PAUSE_S": 0.01, "_PORTION_PAGES": 8},
+    db_instance.management.space_reclamation: {"_POLL_S": 0.1, "_PAUSE_S": 0.01, "_PORTION_PAGES": 8},
     db_instance.files.inodes: {"_OPERATIONS_MAX": 5, "_OBJECTS_MAX": 3},
-    db_instance.volume_files: {"_DIRTY_BYTES_MAX": 100_000},
+    db_instance.volume_io.volume_files: {"_DIRTY_BYTES_MAX": 100_000},
     volume_client.writing.redo: {"_WHOLE_ONE_IN": 20},
     volume_client.reading.read_batcher: {"READ_PAGES_MAX": 8},
     control_plane.volumes.repair_rules: {"LEASE_S": LEASE_S},
     control_plane.volumes.extended_leases: {"LEASE_S": LEASE_S},
     control_plane.state.rules: {"WINDOW_S": WINDOW_S},
-    control_plane.state.retention: {"_NOTE_EVERY_S": 0.2},
+    control_plane.state.volumes.retention: {"_NOTE_EVERY_S": 0.2},
     volume_client.local.cache: {"_SAVE_S": 0.5},
     volume_client.native_pages: {"native": None},
     volume_client.page_cache: {"_SCAN_PAGES": 3},

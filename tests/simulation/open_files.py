@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
 
-from db_instance.volume_files import VolumeFiles
+from db_instance.volume_io.volume_files import VolumeFiles
 
 _ROOT: Final = 1
 _FILE: Final = 0o100600

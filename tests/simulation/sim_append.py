@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from runtime.disk import QUICK_SYNC_S
 from runtime.fast_path import FileEnd
+from runtime.files.disk import QUICK_SYNC_S
 from storage_node.fast_append import AppendGrant, AppendReport
 from storage_node.node import StorageNode
 from tests.simulation.append_twin import AppendTwin

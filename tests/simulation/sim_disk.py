@@ -16,11 +16,11 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
-from runtime.disk import QUICK_SYNC_S, File, call_when_synced
 from runtime.encryption.ciphers import Key
 from runtime.encryption.encrypted_disk import HEAD_BYTES, EncryptedDisk
 from runtime.fast_path import FileEnd
-from runtime.kernel_io import OnSynced
+from runtime.files.disk import QUICK_SYNC_S, File, call_when_synced
+from runtime.system.kernel_io import OnSynced
 
 SECTOR_BYTES: Final = 512
 KEY: Final = Key(bytes(range(32)))
@@ -164,7 +164,7 @@ class SimDisk:
         self._durable_names: dict[str, _Inode] = {}
         self._gone = False
 
-    # runtime.disk.Disk
+    # runtime.files.disk.Disk
 
     def open(self, path: str, *, create: bool = False) -> File:
         self.check(path)

@@ -13,13 +13,13 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
-from db_instance.fast_commit import CommitGrant, FastCommit
-from db_instance.fast_tables import FastTables
 from db_instance.files import PagesMissing, VolumeTooSmall
 from db_instance.files.file_names import Purpose
 from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
 from db_instance.mount.protocol import ANSWER_HEADER_BYTES, HEADER_BYTES, Operation
+from db_instance.volume_io.fast_commit import CommitGrant, FastCommit
+from db_instance.volume_io.fast_tables import FastTables
 from runtime.clock import Clock
 from runtime.fast_path import PageFile
 from tests.simulation.commit_twin import CommitTwin, Outcome, fuse_request

@@ -7,10 +7,10 @@ from typing import Final
 
 from xxhash import xxh3_64_intdigest
 
-from db_instance.fast_tables import TableGrant
 from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
 from db_instance.mount.protocol import HEADER_BYTES, Operation
+from db_instance.volume_io.fast_tables import TableGrant
 from runtime.fast_path import PageFile
 from tests.simulation.commit_twin import Outcome
 from volume.page import ZERO_PAGE

@@ -12,7 +12,7 @@ from db_instance.files import PagesMissing
 from db_instance.files.pages import Run
 from runtime.objects.keyring import Keyring
 from storage_node.node import StorageNode
-from storage_node.segment_store import SegmentStore
+from storage_node.store.segment_store import SegmentStore
 from tests.harness.checkers.file_system import check
 from tests.simulation import append_only_file, bank, control, high_pages, histories, log_programs, programs
 from tests.simulation.append_only_file import AppendOnlyFile

@@ -21,7 +21,7 @@ from bench.run import parse_settings, sections
 from bench.sample import Commits, Interval, Run, Sample, observe
 from bench.tables import TextTable
 from bench.turns import order
-from runtime.processor_time import children_of
+from runtime.system.processor_time import children_of
 
 
 def test_a_figure_shows_its_range():

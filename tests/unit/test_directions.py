@@ -35,15 +35,15 @@ IO_MODULES: Final = {
     *("clients", "google", "greenlet", "runtime"),
 }
 """google_crc32c and lz4 are arithmetic."""
-_PARSERS: Final = ("urllib.parse.", "runtime.addresses.")
+_PARSERS: Final = ("urllib.parse.", "runtime.network.addresses.")
 """These parts of IO_MODULES only parse text."""
 
 PROTO_EDGES: Final = {
-    "storage_node/server.py",
-    "storage_node/status_report.py",
-    "storage_node/connected_writer.py",
-    "storage_node/gossip.py",
-    "storage_node/copying.py",
+    "storage_node/rpc/server.py",
+    "storage_node/rpc/status_report.py",
+    "storage_node/rpc/connected_writer.py",
+    "storage_node/repair/gossip.py",
+    "storage_node/repair/copying.py",
     "db_instance/server.py",
     "db_instance/load/rpc.py",
     "volume_client/writing/node_client.py",
@@ -87,7 +87,7 @@ PROTO_EDGES: Final = {
     "launcher/rotation.py",
     "launcher/assignment.py",
     "launcher/agent.py",
-    "control_plane/state/model.py",
+    "control_plane/state/models/core.py",
     "control_plane/status/cluster_status.py",
     "runtime/rpc/log_messages.py",
     "runtime/rpc/socket_transport.py",
@@ -147,33 +147,34 @@ DOWNWARD: Final = {
     "storage_node": (
         "segment",
         "layers",
-        "hot_log",
-        "segment_store",
-        "segment_reads",
-        "layer_changes",
-        "segment_host",
-        "history",
-        "flusher",
-        "forking",
-        "copying",
-        "gossip",
-        "scrub",
-        "compactor",
+        "log",
+        "store.segment_store",
+        "store.segment_reads",
+        "store.layer_changes",
+        "store.segment_host",
+        "store.history",
+        "store.flusher",
+        "store.forking",
+        "repair.copying",
+        "repair.gossip",
+        "repair.scrub",
+        "restore",
+        "compaction",
         "node",
-        "connected_writer",
-        "server",
+        "rpc.connected_writer",
+        "rpc.server",
         "__main__",
     ),
     "db_instance": (
         "files",
-        "volume_files",
+        "volume_io.volume_files",
         "local_overlay",
         "mount",
         "tasks",
         "engines",
         "served_files",
         "assignment",
-        "start_pages",
+        "volume_io.start_pages",
         "roles.role",
         "roles.writer",
         "roles.upgrader",
@@ -236,7 +237,7 @@ def test_pure_code_performs_no_io(file: str) -> None:
 
 def test_claims_of_modules_and_of_packages_are_found() -> None:
     assert {"volume_client/page_cache.py", "volume/ids.py"} <= set(_PURE)
-    assert "runtime/disk.py" not in _PURE
+    assert "runtime/files/disk.py" not in _PURE
 
 
 def test_every_listed_rpc_module_uses_generated_code() -> None:

@@ -9,9 +9,9 @@ import pytest
 
 from proto.storage_pb2 import AppendRequest
 from runtime.rpc import log_messages
-from storage_node import bulk_file, native_log
 from storage_node.layers import delta_writing
 from storage_node.layers.layer_map import LayerMap
+from storage_node.log import bulk_file, native_log
 from storage_node.segment.memory_table import MemoryTable
 from tests.simulation.sim_disk import SimDisk
 from tests.simulation.virtual_loop import run

@@ -70,7 +70,7 @@ def test_the_c_functions_are_built_without_a_warning_and_used(wheel: Path, tmp_p
     with ZipFile(wheel) as files:
         files.extractall(tmp_path)
     program = f"{_HAS_FAST_PATH}; import sixfold._parts.storage_node._fast_append"
-    program += "; from sixfold._parts.runtime.other_users import *; assert admission_library()"
+    program += "; from sixfold._parts.runtime.network.other_users import *; assert admission_library()"
     assert subprocess.check_output([sys.executable, "-Ec", program], cwd=tmp_path) == b"True\n"
 
 

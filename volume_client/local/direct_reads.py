@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import cached_property, partial
 from typing import Final
 
-from runtime.kernel_io import KernelIo
+from runtime.system.kernel_io import KernelIo
 from volume.limits import KIB, MIB
 
 OnRead = Callable[[bytes | memoryview | OSError], None]

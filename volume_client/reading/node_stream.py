@@ -11,9 +11,9 @@ from typing import Final, NamedTuple
 from clients.storage import StorageClient, decode_reply
 from proto import storage_pb2 as pb
 from runtime.clock import until_tick
-from runtime.memory import scan_buffers
 from runtime.rpc.storage_messages import pages_of
 from runtime.rpc.transport import Stream, Transport
+from runtime.system.memory import scan_buffers
 from volume.errors import (
     DeadlineExceeded,
     PeerUnavailable,

@@ -5,11 +5,11 @@ from collections.abc import Mapping
 from contextlib import closing
 from typing import Final
 
-from cluster.parameters import Admin
+from cluster.settings.parameters import Admin
 from db_instance.engines.engine import AppliedParameters, DesiredParameters, NotYet
 from db_instance.engines.local_directory import LocalDirectory
-from db_instance.engines.mysql import aurora
-from db_instance.engines.mysql.accounts import (
+from db_instance.engines.mysql.configuration import aurora
+from db_instance.engines.mysql.configuration.accounts import (
     ADMIN_MARK,
     HAS_NATIVE_PASSWORDS,
     Series,

@@ -14,11 +14,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from cluster.mysql_settings import normal, refused
+from cluster.settings.mysql_settings import normal, refused
 from db_instance.config import setting_of
 from db_instance.engines.engine import EngineError
-from db_instance.engines.mysql.accounts import PASSWORD_FILE
-from db_instance.engines.mysql.settings import options, with_defaults
+from db_instance.engines.mysql.configuration.accounts import PASSWORD_FILE
+from db_instance.engines.mysql.configuration.settings import options, with_defaults
 from db_instance.engines.programs import MYSQL
 
 

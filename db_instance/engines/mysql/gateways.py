@@ -8,8 +8,8 @@ from typing import Final
 
 from cluster.engine import LoginRules, SessionDetails
 from db_instance.engines.engine import DesiredParameters, NotYet
-from db_instance.engines.mysql.accounts import HAS_NATIVE_PASSWORDS
-from db_instance.engines.mysql.data import MysqlData
+from db_instance.engines.mysql.configuration.accounts import HAS_NATIVE_PASSWORDS
+from db_instance.engines.mysql.files.data import MysqlData
 from db_instance.engines.mysql.passwords import token_password_of, token_verifier_of
 from db_instance.engines.mysql.sessions import SqlSession
 from db_instance.engines.tokens import TokenCheck

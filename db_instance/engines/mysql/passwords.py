@@ -6,9 +6,9 @@ from functools import lru_cache
 from typing import Final
 
 from cluster.engine import EngineName
-from cluster.passwords import SALT_BYTES, verifier_of
-from db_instance.engines.mysql.accounts import PASSWORD_FILE, REPLICA
-from db_instance.engines.mysql.data import MysqlData
+from cluster.security.passwords import SALT_BYTES, verifier_of
+from db_instance.engines.mysql.configuration.accounts import PASSWORD_FILE, REPLICA
+from db_instance.engines.mysql.files.data import MysqlData
 from db_instance.engines.mysql.sessions import SqlSession
 
 _HAS_SECOND_PASSWORD: Final = f"SELECT 1 FROM mysql.user WHERE user = '{REPLICA}' AND user_attributes->>'$.additional_password' IS NOT NULL"

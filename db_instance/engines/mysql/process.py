@@ -10,17 +10,17 @@ from collections.abc import Coroutine, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from cluster.mysql_settings import FILES, FIXED
+from cluster.settings.mysql_settings import FILES, FIXED
 from db_instance.engines.engine import EngineEnvironment, EngineError, EngineExit, buffer_mib
 from db_instance.engines.identity import AUTHORITY
 from db_instance.engines.listening import ip_addresses_of, until_free
+from db_instance.engines.mysql.configuration.settings import INIT_FIFO, PATHS, options, with_defaults
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import TOO_MANY_CONNECTIONS, SqlError, root_session
-from db_instance.engines.mysql.settings import INIT_FIFO, PATHS, options, with_defaults
 from db_instance.engines.paths import LOCAL
 from db_instance.engines.process import EngineProcess
-from runtime.cgroups import usable_cpus
 from runtime.clock import Clock
+from runtime.system.cgroups import usable_cpus
 
 _CERTIFICATE: Final = {
     "ssl_ca": AUTHORITY,

@@ -8,7 +8,7 @@ from typing import Final
 
 from cluster.engine import EngineUpgrade, Login, LoginRules, UpgradeCheck
 from cluster.load import ACTIVE_S
-from cluster.mysql_settings import normal
+from cluster.settings.mysql_settings import normal
 from db_instance.engines.aurora_defaults import AuroraDefaults
 from db_instance.engines.engine import (
     Activity,
@@ -24,33 +24,41 @@ from db_instance.engines.engine import (
 )
 from db_instance.engines.identity import AUTHORITY
 from db_instance.engines.listening import proxy_host
-from db_instance.engines.mysql import aurora, copies, upgrading
-from db_instance.engines.mysql.accounts import (
+from db_instance.engines.mysql.applying import MysqlParameters
+from db_instance.engines.mysql.binaries import MysqlBinaries
+from db_instance.engines.mysql.configuration import aurora
+from db_instance.engines.mysql.configuration.accounts import (
     password_change,
     password_statements,
     privileges_of,
     proxy_statements,
 )
-from db_instance.engines.mysql.applying import MysqlParameters
-from db_instance.engines.mysql.binaries import MysqlBinaries
-from db_instance.engines.mysql.binlog_keeper import BinlogKeeper
-from db_instance.engines.mysql.conflicts import ApplierWatch
-from db_instance.engines.mysql.creating import create_database
-from db_instance.engines.mysql.data import MysqlData
+from db_instance.engines.mysql.configuration.settings import (
+    CLOSE_BINARY_LOG,
+    OF_COPY,
+    READER,
+    SECONDARY,
+    with_defaults,
+)
+from db_instance.engines.mysql.files.data import MysqlData
 from db_instance.engines.mysql.gateways import MysqlGatewaySupport
-from db_instance.engines.mysql.group_requirements import incompatible_tables
-from db_instance.engines.mysql.import_applier import DROP_APPLIER
-from db_instance.engines.mysql.importing import MysqlFollower
 from db_instance.engines.mysql.load import MysqlLoad
 from db_instance.engines.mysql.passwords import set_replica_password
 from db_instance.engines.mysql.process import Mysqld, of_machine
-from db_instance.engines.mysql.replication import FORGET_SOURCE, Replication
+from db_instance.engines.mysql.replication.binlog_keeper import BinlogKeeper
+from db_instance.engines.mysql.replication.conflicts import ApplierWatch
+from db_instance.engines.mysql.replication.group_requirements import incompatible_tables
+from db_instance.engines.mysql.replication.import_applier import DROP_APPLIER
+from db_instance.engines.mysql.replication.importing import MysqlFollower
+from db_instance.engines.mysql.replication.replica import FORGET_SOURCE, Replication
+from db_instance.engines.mysql.replication.shipping import SEMISYNC_REPLICA, BinlogShipping, executed_by
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import IS_CLIENT, SqlError, root_session
-from db_instance.engines.mysql.settings import CLOSE_BINARY_LOG, OF_COPY, READER, SECONDARY, with_defaults
-from db_instance.engines.mysql.shipping import SEMISYNC_REPLICA, BinlogShipping, executed_by
-from db_instance.engines.mysql.table_name_case import SETTING, TableNameCase
-from db_instance.engines.mysql.upgrade_obstacles import check_upgraded, upgrade_obstacles
+from db_instance.engines.mysql.startup import copies
+from db_instance.engines.mysql.startup.creating import create_database
+from db_instance.engines.mysql.startup.table_name_case import SETTING, TableNameCase
+from db_instance.engines.mysql.upgrade import upgrading
+from db_instance.engines.mysql.upgrade.obstacles import check_upgraded, upgrade_obstacles
 from db_instance.engines.tokens import TokenCheck
 from runtime.clock import Clock
 from volume.limits import MIB, READER_STALL_S

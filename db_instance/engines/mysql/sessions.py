@@ -8,8 +8,8 @@ import aiomysql
 
 from db_instance.engines.engine import EngineError
 from db_instance.engines.local_directory import LocalDirectory
-from db_instance.engines.mysql.accounts import REPLICA, ROOT
-from db_instance.engines.mysql.settings import SOCKET
+from db_instance.engines.mysql.configuration.accounts import REPLICA, ROOT
+from db_instance.engines.mysql.configuration.settings import SOCKET
 
 Row = dict[str, Any]
 

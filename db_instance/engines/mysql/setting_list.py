@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from cluster.mysql_settings import FIXED, refused
-from cluster.parameters import ListedSetting
-from db_instance.engines.mysql import aurora
-from db_instance.engines.mysql.settings import with_defaults
+from cluster.settings.mysql_settings import FIXED, refused
+from cluster.settings.parameters import ListedSetting
+from db_instance.engines.mysql.configuration import aurora
+from db_instance.engines.mysql.configuration.settings import with_defaults
 from db_instance.engines.setting_list import output_of, print_settings
 
 _OPTION: Final = re.compile(r"^([a-z][a-z0-9-]+) {2,}(?:\(No default value\)|(.*))$", re.MULTILINE)

@@ -17,15 +17,20 @@ from db_instance.engines.engine import (
     EngineError,
     NotYet,
 )
-from db_instance.engines.postgres import admin, aurora
-from db_instance.engines.postgres.access import TOKEN_ROLE, HbaRules
-from db_instance.engines.postgres.extensions import files_for_admin, without_missing_libraries
-from db_instance.engines.postgres.monitor import MUST_LEAVE, Monitor
+from db_instance.engines.postgres.clients.tokens import TokenServer
+from db_instance.engines.postgres.clients.topology import as_next_writer, topology_settings
+from db_instance.engines.postgres.configuration import admin, aurora
+from db_instance.engines.postgres.configuration.access import TOKEN_ROLE, HbaRules
+from db_instance.engines.postgres.configuration.extensions import files_for_admin, without_missing_libraries
+from db_instance.engines.postgres.configuration.settings import (
+    configuration,
+    is_on,
+    of_parameters,
+    requires_passwords,
+)
+from db_instance.engines.postgres.monitoring.monitor import MUST_LEAVE, Monitor
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import Sessions, has_rows
-from db_instance.engines.postgres.settings import configuration, is_on, of_parameters, requires_passwords
-from db_instance.engines.postgres.tokens import TokenServer
-from db_instance.engines.postgres.topology import as_next_writer, topology_settings
 from runtime.clock import Clock
 
 _POLL_S: Final = 0.02

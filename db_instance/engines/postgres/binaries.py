@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from cluster.postgres_settings import refused
+from cluster.settings.postgres_settings import refused
 from db_instance.config import setting_of
 from db_instance.engines.engine import EngineError
 from db_instance.engines.programs import POSTGRES

@@ -8,10 +8,10 @@ from cluster.engine import StaleIndex
 from db_instance.engines.engine import (
     EngineError,
 )
-from db_instance.engines.postgres.collation import mark_stale_indexes
+from db_instance.engines.postgres.clients.topology import EDITION, INSTALLED, install_everywhere
 from db_instance.engines.postgres.postmaster import ICU, Postmaster
-from db_instance.engines.postgres.statistics import MISSING_STATISTICS, complete_statistics
-from db_instance.engines.postgres.topology import EDITION, INSTALLED, install_everywhere
+from db_instance.engines.postgres.upgrade.collation import mark_stale_indexes
+from db_instance.engines.postgres.upgrade.statistics import MISSING_STATISTICS, complete_statistics
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog
 

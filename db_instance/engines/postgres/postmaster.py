@@ -21,12 +21,12 @@ from db_instance.engines.listening import ip_addresses_of, until_free
 from db_instance.engines.paths import DATA
 from db_instance.engines.postgres.applying import PostgresParameters
 from db_instance.engines.postgres.binaries import Binaries
-from db_instance.engines.postgres.data import DataDirectory
-from db_instance.engines.postgres.monitor import Monitor
+from db_instance.engines.postgres.configuration.settings import alters_ssl
+from db_instance.engines.postgres.files.data import DataDirectory
+from db_instance.engines.postgres.monitoring.monitor import Monitor
+from db_instance.engines.postgres.replication.shipping import WalShipping
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import Sessions, has_rows
-from db_instance.engines.postgres.settings import alters_ssl
-from db_instance.engines.postgres.shipping import WalShipping
 from db_instance.engines.process import EngineProcess
 from runtime.clock import Clock
 

@@ -13,21 +13,10 @@ from db_instance.engines.engine import (
     Prefetch,
     UntilSoleWriter,
 )
-from db_instance.engines.postgres import copies
-from db_instance.engines.postgres.admin import set_own_password
-from db_instance.engines.postgres.creating import create_database
-from db_instance.engines.postgres.idleness import Idleness
-from db_instance.engines.postgres.maintenance import Maintenance
-from db_instance.engines.postgres.monitor import Monitor
-from db_instance.engines.postgres.postmaster import Postmaster
-from db_instance.engines.postgres.recovery_check import RecoveryCheck
-from db_instance.engines.postgres.recovery_time import RecoveryTimeTarget
-from db_instance.engines.postgres.replay_prefetch import prefetch_catalogs, prefetch_for_replay
-from db_instance.engines.postgres.sessions import RESTORE_LOGIN, NoLoginAccepted, has_rows
-from db_instance.engines.postgres.settings import WRITER, implied
-from db_instance.engines.postgres.shipping import DELETE_SLOTS_OF_USERS
-from db_instance.engines.postgres.single_user import run_single_user
-from db_instance.engines.postgres.start import (
+from db_instance.engines.postgres.configuration.admin import set_own_password
+from db_instance.engines.postgres.configuration.settings import WRITER, implied
+from db_instance.engines.postgres.files import copies
+from db_instance.engines.postgres.files.start import (
     StartPlan,
     can_be_standby,
     how_to_start,
@@ -35,8 +24,19 @@ from db_instance.engines.postgres.start import (
     serves_readers,
     was_standby,
 )
-from db_instance.engines.postgres.takeover import Takeover
-from db_instance.engines.postgres.upgrading import refuse_if_unfinished
+from db_instance.engines.postgres.maintenance import Maintenance
+from db_instance.engines.postgres.monitoring.idleness import Idleness
+from db_instance.engines.postgres.monitoring.monitor import Monitor
+from db_instance.engines.postgres.postmaster import Postmaster
+from db_instance.engines.postgres.replication.shipping import DELETE_SLOTS_OF_USERS
+from db_instance.engines.postgres.sessions import RESTORE_LOGIN, NoLoginAccepted, has_rows
+from db_instance.engines.postgres.startup.creating import create_database
+from db_instance.engines.postgres.startup.recovery_check import RecoveryCheck
+from db_instance.engines.postgres.startup.recovery_time import RecoveryTimeTarget
+from db_instance.engines.postgres.startup.replay_prefetch import prefetch_catalogs, prefetch_for_replay
+from db_instance.engines.postgres.startup.single_user import run_single_user
+from db_instance.engines.postgres.startup.takeover import Takeover
+from db_instance.engines.postgres.upgrade.upgrading import refuse_if_unfinished
 from runtime.loops import ErrorLog
 from volume.errors import VolumeError
 

@@ -7,7 +7,7 @@ from typing import Final
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.owner import Owner
 from db_instance.engines.postgres.binaries import Binaries
-from db_instance.engines.postgres.local_files import PostgresLocalDirectory
+from db_instance.engines.postgres.configuration.local_files import PostgresLocalDirectory
 from db_instance.engines.sandbox import Sandbox
 
 

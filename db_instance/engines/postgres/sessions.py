@@ -12,10 +12,10 @@ from typing import Final
 import psycopg
 
 from cluster.engine import Login
-from db_instance.engines.postgres.catalog_files import DATABASES, SUPERUSERS
-from db_instance.engines.postgres.data import DataDirectory
-from db_instance.engines.postgres.local_files import PostgresLocalDirectory
-from db_instance.engines.postgres.settings import own_session
+from db_instance.engines.postgres.configuration.local_files import PostgresLocalDirectory
+from db_instance.engines.postgres.configuration.settings import own_session
+from db_instance.engines.postgres.files.catalog_files import DATABASES, SUPERUSERS
+from db_instance.engines.postgres.files.data import DataDirectory
 
 APPLICATION: Final = "sixfold instance"
 MAINTENANCE: Final = "postgres"

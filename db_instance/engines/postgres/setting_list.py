@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from cluster.parameters import ListedSetting
-from cluster.postgres_settings import FIXED, REQUIRE_PASSWORDS
-from db_instance.engines.postgres import aurora
-from db_instance.engines.postgres.settings import DEFAULTS
+from cluster.settings.parameters import ListedSetting
+from cluster.settings.postgres_settings import FIXED, REQUIRE_PASSWORDS
+from db_instance.engines.postgres.configuration import aurora
+from db_instance.engines.postgres.configuration.settings import DEFAULTS
 from db_instance.engines.setting_list import output_of, print_settings
 
 _TYPES: Final = {"BOOLEAN": "boolean", "INTEGER": "integer", "REAL": "float"}

@@ -17,20 +17,24 @@ from db_instance.engines.engine import (
 )
 from db_instance.engines.identity import AUTHORITY
 from db_instance.engines.paths import LOCAL
-from db_instance.engines.postgres import copies
-from db_instance.engines.postgres.batching import WalBatching
-from db_instance.engines.postgres.driver_sessions import SEARCH_S_MAX, has_searchers, until_all_have_asked
-from db_instance.engines.postgres.monitor import Monitor
-from db_instance.engines.postgres.postmaster import ICU, Postmaster
-from db_instance.engines.postgres.settings import READER, SECONDARY
-from db_instance.engines.postgres.shipping import DELETE_SLOTS_OF_USERS, slot_of
-from db_instance.engines.postgres.start import (
+from db_instance.engines.postgres.clients.driver_sessions import (
+    SEARCH_S_MAX,
+    has_searchers,
+    until_all_have_asked,
+)
+from db_instance.engines.postgres.configuration.settings import READER, SECONDARY
+from db_instance.engines.postgres.files import copies
+from db_instance.engines.postgres.files.start import (
     like_writer,
     serves_readers,
     sizes_of_writer,
 )
-from db_instance.engines.postgres.takeover import Takeover
-from runtime.addresses import host_and_port
+from db_instance.engines.postgres.monitoring.monitor import Monitor
+from db_instance.engines.postgres.postmaster import ICU, Postmaster
+from db_instance.engines.postgres.replication.batching import WalBatching
+from db_instance.engines.postgres.replication.shipping import DELETE_SLOTS_OF_USERS, slot_of
+from db_instance.engines.postgres.startup.takeover import Takeover
+from runtime.network.addresses import host_and_port
 from volume.limits import READER_STALL_S
 
 _POLL_S: Final = 0.02

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final, TypeVar
 
-from cluster.endpoint import Target
+from cluster.routing.endpoint import Target
 from endpoints.gateway.cluster_proxy import (
     TICK_S,
     WRITER_TIMEOUT_S,

@@ -9,7 +9,7 @@ import hmac
 from typing import Final
 
 from clients.instance import ask_login
-from cluster.endpoint import Target
+from cluster.routing.endpoint import Target
 from endpoints.gateway.login_rules import LoginRulesCache
 from endpoints.gateway.mysql import handshake
 from endpoints.gateway.mysql.handshake import NATIVE, AuthResponse, HandshakeResponse

@@ -5,7 +5,7 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
-from cluster.endpoint import Target
+from cluster.routing.endpoint import Target
 from endpoints.gateway.connection import Connection
 from endpoints.gateway.mysql.handshake import Greeting
 from endpoints.gateway.mysql.login import Credentials, LoginExchange, greeting_of, log_in

@@ -5,7 +5,7 @@ accounts.
 import re
 
 from clients.mysql_gateway import admit_token, token_verifier
-from cluster.endpoint import Target
+from cluster.routing.endpoint import Target
 from endpoints.gateway.mysql import sql_patterns
 from endpoints.gateway.mysql.handshake import TLS
 from endpoints.gateway.mysql.login import Credentials, denied

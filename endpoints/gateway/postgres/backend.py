@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from cluster.endpoint import Target
+from cluster.routing.endpoint import Target
 from endpoints.gateway.cluster_proxy import WRITER_TIMEOUT_S, NoWriter, PinState, VolumeReplaced
 from endpoints.gateway.connection import Connection, connect_to_engine
 from endpoints.gateway.postgres.login import (

@@ -6,7 +6,7 @@ import asyncio
 import secrets
 from typing import Final, NamedTuple
 
-from cluster.endpoint import Target
+from cluster.routing.endpoint import Target
 from endpoints.gateway.connection import Connection
 from endpoints.gateway.postgres.messages import (
     ASKS_FOR_TLS,
@@ -22,7 +22,7 @@ from endpoints.gateway.postgres.messages import (
 )
 from endpoints.gateway.postgres.scram import BOUND, PLAIN, Proof, ScramClient, ScramKeys, ScramServer
 from endpoints.gateway.postgres.shared_state import SharedState
-from runtime.addresses import is_loopback
+from runtime.network.addresses import is_loopback
 
 CLIENT_S: Final = 10.0
 """How long a client may take for each step of its login."""

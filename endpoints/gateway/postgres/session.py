@@ -10,7 +10,7 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from cluster.endpoint import Target
+from cluster.routing.endpoint import Target
 from endpoints.gateway.cluster_proxy import PinState, is_same_writer
 from endpoints.gateway.connection import Connection
 from endpoints.gateway.passthrough import PassthroughSession

@@ -6,7 +6,7 @@ from contextlib import closing, suppress
 from typing import Final
 
 from clients.instance import ask_login
-from cluster.endpoint import Target
+from cluster.routing.endpoint import Target
 from endpoints.gateway.cluster_proxy import ClusterProxy, PinState
 from endpoints.gateway.connection import connect_to_engine
 from endpoints.gateway.login_rules import LoginRulesCache

@@ -1,6 +1,6 @@
 """The queries that capture a session's state on one server and restore it on another. Pure.
 
-db_instance/engines/postgres/session_state.py has the SQL functions. Text is sent as hexadecimal UTF-8,
+db_instance/engines/postgres/clients/session_state.py has the SQL functions. Text is sent as hexadecimal UTF-8,
 because the session may use any encoding. The queries use a named statement, which preserves the session's
 unnamed one.
 

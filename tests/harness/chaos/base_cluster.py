@@ -11,7 +11,7 @@ from typing import Any, Final
 from clients.as_json import json_object
 from cluster.engine import EngineName
 from proto.control_pb2 import ScrubReply, ScrubRequest
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from tests.harness.chaos.machine import Exit
 from tests.harness.dialects import DIALECTS, ERRORS, Connection, NoSuchServer
 from tests.harness.waiting import becomes_true

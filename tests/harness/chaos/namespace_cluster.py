@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Final
 
 from cluster.engine import EngineName
-from control_plane.state.model import Instance
+from control_plane.state.models.core import Instance
 from proto import control_pb2
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from tests.harness.chaos.network import command, undo_later
 from tests.harness.chaos.processes import (
     CONTROL,

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final, NoReturn, TypeVar
 
 from cluster.engine import EngineName
-from cluster.software import parse_version
+from cluster.engines.software import parse_version
 from db_instance.engines import programs
 from tests.harness.chaos.base_cluster import BaseCluster
 from tests.harness.chaos.clients import Client, Gate, Watchdog

@@ -7,7 +7,7 @@ from backup.restore_plan import plan_restore
 from backup.store import BackupStore
 from control_plane.backup.controller import BackupController
 from control_plane.backup.rpc import BackupHandlers
-from control_plane.state.backups import BackupSchedule
+from control_plane.state.volumes.backups import BackupSchedule
 from runtime.objects.access import ObjectStoreAccess
 from runtime.objects.keyring import Keyring
 from storage_node.layers.layer_file import LayerReader

@@ -7,15 +7,15 @@ from datetime import UTC, datetime, timedelta
 from backup.contents import BackupIndex, BaseBackupEntry, ClusterProperties, LogPosition, Span
 from backup.restore_plan import plan_snapshot_restore
 from backup.snapshots import with_scheduled_snapshot, without_expired_snapshots, without_snapshot
-from cluster.roles import Action
-from cluster.schedules import Job, Schedule, SnapshotRetention, schedule_key
+from cluster.scheduling.schedules import Job, Schedule, SnapshotRetention, schedule_key
+from cluster.security.roles import Action
 from control_plane.auth.actions import action_of
 from control_plane.schedules.jobs import backup_jobs
 from control_plane.schedules.rules import schedules_in
 from control_plane.schedules.scheduler import Scheduler
-from control_plane.state.backups import backup_schedule, set_backup_schedule
-from control_plane.state.model import ApiRecord
+from control_plane.state.models.core import ApiRecord
 from control_plane.state.state import State
+from control_plane.state.volumes.backups import backup_schedule, set_backup_schedule
 from proto.clusters_pb2 import ChangeClusterRequest
 from runtime.loops import cancel_and_wait
 from tests.harness.waiting import wait_until_async

@@ -6,9 +6,9 @@ from contextlib import asynccontextmanager
 import pytest
 
 from backup.verification import BackupVerifier
-from cluster.schedules import SnapshotRetention
+from cluster.scheduling.schedules import SnapshotRetention
 from control_plane.backup import maintenance
-from control_plane.state.model import RestoreSpec, RestoreState
+from control_plane.state.models.core import RestoreSpec, RestoreState
 from control_plane.state.rules import change_volume
 from sixfold.parsing.times import parse_time_us
 from tests.simulation.sim_clock import SimClock

@@ -11,8 +11,8 @@ from backup.chunks import decode_chunk, encode_chunk
 from backup.contents import LogPosition
 from backup.verification import BackupVerifier
 from control_plane.state import rules
-from control_plane.state.backups import BackupSchedule, volumes_to_back_up
-from control_plane.state.fork_points import ANY_LSN, Bound
+from control_plane.state.volumes.backups import BackupSchedule, volumes_to_back_up
+from control_plane.state.volumes.fork_points import ANY_LSN, Bound
 from tests.simulation.sim_clock import SimClock
 from tests.unit.backup.backed_up_deployment import GROUP_PAGES, PLACE, BackedUpDeployment, backed_up
 from tests.unit.volume_client.volume_world import page, soon

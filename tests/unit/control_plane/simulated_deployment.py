@@ -28,8 +28,8 @@ from control_plane.machines.join_rules import found
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.routing import routing_table
-from control_plane.state.machine_model import Machine, SharedSettings
-from control_plane.state.model import Instance, Node, NodeId
+from control_plane.state.models.core import Instance, Node, NodeId
+from control_plane.state.models.machines import Machine, SharedSettings
 from control_plane.state.rules import put_nodes
 from control_plane.state.state import State
 from proto import clusters_pb2, control_pb2, machines_pb2

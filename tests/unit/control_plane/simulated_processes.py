@@ -23,7 +23,7 @@ from db_instance.roles.region import RegionReplication
 from proto import capacity_pb2, control_pb2, instance_pb2, machines_pb2, regions_pb2
 from runtime.rpc.transport import Handlers
 from storage_node.node import StorageNode
-from storage_node.server import StorageService
+from storage_node.rpc.server import StorageService
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk

@@ -3,7 +3,7 @@
 import pytest
 
 from control_plane.config import parse
-from control_plane.state.model import Instance
+from control_plane.state.models.core import Instance
 
 
 def test_an_instance_has_an_address_for_the_cluster_and_one_for_clients() -> None:

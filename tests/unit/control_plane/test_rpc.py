@@ -15,7 +15,7 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.rpc import ControlServer, own_status
 from control_plane.state import rules
-from control_plane.state.model import Instance, Node, NodeId, Reason
+from control_plane.state.models.core import Instance, Node, NodeId, Reason
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.forks import Forks
 from proto import control_pb2 as pb

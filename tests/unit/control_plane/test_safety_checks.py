@@ -12,11 +12,12 @@ from control_plane.auth.authentication import authenticate
 from control_plane.clusters.deletion_rules import begin_deletion, is_due
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.state import api_records, cluster_specs, rules
+from control_plane.state import api_records, rules
 from control_plane.state.api_records import put_api_records
+from control_plane.state.clusters import cluster_specs
 from control_plane.state.legacy_records import put_client_records
-from control_plane.state.model import ApiRecord, Node
-from control_plane.state.pki_model import Pki
+from control_plane.state.models.core import ApiRecord, Node
+from control_plane.state.models.pki import Pki
 from control_plane.state.state import State
 from launcher import pids
 from runtime.encryption.master_key import DataKey

@@ -10,8 +10,8 @@ from control_plane.probes.deployment_clock import DeploymentClock
 from control_plane.rpc import clock_status
 from control_plane.state import rules
 from control_plane.state.clock_history import PROBATION_S, ClockHistory
-from control_plane.state.fork_points import ANY_LSN, Bound
-from control_plane.state.model import ClusterSpec
+from control_plane.state.models.core import ClusterSpec
+from control_plane.state.volumes.fork_points import ANY_LSN, Bound
 from sixfold.display.clock_status import clock_warnings
 from tests.simulation.sim_clock import SimClock
 from tests.unit.backup.backed_up_deployment import PLACE, BackedUpDeployment, backed_up

@@ -18,11 +18,11 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from db_instance.fast_commit import CommitGrant, KnownPage, Window
 from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
 from db_instance.mount.native_tables import TableCalls
 from db_instance.mount.protocol import Operation
+from db_instance.volume_io.fast_commit import CommitGrant, KnownPage, Window
 from runtime.rpc.log_messages import encode_ack, read_log
 from runtime.rpc.stream_format import HEAD
 from tests.harness.lent_sockets import (

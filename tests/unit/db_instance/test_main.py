@@ -6,7 +6,7 @@ from pathlib import Path
 
 from db_instance.__main__ import serve
 from db_instance.config import InstanceConfig
-from runtime.engine_lock import ENGINE_LOCK
+from runtime.files.engine_lock import ENGINE_LOCK
 from runtime.rpc.local_users import OwnersOnly
 
 

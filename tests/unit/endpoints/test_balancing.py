@@ -2,7 +2,7 @@
 
 import pytest
 
-from cluster.endpoint import BalancingPolicy, Endpoint, Target
+from cluster.routing.endpoint import BalancingPolicy, Endpoint, Target
 from endpoints.balancing import rank_targets
 
 _ALL = (

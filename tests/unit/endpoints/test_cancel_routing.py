@@ -4,7 +4,7 @@ import struct
 
 import pytest
 
-from cluster.endpoint import Target
+from cluster.routing.endpoint import Target
 from endpoints.cancel_routing import UNEVEN_MAX, Session, StartupParser, prefer_awaited
 
 _TLS = struct.pack("!II", 8, 80877103)

@@ -7,7 +7,7 @@ import dns.message
 import dns.rcode
 import pytest
 
-from cluster.endpoint import Target
+from cluster.routing.endpoint import Target
 from endpoints.dns_server import TTL_S, addresses_of, answer
 
 _TARGETS = [

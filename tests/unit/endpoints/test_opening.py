@@ -7,7 +7,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from clients.control import Routes
-from cluster.endpoint import GATEWAY_ENDPOINT, WRITER_ENDPOINT, Endpoint
+from cluster.routing.endpoint import GATEWAY_ENDPOINT, WRITER_ENDPOINT, Endpoint
 from endpoints import __main__ as process
 from runtime.rpc.socket_transport import SocketTransport
 

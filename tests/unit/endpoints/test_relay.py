@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 import uvloop
 
-from cluster.endpoint import Target
+from cluster.routing.endpoint import Target
 from endpoints.relay import RegionRelay, Relay, _ClientConnection
 from endpoints.sockets import enable_fast_keepalive, host_of
 from tests.harness.waiting import wait_until_async

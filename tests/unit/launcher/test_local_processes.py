@@ -21,7 +21,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.health import NodeHealth
 from control_plane.rpc import ControlServer, own_status
-from control_plane.state.model import NodeId
+from control_plane.state.models.core import NodeId
 from control_plane.status.gauges import Gauges
 from control_plane.storage_controller import StorageController
 from launcher import local_processes, pids

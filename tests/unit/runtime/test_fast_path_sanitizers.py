@@ -61,7 +61,7 @@ plugins = [Counting()]
 
 def _compile(folder: Path, headers: str, *flags: str) -> None:
     for module in _MODULES:
-        words = ["gcc", "-shared", "-fPIC", *flags, "-Iruntime", f"-I{headers}", f"{module}.c"]
+        words = ["gcc", "-shared", "-fPIC", *flags, "-Iruntime/include", f"-I{headers}", f"{module}.c"]
         subprocess.run([*words, "-o", folder / f"{Path(module).name}.abi3.so"], cwd=_ROOT, check=True)
 
 

@@ -4,8 +4,8 @@ import pytest
 from psycopg import pq
 
 from cluster.engine import EngineName
-from cluster.parameters import new_admin
-from cluster.passwords import SALT_BYTES, is_scram_of
+from cluster.security.passwords import SALT_BYTES, is_scram_of
+from cluster.settings.parameters import new_admin
 from runtime.password_file import password_in_environment, read_password, write_password
 from sixfold.errors import CommandFailed
 from sixfold.parsing.region_urls import parse_region

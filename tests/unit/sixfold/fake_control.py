@@ -7,7 +7,7 @@ from typing import Any, Self
 from google.protobuf.message import Message
 
 from clients.control import Routes
-from cluster.endpoint import Endpoint
+from cluster.routing.endpoint import Endpoint
 from proto.control_pb2 import DrainReply, ScrubReply
 from proto.status_pb2 import ClusterStatus
 from volume.errors import VolumeError

@@ -7,7 +7,7 @@ from cluster.imports import ImportSource
 from sixfold.errors import CommandFailed
 from sixfold.importing.first_copy import version_for
 from sixfold.importing.pipelines import Program, run_pipelines
-from sixfold.mysql.import_checks import missing_privileges
+from sixfold.mysql.imports.checks import missing_privileges
 from sixfold.parsing.source_urls import parse_source_url
 
 

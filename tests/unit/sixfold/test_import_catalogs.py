@@ -5,9 +5,9 @@ import re
 import pytest
 
 from cluster.engine import EngineName
-from cluster.software import OFFERED
+from cluster.engines.software import OFFERED
 from db_instance.engines.programs import POSTGRES
-from sixfold.postgres.import_catalogs import CLASSIFIED
+from sixfold.postgres.imports.catalogs import CLASSIFIED
 from tests.harness.postgres_sources import SOURCE_VERSIONS, binaries
 
 _OTHERS = sorted({*SOURCE_VERSIONS, *OFFERED[EngineName.POSTGRES]} - {POSTGRES.version})

@@ -19,7 +19,7 @@ from runtime.rpc.transport import Handlers
 from sixfold.commands.console import console
 from sixfold.commands.sql import sql
 from sixfold.commands.up import up
-from sixfold.control_client import ControlClient
+from sixfold.connections.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import cluster_spec
 from sixfold.options import control_address

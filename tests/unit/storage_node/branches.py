@@ -6,10 +6,10 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, cast
 
-from storage_node.forking import SegmentOrigin
 from storage_node.layers.coverage import NEWEST
 from storage_node.node import StorageNode
-from storage_node.segment_store import SegmentStore
+from storage_node.store.forking import SegmentOrigin
+from storage_node.store.segment_store import SegmentStore
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
 from tests.simulation.virtual_loop import run

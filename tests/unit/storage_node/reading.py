@@ -1,8 +1,8 @@
 """Reads a segment as others do: its pages as a reader, and the extent of its layers as a copying peer."""
 
-from storage_node import segment_reads
 from storage_node.layers.coverage import Coverage
-from storage_node.segment_store import SegmentStore
+from storage_node.store import segment_reads
+from storage_node.store.segment_store import SegmentStore
 from volume.ids import Lsn, PageNumber
 
 

@@ -9,8 +9,8 @@ import pytest
 from proto import storage_pb2 as pb
 from runtime.rpc.transport import Stream
 from storage_node.node import StorageNode
-from storage_node.segment_store import SegmentStore
-from storage_node.server import StorageService
+from storage_node.rpc.server import StorageService
+from storage_node.store.segment_store import SegmentStore
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk

@@ -6,8 +6,8 @@ from typing import Final
 
 from runtime.objects.keyring import Keyring
 from storage_node.node import StorageNode
-from storage_node.segment_store import SegmentStore
-from storage_node.server import StorageService
+from storage_node.rpc.server import StorageService
+from storage_node.store.segment_store import SegmentStore
 from tests.harness.waiting import wait_until_async
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock

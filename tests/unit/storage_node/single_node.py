@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, cast
 
 from storage_node.node import StorageNode
-from storage_node.segment_store import SegmentStore
+from storage_node.store.segment_store import SegmentStore
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
 from tests.simulation.virtual_loop import run

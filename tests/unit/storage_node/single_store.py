@@ -4,7 +4,7 @@ import random
 from collections.abc import Awaitable, Callable
 
 from storage_node.layers.layer_directory import LayerAttributes
-from storage_node.segment_store import SegmentStore
+from storage_node.store.segment_store import SegmentStore
 from tests.simulation.sim_disk import SimDisk
 from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.log_model import GROUP, VOLUME, GroupLog

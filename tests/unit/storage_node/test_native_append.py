@@ -11,8 +11,8 @@ import uvloop
 
 from proto import storage_pb2 as pb
 from runtime.clock import RealClock
-from runtime.disk import RealDisk
 from runtime.encryption.ciphers import Key
+from runtime.files.disk import RealDisk
 from runtime.rpc.log_messages import encode_log
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.tls.certificates import make_ca, make_key, make_request, sign
@@ -20,7 +20,7 @@ from runtime.tls.directory import Policy, Tls, write_identity, write_policy
 from storage_node.encryption import disk_for
 from storage_node.native_append import native_append
 from storage_node.node import StorageNode
-from storage_node.server import StorageService
+from storage_node.rpc.server import StorageService
 from tests.harness.waiting import wait_until_async
 from tests.unit.volume.quorum_model import quorum_set
 from volume.errors import CorruptRecord, StaleEpoch
@@ -38,7 +38,7 @@ MEMBERS = quorum_set("n b c d e f")
 
 @pytest.fixture(autouse=True)
 def any_disk_is_quick(monkeypatch):
-    monkeypatch.setattr("runtime.disk.QUICK_SYNC_S", 60.0)
+    monkeypatch.setattr("runtime.files.disk.QUICK_SYNC_S", 60.0)
 
 
 class NodeFixture:

@@ -10,11 +10,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from storage_node import flusher, hot_log, layer_changes, segment_host
 from storage_node.layers.compaction import Plan
 from storage_node.layers.coverage import NEWEST
+from storage_node.log import hot_log
 from storage_node.node import StorageNode
 from storage_node.segment.condition import SegmentHealth
+from storage_node.store import flusher, layer_changes, segment_host
 from tests.simulation.sim_disk import SimDisk
 from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.images import image_of

@@ -12,11 +12,11 @@ from typing import Any, cast
 import pytest
 
 from runtime.clock import RealClock
-from runtime.disk import RealDisk, RealFile
-from storage_node import hot_log
-from storage_node.hot_log import HotLog
+from runtime.files.disk import RealDisk, RealFile
+from storage_node.log import hot_log
+from storage_node.log.hot_log import HotLog
 from storage_node.node import StorageNode
-from storage_node.segment_store import SegmentStore
+from storage_node.store.segment_store import SegmentStore
 from tests.unit.storage_node.log_model import GROUP, VOLUME, GroupLog, framed
 from tests.unit.volume.quorum_model import quorum_set
 from volume.errors import SegmentFailed

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from storage_node import compactor
-from storage_node.compaction_pace import STEADY_DELTAS
+from storage_node.compaction import compactor
+from storage_node.compaction.pace import STEADY_DELTAS
 from tests.unit.volume_client.volume_world import GROUP, VOLUME, World, in_world, soon
 
 

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from runtime.rpc.transport import Handlers, Stream
-from storage_node.server import StorageService
+from storage_node.rpc.server import StorageService
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_transport import Network

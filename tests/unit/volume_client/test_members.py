@@ -6,7 +6,7 @@ import random
 import pytest
 
 from control_plane.state import rules
-from control_plane.state.model import Node, NodeId, Reason
+from control_plane.state.models.core import Node, NodeId, Reason
 from proto import control_pb2, storage_pb2
 from runtime.rpc.transport import Handlers
 from tests.simulation.process import Process

@@ -18,11 +18,11 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.rpc import ControlServer, own_status
 from control_plane.state import rules
-from control_plane.state.model import Group, Node, NodeId, Reason, SlotHolder
+from control_plane.state.models.core import Group, Node, NodeId, Reason, SlotHolder
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.forks import Forks
 from storage_node.node import StorageNode
-from storage_node.server import StorageService
+from storage_node.rpc.server import StorageService
 from tests.harness.waiting import wait_until_async
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock

@@ -10,7 +10,7 @@ from api.data.placeholders import for_mysql, for_postgres
 from api.data.postgres_types import ColumnSource
 from api.data.results import MAX_ROW_BYTES, Result, Rows, answer
 from api.errors import ApiError
-from api.json_protocol import read_json
+from api.protocols.json_protocol import read_json
 
 GIVEN = {"a", "b", "1"}
 

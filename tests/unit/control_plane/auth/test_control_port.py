@@ -11,13 +11,13 @@ import grpc
 import pytest
 
 from clients.control import CONTROL
-from cluster.roles import AccessRole
+from cluster.security.roles import AccessRole
 from control_plane.election.standby import Standby
 from control_plane.machines import join_rules
-from control_plane.state.machine_model import Machine
-from control_plane.state.pki_model import Pki
+from control_plane.state.models.machines import Machine
+from control_plane.state.models.pki import Pki
 from proto import control_pb2 as pb
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from runtime.rpc import pending_connections, stream_server
 from runtime.rpc.pipe import PipeEnd
 from runtime.rpc.socket_transport import SocketTransport

@@ -13,13 +13,13 @@ import pytest
 from clients.access import RIGHTS
 from clients.control import CONTROL
 from clients.services import CLUSTERS
-from cluster.roles import METHODS, AccessRole, Action, Principal, is_allowed
+from cluster.security.roles import METHODS, AccessRole, Action, Principal, is_allowed
 from control_plane.auth.audit import AuditedRequest
 from control_plane.auth.authentication import authenticate
 from control_plane.state import access_tokens
 from control_plane.state.audit_entries import ENTRIES_MAX, AuditCategory, AuditEntry, with_entries
-from control_plane.state.machine_model import Machine
-from control_plane.state.pki_model import Pki
+from control_plane.state.models.machines import Machine
+from control_plane.state.models.pki import Pki
 from control_plane.state.state import State
 from proto import clusters_pb2, control_pb2
 from proto import rights_pb2 as pb
@@ -44,7 +44,9 @@ def test_every_method_of_the_control_port_has_an_action():
         for method in service.methods
         if service.name not in _AT_OTHER_PORTS and service.full_name.startswith("sixfold.")
     }
-    assert methods and methods - METHODS.keys() == set(), "give each method its action in cluster/roles.py"
+    assert methods and methods - METHODS.keys() == set(), (
+        "give each method its action in cluster/security/roles.py"
+    )
 
 
 def test_each_role_includes_the_lower_ones():

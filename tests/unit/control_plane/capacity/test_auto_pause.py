@@ -10,10 +10,11 @@ from control_plane.clusters import capacity_rules
 from control_plane.failover.switchover_hold import SwitchoverHold
 from control_plane.machines.loopback import endpoints_at
 from control_plane.routing.gateway_registry import GatewayRegistry
-from control_plane.state import cluster_specs, rules
+from control_plane.state import rules
+from control_plane.state.clusters import cluster_specs
+from control_plane.state.clusters.multi_writer import put_members
 from control_plane.state.event_log import with_events
-from control_plane.state.model import Instance, InstanceReport, WriterTerm
-from control_plane.state.multi_writer import put_members
+from control_plane.state.models.core import Instance, InstanceReport, WriterTerm
 from control_plane.state.state import State
 from runtime.clock import RealClock
 from sixfold.clusters.capacity import capacity_request, check_new_capacity

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from cluster.capacity import Load, Scaling
-from cluster.endpoint import Endpoint, Target
+from cluster.routing.endpoint import Endpoint, Target
 from control_plane.capacity.scaling_rules import (
     Add,
     Drain,
@@ -16,9 +16,10 @@ from control_plane.capacity.scaling_rules import (
     after,
 )
 from control_plane.clusters.capacity_rules import set_scaling
-from control_plane.state import cluster_specs, rules
+from control_plane.state import rules
+from control_plane.state.clusters import cluster_specs
 from control_plane.state.event_log import with_events
-from control_plane.state.model import Instance, WriterTerm
+from control_plane.state.models.core import Instance, WriterTerm
 from control_plane.state.state import State
 from endpoints.balancing import rank_targets, readers_or_writer
 from sixfold.clusters.scaling import parse_target

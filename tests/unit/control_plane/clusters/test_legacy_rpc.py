@@ -4,10 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from cluster.endpoint import WRITER_ENDPOINT, Endpoint
-from cluster.parameters import ClusterParameters
-from control_plane.state import cluster_specs, rules
-from control_plane.state.model import Instance, WriterTerm
+from cluster.routing.endpoint import WRITER_ENDPOINT, Endpoint
+from cluster.settings.parameters import ClusterParameters
+from control_plane.state import rules
+from control_plane.state.clusters import cluster_specs
+from control_plane.state.models.core import Instance, WriterTerm
 from proto import clusters_pb2
 from proto import control_pb2 as pb
 from tests.unit.volume_client.volume_world import in_world

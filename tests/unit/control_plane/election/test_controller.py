@@ -13,12 +13,12 @@ from dataclasses import replace
 import pytest
 
 from clients.services import ETCD_MEMBERSHIP
-from cluster.ports import CONTROL_PORT
+from cluster.routing.ports import CONTROL_PORT
 from control_plane.election.controller import EtcdMembershipController
 from control_plane.election.leadership import Leadership
 from control_plane.machines.join_rules import change_machine
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.machine_model import Machine
+from control_plane.state.models.machines import Machine
 from control_plane.state.rules import create_volume
 from launcher.etcd import run_member
 from launcher.etcd_files import EtcdFiles

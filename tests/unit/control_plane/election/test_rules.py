@@ -7,7 +7,7 @@ import pytest
 
 from control_plane.election import rules as election_rules
 from control_plane.machines.join_rules import change_machine
-from control_plane.state.machine_model import Machine
+from control_plane.state.models.machines import Machine
 from control_plane.state.state import State
 
 

@@ -18,7 +18,7 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.routing_table import RoutingTable
 from control_plane.state import rules
-from control_plane.state.model import Instance, Node, NodeId, SlotHolder
+from control_plane.state.models.core import Instance, Node, NodeId, SlotHolder
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
 from launcher.local_processes import ProcessSupervisor
 from proto import instance_pb2, storage_pb2

@@ -18,8 +18,9 @@ from control_plane.failover.multi_writer_rules import (
     next_step,
 )
 from control_plane.metadata.encoding import decode, encode_changes
-from control_plane.state import multi_writer, rules
-from control_plane.state.model import GroupMember, WriterGroup, WriterTerm
+from control_plane.state import rules
+from control_plane.state.clusters import multi_writer
+from control_plane.state.models.core import GroupMember, WriterGroup, WriterTerm
 from control_plane.state.state import State
 
 _NOW_S = 10 * COPY_PAUSE_S

@@ -16,7 +16,7 @@ from control_plane.failover.rules import (
     pause_s,
     promotion_order,
 )
-from control_plane.state.model import WriterTerm
+from control_plane.state.models.core import WriterTerm
 
 _LOST, _UNKNOWN = Liveness.LOST, Liveness.UNKNOWN
 _NOW_S = 1000.0

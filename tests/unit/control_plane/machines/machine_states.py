@@ -2,14 +2,14 @@
 
 from dataclasses import replace
 
-from cluster.endpoint import Endpoint
+from cluster.routing.endpoint import Endpoint
 from control_plane.config import instance_of
 from control_plane.machines import join_rules
 from control_plane.machines.loopback import endpoints_at
 from control_plane.routing.custom_endpoints import put_custom
 from control_plane.state import rules
-from control_plane.state.machine_model import Machine, SharedSettings
-from control_plane.state.model import Node, segments_by_node
+from control_plane.state.models.core import Node, segments_by_node
+from control_plane.state.models.machines import Machine, SharedSettings
 from control_plane.state.state import State
 from control_plane.volumes.placement_rules import place
 from launcher.local_instances import next_instance

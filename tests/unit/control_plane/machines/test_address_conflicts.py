@@ -16,7 +16,7 @@ from control_plane.machines.address_conflicts import AddressConflicts
 from control_plane.machines.rpc import MachineHandlers
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.state.machine_model import Machine
+from control_plane.state.models.machines import Machine
 from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import DataDirectory
 from runtime.clock import RealClock

@@ -4,12 +4,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from cluster.endpoint import Endpoint
+from cluster.routing.endpoint import Endpoint
 from control_plane.machines.containers import ContainerMachines
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.state.cluster_specs import change_instance
-from control_plane.state.model import Instance
+from control_plane.state.clusters.cluster_specs import change_instance
+from control_plane.state.models.core import Instance
 from control_plane.state.rules import put_nodes
 from proto import control_pb2 as pb
 from volume.errors import VolumeBusy

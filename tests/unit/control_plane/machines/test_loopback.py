@@ -11,8 +11,8 @@ from control_plane.machines.loopback import LoopbackMachine
 from control_plane.machines.process_rules import managed_ids
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.state.cluster_specs import change_instance
-from control_plane.state.model import Node, NodeId
+from control_plane.state.clusters.cluster_specs import change_instance
+from control_plane.state.models.core import Node, NodeId
 from control_plane.state.rules import put_nodes
 from launcher.data_directory import DataDirectory, ProcessSpec
 from launcher.local_instances import next_instance

@@ -9,10 +9,10 @@ from cluster.versions import VERSION
 from control_plane.machines import rotation_rules as rules
 from control_plane.metadata.encoding import encode_changes
 from control_plane.pki.certificate_authority import trusted_cas, trusted_etcd_cas
-from control_plane.state.etcd_model import EtcdCluster
-from control_plane.state.machine_model import Machine
 from control_plane.state.machine_versions import record_version
-from control_plane.state.pki_model import Pki, Rotation, RotationStep
+from control_plane.state.models.etcd import EtcdCluster
+from control_plane.state.models.machines import Machine
+from control_plane.state.models.pki import Pki, Rotation, RotationStep
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
 

@@ -14,11 +14,11 @@ from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.probes.health import RepairTimeouts
 from control_plane.probes.reports import AgedReport
 from control_plane.state import rules
-from control_plane.state.cluster_specs import assignment_of
+from control_plane.state.clusters.cluster_specs import assignment_of
+from control_plane.state.clusters.multi_writer import put_members
 from control_plane.state.event_log import with_events
-from control_plane.state.machine_model import Machine, SharedSettings
-from control_plane.state.model import NodeReport, SegmentReport
-from control_plane.state.multi_writer import put_members
+from control_plane.state.models.core import NodeReport, SegmentReport
+from control_plane.state.models.machines import Machine, SharedSettings
 from control_plane.state.state import State
 from control_plane.status.machine_status import add_machines
 from control_plane.volumes.repair_rules import Begin, RepairInputs, plan_membership

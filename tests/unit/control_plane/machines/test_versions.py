@@ -15,7 +15,7 @@ from proto import clusters_pb2, regions_pb2, status_pb2
 from proto.machines_pb2 import JoinRequest
 from proto.upgrades_pb2 import StartUpgradeRequest
 from runtime.clock import RealClock
-from sixfold.rolling_upgrade import complete_machines, version_warning
+from sixfold.display.rolling_upgrade import complete_machines, version_warning
 from tests.simulation.process import Process
 from tests.unit.control_plane.machines.machine_states import first, joined
 from tests.unit.control_plane.simulated_deployment import simulated

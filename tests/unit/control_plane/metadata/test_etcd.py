@@ -14,12 +14,12 @@ from control_plane.metadata.etcd_store import EtcdStore
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.store import Conflict
 from control_plane.state import rules
-from control_plane.state.model import Node
+from control_plane.state.models.core import Node
 from control_plane.volumes.extended_leases import ExtendedLeases
 from launcher.etcd_files import EtcdFiles
 from proto import etcd_pb2 as pb
-from runtime.addresses import host_and_port
 from runtime.clock import RealClock
+from runtime.network.addresses import host_and_port
 from runtime.objects.access import ObjectStoreAccess
 from runtime.objects.keyring import Keyring
 from runtime.tls import certificates

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from cluster.endpoint import Endpoint
+from cluster.routing.endpoint import Endpoint
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import FORMAT, SqliteStore
 from control_plane.state import rules
-from control_plane.state.model import (
+from control_plane.state.models.core import (
     WINDOW_S,
     Group,
     Instance,
@@ -23,7 +23,7 @@ from control_plane.state.model import (
     Reason,
     SlotHolder,
 )
-from control_plane.state.retention import VdlSample
+from control_plane.state.volumes.retention import VdlSample
 from volume.errors import InvalidRequest, StaleMembership, UnknownFormat, VolumeBusy
 from volume.ids import Epoch, GroupId, Lsn
 from volume.timeline import Timeline

@@ -13,10 +13,10 @@ from backup.envelope import INDEX_FORMAT, unwrap, wrap
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.state.history_starts import history_start
+from control_plane.state.clusters.software import known_version
 from control_plane.state.legacy_records import to_format_8
-from control_plane.state.software import known_version
 from control_plane.state.state import State
+from control_plane.state.volumes.history_starts import history_start
 
 pytestmark = pytest.mark.long
 

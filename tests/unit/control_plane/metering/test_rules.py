@@ -8,7 +8,7 @@ import pytest
 from cluster.usage import SCALED, UsageCounts
 from control_plane.metering.history import MeterHistory, Sample, SeriesName
 from control_plane.metering.rules import DELETED_MAX, MONTHS_MAX, OTHERS, Metering, Reading
-from control_plane.state.usage_model import DAY_S, MeterState, VolumeDay, backup_bytes
+from control_plane.state.models.usage import DAY_S, MeterState, VolumeDay, backup_bytes
 from volume.limits import GIB
 from volume.typed_json import as_json, typed
 

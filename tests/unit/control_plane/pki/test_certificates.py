@@ -24,8 +24,8 @@ from control_plane.pki.certificate_authority import (
     renewed,
 )
 from control_plane.pki.rpc import PkiHandlers
-from control_plane.state.model import Node
-from control_plane.state.pki_model import RegionToken
+from control_plane.state.models.core import Node
+from control_plane.state.models.pki import RegionToken
 from db_instance.engines.identity import Identity
 from endpoints.gateway.tls import GatewayTls
 from proto import trust_pb2 as pb

@@ -13,7 +13,7 @@ from control_plane.probes.health import (
     process_detail,
     process_state,
 )
-from control_plane.state.model import (
+from control_plane.state.models.core import (
     Group,
     InstanceReport,
     Node,

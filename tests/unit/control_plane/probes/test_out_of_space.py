@@ -1,7 +1,7 @@
 """A node that was out of space gets no placements for a while, or until it has space again."""
 
 from control_plane.probes.out_of_space import REFUSED_S, NodesOutOfSpace
-from control_plane.state.model import NodeId, NodeReport, SegmentReport
+from control_plane.state.models.core import NodeId, NodeReport, SegmentReport
 from volume.ids import Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.segment_state import SegmentState
 

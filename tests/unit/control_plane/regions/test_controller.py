@@ -7,8 +7,8 @@ from itertools import count
 import pytest
 
 from clients.regions import FIRST_REGION_STATE
-from cluster.schedules import Job, Schedule, schedule_key
-from cluster.secret_versions import with_password
+from cluster.scheduling.schedules import Job, Schedule, schedule_key
+from cluster.security.secret_versions import with_password
 from proto.clusters_pb2 import ChangeClusterRequest, GetRecordsRequest, Record, ResetClusterRequest
 from proto.control_pb2 import DeleteClusterRequest
 from proto.regions_pb2 import (

@@ -3,8 +3,8 @@
 import asyncio
 import json
 
-from cluster.schedules import Job, Schedule, schedule_key
-from cluster.secret_versions import versions_of, with_password
+from cluster.scheduling.schedules import Job, Schedule, schedule_key
+from cluster.security.secret_versions import versions_of, with_password
 from proto import clusters_pb2 as pb
 from tests.simulation.sim_clock import SimClock
 from tests.unit.control_plane.simulated_deployment import eventually, simulated

@@ -14,8 +14,8 @@ from control_plane.clusters.volume_rpc import VolumeHandlers
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state import rules
-from control_plane.state.backups import properties_of
-from control_plane.state.model import Instance, RestoreSpec, WriterTerm
+from control_plane.state.models.core import Instance, RestoreSpec, WriterTerm
+from control_plane.state.volumes.backups import properties_of
 from control_plane.volumes.restore_rules import begin_restore
 from proto import control_pb2 as pb
 from tests.unit.volume_client.volume_world import in_world

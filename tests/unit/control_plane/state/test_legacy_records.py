@@ -6,10 +6,10 @@ from dataclasses import replace
 import pytest
 
 from api.arns import arn
+from cluster.engines.software import Software
 from cluster.imports import Import, ImportSource
-from cluster.roles import Action
-from cluster.schedules import Job, Schedule
-from cluster.software import Software
+from cluster.scheduling.schedules import Job, Schedule
+from cluster.security.roles import Action
 from cluster.versions import VERSION
 from control_plane.auth.actions import action_of
 from control_plane.metadata.encoding import as_stored, decode, encode_changes
@@ -22,10 +22,10 @@ from control_plane.state.legacy_records import (
     records_for_clients,
     to_format_8,
 )
-from control_plane.state.machine_model import Machine
-from control_plane.state.model import ApiRecord, Instance
+from control_plane.state.models.core import ApiRecord, Instance
+from control_plane.state.models.machines import Machine
+from control_plane.state.models.upgrades import Upgrade
 from control_plane.state.state import State
-from control_plane.state.upgrade_model import Upgrade
 from proto import clusters_pb2 as pb
 from tests.unit.control_plane.simulated_deployment import simulated
 from volume.errors import InvalidRequest, RecordChanged

@@ -7,7 +7,7 @@ from clients.as_json import json_object
 from cluster.processes import DesiredState, ProcessStatus
 from control_plane.probes.health import SUSPECT_AFTER_S
 from control_plane.probes.reports import AgedReport
-from control_plane.state.model import (
+from control_plane.state.models.core import (
     Fill,
     Group,
     Instance,

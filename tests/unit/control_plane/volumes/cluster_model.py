@@ -18,7 +18,15 @@ from control_plane.probes.health import RepairTimeouts, answers
 from control_plane.probes.out_of_space import NodesOutOfSpace
 from control_plane.probes.reports import AgedReport, MembershipAck
 from control_plane.state import rules
-from control_plane.state.model import Group, Node, NodeId, NodeReport, PlacedVolume, SegmentReport, SlotHolder
+from control_plane.state.models.core import (
+    Group,
+    Node,
+    NodeId,
+    NodeReport,
+    PlacedVolume,
+    SegmentReport,
+    SlotHolder,
+)
 from control_plane.volumes.placement_rules import place
 from control_plane.volumes.repair_controller import RepairController
 from control_plane.volumes.repair_rules import Begin, Finish, RepairInputs, Revert, Step, plan_membership
@@ -37,7 +45,7 @@ ROUND_S: Final = 0.5
 
 @dataclass(eq=False)
 class Segment:
-    """The model of a segment on a node (storage_node/segment_store.py)."""
+    """The model of a segment on a node (storage_node/store/segment_store.py)."""
 
     node: NodeId
     slot: int

@@ -1,7 +1,7 @@
 """Which volume a point in time refers to, after any number of backtracks."""
 
-from control_plane.state.fork_points import volume_at
-from control_plane.state.model import RetiredVolume
+from control_plane.state.models.core import RetiredVolume
+from control_plane.state.volumes.fork_points import volume_at
 
 _PAST = (
     RetiredVolume("main~200", "main", 200.0),

@@ -14,9 +14,9 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state import rules
 from control_plane.state.api_records import put_api_records
+from control_plane.state.clusters.software import known_version, record_release
 from control_plane.state.event_log import EVENTS_KEPT, with_events
-from control_plane.state.machine_model import Machine
-from control_plane.state.model import (
+from control_plane.state.models.core import (
     ApiRecord,
     Group,
     Instance,
@@ -28,7 +28,7 @@ from control_plane.state.model import (
     SegmentReport,
     SlotHolder,
 )
-from control_plane.state.software import known_version, record_release
+from control_plane.state.models.machines import Machine
 from control_plane.state.state import State
 from control_plane.volumes import restore_rules
 from control_plane.volumes.deletion_rules import (

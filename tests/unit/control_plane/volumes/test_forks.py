@@ -14,8 +14,8 @@ from control_plane.clusters.volume_rpc import volume_summary
 from control_plane.failover.controller import FailoverController
 from control_plane.probes.health import RepairTimeouts
 from control_plane.state import rules
-from control_plane.state.fork_points import ANY_LSN, ANY_TIME, Bound
-from control_plane.state.model import Instance, NodeId, WriterTerm
+from control_plane.state.models.core import Instance, NodeId, WriterTerm
+from control_plane.state.volumes.fork_points import ANY_LSN, ANY_TIME, Bound
 from control_plane.volumes.repair_controller import RepairController
 from storage_node.layers import coverage
 from tests.harness.waiting import wait_until_async

@@ -16,7 +16,7 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.rpc import ControlServer, own_status
 from control_plane.state import rules
-from control_plane.state.model import Node, NodeId, SlotHolder
+from control_plane.state.models.core import Node, NodeId, SlotHolder
 from control_plane.storage_controller import StorageController
 from proto import control_pb2 as pb
 from proto import storage_pb2

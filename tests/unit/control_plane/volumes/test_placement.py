@@ -2,7 +2,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control_plane.state.model import Node, NodeId
+from control_plane.state.models.core import Node, NodeId
 from control_plane.volumes.placement_rules import place
 from volume.errors import QuorumLost
 from volume.quorum import COPIES

@@ -12,7 +12,15 @@ import pytest
 
 from control_plane.probes.health import RepairTimeouts
 from control_plane.probes.reports import MembershipAck
-from control_plane.state.model import Group, Node, NodeId, PlacedVolume, Reason, SegmentReport, SlotHolder
+from control_plane.state.models.core import (
+    Group,
+    Node,
+    NodeId,
+    PlacedVolume,
+    Reason,
+    SegmentReport,
+    SlotHolder,
+)
 from control_plane.volumes.placement_rules import replacement_for
 from control_plane.volumes.repair_rules import (
     MOVES_AT_ONCE,

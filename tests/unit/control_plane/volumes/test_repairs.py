@@ -8,7 +8,7 @@ from typing import Final
 import pytest
 
 from control_plane.state import rules
-from control_plane.state.model import NodeId
+from control_plane.state.models.core import NodeId
 from tests.harness.seeds import seeds
 from tests.simulation.virtual_loop import run
 from tests.unit.control_plane.volumes.cluster_model import TIMEOUTS, Cluster

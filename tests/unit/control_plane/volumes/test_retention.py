@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from control_plane.state.model import Group, NodeId, Origin, PlacedVolume, SegmentReport, SlotHolder
-from control_plane.state.retention import (
+from control_plane.state.models.core import Group, NodeId, Origin, PlacedVolume, SegmentReport, SlotHolder
+from control_plane.state.volumes.retention import (
     NO_HISTORY,
     VdlSample,
     forkable_from,

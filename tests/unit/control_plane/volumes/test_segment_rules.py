@@ -1,4 +1,4 @@
-from control_plane.state.model import Group, NodeId, PlacedVolume, Reason, SlotHolder
+from control_plane.state.models.core import Group, NodeId, PlacedVolume, Reason, SlotHolder
 from control_plane.volumes.segment_rules import plan_segments
 from volume.ids import Epoch, GroupId, VolumeId
 

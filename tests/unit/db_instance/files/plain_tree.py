@@ -4,7 +4,7 @@ import errno
 import stat
 from dataclasses import dataclass, field
 
-from db_instance.engines.postgres.file_names import FILE_NAMES
+from db_instance.engines.postgres.files.file_names import FILE_NAMES
 
 NAME_BYTES_MAX = 255
 

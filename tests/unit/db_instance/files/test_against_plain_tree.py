@@ -27,7 +27,7 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from db_instance.engines.postgres.file_names import FILE_NAMES
+from db_instance.engines.postgres.files.file_names import FILE_NAMES
 from db_instance.files import ROOT, FileSystem, Sync
 from db_instance.files.free_space import bitmap_page, free_runs, used_bits
 from tests.harness.checkers.file_system import check

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from db_instance.engines.mysql.file_names import FILE_NAMES
+from db_instance.engines.mysql.files.file_names import FILE_NAMES
 from db_instance.files import ROOT, FileSystem
 from tests.unit.db_instance.files.volume_in_memory import VolumeInMemory, WholeVolume
 

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from db_instance.engines.postgres.file_names import FILE_NAMES
+from db_instance.engines.postgres.files.file_names import FILE_NAMES
 from db_instance.files import ROOT, TEMPORARY_FIRST, Attributes, FileSystem
 from tests.harness.checkers.file_system import check
 from tests.unit.db_instance.files.volume_in_memory import VolumeInMemory, WholeVolume

@@ -7,7 +7,7 @@ from itertools import count
 
 import pytest
 
-from db_instance.engines.postgres.file_names import FILE_NAMES
+from db_instance.engines.postgres.files.file_names import FILE_NAMES
 from db_instance.files import ROOT, TEMPORARY_FIRST, FileSystem, VolumeTooSmall
 from db_instance.files.body import Body, extents_max
 from db_instance.files.free_space import SUPERBLOCK, FreeSpace, bitmap_page

@@ -6,12 +6,12 @@ from collections import Counter
 
 import pytest
 
-from db_instance.engines.postgres.file_names import FILE_NAMES
+from db_instance.engines.postgres.files.file_names import FILE_NAMES
 from db_instance.files import ROOT
 from db_instance.files.file_names import Purpose
-from db_instance.local_pages import LocalPages
 from db_instance.scratch import MemoryStore
-from db_instance.volume_files import VolumeFiles
+from db_instance.volume_io.local_pages import LocalPages
+from db_instance.volume_io.volume_files import VolumeFiles
 from tests.harness.waiting import wait_until_async
 from tests.simulation.sim_clock import SimClock
 
@@ -107,7 +107,7 @@ async def test_a_flush_commits_each_inode_once(tables):
 
 
 async def test_the_syncs_of_a_checkpoint_share_commits(tables, monkeypatch):
-    monkeypatch.setattr("db_instance.volume_files.until_tick", lambda _: 3600)
+    monkeypatch.setattr("db_instance.volume_io.volume_files.until_tick", lambda _: 3600)
     flushing = asyncio.create_task(tables.files.run())
     inos, first_commit = await tables.written(100), tables.store.vdl
     for ino in inos:
@@ -159,7 +159,7 @@ async def test_the_sync_of_a_packed_file_waits_for_its_last_commit(tables, monke
 
 
 async def test_the_background_flush_releases_forgotten_inodes(tables, monkeypatch):
-    monkeypatch.setattr("db_instance.volume_files.until_tick", lambda _: 0)
+    monkeypatch.setattr("db_instance.volume_io.volume_files.until_tick", lambda _: 0)
     (ino,) = await tables.written(1)
     tables.tree.names.forget(ino)
     flushing = asyncio.create_task(tables.files.run())

@@ -5,7 +5,7 @@ import struct
 
 import pytest
 
-from db_instance.engines.postgres.file_names import FILE_NAMES
+from db_instance.engines.postgres.files.file_names import FILE_NAMES
 from db_instance.files import ROOT, FileSystem
 from db_instance.mount.protocol import Header, Operation
 from db_instance.mount.requests import Requests

@@ -6,14 +6,14 @@ import stat
 
 import pytest
 
-from db_instance.engines.postgres.file_names import FILE_NAMES
+from db_instance.engines.postgres.files.file_names import FILE_NAMES
 from db_instance.files import ROOT
 from db_instance.files.pages import PAGE
-from db_instance.local_pages import LocalPages
+from db_instance.management.space_reclamation import discard_free_pages
 from db_instance.overlay.rebase import rebase
 from db_instance.overlay.store import LocalOverlay
-from db_instance.space_reclamation import discard_free_pages
-from db_instance.volume_files import VolumeFiles
+from db_instance.volume_io.local_pages import LocalPages
+from db_instance.volume_io.volume_files import VolumeFiles
 from runtime.loops import cancel_and_wait
 from tests.simulation.sim_clock import SimClock
 from tests.unit.volume_client.volume_world import in_world

@@ -4,7 +4,7 @@ import pytest
 
 from db_instance.config import setting_of
 from db_instance.engines.engine import Activity
-from db_instance.engines.postgres.start import serves_readers
+from db_instance.engines.postgres.files.start import serves_readers
 from db_instance.roles.replication_health import ReplicationWatch
 
 

@@ -8,11 +8,11 @@ from cluster.engine import Database
 from db_instance.config import InstanceConfig
 from db_instance.engines.engine import EngineKilled
 from db_instance.engines.lease_file import LeaseFile
-from db_instance.parameter_applier import ParameterApplier
+from db_instance.management.parameter_applier import ParameterApplier
+from db_instance.management.software import Installations
+from db_instance.management.usage_counters import UsageCounters
 from db_instance.roles.role import InstanceContext
 from db_instance.roles.writer import Writer
-from db_instance.software import Installations
-from db_instance.usage_counters import UsageCounters
 from tests.simulation.log_server import LogServer, SimEnvironment
 from tests.simulation.process import Process
 from tests.simulation.sim_cache import SimCacheFiles

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from clients.control import Routes
-from cluster.endpoint import WRITER_ENDPOINT, ClusterRoute, Endpoint, Target
+from cluster.routing.endpoint import WRITER_ENDPOINT, ClusterRoute, Endpoint, Target
 from endpoints.gateway.cluster_proxy import NoWriter, VolumeReplaced
 from endpoints.gateway.gateways import Gateway
 from runtime.rpc.socket_transport import SocketTransport

@@ -4,15 +4,15 @@ import random
 
 import pytest
 
-from runtime.disk import RealDisk
 from runtime.encryption.ciphers import AeadCipher, Key
 from runtime.encryption.encrypted_disk import HEAD_BYTES, EncryptedDisk
+from runtime.files.disk import RealDisk
 from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess
 from runtime.objects.keyring import KEYS_FILE, Keyring
 from runtime.objects.opening import DirectoryObjectStore, open_objects
-from storage_node import hot_log
 from storage_node.encryption import disk_for
-from storage_node.hot_log import HotLog
+from storage_node.log import hot_log
+from storage_node.log.hot_log import HotLog
 from tests.simulation.sim_disk import SimDisk
 from tests.unit.storage_node.log_model import GroupLog, framed
 from volume.errors import InvalidRequest

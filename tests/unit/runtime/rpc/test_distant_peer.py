@@ -3,7 +3,7 @@
 import asyncio
 from contextlib import closing, suppress
 
-from runtime.addresses import host_and_port
+from runtime.network.addresses import host_and_port
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Handlers
 from volume.errors import VolumeError

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from runtime.addresses import address_at
+from runtime.network.addresses import address_at
 from runtime.rpc.callers import Caller
 from runtime.rpc.local_users import OwnersOnly
 
@@ -36,7 +36,7 @@ def test_an_unknown_user_needs_a_certificate_only_on_loopback(tmp_path):
 
 _IN_NAMESPACE = """
 import os, socket
-from runtime import linux, socket_owner
+from runtime.system import linux; from runtime.network import socket_owner
 
 server = socket.create_server(("127.0.0.1", 0))
 client = socket.create_connection(server.getsockname())

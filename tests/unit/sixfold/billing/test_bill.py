@@ -5,7 +5,7 @@ from decimal import Decimal
 import pytest
 
 from cluster.usage import SCALED
-from control_plane.state.usage_model import VolumeDay, backup_bytes
+from control_plane.state.models.usage import VolumeDay, backup_bytes
 from proto.meter_pb2 import InstanceTime, Usage
 from sixfold.billing.charges import Quantities, charges, quantities, totals
 from sixfold.billing.prices import OWN_PRICES, BadPrices, read_prices

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from cluster.endpoint import Endpoint
-from cluster.ports import CUSTOM_PORTS
+from cluster.routing.endpoint import Endpoint
+from cluster.routing.ports import CUSTOM_PORTS
 from launcher.data_directory import DataDirectory
 from sixfold.commands import endpoints
 from sixfold.errors import CommandFailed

@@ -9,7 +9,7 @@ import pytest
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state import rules
-from control_plane.state.model import Node, NodeId
+from control_plane.state.models.core import Node, NodeId
 from launcher.data_directory import DataDirectory
 from launcher.local_instances import emptiest_zone
 from proto import control_pb2

@@ -10,8 +10,8 @@ from proto.control_pb2 import StatusReply, StatusRequest
 from proto.status_pb2 import ClusterStatus, LostGroup
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Handlers
-from sixfold import control_client
 from sixfold.commands import status
+from sixfold.connections import control_client
 from sixfold.display.output import console, size_text
 from sixfold.display.status import print_status
 from sixfold.display.status_warnings import without_read_quorum

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sixfold.client_programs import decoded_script
+from sixfold.connections.client_programs import decoded_script
 from sixfold.errors import CommandFailed
 from sixfold.mysql.dumps import adapted
 

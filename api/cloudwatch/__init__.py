@@ -1,0 +1,1 @@
+"""CloudWatch's operations, and Aurora's metrics."""

@@ -1,0 +1,1 @@
+"""AWS's Query and JSON protocols."""

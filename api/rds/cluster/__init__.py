@@ -1,0 +1,1 @@
+"""The RDS operations on clusters, with their instances, endpoints, snapshots and regions."""

@@ -1,0 +1,263 @@
+"""Creates, describes, changes and deletes clusters."""
+
+from typing import Final
+
+from api.arns import kind_and_name, name_in, new_name
+from api.control_client import ControlClient
+from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
+from api.rds.cluster.automated_snapshots import changed_schedule, first_schedule, release_automated_snapshots
+from api.rds.cluster.global_clusters import HOW_TO_ADD_REGIONS, joining
+from api.rds.cluster.instances import modify_db_instance
+from api.rds.cluster.master_secret import password_change, secret_of
+from api.rds.cluster.regions import HAS_PRIMARYS_PASSWORDS, is_secondary
+from api.rds.cluster.renaming import new_cluster_name, rename_cluster
+from api.rds.cluster.snapshots import make_final_snapshot, snapshot_record
+from api.rds.descriptions import cluster_answer, cluster_fields, is_protected, window_s_of
+from api.rds.engine.engines import ENGINES, check_takes_tokens, engine_named, version_for_new_cluster
+from api.rds.engine.parameter_groups import CLUSTER_GROUPS
+from api.rds.engine.upgrades import start_upgrade, upgrade_target
+from api.rds.engine.versions import checked_series, label_fields, running_series
+from api.rds.inventory import Inventory, read_inventory
+from api.rds.protocol.listing import filtered, paged
+from api.rds.protocol.model import fields_to_store
+from api.rds.protocol.published import default_port
+from api.rds.serverless import SCALING, capacity_change
+from api.rds.subnet_groups import subnet_group
+from api.rds.tags import tags_in
+from api.records import ApiRecord, Fields, pick, put_records
+from cluster.engines.aurora_versions import RUNS_AS
+from cluster.security.protection import PROTECTION, check_unprotected
+from proto import clusters_pb2 as pb
+from proto import control_pb2
+
+_FILTERS: Final = {
+    "clone-group-id": "CloneGroupId",
+    "db-cluster-id": "DBClusterIdentifier",
+    "db-cluster-resource-id": "DbClusterResourceId",
+    "domain": "Domain",
+    "engine": "Engine",
+}
+_RANGES: Final = {"BackupRetentionPeriod": (1, 35), "BacktrackWindow": (0, 259_200), "Port": (1150, 65_535)}
+_FIRST_ADMIN: Final = "admin"
+"""The master user that a cluster created on the command line gets with its first password."""
+
+_UNSUPPORTED: Final = {
+    "ReplicationSourceIdentifier": HOW_TO_ADD_REGIONS,
+    "DBClusterInstanceClass": "add instances with CreateDBInstance",
+    "WithExpressConfiguration": "add instances with CreateDBInstance",
+}
+"""Parameters that are rejected, because storing them without effect would mislead."""
+
+
+async def create_db_cluster(control: ControlClient, given: Fields) -> Fields:
+    inventory, engine = await read_inventory(control), engine_named(given["Engine"])
+    given, of_global_cluster = joining(inventory, given)
+    series = checked_series(engine, given["EngineVersion"]) if given.get("EngineVersion") else ""
+    new_cluster(inventory, given, None)  # an invalid request starts no download
+    version = await version_for_new_cluster(
+        control, engine, series, needs_tokens=given.get("EnableIAMDatabaseAuthentication", False)
+    )
+    request = new_cluster(inventory, given, None, version=version)
+    request.record.extend(of_global_cluster)
+    await control.change(request)
+    return await cluster_answer(control, request.name)
+
+
+def new_cluster(
+    inventory: Inventory, given: Fields, source: pb.Cluster | None, name: str = "", *, version: str = ""
+) -> pb.MakeClusterRequest:
+    """Build the request for an empty cluster, or for a clone of a cluster or snapshot. A clone keeps the
+    master user. `version` is the series of an empty cluster, unless that is the default.
+    """
+    is_branch, name = bool(name), name or new_name(given["DBClusterIdentifier"])
+    inventory.check_free(name)
+    engine = engine_named(given.get("Engine") or ENGINES[source.engine if source else ""])
+    if source is not None and engine != source.engine:
+        raise invalid(f"{source.name} has the engine {ENGINES[source.engine]}, and so has each copy")
+    inherited = _inherited(inventory, source) if source else {RUNS_AS: version} if version else {}
+    if source is not None:
+        inherited |= label_fields(source, given)
+    record = _changed(inventory, inventory.record("cluster", name).with_fields(inherited), given)
+    user = source.options.admin.user or _FIRST_ADMIN if source else given.get("MasterUsername", "")
+    password, records = password_change(record, None, user, given)
+    request = pb.MakeClusterRequest(
+        name=name,
+        port=given.get("Port", default_port(engine)),
+        window_s=window_s_of(record.fields),
+        record=records,
+        deletion_protection=given.get(PROTECTION, False),
+    )
+    request.own_options = request.aurora_defaults = True
+    request.record.extend([] if is_branch else [first_schedule(record)])
+    if given.get(SCALING):
+        request.capacity.CopyFrom(capacity_change(given[SCALING]))
+    request.options.tokens = given.get("EnableIAMDatabaseAuthentication", False)
+    if "DBClusterParameterGroupName" in given:
+        request.options.settings.update(
+            CLUSTER_GROUPS.attach(inventory, given["DBClusterParameterGroupName"], engine, request)
+        )
+    if source is None:
+        request.engine, request.engine_version = engine, version
+        request.options.admin.CopyFrom(_admin(given | {"MasterUserPassword": password}))
+    else:
+        request.source = source.name
+        if password:
+            request.options.admin.CopyFrom(source.options.admin)
+            request.options.admin.user, request.options.admin.password = user, password
+    return request
+
+
+def _inherited(inventory: Inventory, source: pb.Cluster) -> Fields:
+    record = (
+        snapshot_record(inventory, source) if source.is_snapshot else inventory.record("cluster", source.name)
+    )
+    return pick(record.fields, "EngineVersion", RUNS_AS, "KmsKeyId", "StorageEncrypted")
+
+
+def _admin(given: Fields) -> pb.Admin:
+    for name in ("MasterUsername", "MasterUserPassword"):
+        if not given.get(name):
+            raise invalid(f"the parameter {name} must be provided and must not be blank")
+    return pb.Admin(
+        user=given["MasterUsername"],
+        password=given["MasterUserPassword"],
+        database=given.get("DatabaseName", ""),
+    )
+
+
+def _changed(inventory: Inventory, record: ApiRecord, given: Fields) -> ApiRecord:
+    """Validate the request's parameters, and return the cluster's record with them applied."""
+    for name, (least, most) in _RANGES.items():
+        if not least <= given.get(name, least) <= most:
+            raise invalid(f"{name} must be from {least} to {most}")
+    for name, instead in _UNSUPPORTED.items():
+        if given.get(name):
+            raise invalid_combination(f"Sixfold does not support {name}: {instead}")
+    fields = fields_to_store(given, "DBCluster", record.fields)
+    fields.pop(PROTECTION, None)  # the cluster's spec has it
+    if "Tags" in given:
+        fields["TagList"] = tags_in(given)
+    if "DBSubnetGroupName" in given:
+        fields["DBSubnetGroup"] = subnet_group(inventory, given["DBSubnetGroupName"])["DBSubnetGroupName"]
+    if "DBClusterParameterGroupName" in given:
+        fields["DBClusterParameterGroup"] = name_in(given["DBClusterParameterGroupName"])
+    if fields.get("StorageType") == "aurora":
+        fields["StorageType"] = None  # RDS reports only the other storage type
+    return record.with_fields(fields)
+
+
+async def describe_db_clusters(control: ControlClient, given: Fields) -> Fields:
+    inventory, name = await read_inventory(control), given.get("DBClusterIdentifier")
+    clusters = [inventory.cluster(name)] if name else inventory.clusters.values()
+    found = filtered(given, (cluster_fields(inventory, each) for each in clusters), _FILTERS)
+    return paged(given, "DBClusters", found, "DBClusterIdentifier")
+
+
+async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
+    """Apply every change immediately, because there is no maintenance window."""
+    inventory = await read_inventory(control)
+    cluster = inventory.cluster(given["DBClusterIdentifier"])
+    name = new_cluster_name(inventory, cluster, given)
+    record = inventory.record("cluster", cluster.name)
+    if given.get("EnableIAMDatabaseAuthentication") and not cluster.options.tokens:
+        check_takes_tokens(control, engine_named(ENGINES[cluster.engine]), running_series(cluster))
+    if given.get("RotateMasterUserPassword") and await is_secondary(control, cluster):
+        raise invalid_cluster_state(f"{cluster.name} {HAS_PRIMARYS_PASSWORDS}")
+    if series := upgrade_target(cluster, record.fields, given):
+        label, given = (
+            given["EngineVersion"],
+            {key: it for key, it in given.items() if key != "EngineVersion"},
+        )
+    record = _changed(inventory, record.with_fields(label_fields(cluster, given)), given)
+    secret = await secret_of(control, record)
+    password, records = password_change(record, secret, cluster.options.admin.user or _FIRST_ADMIN, given)
+    request = pb.ChangeClusterRequest(
+        name=cluster.name,
+        user=_FIRST_ADMIN,
+        password=password,
+        tokens=given.get("EnableIAMDatabaseAuthentication"),
+        port=given.get("Port"),
+        record=records,
+        capacity=capacity_change(given[SCALING]) if given.get(SCALING) else None,
+    )
+    if given.get(PROTECTION) == (not is_protected(cluster, record.fields)):
+        request.deletion_protection = given[PROTECTION]
+    if given.keys() & {"BackupRetentionPeriod", "BacktrackWindow"}:
+        days = given.get("BackupRetentionPeriod", cluster_fields(inventory, cluster)["BackupRetentionPeriod"])
+        request.window_s = window_s_of(record.fields | {"BackupRetentionPeriod": days})
+    if "DBClusterParameterGroupName" in given:
+        request.settings.SetInParent()
+        request.settings.all.update(
+            CLUSTER_GROUPS.attach(inventory, given["DBClusterParameterGroupName"], cluster.engine, request)
+        )
+    request.record.extend(await changed_schedule(control, cluster_fields(inventory, cluster), given))
+    await control.change(request)
+    for each in cluster.instance if (group := given.get("DBInstanceParameterGroupName")) else ():
+        await modify_db_instance(control, {"DBInstanceIdentifier": each.name, "DBParameterGroupName": group})
+    if name != cluster.name:
+        await rename_cluster(control, cluster.name, name)
+    if series:
+        await start_upgrade(control, name, series, label)
+    return await cluster_answer(control, name)
+
+
+async def delete_db_cluster(control: ControlClient, given: Fields) -> Fields:
+    inventory = await read_inventory(control)
+    cluster = inventory.cluster(given["DBClusterIdentifier"])
+    fields = cluster_fields(inventory, cluster)
+    # The control plane would refuse only after the final snapshot.
+    check_unprotected(cluster.name, is_protected=fields[PROTECTION])
+    names = ", ".join(each.name for each in cluster.instance if not each.scaled)  # Terraform knows no others
+    if names and not given.get("DeleteDBInstances"):
+        raise invalid_cluster_state(f"{cluster.name} still has instances: delete {names} first")
+    if bool(given.get("SkipFinalSnapshot")) == bool(given.get("FinalDBSnapshotIdentifier")):
+        raise invalid_combination("specify either FinalDBSnapshotIdentifier or SkipFinalSnapshot")
+    if given.get("FinalDBSnapshotIdentifier"):
+        await make_final_snapshot(control, inventory, cluster, given["FinalDBSnapshotIdentifier"])
+    await control.change(control_pb2.DeleteClusterRequest(name=cluster.name))
+    keep = not given.get("DeleteAutomatedBackups", True)
+    await release_automated_snapshots(control, inventory, cluster.name, keep=keep)
+    return {"DBCluster": fields | {"Status": "deleting"}}
+
+
+async def add_role_to_db_cluster(control: ControlClient, given: Fields) -> Fields:
+    record, roles = await _roles_of(control, given)
+    if any(each["RoleArn"] == given["RoleArn"] for each in roles):
+        raise ApiError("DBClusterRoleAlreadyExists", f"the cluster has the role {given['RoleArn']} already")
+    role = {"RoleArn": given["RoleArn"], "FeatureName": given.get("FeatureName"), "Status": "ACTIVE"}
+    await put_records(control, record.with_fields({"AssociatedRoles": [*roles, role]}).saved())
+    return {}
+
+
+async def remove_role_from_db_cluster(control: ControlClient, given: Fields) -> Fields:
+    record, roles = await _roles_of(control, given)
+    left = [each for each in roles if each["RoleArn"] != given["RoleArn"]]
+    if left == roles:
+        raise ApiError("DBClusterRoleNotFound", f"the cluster has no role {given['RoleArn']}")
+    await put_records(control, record.with_fields({"AssociatedRoles": left}).saved())
+    return {}
+
+
+async def _roles_of(control: ControlClient, given: Fields) -> tuple[ApiRecord, list[Fields]]:
+    inventory = await read_inventory(control)
+    record = inventory.record("cluster", inventory.cluster(given["DBClusterIdentifier"]).name)
+    return record, record.fields.get("AssociatedRoles", [])
+
+
+async def enable_http_endpoint(control: ControlClient, given: Fields) -> Fields:
+    return await _set_http_endpoint(control, given["ResourceArn"], True)
+
+
+async def disable_http_endpoint(control: ControlClient, given: Fields) -> Fields:
+    return await _set_http_endpoint(control, given["ResourceArn"], False)
+
+
+async def _set_http_endpoint(control: ControlClient, resource: str, enabled: bool) -> Fields:
+    """Enable or disable the Data API for a cluster."""
+    kind, name = kind_and_name(resource)
+    inventory = await read_inventory(control)
+    if kind != "cluster" or name not in inventory.clusters:
+        raise ApiError("ResourceNotFoundFault", f"No cluster has the ARN {resource}.")
+    change = {"HttpEndpointEnabled": enabled}
+    await put_records(control, inventory.record("cluster", name).with_fields(change).saved())
+    return {"ResourceArn": inventory.arn("cluster", name)} | change

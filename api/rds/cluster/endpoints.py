@@ -1,0 +1,143 @@
+"""The cluster endpoint operations. A custom endpoint has its own host, and the port of its cluster."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from api.arns import arn, in_region, name_in, new_name
+from api.control_client import ControlClient
+from api.errors import ApiError, invalid, invalid_combination
+from api.rds.inventory import Inventory, read_inventory
+from api.rds.protocol.listing import filtered, paged
+from api.rds.tags import tags_in
+from api.records import ApiRecord, Fields
+from cluster.routing.endpoint import CUSTOM_ENDPOINTS_MAX, READER_ENDPOINT, BalancingPolicy
+from proto import clusters_pb2 as pb
+from runtime.network.addresses import host_and_port
+
+_KIND: Final = "cluster-endpoint"
+_POLICIES: Final = {"READER": BalancingPolicy.READERS, "ANY": BalancingPolicy.ALL}
+_FILTERS: Final = {
+    "db-cluster-endpoint-type": "EndpointType",
+    "db-cluster-endpoint-custom-type": "CustomEndpointType",
+    "db-cluster-endpoint-id": "DBClusterEndpointIdentifier",
+    "db-cluster-endpoint-status": "Status",
+}
+
+
+async def create_db_cluster_endpoint(control: ControlClient, given: Fields) -> Fields:
+    inventory, name = await read_inventory(control), new_name(given["DBClusterEndpointIdentifier"])
+    cluster = inventory.cluster(given["DBClusterIdentifier"])
+    if name == READER_ENDPOINT or any(each.name.lower() == name for _, each in _custom(inventory)):
+        raise ApiError("DBClusterEndpointAlreadyExistsFault", f"an endpoint named {name} already exists")
+    if len(cluster.custom_endpoint) >= CUSTOM_ENDPOINTS_MAX:
+        raise ApiError(
+            "DBClusterEndpointQuotaExceededFault",
+            f"a cluster can have at most {CUSTOM_ENDPOINTS_MAX} custom endpoints",
+        )
+    record = ApiRecord(arn(_KIND, name), {"TagList": tags_in(given)}, cluster.name)
+    stale = inventory.record(_KIND, name).removed()  # the command line removes an endpoint without its record
+    endpoint = _changed(inventory, cluster, pb.CustomEndpoint(name=name), given)
+    return await _put(control, cluster, endpoint, stale, record.saved())
+
+
+async def modify_db_cluster_endpoint(control: ControlClient, given: Fields) -> Fields:
+    inventory = await read_inventory(control)
+    cluster, endpoint = _find(inventory, given["DBClusterEndpointIdentifier"])
+    return await _put(control, cluster, _changed(inventory, cluster, endpoint, given))
+
+
+async def delete_db_cluster_endpoint(control: ControlClient, given: Fields) -> Fields:
+    inventory = await read_inventory(control)
+    cluster, endpoint = _find(inventory, given["DBClusterEndpointIdentifier"])
+    records = [inventory.record(_KIND, endpoint.name).removed()]
+    await control.change(pb.DropEndpointRequest(cluster=cluster.name, name=endpoint.name, record=records))
+    return _fields(inventory, cluster, endpoint) | {"Status": "deleting"}
+
+
+async def describe_db_cluster_endpoints(control: ControlClient, given: Fields) -> Fields:
+    """List endpoints. As in AWS, a name without a match yields an empty list."""
+    inventory = await read_inventory(control)
+    found = [
+        *(fields for each in inventory.clusters.values() for fields in _built_in(each)),
+        *(_fields(inventory, cluster, each) for cluster, each in _custom(inventory)),
+    ]
+    for key in ("DBClusterIdentifier", "DBClusterEndpointIdentifier"):
+        if given.get(key):
+            found = [each for each in found if each.get(key, "").lower() == name_in(given[key])]
+    return paged(given, "DBClusterEndpoints", filtered(given, found, _FILTERS), _order)
+
+
+def _changed(
+    inventory: Inventory, cluster: pb.Cluster, old: pb.CustomEndpoint, given: Fields
+) -> pb.CustomEndpoint:
+    """Apply the request to an endpoint. A member list replaces both old lists, because an endpoint has only
+    one of them.
+    """
+    if (kind := given.get("EndpointType", "").upper()) not in _POLICIES and "EndpointType" in given:
+        raise invalid("EndpointType must be READER or ANY")
+    new = pb.CustomEndpoint(name=old.name, spread=_POLICIES.get(kind, old.spread))
+    only, besides = (given.get(key) for key in ("StaticMembers", "ExcludedMembers"))
+    if only and besides:
+        raise invalid_combination("give either StaticMembers or ExcludedMembers")
+    new.only.extend(old.only if only is None and not besides else _members(inventory, cluster, only or []))
+    new.besides.extend(
+        old.besides if besides is None and not only else _members(inventory, cluster, besides or [])
+    )
+    return new
+
+
+def _members(inventory: Inventory, cluster: pb.Cluster, identifiers: list[str]) -> Iterator[str]:
+    for owner, instance in map(inventory.instance, identifiers):
+        if owner.name != cluster.name:
+            raise invalid(f"{instance.name} is an instance of {owner.name}, not of {cluster.name}")
+        yield instance.name
+
+
+async def _put(
+    control: ControlClient, cluster: pb.Cluster, endpoint: pb.CustomEndpoint, *records: pb.Record
+) -> Fields:
+    await control.change(pb.PutEndpointRequest(cluster=cluster.name, endpoint=endpoint, record=records))
+    inventory = await read_inventory(control)
+    return _fields(inventory, *_find(inventory, endpoint.name))
+
+
+def _custom(inventory: Inventory) -> list[tuple[pb.Cluster, pb.CustomEndpoint]]:
+    return [(cluster, each) for cluster in inventory.clusters.values() for each in cluster.custom_endpoint]
+
+
+def _find(inventory: Inventory, identifier: str) -> tuple[pb.Cluster, pb.CustomEndpoint]:
+    for cluster, each in _custom(inventory):
+        if each.name.lower() == name_in(identifier):
+            return cluster, each
+    raise ApiError("DBClusterEndpointNotFoundFault", f"DBClusterEndpoint {identifier} not found.")
+
+
+def _order(fields: Fields) -> str:
+    return " ".join(fields.get(key, "") for key in ("DBClusterIdentifier", "EndpointType", "Endpoint"))
+
+
+def _built_in(cluster: pb.Cluster) -> list[Fields]:
+    addresses = {"WRITER": cluster.endpoint, "READER": cluster.reader_endpoint}
+    return [_common(cluster, kind, address) for kind, address in addresses.items() if address]
+
+
+def _common(cluster: pb.Cluster, kind: str, address: str) -> Fields:
+    return {
+        "DBClusterIdentifier": cluster.name,
+        "Endpoint": host_and_port(address)[0],
+        "EndpointType": kind,
+        "Status": "available",
+    }
+
+
+def _fields(inventory: Inventory, cluster: pb.Cluster, endpoint: pb.CustomEndpoint) -> Fields:
+    record = inventory.record(_KIND, endpoint.name)
+    region = record.region if record.version else inventory.region_of(cluster.name)
+    return _common(cluster, "CUSTOM", endpoint.address) | {
+        "DBClusterEndpointIdentifier": endpoint.name,
+        "DBClusterEndpointResourceIdentifier": f"cluster-endpoint-{cluster.number}-{endpoint.name}",
+        "DBClusterEndpointArn": in_region(record.key, region),
+        "CustomEndpointType": "READER" if endpoint.spread == BalancingPolicy.READERS else "ANY",
+        "StaticMembers": list(endpoint.only),
+        "ExcludedMembers": list(endpoint.besides),
+    }

@@ -1,0 +1,1 @@
+"""The RDS operations on engines, their versions and their parameter groups."""

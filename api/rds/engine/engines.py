@@ -1,0 +1,160 @@
+"""The engines' RDS names, and their binaries on this machine."""
+
+import asyncio
+import sys
+from pathlib import Path
+from typing import Final
+
+from api.control_client import ControlClient
+from api.errors import ApiError, invalid, invalid_combination
+from cluster.engine import EngineName
+from cluster.engines.software import DEFAULT_SERIES, OFFERED, WITHOUT_ICU_AND_LDAP
+from cluster.settings.aurora_parameters import translate
+from cluster.settings.formulas import size_on_machine
+from cluster.settings.parameters import validate_settings
+from db_instance.engines.programs import Package, package_of
+from launcher.data_directory import DataDirectory
+from runtime.installation import module_name
+from runtime.logs import get_logger
+from runtime.system.cgroups import usable_bytes, usable_cpus
+
+events = get_logger("api")
+
+ENGINES: Final[dict[str, str]] = {EngineName.POSTGRES: "aurora-postgresql", EngineName.MYSQL: "aurora-mysql"}
+
+_WAIT_S: Final = 20.0
+_fetches: Final[dict[Package, asyncio.Task[str]]] = {}
+_subprocess_slots: Final = asyncio.Semaphore(2)
+
+
+def engine_named(name: str) -> EngineName:
+    """Return the engine for an RDS engine name or a parameter group family."""
+    for engine, known in ENGINES.items():
+        if name.lower().rstrip("0123456789.") == known:
+            return EngineName(engine)
+    raise invalid(f"Sixfold has no engine {name!r}: choose {' or '.join(ENGINES.values())}")
+
+
+def family_of(engine: str, series: str) -> str:
+    return ENGINES[engine] + series
+
+
+async def fetch_programs(control: ControlClient, engine: EngineName) -> None:
+    """Download the default version on first use. A slow download continues in the background, and the client is
+    told to retry.
+    """
+    if _bindir(control, engine):
+        return
+    if (problem := await _fetch(package_of(engine))) is None:
+        raise ApiError("ServiceUnavailable", f"{engine.label} is still being downloaded: try again", 503)
+    if problem:
+        raise invalid(f"{engine.label} is missing: {problem}")
+
+
+async def version_for_new_cluster(
+    control: ControlClient, engine: EngineName, series: str, *, needs_tokens: bool
+) -> str:
+    """Download the series, and return it. Return "" for the default binaries.
+
+    They also stand in for a series that Sixfold does not offer, cannot download, or that lacks what the
+    cluster needs. The user's own binaries always do. `sixfold status` reports the difference.
+    """
+    folder = DataDirectory(control.folder.parent)
+    needs_icu = folder.exists() and folder.load().locale not in ("", "C")
+    fits = series in OFFERED[engine] and not (series in WITHOUT_ICU_AND_LDAP and (needs_tokens or needs_icu))
+    if fits and series != DEFAULT_SERIES[engine] and not _bindir(control, engine):
+        if not (problem := await _fetch(package_of(engine, series))):
+            return series  # the first instance waits for a slow download
+        events.warning("engine.not_downloaded", engine=engine, series=series, reason=problem)
+    await fetch_programs(control, engine)
+    return ""
+
+
+def check_takes_tokens(control: ControlClient, engine: EngineName, series: str) -> None:
+    """Raise an error if the cluster runs downloaded binaries that cannot check IAM tokens."""
+    package = package_of(engine, series)
+    if series in WITHOUT_ICU_AND_LDAP and package.is_in(package.installed) and not _bindir(control, engine):
+        raise invalid_combination(
+            f"IAM authentication is not available in {package.label}: upgrade to 17 or later"
+        )
+
+
+async def _fetch(package: Package) -> str | None:
+    """Download a package unless it is installed. Return why that has failed, or None if it is still running."""
+    if package.is_in(package.installed):
+        return ""
+    if package not in _fetches:
+        _fetches[package] = asyncio.create_task(_stderr_on_failure(*package.fetch_command()))
+    task = _fetches[package]
+    await asyncio.wait([task], timeout=_WAIT_S)
+    if not task.done():
+        return None
+    _fetches.pop(package, None)
+    return task.result()
+
+
+async def check_parameters(control: ControlClient, family: str, parameters: dict[str, str]) -> None:
+    """Raise an error if Sixfold or the engine rejects one of the parameters of a group of this family.
+
+    Another version than the default is downloaded only for parameters that the default does not accept.
+    """
+    engine = engine_named(family)
+    size = size_on_machine(usable_bytes(), usable_cpus())
+    settings = translate(engine, validate_settings(engine, parameters), size).settings
+    arguments = [f"{name}={value}" for name, value in settings]
+    series = family.lower().removeprefix(ENGINES[engine])
+    package = package_of(engine, series if series in OFFERED[engine] else "")
+    bindir, problem = _bindir(control, engine), ""
+    if bindir or not package.is_in(package.installed):
+        await fetch_programs(control, engine)
+        problem = await _refusal(engine, bindir, arguments)
+        if problem and not bindir and await _fetch(package) is None:
+            raise ApiError("ServiceUnavailable", f"{package.label} is still being downloaded: try again", 503)
+    if not bindir and package.is_in(package.installed):
+        problem = await _refusal(engine, str(package.installed / "bin"), arguments)
+    if problem:
+        raise invalid(f"{engine.label} rejected a parameter: {problem.removeprefix('--set: ')}")
+
+
+async def _refusal(engine: EngineName, bindir: str, settings: list[str]) -> str:
+    """Return why these binaries reject the settings; empty if they accept them."""
+    module = module_name(f"db_instance.engines.{engine}.binaries")
+    try:
+        async with asyncio.timeout(_WAIT_S), _subprocess_slots:
+            return await _stderr_on_failure(sys.executable, "-P", "-m", module, bindir, *settings)
+    except TimeoutError:
+        raise ApiError(
+            "ServiceUnavailable", "checking the parameters took too long: try again", 503
+        ) from None
+
+
+def binaries_of_family(control: ControlClient, family: str) -> tuple[str, Path]:
+    """Return the family's series, and the directory of its binaries. Nothing is downloaded, so they may be missing."""
+    engine = engine_named(family)
+    series = family.lower().removeprefix(ENGINES[engine])
+    series = series if series in OFFERED[engine] else DEFAULT_SERIES[engine]
+    installed = (
+        each.installed / "bin"
+        for each in (package_of(engine, series), package_of(engine))
+        if each.is_in(each.installed)
+    )
+    return series, Path(_bindir(control, engine) or next(installed, package_of(engine).installed / "bin"))
+
+
+def _bindir(control: ControlClient, engine: EngineName) -> str:
+    """Return the directory given with `up --postgres` or `up --mysql`, if any."""
+    folder = DataDirectory(control.folder.parent)
+    return folder.load().bindir(engine) if folder.exists() else ""
+
+
+async def _stderr_on_failure(*command: str) -> str:
+    """Run a program. Return its stderr if it fails, and otherwise an empty string."""
+    process = await asyncio.create_subprocess_exec(*command, stderr=asyncio.subprocess.PIPE)
+    try:
+        _, printed = await process.communicate()
+    finally:
+        if process.returncode is None:
+            process.kill()
+    if not process.returncode:
+        return ""
+    return " ".join(printed.decode(errors="replace").split()) or "it has failed"

@@ -1,0 +1,1 @@
+"""What all RDS operations share: the model, unsupported parameters, pagination and idempotency."""

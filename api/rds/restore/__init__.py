@@ -1,0 +1,1 @@
+"""The RDS operations that return to an earlier state: restores, clones and backtracks."""

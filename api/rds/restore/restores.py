@@ -1,0 +1,63 @@
+"""Snapshot restores, point-in-time restores and clones. All three fork a volume."""
+
+import time
+
+from api.control_client import ControlClient
+from api.errors import ApiError, invalid, invalid_combination
+from api.rds.cluster.clusters import new_cluster
+from api.rds.descriptions import cluster_answer, cluster_fields
+from api.rds.inventory import Inventory, read_inventory
+from api.rds.restore.times import format_time, microseconds, too_early
+from api.records import Fields
+from proto import clusters_pb2 as pb
+from volume.errors import LsnCollected
+
+
+async def restore_db_cluster_from_snapshot(control: ControlClient, given: Fields) -> Fields:
+    inventory = await read_inventory(control)
+    snapshot = inventory.snapshot(given["SnapshotIdentifier"])
+    if not snapshot.ready:
+        raise ApiError(
+            "InvalidDBClusterSnapshotStateFault", f"{snapshot.name} is still being created; try again"
+        )
+    request = new_cluster(inventory, given, snapshot)
+    await control.change(request)
+    return await cluster_answer(control, request.name)
+
+
+async def restore_db_cluster_to_point_in_time(control: ControlClient, given: Fields) -> Fields:
+    inventory = await read_inventory(control)
+    source, time_s = _source(inventory, given), _time_s(given)
+    request = new_cluster(inventory, given, source)
+    if time_s is not None:
+        request.at.time_us = microseconds(time_s)
+    try:
+        await control.change(request)
+    except LsnCollected as error:
+        raise too_early("InvalidRestoreFault", source) from error
+    return await cluster_answer(control, request.name)
+
+
+def _source(inventory: Inventory, given: Fields) -> pb.Cluster:
+    if ("SourceDBClusterIdentifier" in given) == ("SourceDbClusterResourceId" in given):
+        raise invalid_combination("give either SourceDBClusterIdentifier or SourceDbClusterResourceId")
+    if "SourceDBClusterIdentifier" in given:
+        return inventory.cluster(given["SourceDBClusterIdentifier"])
+    for each in inventory.clusters.values():
+        if cluster_fields(inventory, each)["DbClusterResourceId"] == given["SourceDbClusterResourceId"]:
+            return each
+    raise ApiError("DBClusterNotFoundFault", f"DBCluster {given['SourceDbClusterResourceId']} not found.")
+
+
+def _time_s(given: Fields) -> float | None:
+    """Return the requested point in time, or None for the latest."""
+    kind, time_s = given.get("RestoreType", "full-copy"), given.get("RestoreToTime")
+    if kind not in ("full-copy", "copy-on-write"):
+        raise invalid("RestoreType must be full-copy or copy-on-write")
+    if time_s is None and (given.get("UseLatestRestorableTime") or kind == "copy-on-write"):
+        return None
+    if time_s is None or given.get("UseLatestRestorableTime"):
+        raise invalid_combination("give either RestoreToTime or UseLatestRestorableTime")
+    if time_s > time.time():
+        raise invalid(f"RestoreToTime is in the future: it is now {format_time(time.time())}")
+    return float(time_s)

@@ -1,0 +1,1 @@
+"""Serves HTTP and HTTPS, and limits idle connections."""

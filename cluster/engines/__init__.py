@@ -1,0 +1,1 @@
+"""The engines' versions, and what differs between them. Pure."""

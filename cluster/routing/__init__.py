@@ -1,0 +1,1 @@
+"""Endpoints, ports, proxy routes and allowed networks. Pure."""

@@ -1,0 +1,1 @@
+"""Recurring jobs, and their schedule expressions. Pure."""

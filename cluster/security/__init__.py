@@ -1,0 +1,1 @@
+"""Roles, password verifiers, secrets and deletion protection. Pure."""

@@ -1,0 +1,1 @@
+"""A cluster's parameters, and their translation to the engine's settings. Pure."""

@@ -1,0 +1,1 @@
+"""Rules for clusters: their specs, software, networks, proxies, imports, upgrades and regions. Pure."""

@@ -1,0 +1,88 @@
+"""Rules for prepared clones and for resets. Pure.
+
+A script never runs in the clone that users connect to. It runs in a staging clone, and the clone's volume is a
+fork of the result. So a script that fails or is interrupted changes nothing.
+"""
+
+import json
+from dataclasses import replace
+from typing import Final
+
+from control_plane.state.rules import change_spec, check_no_regions
+from control_plane.state.state import State
+from control_plane.state.volumes.backups import backup_of
+from control_plane.state.volumes.fork_points import ANY_LSN
+from control_plane.state.volumes.history_starts import history_start, set_history_start
+from volume.errors import InvalidRequest
+
+SCRIPT_LENGTH_MAX: Final = 256 * 1024
+SCRIPTS_LENGTH_MAX: Final = 8 * 1024 * 1024
+"""The limit for all scripts together. The whole metadata must fit into one etcd transaction."""
+
+
+def set_script(state: State, name: str, script: str | None) -> State:
+    """Store the script that every reset of the clone must run."""
+    length = len(json.dumps(script))
+    if length > SCRIPT_LENGTH_MAX:
+        raise InvalidRequest(f"a script has at most {SCRIPT_LENGTH_MAX // 1024} KiB")
+    others = (it.spec.prepare_script for it in state.records.values() if it.volume.name != name)
+    is_longer = length > len(json.dumps(state.spec(name).prepare_script))
+    if is_longer and length + sum(len(json.dumps(each)) for each in others) > SCRIPTS_LENGTH_MAX:
+        raise InvalidRequest(
+            "the scripts of all prepared clones are too large together: delete a clone first"
+        )
+    return change_spec(state, name, prepare_script=script)
+
+
+def finish_clone(state: State, name: str, source: str) -> State:
+    """If the new cluster is a copy of a staging clone, make it a prepared clone of that one's source."""
+    if not state.spec(source).is_staging:
+        return state
+    if original := state.source_of(source):
+        state = change_spec(state, name, source_number=state.record(original).number)
+    return _hide_unprepared_history(state, name)
+
+
+def check_resettable(state: State, name: str) -> None:
+    refusal = f"cannot reset {name}"
+    if not state.has_volume(name) or not state.is_cluster(name):
+        raise InvalidRequest(f"{refusal}: no cluster has that name; `sixfold clusters` lists them")
+    if not state.source_of(name):
+        raise InvalidRequest(f"{refusal}: it is not a clone, or its source was deleted")
+    if not state.writer_terms(name):
+        raise InvalidRequest(f"{refusal}: it has never had a writer")
+    check_no_regions(state, name, refusal)
+    if (backup := backup_of(state, name)) and backup.on:
+        raise InvalidRequest(f"{refusal}: its backup cannot continue with other data; turn it off first")
+
+
+def reset_origin(state: State, name: str, staging: str) -> str:
+    """Return the cluster or snapshot that a reset must fork. Raises InvalidRequest."""
+    check_resettable(state, name)
+    source = state.source_of(name)
+    if staging and not (state.spec(staging).is_staging and state.source_of(staging) == source):
+        raise InvalidRequest(f"cannot reset {name}: {staging} is not a staging clone of {source}")
+    if not staging and state.spec(name).prepare_script is not None:
+        raise InvalidRequest(f"cannot reset {name}: its script must run first; use `sixfold clusters reset`")
+    return staging or source
+
+
+def finish_reset(state: State, name: str, staging: str) -> State:
+    """Complete a reset, in the transaction that has replaced the cluster's volume.
+
+    The database is a new copy, so it gets a new owner, and the writer disables its links to other servers.
+    """
+    record = state.record(name)
+    state = replace(
+        state, records={**state.records, record.volume.id: replace(record, owner=record.volume.id)}
+    )
+    return _hide_unprepared_history(state, name) if staging else state
+
+
+def _hide_unprepared_history(state: State, name: str) -> State:
+    volume = state.volume(name)
+    assert volume.origin is not None
+    for earlier in map(state.volume, state.earlier_volumes(name)):
+        if not history_start(state, earlier.id):
+            state = set_history_start(state, earlier.id, ANY_LSN)
+    return set_history_start(state, volume.id, volume.origin.lsn)

@@ -1,0 +1,1 @@
+"""The types of the stored records. Pure."""

@@ -1,0 +1,447 @@
+"""The control plane's data model. Pure.
+
+The first half of this file is stored in the metadata. The second half, from `Fill` on, is what nodes and
+instances report about themselves, and is kept only in memory.
+"""
+
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Final, NewType
+
+from cluster import volume_names
+from cluster.capacity import NO_CAPACITY, Capacity, Scaling
+from cluster.engine import EngineName
+from cluster.engines.software import DEFAULT_SOFTWARE, Software
+from cluster.imports import Import
+from cluster.phase import Flags, Phase, phase_of
+from cluster.scheduling.schedules import Schedule
+from cluster.settings.parameters import NO_PARAMETERS, ClusterParameters
+from cluster.writer_group import GroupBootstrap
+from control_plane.state.models.machines import LOOPBACK
+from proto import instance_pb2
+from volume.ids import LSN_ZERO, MAIN_VOLUME, Epoch, GroupId, Lsn, SegmentId, VolumeId
+from volume.limits import MIB, TIER_DEFAULT
+from volume.quorum import COPIES, WRITE_QUORUM
+from volume.segment_state import SegmentState
+from volume.timeline import Timeline
+
+NodeId = NewType("NodeId", str)
+"""The name of a storage node, as in `s1`."""
+
+WINDOW_S: Final = 24 * 3600
+"""The retention window of a new volume."""
+
+
+@dataclass(frozen=True, slots=True)
+class Node:
+    """A storage node, on which segments can be placed."""
+
+    id: NodeId
+    az: str
+    address: str
+    draining: bool = False
+    """Its segments are to be moved elsewhere, and none are placed on it."""
+    machine: str = ""
+    """The machine that runs it; empty if it is managed externally."""
+
+    @property
+    def failure_domain(self) -> str:
+        """The machine whose other nodes should hold no copy of the same group; empty if that does not apply."""
+        return "" if self.machine == LOOPBACK else self.machine
+
+
+@dataclass(frozen=True, slots=True)
+class Instance:
+    """A database instance. One instance of a cluster is the writer, and the others are readers."""
+
+    id: str
+    az: str
+    address: str
+    sql: str = ""
+    """Where its engine listens."""
+    tier: int = TIER_DEFAULT
+    """The promotion tier, 0 to 15. In a failover, the lowest tier is promoted first."""
+    cluster: str = MAIN_VOLUME
+    """The cluster that it belongs to. A cluster has the name of its volume."""
+    machine: str = ""
+    """The machine that runs it; empty if it is managed externally."""
+    engine: EngineName = EngineName.POSTGRES
+    """The engine of its cluster."""
+    restarts: int = 0
+    """How often an operator has asked it to restart its engine."""
+    is_new: bool = False
+    """It was placed, and has not served clients yet."""
+    leaving: bool = False
+    """It is being removed."""
+    scaled: bool = False
+    """Autoscaling has added it, and may remove it."""
+    dismissed_s: float = 0.0
+    """Since when it gets no new connections, because autoscaling is about to remove it."""
+    settings: tuple[tuple[str, str], ...] = ()
+    """The engine's parameters that override the cluster's on this instance."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterSpec:
+    """The spec of a cluster or snapshot: its state besides the volume. It survives a backtrack."""
+
+    is_cluster: bool = False
+    """It is a cluster and not a snapshot, even if it has no instances."""
+    number: int = 0
+    """Set by a backtrack: the id of the cluster's first volume."""
+    created_s: float = 0.0
+    moment_s: float = 0.0
+    """For a clone or snapshot: the time of the source's commit after which it starts."""
+    expires_s: float = 0.0
+    """When it expires and is deleted; 0 for never."""
+    port: int = 0
+    """0 means the port of `main`."""
+    options: ClusterParameters = NO_PARAMETERS
+    stopped: bool = False
+    stopping: bool = False
+    paused: bool = False
+    deleting: bool = False
+    """These four flags store the phase (cluster/phase.py). Only `rules.transition` writes them."""
+    capacity: Capacity = NO_CAPACITY
+    scaling: Scaling | None = None
+    scaled_s: float = 0.0
+    scaled_how: str = ""
+    """The time and description of autoscaling's last step."""
+    paused_s: float = 0.0
+    """When it last paused."""
+    woken_s: float = 0.0
+    woken_by: str = ""
+    deletion_protection: bool = False
+    allowed_networks: tuple[str, ...] = ()
+    """The networks from which the endpoints admit clients. Without any, every client is allowed."""
+    software: Software = DEFAULT_SOFTWARE
+    """The requested binaries. Those that run follow the volume (db_instance/management/software.py)."""
+    aurora_defaults: bool = False
+    """The first writer creates the database with Aurora's defaults. An existing database keeps its own."""
+    native_verifier: tuple[str, str] | None = field(default=None, repr=False)
+    """An admin's `mark`, and the verifier of that admin's password for mysql_native_password."""
+    is_staging: bool = False
+    """It is the temporary clone in which a script runs, and admits only administrators."""
+    prepare_script: str | None = field(default=None, repr=False)
+    """The script of a prepared clone. Every reset must run it again."""
+    source_number: int = 0
+    """The number of a prepared clone's source. The origin of its volume is only the staging clone."""
+    importing: Import | None = None
+    import_version: int = 0
+    """Increases with each change of `importing`, and is 0 without one."""
+    backup_schedules: tuple[Schedule, ...] = ()
+    """At most one for each of BACKUP_JOBS, in that order."""
+
+    @property
+    def flags(self) -> Flags:
+        return Flags(self.stopped, self.stopping, self.paused, self.deleting)
+
+    @property
+    def runs(self) -> bool:
+        """Whether the cluster's instances are meant to run."""
+        return phase_of(self.flags) is Phase.RUNNING
+
+    def is_over(self, now_s: float) -> bool:
+        return self.deleting or 0 < self.expires_s <= now_s
+
+
+DEFAULT_SPEC: Final = ClusterSpec()
+
+
+@dataclass(frozen=True, slots=True)
+class ApiRecord:
+    """An API record: `Record` of proto/clusters.proto, which explains the fields."""
+
+    key: str
+    json: str
+    version: int = 0
+    cluster: str = ""
+    instance: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """An entry of the event log, as in proto/clusters.proto."""
+
+    time_s: float
+    kind: str
+    subject: str
+    category: str
+    message: str
+
+
+class Reason(StrEnum):
+    """Why a segment is being replaced."""
+
+    REPAIR = "repair"
+    """The segment seems to be lost. If it recovers before the replacement is filled, it stays."""
+    MOVE = "move"
+    """The segment is healthy, but its node is being drained, or another node has more room."""
+
+
+@dataclass(frozen=True, slots=True)
+class SlotHolder:
+    """A node that holds one of a group's six slots, or that is being filled to take the slot over.
+
+    `created`: the node has confirmed that it has the segment. `reason`: set only while the node is being filled.
+    """
+
+    slot: int
+    node: NodeId
+    created: bool = False
+    reason: Reason | None = None
+
+    @property
+    def filling(self) -> bool:
+        return self.reason is not None
+
+
+@dataclass(frozen=True, slots=True)
+class Group:
+    """A protection group and its current membership."""
+
+    id: GroupId
+    membership_epoch: Epoch
+    members: tuple[SlotHolder, ...]
+    loss_accepted: bool = False
+    """An operator wants the group rebuilt from its remaining segments, until it has a read quorum again."""
+    inherited_end: Lsn | None = None
+    """For a fork's group: its last record that comes from the source. None if the group started empty."""
+
+    @property
+    def voters(self) -> tuple[SlotHolder, ...]:
+        return tuple(member for member in self.members if not member.filling)
+
+    @property
+    def replacements(self) -> tuple[SlotHolder, ...]:
+        return tuple(member for member in self.members if member.filling)
+
+    def voter_of(self, slot: int) -> SlotHolder | None:
+        return next((member for member in self.voters if member.slot == slot), None)
+
+    @property
+    def created_count(self) -> int:
+        """How many of the six segments were created.
+
+        A slot without a voter counts: its segment once existed.
+        """
+        return sum(member.created for member in self.voters) + COPIES - len(self.voters)
+
+    def may_be_created(self, member: SlotHolder) -> bool:
+        """May the node be asked to create this member's segment, which starts empty?
+
+        Not if the member votes and four of the six segments exist. The group may have been written to since,
+        and the segment may exist although its creation was never confirmed. If it was then lost, an empty one
+        in its place would vote without the records that it has acknowledged. So a segment that is missing
+        later is replaced and filled.
+        """
+        return not member.created and (member.filling or self.created_count < WRITE_QUORUM)
+
+
+@dataclass(frozen=True, slots=True)
+class Origin:
+    """The source and starting point of a fork.
+
+    It never changes, so segments created later start identically.
+    """
+
+    source: VolumeId
+    lsn: Lsn
+    source_epoch: Epoch
+    """The epoch of the source's timeline at the fork. Segments with an older one may hold annulled log."""
+    timeline: Timeline
+    """The fork's first timeline: that of the source, without anything that the source has written above `lsn`."""
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreSpec:
+    """A request to restore a cluster from a backup: to a time, to a snapshot, or else to its end."""
+
+    name: str
+    url: str
+    time_us: int | None = None
+    snapshot: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreState:
+    """The restore point of a volume that comes from a backup, and the restore's progress (control_plane/volumes/restore_rules.py)."""
+
+    request: RestoreSpec
+    holder: str
+    """The name of the retention lock that keeps the backup's objects."""
+    lsn: Lsn
+    time_us: int
+    problem: str = ""
+    failed: bool = False
+    complete: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class PlacedVolume:
+    """A volume, with the placement of its protection groups."""
+
+    id: VolumeId
+    name: str
+    segment_size: int
+    epoch: Epoch
+    """The newest epoch that was granted; 0 before the first writer."""
+    writer: str
+    """The instance that this epoch was granted to; empty before the first writer."""
+    groups: tuple[Group, ...]
+    origin: Origin | None = None
+    """Set only for a fork."""
+    window_s: int = 0
+    """The retention window. It applies as far as disk space allows."""
+    first_opened_us: int = 0
+    """When a writer first opened it. Local caches use this to tell apart volumes that have the same id."""
+    restored: RestoreState | None = None
+    engine: EngineName = EngineName.POSTGRES
+
+    @property
+    def is_restoring(self) -> bool:
+        return volume_names.is_restoring(self.name)
+
+
+def segments_by_node(volumes: Iterable[PlacedVolume]) -> Counter[NodeId]:
+    """How many segments are placed on each node."""
+    return Counter(member.node for volume in volumes for group in volume.groups for member in group.members)
+
+
+@dataclass(frozen=True, slots=True)
+class RetiredVolume:
+    """A volume that a cluster used until it was backtracked."""
+
+    volume: str
+    cluster: str
+    until_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class Backup:
+    """The backup configuration of a cluster. The access keys are in the keyring."""
+
+    cluster: str
+    identity: str
+    """Distinguishes this cluster's backups from all others. It is kept while the backup is off."""
+    url: str = ""
+    on: bool = False
+    bytes_per_s: int = 64 * MIB
+    needs_from: int = 0
+    """The backup needs nothing more from the cluster's volumes with a lower id."""
+    keep_s: int = 7 * 24 * 3600
+    """The retention period."""
+
+
+@dataclass(frozen=True, slots=True)
+class WriterTerm:
+    """A writer term: the promotion of one instance. Only a volume's newest term is in effect."""
+
+    term: int
+    """Increases by one with each promotion."""
+    writer: str
+    reason: str
+    """Why the previous writer was replaced."""
+    lost_at_s: float
+    """When clients lost the previous writer, as Unix time."""
+    served_at_s: float | None = None
+    """When this writer first served clients."""
+    planned: bool = False
+    """The previous writer was replaced in a switchover."""
+
+
+@dataclass(frozen=True, slots=True)
+class GroupMember:
+    """A member of a multi-writer cluster: an instance that writes its own volume."""
+
+    id: str
+    volume: str
+    """The name of that volume. The volume does not exist until the member has received its first copy."""
+    address: str = ""
+    """As in Peer."""
+    counts: bool = False
+    """It may have acknowledged transactions that no other member with this flag has."""
+    copied_at_s: float = 0.0
+    """When its volume was last replaced because it could not catch up."""
+
+
+@dataclass(frozen=True, slots=True)
+class WriterGroup:
+    """The stored state of a multi-writer cluster. cluster/writer_group.py explains the terms."""
+
+    members: tuple[GroupMember, ...]
+    begun_s: float
+    """When the group was created, or last backtracked."""
+    generation: int
+    founding: GroupBootstrap | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Fill:
+    """A segment's progress in copying a peer's layers."""
+
+    source: str
+    bytes_done: int
+    bytes_total: int
+    bytes_per_s: int
+
+
+@dataclass(frozen=True, slots=True)
+class SegmentReport:
+    """A storage node's report on one segment."""
+
+    volume: VolumeId
+    id: SegmentId
+    scl: Lsn
+    known_vdl: Lsn
+    promised_epoch: Epoch
+    timeline_epoch: Epoch
+    membership_epoch: Epoch
+    state: SegmentState
+    hot_bytes: int
+    delta_layers: int
+    image_layers: int
+    layer_bytes: int
+    fill: Fill | None = None
+    retained_from: Lsn = LSN_ZERO
+    """Its pages can be read as of this LSN and any later one."""
+    shared_bytes: int = 0
+    """The part of `layer_bytes` that is shared with segments of other volumes on the node."""
+    window_from: Lsn = LSN_ZERO
+    """Where the volume's retention window starts, as the control plane last told the node."""
+    hears_writer: bool = False
+    """The volume's writer is connected to the node, and has a lease."""
+    writer_is_overdue: bool = False
+    """The writer is connected, but its heartbeat is so late that its lease expires soon."""
+    failure: str = ""
+    """Why it has failed, if it has."""
+    remote_bytes: int = 0
+    remote_problem: str = ""
+    remote_damaged: bool = False
+    """During a restore: the bytes still in the backup, why fetching fails, and whether they are corrupt."""
+    history_bytes: int = 0
+    """The part of `layer_bytes` that only reads of the past need. Nodes of older releases report 0."""
+
+    @property
+    def state_text(self) -> str:
+        return f"failed: {self.failure}" if self.state.has_failed else self.state
+
+
+@dataclass(frozen=True, slots=True)
+class NodeReport:
+    """A storage node's report on itself and its segments."""
+
+    segments: tuple[SegmentReport, ...]
+    free_bytes: int
+    sync_us: int = 0
+    """The recent latency of a sync on its disk."""
+    failed: str = ""
+    """Why its log has failed, if it has. It stays failed until the node is restarted."""
+    clock_s: float = 0.0
+    """Its machine's wall clock; 0 from an older release."""
+    lacks_fast_path: bool = False
+
+
+InstanceReport = instance_pb2.StatusReply

@@ -1,0 +1,1 @@
+"""Rules for the history of volumes: retention, fork points and backups. Pure."""

@@ -1,0 +1,1 @@
+"""MySQL's settings and accounts, and what Aurora's defaults add."""

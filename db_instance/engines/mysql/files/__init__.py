@@ -1,0 +1,1 @@
+"""Reads MySQL's data directory."""

@@ -1,0 +1,1 @@
+"""MySQL's replication to readers, between regions and writers, and from an import's source."""

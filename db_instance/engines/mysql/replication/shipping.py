@@ -1,0 +1,172 @@
+"""Replication of MySQL's binary log between regions.
+
+Positions and divergence points are GTID sets. A region that becomes the primary takes a new UUID, so its divergence
+point is all that it has from other UUIDs. Binary logs are retained by their age alone. Commits wait through
+semi-synchronous replication, in which only other regions take part.
+"""
+
+import asyncio
+import ssl
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+import aiomysql
+
+from cluster.regions import Progress, receives_nothing
+from db_instance.engines.mysql.configuration.accounts import REPLICA
+from db_instance.engines.mysql.files.data import MysqlData
+from db_instance.engines.mysql.process import Mysqld
+from db_instance.engines.mysql.replication import gtids
+from db_instance.engines.mysql.replication.replica import Replication
+from db_instance.engines.mysql.sessions import OWN_SESSION, SqlError, SqlSession
+from runtime.clock import Clock, until_tick
+from runtime.network.addresses import host_and_port
+
+_MARK: Final = "region"
+_FINAL: Final = "final"
+"""A marker file with the last server's GTIDs at its shutdown, if it has sent them all to the secondary regions."""
+
+_ASK_S: Final = 0.5
+_ANSWER_S: Final = 3.0
+_SAMPLES_MAX: Final = 1000
+_POLL_S: Final = 0.02
+
+SEMISYNC_REPLICA: Final = {"plugin_load": "semisync_replica.so", "rpl_semi_sync_replica_enabled": "ON"}
+
+_SENDING: Final = f"""(SELECT count(*) FROM performance_schema.processlist
+  WHERE user = '{REPLICA}' AND command LIKE 'Binlog Dump%' AND state NOT LIKE 'Source has sent all%')"""
+
+
+class BinlogShipping:
+    """Implements `engine.LogShipping` with GTIDs. `executed_at_rest` returns the volume's GTIDs while no server runs."""
+
+    def __init__(
+        self, data: MysqlData, server: Mysqld, executed_at_rest: Callable[[], Awaitable[str]], clock: Clock
+    ) -> None:
+        self._data = data
+        self._server = server
+        self._executed_at_rest = executed_at_rest
+        self._clock = clock
+        self._replication: Replication | None = None
+        self._diverges = False
+        self._holds = False
+        self._others: Mapping[str, str] = {}
+        self._samples: deque[tuple[float, str]] = deque(maxlen=_SAMPLES_MAX)
+        """Secondary region only: times on the primary's clock, each with the primary's GTIDs at that time."""
+        self._complete_s = 0.0
+
+    @property
+    def primary_settings(self) -> dict[str, str]:
+        """The settings of a server that accepts writes. Any such server may get a secondary region."""
+        return {
+            "plugin_load": "semisync_source.so",
+            "rpl_semi_sync_source_enabled": "ON" if self._holds else "OFF",
+            "rpl_semi_sync_source_timeout": str(2**32 - 1),
+        }
+
+    async def mark(self) -> str:
+        return await self._data.read_marker(_MARK)
+
+    async def set_mark(self, mark: str, *, diverges: bool, loses_commits: bool = False) -> None:
+        self._diverges = diverges
+        if await self.mark() != mark:
+            if diverges:
+                await self._data.take_new_uuid()
+            await self._data.write_marker(_MARK, mark)
+
+    async def can_follow(self, divergence_points: Sequence[str]) -> bool:
+        executed = await self._executed_at_rest() if divergence_points else gtids.NONE
+        return all(gtids.is_within(executed, divergence) for divergence in divergence_points)
+
+    async def final_position(self) -> str:
+        return await self._data.read_marker(_FINAL)
+
+    async def forget_final_position(self) -> None:
+        """Clear the stored final position. Call this before a server starts."""
+        if await self.final_position():
+            await self._data.write_marker(_FINAL, "")
+
+    async def send_remaining_log(self) -> None:
+        """On a primary that shuts down, refuse further writes, and send the rest of the log. Raises SqlError."""
+        if self._others and self._replication is None:
+            # This statement waits for running commits.
+            await self._server.session.query("SET GLOBAL super_read_only = ON")
+            await self._data.write_marker(_FINAL, await executed_by(self._server))
+            while await self._server.session.value(_SENDING):
+                await self._clock.sleep(_POLL_S)
+
+    async def hold_commits(self, regions: Sequence[str]) -> None:
+        if self._server.is_open:
+            await self._server.session.query(
+                "SET GLOBAL rpl_semi_sync_source_enabled = %s", int(bool(regions))
+            )
+        self._holds = bool(regions)
+
+    async def keep_log(self, positions: Mapping[str, str]) -> None:
+        self._others = dict(positions)
+
+    async def is_delivered(self, position: str) -> bool:
+        return any(gtids.is_within(position, each) for each in self._others.values() if each)
+
+    async def progress(self, awaits: str) -> Progress:
+        state = await self._replication.state() if self._replication else None
+        executed = await executed_by(self._server)
+        found = Progress(True, executed, reached=bool(awaits) and gtids.is_within(awaits, executed))
+        if state is None:
+            uuid = await self._server.session.value("@@server_uuid") if self._diverges else ""
+            return found._replace(divergence=uuid and gtids.without(executed, uuid))
+        self._note_complete(executed)
+        self._complete_s = max(self._complete_s, state.applied_s)
+        follows = state.is_connected and not state.has_stopped
+        return found._replace(
+            problem="" if follows else receives_nothing(state.error, log_is_gone="purged" in state.error),
+            complete_s=self._complete_s,
+            lag_s=state.lag_s if follows else max(0.0, self._clock.now() - self._complete_s),
+        )
+
+    async def recall_last_commit(self) -> None:
+        """Read the time of the last commit before a secondary region's server starts.
+
+        The primary may be unreachable, and a time of 0 would forbid a promotion.
+        """
+        self._complete_s = max(1, await self._data.last_commit_s())
+
+    async def watch_primary(self, replication: Replication) -> None:
+        """Sample the primary's time and GTIDs, until cancelled. The log has times only in transactions, and the
+        primary may be idle."""
+        self._replication, primary = replication, _session_with(replication)
+        try:
+            while True:
+                with suppress(SqlError, TimeoutError):
+                    async with asyncio.timeout(_ANSWER_S):
+                        (row,) = await primary.query(
+                            "SELECT unix_timestamp(now(6)) AS now_s, @@gtid_executed AS gtids"
+                        )
+                        self._samples.append((float(row["now_s"]), gtids.text_of(row["gtids"])))
+                await self._clock.sleep(until_tick(_ASK_S))
+        finally:
+            primary.close()
+
+    def _note_complete(self, executed: str) -> None:
+        while self._samples and gtids.is_within(self._samples[0][1], executed):
+            self._complete_s = max(self._complete_s, self._samples.popleft()[0])
+
+
+async def executed_by(server: Mysqld) -> str:
+    return gtids.text_of(await server.session.value("@@gtid_executed"))
+
+
+def _session_with(source: Replication) -> SqlSession:
+    host, port = host_and_port(source.address)
+    # Like replication, the session is encrypted, but the certificate is self-signed.
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+
+    async def connect() -> Any:
+        return await aiomysql.connect(
+            host, REPLICA, source.password, port=port, ssl=tls, autocommit=True, init_command=OWN_SESSION
+        )
+
+    return SqlSession(connect)

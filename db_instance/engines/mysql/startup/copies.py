@@ -1,0 +1,78 @@
+"""Detaches a clone, a restored cluster or a backtracked cluster from the servers that its source talks to."""
+
+import uuid
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from db_instance.engines.engine import DisabledLink
+from db_instance.engines.mysql.files.data import MysqlData
+from db_instance.engines.mysql.sessions import SqlError, SqlSession
+
+_PURGED: Final = "purged-gtid"
+"""A marker file with a GTID that is in no binary log. A replica of the abandoned history lacks it, so MySQL refuses
+that replica with error 1236. Otherwise the replica would keep the undone rows and continue without an error."""
+
+_IDLE_EVENTS: Final = """(SELECT count(*) FROM information_schema.events
+  WHERE status = 'ENABLED' AND @@event_scheduler <> 'ON')"""
+
+_REPLICAS: Final = DisabledLink(
+    "replication",
+    "to earlier replicas",
+    advice="Replicas outside the cluster may have rows that it lacks. Create them again from a new dump.",
+)
+_EVENTS: Final = DisabledLink(
+    "setting",
+    "event_scheduler",
+    advice="To run the events, set event_scheduler=ON as a cluster parameter, or with `sixfold up --set`.",
+)
+_FEDERATED: Final = DisabledLink(
+    "setting",
+    "federated",
+    advice="To let FEDERATED tables reach the same servers as the source, set federated=FORCE instead of ON.",
+)
+
+
+def without_federated(settings: Mapping[str, str]) -> dict[str, str]:
+    """Return the settings that turn a copy's FEDERATED engine off; none if it is off anyway, or if the user has set
+    FORCE."""
+    values = [value.upper() for name, value in settings.items() if name.endswith("federated")]
+    return {"federated": "OFF"} if set(values) - {"OFF", "0", "FORCE"} else {}
+
+
+async def abandon_replicas(data: MysqlData) -> None:
+    """Choose the purged GTID when the cluster begins a new history. `refusing_old_replicas` applies it."""
+    await data.write_marker(_PURGED, f"{uuid.uuid4()}:1")
+
+
+async def refusing_old_replicas(data: MysqlData) -> list[str]:
+    """Return the statements that add the purged GTID. A writer runs them at each start, before it admits clients."""
+    return purging(gtid) if (gtid := await purged_gtid(data)) else []
+
+
+async def purged_gtid(data: MysqlData) -> str:
+    return await data.read_marker(_PURGED)
+
+
+def purging(gtid: str) -> list[str]:
+    """Return the statements that add the GTID if the server lacks it.
+
+    They add a new one with it, because replicas still have the first if RESET BINARY LOGS AND GTIDS has removed it.
+    """
+    missing = f"+{gtid},{uuid.uuid4()}:1"
+    return [
+        f"SET GLOBAL gtid_purged = if(gtid_subset('{gtid}', @@global.gtid_executed), '+', '{missing}')",
+        "FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS",  # the next reader must find the GTID on the volume
+    ]
+
+
+async def disabled_in_copy(
+    session: SqlSession, settings: Mapping[str, str], *, is_copy: bool, refuses_replicas: bool
+) -> tuple[DisabledLink, ...]:
+    """List what is disabled in a copy or after a backtrack. `settings` are those that the user has chosen."""
+    found = [_REPLICAS] if refuses_replicas else []
+    if is_copy:
+        found += [_FEDERATED] if without_federated(settings) else []
+        with suppress(SqlError):  # clients use all connections, or the server has exited
+            found += [_EVENTS] if await session.value(_IDLE_EVENTS) else []
+    return tuple(found)

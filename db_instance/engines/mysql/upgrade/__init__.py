@@ -1,0 +1,1 @@
+"""Checks upgrades of MySQL."""

@@ -1,0 +1,1 @@
+"""What IAM logins, gateways and AWS's drivers need from PostgreSQL."""

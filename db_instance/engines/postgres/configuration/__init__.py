@@ -1,0 +1,1 @@
+"""PostgreSQL's settings, login rules and accounts, and what Aurora's defaults add."""

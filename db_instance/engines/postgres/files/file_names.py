@@ -1,0 +1,26 @@
+"""Classifies PostgreSQL's files by their names. Pure."""
+
+import re
+from typing import Final
+
+from db_instance.engines.postgres.files.wal_files import is_recycled
+from db_instance.files.file_names import FileNames, Purpose
+
+_FOLDERS: Final = {b"pg_wal": Purpose.LOG, b"base": Purpose.TABLE, b"pg_tblspc": Purpose.TABLE}
+
+_OF_SERVER: Final = (b"pg_", b"PG_VERSION")
+"""Files with these prefixes are stored among the tables, but PostgreSQL stops if it cannot write them."""
+
+_TEMPORARY: Final = re.compile(rb"t\d+_\d+(_(fsm|vm|init))?(\.\d+)?")
+"""Matches the files of temporary relations, as in t3_16384.1: session 3, relation 16384, second gigabyte."""
+
+_RELATION: Final = re.compile(rb"data/(global|base/\d+|pg_tblspc/\d+/[^/]+/\d+)/\d+(_(fsm|vm|init))?(\.\d+)?")
+
+FILE_NAMES: Final = FileNames(
+    block_bytes=8192,
+    purpose=lambda parent, name: _FOLDERS.get(name, Purpose.OTHER if name.startswith(_OF_SERVER) else parent),
+    is_temporary=lambda name: _TEMPORARY.fullmatch(name) is not None,
+    recycled_in=(b"data", b"pg_wal"),
+    is_recycled=is_recycled,
+    is_shared=_RELATION.fullmatch,
+)

@@ -1,0 +1,1 @@
+"""Queries a running PostgreSQL for its activity and load."""

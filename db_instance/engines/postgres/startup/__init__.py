@@ -1,0 +1,1 @@
+"""Prepares a start of PostgreSQL: a new database, crash recovery, or a copy of a volume."""

@@ -1,0 +1,1 @@
+"""Checks and performs major upgrades of PostgreSQL, and finds stale indexes."""

@@ -1,0 +1,96 @@
+"""Prepares grants for the fast path of tables, and applies its reports (runtime/fast_path.py).
+
+A run serves small reads whose pages are on this machine, and writes of whole blocks within a table's size. It does so
+during a run of fast_commit.py, and between those. A write only enters the file's write buffer, as on the general path, so
+the commits are the same.
+
+A run asks for a file's grant when it first needs it. It reports, and gives up its grants, before any other code may change
+the file system.
+"""
+
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from db_instance.files import PagesMissing, VolumeTooSmall
+from db_instance.files.file import NO_BLOCK, LentFile, RegularFile
+from db_instance.files.file_names import Purpose
+from db_instance.files.pages import PAGE
+from db_instance.volume_io.volume_files import VolumeFiles
+from volume_client.places import PagePlaces
+
+_HOLES_MAX: Final = 1024
+"""A run may write this many blocks that have no page yet. The grant checks that the volume has room for them."""
+
+
+class TableGrant(NamedTuple):
+    """What a run may use for one file. table_io.h checks the types."""
+
+    file: LentFile
+    write_alignment: int
+    """A write must begin and end at a multiple of this. 0: the file may only be read."""
+    blocks_max: int
+    """No write begins once the run has added this many blocks to the write buffers."""
+    holes_max: int
+    precedes_log: bool
+    """True if the engine's log must not be committed before a write to this file (`FileNames.order`)."""
+    needs_old_content: bool
+    """True if commits log changes against the local cache's pages."""
+    places: PagePlaces
+
+
+class TableWrites(NamedTuple):
+    """What a run has written to one file."""
+
+    ino: int
+    added: int
+    """By how many blocks the write buffer has grown."""
+    holes: list[int]
+    """The written blocks that have no page."""
+
+
+class FastTables:
+    """Builds grants from the state of the file system, and updates that with each report."""
+
+    def __init__(self, files: VolumeFiles, *, write_back: bool = False) -> None:
+        """Mount describes `write_back`."""
+        self._files = files
+        self._tree = files.tree
+        self._runs = files.volume.runs
+        self._write_back = write_back
+        self._alignment = PAGE if write_back else files.tree.file_names.block_bytes
+        self._precedes_log = Purpose.TABLE in files.tree.file_names.order[:-1]
+
+    def grant(self, ino: int) -> TableGrant | None:
+        """Return the grant for a file; None if the general path must serve it."""
+        inode = self._tree.inode_in_memory(ino)
+        if (
+            inode is None
+            or inode.purpose is not Purpose.TABLE
+            or type(file := inode.content) is not RegularFile
+        ):
+            return None
+        return TableGrant(
+            file.lend(),
+            write_alignment=self._alignment if file.half_block == NO_BLOCK else 0,
+            blocks_max=self._files.room_pages,
+            holes_max=self._holes_max(file),
+            precedes_log=self._precedes_log,
+            needs_old_content=not self._write_back,
+            places=self._runs.places(),
+        )
+
+    def _holes_max(self, file: RegularFile) -> int:
+        if file.body.extents.total * PAGE < file.size:
+            with suppress(PagesMissing, VolumeTooSmall, OSError):
+                file.check_room(_HOLES_MAX)
+                return _HOLES_MAX
+        return 0
+
+    def book(self, written: list[TableWrites], reads: int, writes: int, cached_pages: int) -> None:
+        """Apply a report. `cached_pages` were read from the local cache."""
+        for ino, added, holes in written:
+            self._tree.on_lent_written(ino, added, holes)
+        self._files.fast_reads += reads
+        self._files.fast_writes += writes
+        if cached_pages and (local := self._runs.local):
+            local.hits += cached_pages

@@ -1,0 +1,49 @@
+"""Fetches scattered blocks of files into the local cache, before an engine asks for them one by one.
+
+A request costs the instance and a storage node several times as much as one more block in it, so the blocks travel in
+sorted, full requests.
+"""
+
+import asyncio
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from db_instance.files import ROOT
+from db_instance.volume_io.volume_files import VolumeFiles
+from volume.ids import PageNumber
+from volume.limits import READ_PAGES_MAX
+
+_REQUESTS_MAX: Final = 8
+"""More requests in flight would only queue at the storage nodes, in front of other volumes' commits."""
+
+
+async def prefetch_blocks(files: VolumeFiles, parts: Mapping[str, Collection[range]]) -> None:
+    """Fetch these ranges of bytes of files, which are given by their paths on the volume.
+
+    Files and blocks that do not exist are skipped. Without a local cache, this does nothing: memory would evict most
+    blocks before their use.
+    """
+    if (local := files.volume.runs.local) is None:
+        return
+    runs = await asyncio.gather(*(files.call(_runs_of, files, *each) for each in parts.items()))
+    pages = sorted(PageNumber(page) for each in runs for run in each if not local.has(run) for page in run)
+    starts = iter(range(0, len(pages), READ_PAGES_MAX))
+
+    async def fetch() -> None:
+        for at in starts:
+            await local.room()
+            await files.volume.read(pages[at : at + READ_PAGES_MAX])
+
+    await asyncio.gather(*(fetch() for _ in range(_REQUESTS_MAX)))
+
+
+def _runs_of(files: VolumeFiles, path: str, parts: Collection[range]) -> list[range]:
+    """Return the pages of these ranges of bytes. Raises PagesMissing."""
+    tree = files.tree
+    ino: int = ROOT
+    try:
+        for name in path.split("/"):
+            ino = tree.names.lookup(ino, name.encode())
+        return [run for part in parts for run in tree.runs_in(ino, part.start, len(part))]
+    except OSError:
+        return []

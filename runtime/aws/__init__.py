@@ -1,0 +1,1 @@
+"""AWS's request signatures, and the fallback for other services."""

@@ -1,0 +1,1 @@
+"""The disk interface, durable directories, and the files that users supply."""

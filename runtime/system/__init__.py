@@ -1,0 +1,1 @@
+"""Linux interfaces: system calls, cgroups, memory and CPU time."""

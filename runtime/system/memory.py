@@ -1,0 +1,54 @@
+"""Buffers for large messages and scans, and the return of an idle process's free memory to the kernel."""
+
+import asyncio
+import ctypes
+import time
+from typing import Final
+
+from runtime.clock import until_tick
+from runtime.system import linux
+from runtime.system.buffer_pool import BufferPool
+from volume.limits import MIB, PAGE_SIZE_BYTES, READ_PAGES_MAX
+
+_POLL_S: Final = 4.0
+_IDLE_CPU_S: Final = 0.1
+"""A process is idle if it has used less CPU time than this between two polls."""
+
+_PIECE_BYTES: Final = 8 * MIB
+_KEPT_BYTES: Final = 32 * MIB
+"""A busy process keeps this much free memory. Otherwise each large message gets new memory, with a fault for each page."""
+
+scan_buffers: Final = BufferPool(96, READ_PAGES_MAX * PAGE_SIZE_BYTES)
+"""For the pages of large reads, while they are in the page cache or wait to be written to the local cache."""
+
+_new_bytes: Final = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_void_p, ctypes.c_ssize_t)(
+    ("PyBytes_FromStringAndSize", ctypes.pythonapi)
+)
+_view_of: Final = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_char_p, ctypes.c_ssize_t, ctypes.c_int)(
+    ("PyMemoryView_FromMemory", ctypes.pythonapi)
+)
+_PYBUF_WRITE: Final = 0x200
+
+
+def unfilled_bytes(size: int) -> tuple[bytes, memoryview]:
+    """Allocate a bytes object without content, and a writable view through which to fill it. This saves a copy.
+
+    The view does not keep the object alive. Fill all of it and drop the view before the object is used.
+    """
+    assert size > 1, "CPython shares shorter bytes objects"
+    data: bytes = _new_bytes(None, size)
+    return data, _view_of(data, size, _PYBUF_WRITE)
+
+
+async def release_when_idle() -> None:
+    """Return free memory to the kernel after each period of activity. A busy process would need it again immediately."""
+    linux.keep_freed_memory(_PIECE_BYTES, _KEPT_BYTES)
+    released_at_cpu_s = -_IDLE_CPU_S
+    while True:
+        before_s = time.process_time()
+        await asyncio.sleep(until_tick(_POLL_S))
+        cpu_s = time.process_time()
+        if cpu_s - before_s < _IDLE_CPU_S < cpu_s - released_at_cpu_s:
+            linux.release_free_memory()
+            scan_buffers.release_free_memory()
+            released_at_cpu_s = cpu_s

@@ -1,0 +1,1 @@
+"""How commands reach the control plane, and run the engines' client programs."""

@@ -1,0 +1,1 @@
+"""Imports a MySQL database. Start reading at importer.py."""

@@ -1,0 +1,82 @@
+"""Copies the definitions of a MySQL database with mysqldump. row_copy.py copies the rows."""
+
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from tempfile import TemporaryFile
+from typing import IO, Final, NamedTuple
+
+from cluster.imports import ImportSource
+from db_instance.engines.programs import MYSQL
+from runtime.files.user_files import chunks_of
+from runtime.network.addresses import host_and_port
+from sixfold.connections.client_programs import client_program, print_notice
+from sixfold.history.engine import Server
+from sixfold.importing.pipelines import Program, authority_file, started
+from sixfold.mysql.client import NO_LOGIN_FILE
+from sixfold.mysql.dumps import adapted
+from sixfold.mysql.imports.events import with_disabled_events
+
+_MODES: Final = {
+    "disable": "DISABLED",
+    "prefer": "PREFERRED",
+    "require": "REQUIRED",
+    "verify-ca": "VERIFY_CA",
+    "verify-full": "VERIFY_IDENTITY",
+}
+_CLIENT: Final = (
+    "--no-defaults",
+    "--protocol=TCP",
+    "--max-allowed-packet=1G",
+    "--default-character-set=utf8mb4",
+)
+_DUMP: Final = (
+    *("--no-data", "--single-transaction", "--set-gtid-purged=OFF"),
+    *("--no-tablespaces", "--column-statistics=0", "--get-server-public-key"),
+)
+_BEFORE_ROWS: Final = ("--routines", "--skip-triggers")
+_AFTER_ROWS: Final = ("--no-create-db", "--no-create-info", "--triggers", "--events")
+_LOAD: Final = (
+    *("--binary-mode", "--comments"),
+    # The source has accepted these definitions, perhaps in a session with other settings.
+    "--init-command=SET explicit_defaults_for_timestamp = 1",
+)
+
+
+class SchemaDump(NamedTuple):
+    """Two scripts. Triggers and events come after the rows, so that they do not act on the copy."""
+
+    before_rows: IO[bytes]
+    after_rows: IO[bytes]
+
+
+@contextmanager
+def schema_dump(source: ImportSource, bindir: str) -> Iterator[SchemaDump]:
+    with TemporaryFile() as before, TemporaryFile() as after, authority_file(source.authority) as authority:
+        args = [
+            client_program(MYSQL, "mysqldump", bindir),
+            *_CLIENT,
+            *_DUMP,
+            f"--ssl-mode={_MODES[source.sslmode]}",
+        ]
+        args += [f"--ssl-ca={authority}"] if source.sslmode.startswith("verify") else []
+        args += [f"--host={source.host}", f"--port={source.port}", f"--user={source.user}"]
+        program = Program(args, {"MYSQL_PWD": source.password, **NO_LOGIN_FILE})
+        for file, options in ((before, _BEFORE_ROWS), (after, _AFTER_ROWS)):
+            part = program.with_args(*options, "--databases", "--", source.database)
+            with started(part, stdout=file.fileno()) as dump:
+                dump.check()
+            file.seek(0)
+        yield SchemaDump(before, after)
+
+
+def load(script: IO[bytes], target: Server, *, disables_events: bool = False) -> None:
+    host, port = host_and_port(target.address)
+    args = [client_program(MYSQL, "mysql", target.bindir), *_CLIENT, *_LOAD]
+    args += ["-h", host, "-P", str(port), "-u", target.login.user]
+    lines = adapted(chunks_of(script), print_notice)
+    with started(Program(args, NO_LOGIN_FILE), stdin=subprocess.PIPE) as client:
+        assert client.process.stdin is not None
+        with suppress(BrokenPipeError), client.process.stdin as pipe:
+            pipe.writelines(with_disabled_events(lines) if disables_events else lines)
+        client.check()

@@ -1,0 +1,1 @@
+"""Imports a PostgreSQL database. Start reading at importer.py."""

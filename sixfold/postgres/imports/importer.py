@@ -1,0 +1,427 @@
+"""The PostgreSQL implementation of `EngineImport` (sixfold/importing/importer.py): logical replication.
+
+The first copy reads the snapshot of a temporary slot, so an interrupted command leaves no slot at the source. Only
+then does the import get a permanent slot at the same position, and a subscription.
+"""
+
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from typing import Final
+
+import psycopg
+from psycopg.conninfo import make_conninfo
+from psycopg.sql import SQL, Identifier
+
+from cluster.engine import Login
+from cluster.imports import AUTHORITY_FILE, ID_PREFIX, PASSFILE, UNDO_OVERRIDES, Import, ImportSource
+from db_instance.engines.programs import POSTGRES
+from runtime.network.addresses import host_and_port
+from sixfold.connections.client_programs import client_program
+from sixfold.errors import CommandFailed
+from sixfold.history.engine import Server
+from sixfold.importing.findings import Difference, Handling, Item
+from sixfold.importing.importer import LoginRefused, SourceReport
+from sixfold.importing.pipelines import Program, authority_file, outputs_of
+from sixfold.postgres.extensions import Session
+from sixfold.postgres.imports import checks as import_checks
+from sixfold.postgres.imports import database as import_database
+from sixfold.postgres.imports import following as import_following
+from sixfold.postgres.imports import schemas as import_schemas
+from sixfold.postgres.imports.checks import IS_USERS, tables_of
+from sixfold.postgres.imports.extensions import extension_substitutes
+from sixfold.postgres.imports.following import TRUNCATE_SUFFIX
+from sixfold.postgres.imports.large_objects import copy_large_objects, large_objects_checksum
+from sixfold.postgres.imports.programs import FirstCopy, ServerPrograms
+from sixfold.postgres.imports.relations import inexact_columns, relations_of
+from sixfold.postgres.imports.roles import copy_roles
+from sixfold.postgres.imports.rows import RowCopy, common_relations, sequence_states
+from sixfold.postgres.imports.schemas import Definitions
+from sixfold.postgres.imports.settings import (
+    Settings,
+    copy_settings,
+    formats_like_c,
+    setting_differences,
+    settings_of,
+)
+
+ERRORS: Final = psycopg.Error
+WHILE_FOLLOWING: Final[Mapping[str, str]] = {}
+
+_APPLICATION: Final = "sixfold import"
+_NO_TIMEOUTS: Final = """SELECT pg_catalog.set_config(name, '0', false) FROM pg_catalog.pg_settings
+ WHERE name ~ '^(statement|lock|transaction|idle_session|idle_in_transaction_session)_timeout$'"""
+_SESSION: Final = f"""SET search_path = pg_catalog, pg_temp; SET default_transaction_read_only = off;
+SET default_transaction_isolation = 'read committed'; SET synchronous_commit = local; SET row_security = off; SET jit = off;
+SET standard_conforming_strings = on; SET quote_all_identifiers = off; SET DateStyle = 'ISO, YMD'; SET IntervalStyle = postgres;
+SET extra_float_digits = 3; SET bytea_output = hex; SET lc_monetary = 'C'; SET xmloption = content; SET array_nulls = on;
+{_NO_TIMEOUTS}"""
+"""With these settings, each value has the same text on both sides. Only the comparison sets the time zone, because
+constraints may depend on it."""
+_PSQL: Final = ("--no-psqlrc", "--quiet", "--set=ON_ERROR_STOP=1")
+_AS_SUPERUSER: Final = "-c role=none -c session_replication_role=replica -c default_transaction_read_only=off"
+"""With these settings, none of the user's triggers fires in the target."""
+_LOADING: Final = f"{_AS_SUPERUSER} -c maintenance_work_mem=256MB -c lc_monetary=C -c array_nulls=on"
+_LOCK_S_MAX: Final = 30
+_TRANSACTION_S_MAX: Final = 300
+_SLOT_S_MAX: Final = 30.0
+_POLL_S: Final = 0.02
+
+_FLUSH: Final = "SELECT pg_logical_emit_message(true, 'sixfold', '')"
+"""The commit of this message flushes all earlier commits. It returns an LSN after them."""
+
+_OPEN_WRITES: Final = f"""
+SELECT FROM pg_locks JOIN pg_class ON pg_class.oid = relation JOIN pg_database ON pg_database.oid = database
+ WHERE datname = current_database() AND mode = 'RowExclusiveLock' AND relkind = 'r' AND {IS_USERS}
+"""
+
+_SPELLINGS: Final = f"""
+SELECT unnest(string_to_array(obj_description(oid, 'pg_subscription'), ' ')) FROM pg_subscription
+ WHERE starts_with(subname, '{ID_PREFIX}')
+"""
+"""The subscription's comment stores the result of `import_schemas.spellings`."""
+
+
+def _open(conninfo: str, **more: str) -> Session:
+    return psycopg.connect(make_conninfo(conninfo, **more), autocommit=True, client_encoding="UTF8")
+
+
+def _target_session(target: Server, database: str) -> Session:
+    session = _open(_conninfo_of(target, database), options=_AS_SUPERUSER)
+    session.execute(_SESSION)
+    return session
+
+
+def _conninfo_of(target: Server, database: str) -> str:
+    host, port = host_and_port(target.address)
+    return make_conninfo(
+        host=host,
+        hostaddr="",
+        port=port,
+        user=target.login.user,
+        dbname=database,
+        application_name=_APPLICATION,
+    )
+
+
+def _source_conninfo(source: ImportSource, authority: str) -> str:
+    return make_conninfo(
+        host=source.host,
+        hostaddr="",  # overrides PGHOSTADDR
+        port=source.port,
+        user=source.user,
+        dbname=source.database,
+        sslmode=source.sslmode,
+        sslrootcert=authority or None,
+        connect_timeout=10,
+    )
+
+
+def _create_temporary_slot(session: Session, name: str) -> str:
+    """Return the slot's snapshot. The source first waits for all transactions that have written."""
+    session.execute(f"SET lock_timeout = '{_TRANSACTION_S_MAX}s'")
+    try:
+        created = session.execute(
+            f"CREATE_REPLICATION_SLOT {name} TEMPORARY LOGICAL pgoutput EXPORT_SNAPSHOT"
+        )
+    except psycopg.errors.LockNotAvailable:
+        raise CommandFailed("a long transaction at the source keeps the copy from starting") from None
+    return str(created.fetchall()[0][2])
+
+
+class PostgresImporter:
+    """The `Importer` of PostgreSQL."""
+
+    def __init__(self, source: ImportSource) -> None:
+        self._source = source
+        self._stack = ExitStack()
+        self._conninfo = _source_conninfo(source, self._stack.enter_context(authority_file(source.authority)))
+        try:
+            self._session = self._stack.enter_context(self._open())
+        except psycopg.OperationalError as error:
+            self._stack.close()
+            kind = LoginRefused if "password" in str(error) else CommandFailed
+            raise kind(f"cannot connect to the source: {error}") from None
+        self._settings = settings_of(self._session)
+        self._session.execute(f"{_SESSION}; SET lock_timeout = '{_LOCK_S_MAX}s'")
+        self._target_session: Session | None = None
+        self._rows: RowCopy | None = None
+        self._found: list[Difference] = []
+        """The differences that the cut-over has found before it compares the rows."""
+        self._uncopied: list[Item] = []
+
+    def _open(self, **more: str) -> Session:
+        return _open(self._conninfo, password=self._source.password, application_name=_APPLICATION, **more)
+
+    def _in_target(self, target: Server) -> Session:
+        """Return the one session with the target. If the writer restarts, the command fails instead of mixing states."""
+        if self._target_session is None:
+            self._target_session = self._stack.enter_context(_target_session(target, self._source.database))
+        return self._target_session
+
+    def _settings_in(self, target: Server) -> Settings:
+        with _open(_conninfo_of(target, self._source.database), options=_AS_SUPERUSER) as session:
+            return settings_of(session)
+
+    def _programs(self, target: Server) -> tuple[ServerPrograms, ServerPrograms]:
+        """Return the programs for the source and for the target. All are of the target's version."""
+
+        def connected(conninfo: str, **variables: str) -> ServerPrograms:
+            def program(name: str, *args: str) -> Program:
+                path = client_program(POSTGRES, name, target.bindir)
+                return Program([path, "--no-password", f"--dbname={conninfo}", *args], variables)
+
+            dump_all = program("pg_dumpall", f"--database={self._source.database}")
+            return ServerPrograms(
+                program("pg_dump"), dump_all, program("pg_restore"), program("psql", *_PSQL)
+            )
+
+        # A connection pooler may refuse options, so the source gets one only if it needs it.
+        money = (
+            {} if formats_like_c(self._settings["lc_monetary"].value) else {"PGOPTIONS": "-c lc_monetary=C"}
+        )
+        return (
+            connected(
+                self._conninfo,
+                PGPASSWORD=self._source.password,
+                **money,
+            ),
+            connected(_conninfo_of(target, self._source.database), PGOPTIONS=_LOADING),
+        )
+
+    def inspect(self) -> SourceReport:
+        return import_checks.inspect(self._session, self._source, self._settings)
+
+    def substitutes(self, target: Server) -> list[Item]:
+        sides = self._session, self._in_target(target)
+        own = self._session.execute("SELECT rolname FROM pg_roles WHERE rolname = %s", [target.login.user])
+        advice = "the cluster's superuser has this name, and keeps its attributes and defaults; rename the source's role"
+        return [
+            *(Item("role", name, Handling.NAMED, advice) for (name,) in own),
+            *import_database.locale_substitutes(*sides),
+            *extension_substitutes(*sides),
+            *import_following.restricted_functions(*sides),
+            *self._uncopied,
+        ]
+
+    def lock(self, id: str) -> bool:
+        return self._session.execute("SELECT pg_try_advisory_lock(hashtext(%s))", [id]).fetchone() == (True,)
+
+    def copy(self, job: Import, target: Server) -> str:
+        release_target(job, target)
+        self._create_database(target)
+        session, tables = self._in_target(target), tables_of(self._session)
+        if job.follows:
+            self.release_source(job)
+            keyed = [each.name for each in tables if each.has_key]
+            referring = [each.name for each in tables if each.refers and each.is_owned and not each.has_key]
+            import_following.create_publications(self._session, job.id, keyed, referring)
+        with self._snapshot(job) as snapshot:
+            first = FirstCopy(*self._programs(target), snapshot, self._settings["server_encoding"].value)
+            with first.schema():
+                copy_settings(self._session, session, self._settings, self._settings_in(target))
+                import_following.pin_search_paths(self._session, session, job.id, self._settings)
+                with self._row_copy(target, snapshot) as (_, rows):
+                    rows.copy(
+                        [name for name, (old, _) in rows.pairs.items() if old.extension or old.kind == "m"]
+                    )
+                first.rows(tables, excluded=relations_of(self._session, of_extensions_only=True))
+            session.execute("ANALYZE")
+            definitions = self._definitions(target, f"--snapshot={snapshot}")
+            spellings = import_schemas.spellings(*definitions)
+            if job.follows:
+                self._subscribe(job, target, spellings)
+            else:
+                session.execute(UNDO_OVERRIDES)
+                self._uncopied += inexact_columns(self._session)
+        self._uncopied += [
+            Item(
+                "difference in",
+                each.name,
+                Handling.NAMED,
+                " ".join(each.detail.split()) + "; correct it in the cluster",
+            )
+            for each in (*self._schema_differences(target, definitions, spellings), *rows.failures())
+        ]
+        return ""
+
+    def _create_database(self, target: Server) -> None:
+        with _target_session(target, "template1") as session:
+            import_database.check_collations(self._session, session)
+            import_database.drop_database(session, self._source.database)
+            copy_roles(self._session, session)
+            import_database.create_database(self._session, session)
+            if self._source.database != Login().database:  # commands then connect to the imported database
+                import_database.drop_database(session, Login().database)
+
+    @contextmanager
+    def _row_copy(self, target: Server, snapshot: str = "") -> Iterator[tuple[Session, RowCopy]]:
+        """Yield a session that reads one snapshot of the source. The target commits if the block succeeds."""
+        session = self._in_target(target)
+        with self._open() as reader, reader.transaction(), session.transaction():
+            reader.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY")
+            if snapshot:
+                reader.execute(SQL("SET TRANSACTION SNAPSHOT {}").format(snapshot))
+            reader.execute(_SESSION)
+            for each in (reader, session):
+                each.execute(f"SET LOCAL lock_timeout = '{_LOCK_S_MAX}s'")
+            yield reader, RowCopy(reader, session)
+
+    def _definitions(self, target: Server, *of_source: str) -> tuple[Definitions, Definitions]:
+        """Dump the schema and the roles of both sides."""
+        old, new = self._programs(target)
+        dumps = [
+            it.decode(errors="backslashreplace")
+            for it in outputs_of([*old.definitions(*of_source), *new.definitions()])
+        ]
+        ((own,),) = self._session.execute("SELECT quote_ident(%s)", [target.login.user])
+        version = self._session.info.server_version
+
+        def parsed(schema: str, roles: str) -> Definitions:
+            of_roles = import_schemas.role_definitions(roles, own, has_grant_options=version >= 16_00_00)
+            return {
+                **import_schemas.schema_definitions(schema, own, has_maintain=version >= 17_00_00),
+                **of_roles,
+            }
+
+        return parsed(*dumps[:2]), parsed(*dumps[2:])
+
+    def _schema_differences(
+        self, target: Server, definitions: tuple[Definitions, Definitions], spellings: set[str]
+    ) -> list[Difference]:
+        return [
+            *import_schemas.schema_differences(*definitions, spellings),
+            *setting_differences(self._settings, self._settings_in(target)),
+        ]
+
+    @contextmanager
+    def _snapshot(self, job: Import) -> Iterator[str]:
+        """Yield the name of a snapshot. If the import follows, its temporary slot starts exactly there."""
+        with self._open(**({"replication": "database"} if job.follows else {})) as holder:
+            holder.execute(
+                _NO_TIMEOUTS
+            )  # a replication session of an old release takes one statement at a time
+            if job.follows:
+                yield _create_temporary_slot(holder, f"{job.id}_copy")
+            else:
+                holder.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+                yield holder.execute("SELECT pg_export_snapshot()").fetchall()[0][0]
+
+    def _subscribe(self, job: Import, target: Server, spellings: set[str]) -> None:
+        session, authority = self._in_target(target), AUTHORITY_FILE if job.source.authority else ""
+        conninfo = make_conninfo(_source_conninfo(job.source, authority), passfile=PASSFILE)
+        # Since version 16, the default is to apply a change as its table's owner, whom row security may refuse.
+        as_superuser = ", run_as_owner = true" if session.info.server_version >= 16_00_00 else ""
+        create = SQL(
+            f"CREATE SUBSCRIPTION {{0}} CONNECTION {{1}} PUBLICATION {{0}}, {job.id}{TRUNCATE_SUFFIX}"
+            f" WITH (create_slot = false, copy_data = false, streaming = off{as_superuser});"
+            " COMMENT ON SUBSCRIPTION {0} IS {2}"
+        )
+        self._session.execute(
+            "SELECT pg_copy_logical_replication_slot(%s, %s, false)", [f"{job.id}_copy", job.id]
+        )
+        import_following.pin_input_settings(session, self._settings_in(target))
+        session.execute(create.format(Identifier(job.id), conninfo, " ".join(sorted(spellings))))
+
+    def position(self) -> str:
+        return str(self._session.execute(_FLUSH).fetchall()[0][0])
+
+    def has_applied(self, job: Import, target: Server, position: str) -> bool:
+        # latest_end_lsn comes from a keepalive, which the worker reads after applying everything before it.
+        query = "SELECT FROM pg_stat_subscription WHERE subname = %s AND latest_end_lsn >= %s::pg_lsn"
+        return self._in_target(target).execute(query, [job.id, position]).rowcount > 0
+
+    def change_marker(self, job: Import, target: Server) -> object:
+        last_commit = self._in_target(target).execute(
+            "SELECT remote_lsn FROM pg_replication_origin_status JOIN pg_subscription"
+            " ON external_id = 'pg_' || pg_subscription.oid WHERE subname = %s",
+            [job.id],
+        )
+        pairs, replicated = (
+            common_relations(self._session, self._in_target(target)),
+            self._replicated(job, target),
+        )
+        others = [old for name, (old, _) in pairs.items() if name not in replicated and old.is_populated]
+        versions = "SELECT pg_relation_filenode(min(tableoid)), count(*), sum(hashtext(ctid::text || xmin::text)) FROM ONLY "
+        return (
+            last_commit.fetchall(),
+            [self._session.execute(versions + it.name).fetchall() for it in others if it.kind != "S"],
+            sequence_states(self._session, [it.name for it in others if it.kind == "S"]),
+            large_objects_checksum(self._session),
+        )
+
+    def _replicated(self, job: Import, target: Server) -> set[str]:
+        """Return the tables whose rows the source publishes, and the target subscribes to."""
+        subscribed = self._in_target(target).execute(
+            "SELECT srrelid::regclass::text FROM pg_subscription_rel JOIN pg_subscription ON oid = srsubid"
+            " WHERE subname = %s",
+            [job.id],
+        )
+        published = self._session.execute(
+            "SELECT prrelid::regclass::text FROM pg_publication_rel JOIN pg_publication AS it ON it.oid = prpubid"
+            " WHERE pubname = %s",
+            [job.id],
+        )
+        return {name for (name,) in {*subscribed} & {*published}}
+
+    def has_open_writes(self) -> bool:
+        return self._session.execute(_OPEN_WRITES).rowcount > 0
+
+    @contextmanager
+    def copy_unreplicated(self, job: Import, target: Server) -> Iterator[None]:
+        session = self._in_target(target)
+        # The dumps come first, because they would wait for the locks of the copy.
+        spellings = {each for (each,) in session.execute(_SPELLINGS)}
+        self._found = self._schema_differences(target, self._definitions(target), spellings)
+        with self._row_copy(target) as (reader, self._rows):
+            self._rows.copy(sorted(self._rows.pairs.keys() - self._replicated(job, target)))
+            if not copy_large_objects(reader, session):
+                self._found.append(
+                    Difference("large objects", "their contents or privileges differ after the copy")
+                )
+            yield
+            session.execute(_FLUSH)  # the subscription commits asynchronously
+
+    def differences(self, target: Server) -> list[Difference]:
+        assert self._rows is not None
+        return [*self._found, *self._rows.differences()]
+
+    def finish(self, target: Server) -> None:
+        """Do nothing: the target has been ready since the sequences were set."""
+
+    def release_source(self, job: Import) -> None:
+        # The WAL sender of a dropped subscription exits a moment later.
+        deadline_s = time.monotonic() + _SLOT_S_MAX
+        slots = "FROM pg_replication_slots WHERE starts_with(slot_name, %s)"
+        while self._session.execute(f"SELECT {slots} AND active", [job.id]).rowcount:
+            if time.monotonic() > deadline_s:
+                raise CommandFailed(f"the source's replication slot {job.id} is still in use")
+            time.sleep(_POLL_S)
+        self._session.execute(f"SELECT pg_drop_replication_slot(slot_name) {slots}", [job.id])
+        self._session.execute(f"DROP PUBLICATION IF EXISTS {job.id}, {job.id}{TRUNCATE_SUFFIX}")
+
+    def close(self) -> None:
+        self._stack.close()
+
+
+def open_source(source: ImportSource) -> PostgresImporter:
+    return PostgresImporter(source)
+
+
+def release_target(job: Import, target: Server) -> None:
+    with _target_session(target, "template1") as session:
+        query = "SELECT datname FROM pg_subscription JOIN pg_database ON pg_database.oid = subdbid WHERE subname = %s"
+        databases = session.execute(query, [job.id]).fetchall()
+    for (database,) in databases:
+        with _target_session(target, database) as session:
+            session.execute(UNDO_OVERRIDES)
+            for statement in (
+                "ALTER SUBSCRIPTION {} DISABLE",
+                "ALTER SUBSCRIPTION {} SET (slot_name = NONE)",
+            ):
+                session.execute(SQL(statement).format(Identifier(job.id)))
+            session.execute(SQL("DROP SUBSCRIPTION {}").format(Identifier(job.id)))
+
+
+def manual_cleanup(job: Import) -> str:
+    return f"DROP PUBLICATION IF EXISTS {job.id}, {job.id}{TRUNCATE_SUFFIX}; SELECT pg_drop_replication_slot('{job.id}');"

@@ -1,0 +1,1 @@
+"""Restores one PostgreSQL table. Start reading at restore_table.py."""

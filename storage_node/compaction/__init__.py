@@ -1,0 +1,1 @@
+"""Schedules the compaction and compression of layers."""

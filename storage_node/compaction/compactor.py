@@ -1,0 +1,277 @@
+"""Schedules the compaction of the node's layers, segment by segment, at a lower priority than commits and reads.
+
+Compaction sleeps after each millisecond of work, for longer when the node is busier (compaction/pace.py). It pauses while
+an instance opens a volume, because clients wait for that, and opening a volume reads thousands of pages at once.
+
+Volumes with a writer have priority: the others get an image only while those need none. Compression (compressor.py) has
+the lowest priority, and is throttled in the same way.
+"""
+
+import asyncio
+from math import inf
+from operator import attrgetter
+from typing import Final
+
+from runtime.clock import LONG_IDLE_TICK_S, until_tick
+from runtime.logs import get_logger
+from storage_node.compaction.compressor import Compressor
+from storage_node.compaction.pace import OVERLOAD_DELTAS, PAUSE_S, STEADY_DELTAS, sleep_after
+from storage_node.compaction.sharing import LayerSharing
+from storage_node.layers.compaction import BULK_PER_DELTA, Exemptions, Plan
+from storage_node.layers.image_writing import write_image
+from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, LayerWriter
+from storage_node.store import layer_changes
+from storage_node.store.flusher import Flusher
+from storage_node.store.leases import Leases
+from storage_node.store.segment_host import SegmentHost
+from storage_node.store.segment_store import SegmentStore
+from volume.ids import LSN_ZERO, VolumeId
+from volume.limits import MIB, RESERVE_BYTES
+from volume.quorum import COPIES
+
+events = get_logger("storage_node.compactor")
+
+_TICK_S: Final = 0.1
+_IDLE_TICK_S: Final = 1.0
+"""The polling interval: while there is work, and while there is none."""
+
+_SLICE_S: Final = 0.001
+_SLICE_STEPS: Final = 16
+"""A slice of work ends after this time or this many steps, whichever comes first."""
+
+_CALM_S: Final = 30.0
+"""A few deltas are compacted once no new delta was flushed for this long. Until then, CPU and disk are left to commits."""
+
+_LOOKUPS_PER_PAGE_MAX: Final = 4
+"""Compaction is no longer deferred once reads have searched this many layers for each page of the new image."""
+
+_SURVEY_S: Final = 1.0
+"""The backlogs are counted at most this often, because a node may have thousands of segments."""
+
+_OPENING_S: Final = 10.0
+"""A new writer may still be starting for this long after it has requested a promise."""
+
+_HISTORY_BYTES: Final = 2 * RESERVE_BYTES
+"""With less free space than this, old history is removed. Tables stop growing only at a lower threshold."""
+
+_STEP_BYTES: Final = 512 * MIB
+"""The approximate size of the largest image that is made from deltas."""
+
+_SYNC_BYTES: Final = 8 * MIB
+"""A large layer is synced incrementally, because one sync of the whole layer would delay the syncs of the hot log."""
+
+
+def backlog_of(segment: SegmentStore) -> int:
+    """Return the number of deltas that wait for an image. Those of a load count less, because they slow reads less."""
+    backlog = segment.layers.backlog
+    return backlog.deltas - len(backlog.bulk) + len(backlog.bulk) // BULK_PER_DELTA
+
+
+class Compactor:
+    """The background task that compacts, garbage-collects and compresses the layers of all segments of a node."""
+
+    def __init__(self, host: SegmentHost, flusher: Flusher, leases: Leases) -> None:
+        self._flusher = flusher
+        self._leases = leases
+        self._sharing = LayerSharing(host)
+        self._compressor = Compressor(host, self._pace, self._is_calm)
+        self._host = host
+        self._clock = host.clock
+        self._opening_until_s = 0.0
+        self._slice_began_s = 0.0
+        self._slice_steps = 0
+        self._seen = 0, 0
+        """The node's counts of batches and pages served when the current slice began."""
+        self._backlogs: dict[VolumeId, int] = {}
+        """While there is work: the largest backlog of each volume that still receives deltas."""
+        self._surveyed_s = -inf
+
+    def excess_deltas(self, volume: VolumeId) -> int:
+        """Return by how many deltas the volume's backlog exceeds the one at which compaction works at full speed."""
+        return max(0, self._backlogs.get(volume, 0) - OVERLOAD_DELTAS)
+
+    def on_opening(self) -> None:
+        """Pause compaction, because an instance is opening a volume that has segments here."""
+        self._opening_until_s = self._clock.monotonic() + _OPENING_S
+
+    async def run(self) -> None:
+        found_work = False
+        while True:
+            idle_s = until_tick(LONG_IDLE_TICK_S) if self._host.is_idle else _IDLE_TICK_S
+            await asyncio.sleep(_TICK_S if found_work else idle_s)
+            found_work = await self.compact_all() or await self.compress()
+            if not found_work:
+                self._backlogs = {}  # a slower writer would not help
+            retired = sum(segment.layers.folder.retired_bytes for segment in self._host.segments.values())
+            if self._host.free_bytes + retired < _HISTORY_BYTES:
+                self._shorten_history()
+
+    async def compact_all(self) -> bool:
+        """Run one step for each segment. Return False if there was nothing to do.
+
+        A segment without a writer gets an image only if no earlier one had work, so a writer waits for at most one such
+        image.
+        """
+        found_work = False
+        for segment in sorted(self._host.segments.values(), key=self._has_writer, reverse=True):
+            if segment.failed is None:
+                layers = segment.layers.layers
+                self._begin_slice()
+                step = self.compact(segment, may_write=self._has_writer(segment) or not found_work)
+                await self._host.guard(segment, step)
+                found_work |= segment.layers.layers is not layers
+                if self._worked_s > PAUSE_S:  # after a restart, even planning reads layers
+                    await asyncio.sleep(PAUSE_S)
+        return found_work
+
+    async def compress(self) -> bool:
+        """Run one step of compression. Return False if there was nothing to do."""
+        self._begin_slice()
+        if has_worked := await self._compressor.step():
+            self._sharing.on_files_replaced()
+        return has_worked
+
+    def _is_calm(self, segment: SegmentStore) -> bool:
+        return self._flusher.since_flush_s(segment) >= _CALM_S
+
+    def _has_writer(self, segment: SegmentStore) -> bool:
+        return self._leases.hears_writer(segment.volume)
+
+    def _shorten_history(self) -> None:
+        """Remove some history of the segment with the largest layers. The next iteration shows whether that was enough."""
+        for segment in sorted(
+            self._host.segments.values(), key=attrgetter("layers.size_bytes"), reverse=True
+        ):
+            if segment.failed is None and (begins := segment.retention.shorten(segment.layers)) is not None:
+                events.warning(
+                    "history.shortened",
+                    node=self._host.id,
+                    volume=segment.volume,
+                    segment=str(segment.id),
+                    begins=begins,
+                    free_bytes=self._host.free_bytes,
+                )
+                return
+
+    async def compact(self, segment: SegmentStore, *, may_write: bool = True) -> None:
+        """Run the most useful step for this segment, if there is one. Raises CorruptPage, SegmentFailed, OSError."""
+        await self._sharing.offer_images(segment)
+        segment.retention.expire_pins(self._clock.monotonic())
+        if (wanted := self._due(segment)) is None:
+            return
+        if wanted.kind == "drop":
+            await layer_changes.finish(segment, wanted, None)
+        elif may_write:
+            await self._make_image(segment, wanted)
+            await self._sharing.offer_images(segment)  # before another segment writes the same image
+
+    def _due(self, segment: SegmentStore) -> Plan | None:
+        """Return the step that is due for this segment, or None. Raises CorruptPage."""
+        wanted = segment.next_compaction(self._exemptions(segment)) if segment.failed is None else None
+        if wanted is None or wanted.kind == "drop":
+            return wanted
+        if wanted.kind == "images" and self._can_wait(segment, wanted):
+            return None
+        if self._host.spare_bytes < sum(info.size_bytes for info in wanted.inputs):
+            return None  # the remaining space is reserved for the log
+        return wanted
+
+    def _exemptions(self, segment: SegmentStore) -> Exemptions:
+        """Return the layers that compaction should defer.
+
+        History can be shortened only up to an image. Bulk deltas therefore lose their exemption while the disk still
+        has space for an image on each of the six nodes that may share it.
+        """
+        ends, backlog = self._sharing.shared_ends(segment), segment.layers.backlog
+        needed = _HISTORY_BYTES + COPIES * min(backlog.bulk_bytes, _STEP_BYTES)
+        bulk = backlog.bulk if backlog.bulk and self._host.free_bytes >= needed else frozenset()
+        return Exemptions(segment.layers.inherited_end if ends else LSN_ZERO, ends, bulk)
+
+    async def _make_image(self, segment: SegmentStore, wanted: Plan) -> None:
+        timeline = segment.chain.timeline
+        format = self._image_format(segment)
+        with segment.layers.folder.new_layer(KIND_IMAGE, wanted.lsn_from, wanted.lsn_to, format) as writer:
+            if (
+                await self._write(writer, segment, wanted)
+                and segment.chain.timeline is timeline
+                and format <= self._image_format(segment)
+            ):
+                await layer_changes.finish(segment, wanted, writer)
+
+    def _image_format(self, segment: SegmentStore) -> int:
+        """Return the best format that all members can read. A member may join while an image is being written."""
+        return min(BLOCKS_FORMAT, self._host.formats.readable_in(segment.group_slot))
+
+    def _can_wait(self, segment: SegmentStore, images: Plan) -> bool:
+        if segment.layer_lookups >= _LOOKUPS_PER_PAGE_MAX * sum(info.page_count for info in images.inputs):
+            return False
+        return images.only_if_read or not (self._is_calm(segment) or backlog_of(segment) >= STEADY_DELTAS)
+
+    async def _writers_wait(self) -> bool:
+        """Return whether a volume with a writer needs a step."""
+        waiting = []
+
+        async def look(segment: SegmentStore) -> None:
+            waiting.append(self._due(segment) is not None)
+
+        for segment in list(filter(self._has_writer, self._host.segments.values())):
+            await self._host.guard(segment, look(segment))
+        return any(waiting)
+
+    async def _write(self, writer: LayerWriter, segment: SegmentStore, wanted: Plan) -> bool:
+        """Write the image. Return False if it was abandoned: because a peer's layers have replaced the inputs, because
+        it would take the disk space that is reserved for the log, or because a volume with a writer would have to wait for
+        a large merge."""
+        synced = 0
+        known = segment.layers.layers
+        self._begin_slice()
+        for count, _ in enumerate(write_image(writer, segment.layers, wanted, segment.chain.timeline)):
+            await (self._pace() if count else self._sleep())
+            if writer.file.size - synced >= _SYNC_BYTES:
+                synced = writer.file.size
+                await writer.file.sync()
+                if self._host.spare_bytes <= 0:
+                    return False  # an image of small changes is much larger than its inputs
+                if wanted.is_large and not self._has_writer(segment) and await self._writers_wait():
+                    return False
+            if segment.layers.layers is not known:
+                known = segment.layers.layers
+                if not segment.layers.holds(wanted.inputs):
+                    return False
+        return True
+
+    @property
+    def _worked_s(self) -> float:
+        return self._clock.monotonic() - self._slice_began_s
+
+    async def _pace(self) -> None:
+        """Count a step of work, and sleep if the slice is used up."""
+        self._slice_steps += 1
+        if self._slice_steps >= _SLICE_STEPS or self._worked_s >= _SLICE_S:
+            await self._sleep()
+
+    async def _sleep(self) -> None:
+        """Sleep, so that the node can serve requests. Any backlog shortens that, because its step waits for this one."""
+        host, (batches, pages) = self._host, self._seen
+        sleep_s = sleep_after(
+            self._worked_s,
+            log_came=host.batches != batches,
+            pages_read=host.pages_read - pages,
+            backlog=self._largest_backlog(),
+        )
+        await asyncio.sleep(max(sleep_s, self._opening_until_s - self._clock.monotonic()))
+        self._begin_slice()
+
+    def _largest_backlog(self) -> int:
+        if (now_s := self._clock.monotonic()) >= self._surveyed_s + _SURVEY_S:
+            self._surveyed_s, self._backlogs = now_s, {}
+            for segment in self._host.segments.values():
+                if segment.failed is None and not self._is_calm(segment) and not segment.layers.remote:
+                    known = self._backlogs.get(segment.volume, 0)
+                    self._backlogs[segment.volume] = max(known, backlog_of(segment))
+        return max(self._backlogs.values(), default=0)
+
+    def _begin_slice(self) -> None:
+        self._seen = self._host.batches, self._host.pages_read
+        self._slice_began_s = self._clock.monotonic()
+        self._slice_steps = 0

@@ -1,0 +1,230 @@
+"""Rewrites layers so that their cold chunks (cold_chunks.py) are compressed with zstd, and no others.
+
+A step rewrites one layer, and all segments of the node that hold the layer switch to the new file, so forks keep
+sharing it. A compressed file identifies its original. If a crash has left some segments with the old file, the next
+step finds them by that identity.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Set
+from contextlib import closing, suppress
+from functools import partial
+from typing import Final
+
+from runtime.logs import get_logger
+from storage_node.compaction.cold_chunks import (
+    REWRITE_SHARE_MIN,
+    LayerHolder,
+    Throttle,
+    cold_chunks,
+    read_lsns,
+    reads_through,
+    seems_colder,
+)
+from storage_node.layers.compressed_file import COMPRESSED_FORMAT, CompressedWriter, chunks_of, original_of
+from storage_node.layers.coverage import Identity
+from storage_node.layers.layer_file import LOG_FORMAT
+from storage_node.segment.condition import SegmentHealth
+from storage_node.store import layer_changes
+from storage_node.store.segment_host import SegmentHost
+from storage_node.store.segment_store import SegmentStore
+from volume.errors import CorruptPage
+from volume.ids import GroupId
+from volume.limits import GIB, MIB
+
+events = get_logger("storage_node.compressor")
+
+_UNFINISHED: Final = "incoming/compressed"
+
+_PLAN_EVERY_S: Final = 15.0
+_LAYER_BYTES_MAX: Final = GIB
+"""Compaction waits for a step, and a restart discards an unfinished one. Only merged images are larger than this."""
+
+_SYNC_BYTES: Final = 8 * MIB
+
+_LayerKey = tuple[GroupId, Identity]
+
+
+class Compressor:
+    """Finds the layers of a node that are worth rewriting, and rewrites them. The compactor calls it when it is idle."""
+
+    def __init__(self, host: SegmentHost, pace: Throttle, is_calm: Callable[[SegmentStore], bool]) -> None:
+        """`is_calm` returns whether a segment has flushed no new delta for a while."""
+        self._host = host
+        self._pace = pace
+        self._is_calm = is_calm
+        self._plan_at_s = 0.0
+        self._planned: list[list[LayerHolder]] = []
+        self._sampled: dict[_LayerKey, frozenset[int]] = {}
+        """For bulk deltas: how many newer layers each read searched when their pages were last sampled."""
+
+    async def step(self) -> bool:
+        """Rewrite one layer. Return False if none needs it."""
+        if not self._planned and self._host.clock.monotonic() >= self._plan_at_s:
+            self._plan_at_s = self._host.clock.monotonic() + _PLAN_EVERY_S
+            self._remove_unfinished()
+            await self._plan()
+        while self._planned:
+            try:
+                if await self._examine(self._planned.pop()):
+                    return True
+            except CorruptPage:
+                pass  # the segment is marked as corrupt, and a peer's layers will replace its own
+            except OSError as error:
+                events.warning("layer.not_compressed", node=self._host.id, reason=str(error))
+            await self._pace()
+        return False
+
+    async def _plan(self) -> None:
+        """List the layers that may need a step, each with all its holders."""
+        holders = defaultdict[_LayerKey, list[LayerHolder]](list)
+        searched = set[_LayerKey]()
+        for segment in list(self._host.segments.values()):
+            if segment.failed is None:
+                with suppress(CorruptPage), segment.detecting_corruption():
+                    names = _searched_in(segment)
+                    for holder in _holders_in(segment):
+                        holders[key := _key_of(holder)].append(holder)
+                        if holder.info.name in names:
+                            searched.add(key)
+                await self._pace()
+        self._sampled = {key: value for key, value in self._sampled.items() if key in holders}
+        self._planned = [each for key, each in holders.items() if _may_need_step(each, key in searched)]
+
+    async def _examine(self, holders: list[LayerHolder]) -> bool:
+        """Rewrite the layer if that is worthwhile. Raises CorruptPage, OSError."""
+        if not all(holder.is_current and self._may_compress(holder.segment) for holder in holders):
+            return False
+        if _have_different_files(holders):
+            await self._deduplicate(min(holders, key=lambda holder: holder.info.size_bytes))
+            return True
+        size = holders[0].reader.content.size
+        if size > min(_LAYER_BYTES_MAX, self._host.spare_bytes) or not self._is_promising(holders):
+            return False
+        before = holders[0].cold_share
+        if (cold := await cold_chunks(holders, self._pace)) is None:
+            return False
+        if abs(len(cold) / len(chunks_of(0, size)) - before) < REWRITE_SHARE_MIN:
+            return False
+        await self._rewrite(holders[0], cold)
+        return True
+
+    def _may_compress(self, segment: SegmentStore) -> bool:
+        """Return whether all members can read the format, and no restore is running. During a restore, peers request
+        layers by name, so names must not change."""
+        return (
+            not segment.layers.remote
+            and self._host.formats.readable_in(segment.group_slot) >= COMPRESSED_FORMAT
+        )
+
+    def _is_promising(self, holders: list[LayerHolder]) -> bool:
+        """A cheap test before the search for cold chunks. Raises CorruptPage."""
+        depths = frozenset(len(newer) for _, _, newer in reads_through(holders))
+        if not depths:
+            return True
+        if _is_read_slowly(holders):
+            for file in filter(None, (holder.compressed for holder in holders)):
+                file.expanded_bytes = 0
+            return True
+        key = _key_of(holders[0])
+        if self._sampled.get(key) == depths or not all(self._is_calm(holder.segment) for holder in holders):
+            return False
+        self._sampled[key] = depths
+        return holders[0].reader.format == LOG_FORMAT and seems_colder(holders)
+
+    async def _rewrite(self, holder: LayerHolder, cold: Set[int]) -> None:
+        """Write the layer with these chunks compressed, and distribute the new file. Raises CorruptPage, OSError."""
+        (segment, info), key, original_crc = holder, _key_of(holder), holder.original[-1]
+        self._host.disk.remove(_UNFINISHED)  # a leftover file may be a hard link to a layer
+        try:
+            with (
+                closing(segment.layers.folder.open_file(info.name)) as stored,
+                closing(self._host.disk.open(_UNFINISHED, create=True)) as file,
+            ):
+                writer, synced = CompressedWriter(file), 0
+                for _ in writer.write(original_of(stored, info.name), cold):
+                    await self._pace()
+                    if file.size - synced >= _SYNC_BYTES:
+                        synced = file.size
+                        await file.sync()
+                if writer.original_crc != original_crc:
+                    raise CorruptPage(f"read layer {info.name}: checksum differs")
+                await file.sync()
+            await self._distribute(key, writer.crc)
+        except CorruptPage as error:
+            if holder.is_current:
+                segment.fail(str(error), SegmentHealth.CORRUPT, error)
+            raise
+        finally:
+            self._remove_unfinished()
+
+    async def _deduplicate(self, best: LayerHolder) -> None:
+        """Make all holders share this holder's file. Raises OSError."""
+        try:
+            self._host.disk.link(best.segment.layers.folder.path(best.info.name), _UNFINISHED)
+            await self._distribute(_key_of(best), best.info.crc)
+        finally:
+            self._remove_unfinished()
+
+    async def _distribute(self, key: _LayerKey, crc: int) -> None:
+        """Switch all current holders of the layer to the new file, including forks that were
+        created while it was written."""
+        segments = [each for each in self._host.segments.values() if each.id.group == key[0]]
+        holders = [
+            holder
+            for segment in segments
+            if segment.failed is None
+            for holder in _holders_in(segment)
+            if _key_of(holder) == key
+        ]
+        if all(self._may_compress(holder.segment) for holder in holders):
+            for segment, info in holders:
+                fits = partial(self._may_compress, segment)
+                await self._host.guard(
+                    segment, layer_changes.replace_file(segment, info, _UNFINISHED, crc, fits)
+                )
+
+    def _remove_unfinished(self) -> None:
+        with suppress(OSError):
+            self._host.disk.remove(_UNFINISHED)
+
+
+def _holders_in(segment: SegmentStore) -> list[LayerHolder]:
+    return [LayerHolder(segment, info) for info in segment.layers.local]
+
+
+def _searched_in(segment: SegmentStore) -> set[str]:
+    """Return the names of the layers that instances may be reading. Raises CorruptPage."""
+    layers, timeline = segment.layers, segment.chain.timeline
+    if layers.remote:  # an exact answer may need reads from the backup
+        return {info.name for info in layers.layers}
+    return {info.name for lsn in read_lsns(segment) for info in layers.seen_at(lsn, timeline)}
+
+
+def _key_of(holder: LayerHolder) -> _LayerKey:
+    return holder.segment.id.group, holder.original
+
+
+def _may_need_step(holders: list[LayerHolder], is_searched: bool) -> bool:
+    if not all(holder.is_current for holder in holders):
+        return False
+    if _have_different_files(holders):
+        return True
+    if is_searched:
+        return holders[0].reader.format == LOG_FORMAT or _is_read_slowly(holders)
+    return holders[0].cold_share <= 1 - REWRITE_SHARE_MIN
+
+
+def _have_different_files(holders: list[LayerHolder]) -> bool:
+    """Return whether the holders have different files, because only some have switched to a compressed one."""
+    files = {holder.reader.file.number for holder in holders}
+    return len(files) > 1 and any(holder.compressed for holder in holders)
+
+
+def _is_read_slowly(holders: list[LayerHolder]) -> bool:
+    """Return whether reads have decompressed much of the layer.
+
+    It may be hot again, because a fork of an earlier time reads its source's history.
+    """
+    files = list(filter(None, (holder.compressed for holder in holders)))
+    return bool(files) and sum(file.expanded_bytes for file in files) >= REWRITE_SHARE_MIN * files[0].size

@@ -1,0 +1,1 @@
+"""The hot log, to which the node appends incoming records."""

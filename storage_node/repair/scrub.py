@@ -1,0 +1,330 @@
+"""Scrubbing: reads all files of the node and verifies their checksums, which finds corruption in data that is never read.
+
+Corruption is repaired from other copies of the data:
+
+    layer      the segment rejects requests until a peer's layers have replaced its own (copying.py)
+    hot log    the frames are also in memory: they are flushed to layers, and the file is removed
+    manifest   is rewritten from memory, like the file that names the node
+
+A scrub that a user starts is throttled while clients are served. The daily scrub is always throttled.
+"""
+
+import random
+from collections.abc import Awaitable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from runtime.files.disk import Readable, UncachedFile
+from runtime.logs import get_logger
+from runtime.loops import Signal
+from storage_node.layers.compressed_file import COMPRESSED_FORMAT
+from storage_node.layers.coverage import LayerInfo
+from storage_node.layers.layer_file import LOG_FORMAT, LayerReader
+from storage_node.log.hot_log import LogFile
+from storage_node.repair.copying import Copier
+from storage_node.segment.condition import SegmentHealth
+from storage_node.store.flusher import Flusher
+from storage_node.store.segment_host import SegmentHost
+from storage_node.store.segment_store import SegmentStore
+from volume.errors import CorruptPage, SegmentFailed, VolumeError
+from volume.limits import KIB
+from volume.page import extend_checksum
+from volume.quorum import WRITE_QUORUM
+
+events = get_logger("storage_node.scrub")
+
+EVERY_S: Final = 86_400.0
+"""Corruption should be found before a second copy is corrupted, which takes months."""
+
+_SLEEP_FACTOR: Final = 3
+"""While clients are served, a scrub sleeps three times as long as it works."""
+
+_SLOW_SLEEP_FACTOR: Final = 19
+"""The daily scrub uses a twentieth of a core, because no user waits for it. It takes half a day instead of half an hour."""
+
+_SLICE_BYTES: Final = 256 * KIB
+_SLICE_STEPS: Final = 64
+"""A slice of work ends after this many bytes or steps, which is about a millisecond. Then other tasks run."""
+
+_POLL_S: Final = 0.1
+_NO_PROGRESS_S: Final = 60.0
+_REPAIR_S_MAX: Final = 1800.0
+"""How long a scrub waits for the repair of a segment: without any progress, and in total."""
+
+_LINES_MAX: Final = 1_000
+"""A report lists at most this many findings, so that it fits into one message."""
+
+
+@dataclass(slots=True)
+class ScrubProgress:
+    """The progress of the last scrub, and what it found."""
+
+    number: int = 0
+    running: bool = False
+    bytes_done: int = 0
+    bytes_total: int = 0
+    layers: int = 0
+    frames: int = 0
+    found: list[str] = field(default_factory=list)
+    mended: list[str] = field(default_factory=list)
+
+
+class Scrubber:
+    """The background task that verifies the node's files, repairs corruption, and reports its findings."""
+
+    def __init__(self, host: SegmentHost, flusher: Flusher, copier: Copier, rng: random.Random) -> None:
+        self.report = ScrubProgress()
+        self.bytes_read = 0
+        self.damage = 0
+        self._host = host
+        self._clock = host.clock
+        self._flusher = flusher
+        self._copier = copier
+        self._rng = rng
+        self._checked: dict[int, Exception | None] = {}
+        """The result for each file, by inode number. Forks share files with their source, and each file is read once."""
+        self._asked = Signal()
+        self._slow = False
+        self._served_before = 0
+        self._slice_bytes = self._slice_steps = 0
+        self._slice_began = 0.0
+
+    def start(self) -> None:
+        """Start a scrub. If the daily one is running, speed it up instead."""
+        self._slow = False
+        if not self.report.running:
+            self._begin()
+            self._asked.set()
+
+    async def run(self) -> None:
+        """Scrub once a day, and on request. Each node starts at a random time of day."""
+        wait_s = self._rng.uniform(0.0, EVERY_S)
+        while True:
+            if not await self._asked.wait(wait_s):
+                self._slow = True
+                self._begin()
+            try:
+                await self._scrub()
+            finally:
+                self.report.running = False
+            wait_s = EVERY_S
+
+    def _begin(self) -> None:
+        self.report = ScrubProgress(self.report.number + 1, running=True)
+
+    async def _scrub(self) -> None:
+        """Verify the files that exist now. The next scrub verifies newer ones."""
+        self._checked.clear()
+        files = {log: log.file.size for log in self._host.log.files}
+        segments = {segment: segment.layers.local for segment in self._host.segments.values()}
+        layer_bytes = sum(info.size_bytes for infos in segments.values() for info in infos)
+        report = self.report
+        report.bytes_total = sum(files.values()) + layer_bytes
+        began = self._slice_began = self._clock.monotonic()
+        await self._check_name()
+        for log, size in files.items():
+            done_after = report.bytes_done + size
+            await self._check_log(log)
+            report.bytes_done = done_after
+        for segment, infos in segments.items():
+            done_after = report.bytes_done + sum(info.size_bytes for info in infos)
+            if self._is_here(segment):
+                await segment.check_manifest(partial(self._rewrite, _name(segment)))
+                await self._check_layers(segment, infos)
+            report.bytes_done = done_after
+        events.info(
+            "scrub.done",
+            number=report.number,
+            layers=report.layers,
+            frames=report.frames,
+            bytes=report.bytes_total,
+            damaged=len(report.found),
+            mended=len(report.mended),
+            seconds=round(self._clock.monotonic() - began, 3),
+        )
+
+    def _is_here(self, segment: SegmentStore) -> bool:
+        return self._host.segments.get(segment.key) is segment and not segment.group_slot.removed
+
+    # The file that names the node
+
+    async def _check_name(self) -> None:
+        name, content = self._host.name_file
+        try:
+            same = self._host.disk.read_all(name) == content
+            problem = "" if same else "it does not name this node"
+        except OSError as error:
+            problem = str(error)
+        if problem:
+            writing = self._host.disk.replace(name, content)
+            await self._rewrite(self._host.id, f"file {name}: {problem}", writing)
+
+    # The hot log
+
+    async def _check_log(self, log: LogFile) -> None:
+        lines = []
+        try:
+            for size, problem in self._host.log.verify(log):
+                if problem:
+                    lines.append(self._found(f"{self._host.id}: hot log {log.name}, {problem}"))
+                else:
+                    self.report.frames += 1
+                await self._step(size)
+        except OSError as error:
+            lines.append(self._found(f"{self._host.id}: hot log {log.name}: {error}"))
+        if not lines:
+            return
+        why_not = "" if await self._remove(log) else "segments still need the file"
+        for line in lines:
+            self._record_outcome(line, "its log was written to layers, and the file was removed", why_not)
+
+    async def _remove(self, log: LogFile) -> bool:
+        """Flush the file's log to layers, and remove the file. A segment with a gap below this log must fill it first."""
+        deadline = self._clock.monotonic() + _NO_PROGRESS_S
+        self._host.log.begin_file()
+        while not log.released:
+            for key, lsn in log.last_lsn.items():
+                segment = self._host.segments.get(key)
+                if segment is not None and segment.failed is None and segment.flushed_lsn < lsn:
+                    await self._flusher.flush(segment)
+            self._flusher.release_log()
+            if not log.released:
+                if self._clock.monotonic() > deadline:
+                    return False
+                await self._clock.sleep(_POLL_S)
+        return True
+
+    # Segments
+
+    async def _check_layers(self, segment: SegmentStore, infos: tuple[LayerInfo, ...]) -> None:
+        """Verify layers up to the first corrupt one, after which a peer's layers replace all of them."""
+        error: Exception | None = None
+        for info in infos:
+            if segment.failed is not None or (error := await self._error_in(segment, info)) is not None:
+                break
+        problem = segment.failed or error
+        if problem is None or not self._is_here(segment):
+            return
+        line = self._found(f"{_name(segment)}: {problem}")
+        why_not = await self._repair(segment, error)
+        how = "replaced by a peer's layers" if self._is_here(segment) else "another node has the segment now"
+        self._record_outcome(line, how, why_not)
+
+    async def _error_in(self, segment: SegmentStore, info: LayerInfo) -> Exception | None:
+        try:
+            found = await self._verify_file(UncachedFile(segment.layers.folder.open_file(info.name)), info)
+        except OSError as error:
+            found = error
+        # If compaction has removed the layer meanwhile, its corruption does not matter.
+        return found if info in segment.layers.layers else None
+
+    async def _verify_file(self, file: Readable, info: LayerInfo) -> Exception | None:
+        """Verify a layer's file, unless this scrub has already done so. Return its error, or None."""
+        try:
+            if file.number not in self._checked:
+                layer = LayerReader(file, info.name)
+                if layer.file_format in (LOG_FORMAT, COMPRESSED_FORMAT):
+                    await self._check_every_byte(file, info)
+                else:
+                    for entry in layer.entries():
+                        layer.blob(entry)
+                        await self._step(entry.size)
+                self._checked[file.number] = None
+                self.report.layers += 1
+        except (VolumeError, OSError) as error:
+            self._checked[file.number] = error
+        finally:
+            file.close()
+        return self._checked[file.number]
+
+    async def _check_every_byte(self, file: Readable, info: LayerInfo) -> None:
+        """Verify the checksum of the whole file.
+
+        A layer made from a bulk file has bytes that no read needs, but if they are corrupt, peers reject their copy of
+        it. A compressed layer is verified in the same way, which avoids decompressing it.
+        """
+        crc = 0
+        for offset in range(0, file.size, _SLICE_BYTES):
+            data = file.read(offset, _SLICE_BYTES)
+            crc = extend_checksum(crc, data)
+            await self._step(len(data))
+        if crc != info.crc:
+            raise CorruptPage(f"read layer {info.name}: checksum differs")
+
+    async def _repair(self, segment: SegmentStore, error: Exception | None) -> str:
+        """Wait until a peer's layers have replaced the segment's own. Return why that has failed, or "" on success."""
+        if segment.failed is None:
+            others = await self._count_other_copies(segment)
+            if others < WRITE_QUORUM:
+                return f"the segment still serves, because only {others} other copies do"
+            segment.fail(str(error), SegmentHealth.CORRUPT, error)
+        now = self._clock.monotonic()
+        give_up, deadline, copied = now + _REPAIR_S_MAX, now + _NO_PROGRESS_S, 0
+        while self._is_here(segment) and segment.failed is not None:
+            if segment.condition.health is not SegmentHealth.CORRUPT:
+                return segment.failed
+            now, progress = self._clock.monotonic(), self._copier.progress.get(segment)
+            if progress is not None and progress.bytes_done != copied:
+                copied, deadline = progress.bytes_done, now + _NO_PROGRESS_S
+            if now > min(deadline, give_up):
+                return "no peer has sent its layers in time"
+            await self._clock.sleep(_POLL_S)
+        return ""
+
+    async def _count_other_copies(self, segment: SegmentStore) -> int:
+        """Count the other copies that are serving. Scrubs run on many nodes, and together they must not break a quorum."""
+        deadline = self._clock.monotonic() + _NO_PROGRESS_S
+        while True:
+            await self._clock.sleep(self._rng.uniform(0.0, 1.0))
+            others = await self._copier.count_serving_copies(segment)
+            if others >= WRITE_QUORUM or segment.failed is not None or self._clock.monotonic() > deadline:
+                return others
+
+    # The report
+
+    async def _rewrite(self, owner: str, problem: str, writing: Awaitable[None]) -> None:
+        line, why_not = self._found(f"{owner}: {problem}"), ""
+        try:
+            await writing
+        except (SegmentFailed, OSError) as error:
+            why_not = str(error)
+        self._record_outcome(line, "written again from memory", why_not)
+
+    def _found(self, line: str) -> str:
+        self.damage += 1
+        events.error("scrub.damage", node=self._host.id, what=line)
+        if len(self.report.found) < _LINES_MAX:
+            self.report.found.append(line)
+        return line
+
+    def _record_outcome(self, line: str, how: str, why_not: str) -> None:
+        """Record `how` the corruption was repaired, or `why_not`."""
+        found = self.report.found
+        if why_not:
+            events.error("scrub.not_mended", node=self._host.id, what=line, reason=why_not)
+            if line in found:
+                found[found.index(line)] = f"{line}; not repaired: {why_not}"
+        else:
+            events.info("scrub.mended", node=self._host.id, what=line, how=how)
+            if line in found:
+                self.report.mended.append(f"{line}; {how}")
+
+    async def _step(self, size: int) -> None:
+        """Count the bytes read. After a slice of work, yield to other tasks, for longer while clients are served."""
+        self.report.bytes_done += size
+        self.bytes_read += size
+        self._slice_bytes += size
+        self._slice_steps += 1
+        if self._slice_bytes < _SLICE_BYTES and self._slice_steps < _SLICE_STEPS:
+            return
+        served = self._host.served
+        busy, self._served_before = served != self._served_before, served
+        factor = _SLOW_SLEEP_FACTOR if self._slow else _SLEEP_FACTOR if busy else 0
+        await self._clock.sleep(factor * (self._clock.monotonic() - self._slice_began))
+        self._slice_began = self._clock.monotonic()
+        self._slice_bytes = self._slice_steps = 0
+
+
+def _name(segment: SegmentStore) -> str:
+    return f"{segment.id} of volume {segment.volume}"

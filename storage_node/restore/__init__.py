@@ -1,0 +1,1 @@
+"""Creates segments from a backup, and fetches their layers."""

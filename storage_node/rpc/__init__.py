@@ -1,0 +1,1 @@
+"""The node's RPC handlers, and the log stream of a writer."""

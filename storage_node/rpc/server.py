@@ -1,0 +1,409 @@
+"""The RPC handlers of a storage node. Each method of proto/storage.proto decodes its request, calls
+the node, and encodes the reply."""
+
+import asyncio
+import math
+from contextlib import suppress
+from dataclasses import asdict
+from typing import Final, cast
+
+from backup.envelope import unwrap
+from backup.restore_plan import GroupRestorePlan
+from clients.storage import STORAGE
+from proto import storage_pb2 as pb
+from runtime.objects.access import ObjectStoreAccess
+from runtime.rpc.storage_messages import membership_of, pages_message
+from runtime.rpc.transport import Handlers, Stream
+from runtime.uninterrupted import uninterrupted
+from storage_node.layers.compressed_file import CompressedFile, original_of
+from storage_node.layers.remote import ChunksMissing
+from storage_node.node import StorageNode
+from storage_node.restore.restoring import BackupOrigin
+from storage_node.rpc.connected_writer import ConnectedWriter
+from storage_node.rpc.status_report import StatusReport
+from storage_node.store import segment_reads
+from storage_node.store.changed_pages import pages_changed
+from storage_node.store.forking import SegmentOrigin
+from storage_node.store.history import CommitBound, commit_reader, last_commit, newest_time_us, next_stamp_in
+from storage_node.store.peer_formats import check_can_copy
+from storage_node.store.segment_store import SegmentStore
+from volume.errors import (
+    CorruptPage,
+    InvalidRequest,
+    NotYetComplete,
+    SegmentFailed,
+    VolumeBusy,
+    VolumeError,
+    error_as_text,
+)
+from volume.ids import Epoch, GroupId, Lsn, PageNumber, SegmentId, VolumeId
+from volume.limits import LAYER_CHUNK_BYTES, READ_PAGES_MAX
+from volume.quorum_set import QuorumSet
+from volume.timeline import Timeline
+
+_HOLD_S: Final = 300.0
+"""Layers that a peer has listed stay on disk for this long, even if they are replaced.
+The peer must start to copy them within this time."""
+
+_SCAN_PAGES: Final = 64
+"""Reading this many pages takes most of a millisecond."""
+
+_SMALL_REQUEST_BYTES_MAX: Final = 6 * _SCAN_PAGES
+"""A longer request is not decoded just to count its pages."""
+
+_WAITING_READS_MAX: Final = 1000
+
+_ORIGINAL: Final = "#original"
+"""The suffix of the name under which a backup requests the uncompressed original of a compressed layer. The backup then
+does not store the layer twice, and releases that do not know the format can restore it."""
+
+
+class StorageService:
+    """The implementation of the Storage service (proto/storage.proto) for one node."""
+
+    def __init__(self, node: StorageNode) -> None:
+        self._node = node
+        self._host = node.host
+        self._status = StatusReport(node)
+        self._waiting_reads: set[asyncio.Task[None]] = set()
+
+    def handlers(self) -> Handlers:
+        return STORAGE.handlers_of(self)
+
+    async def append_log(self, stream: Stream) -> None:
+        if (data := await stream.receive()) is not None:
+            first = pb.AppendRequest.FromString(data)
+            writer = ConnectedWriter(self._node, stream, VolumeId(first.volume), Epoch(first.epoch))
+            await writer.serve(first)
+
+    async def read_pages(self, stream: Stream) -> None:
+        """Serve one client's read requests in order. Those that wait for a backup do not block the others."""
+
+        def answer_if_small(data: bytes, _more: bool) -> bool:
+            if len(data) > _SMALL_REQUEST_BYTES_MAX or not stream.has_room:
+                return False
+            if len((request := pb.ReadPagesRequest.FromString(data)).page) >= _SCAN_PAGES:
+                return False
+            if answer := self._answer(stream, request):
+                stream.send_nowait(answer)
+            return True
+
+        while (data := await stream.receive(answer_if_small)) is not None:
+            if answer := self._answer(stream, pb.ReadPagesRequest.FromString(data)):
+                await stream.send(answer)
+            # Many large requests may be queued. Yield, so that commits have priority.
+            await asyncio.sleep(0)
+
+    def _answer(self, stream: Stream, request: pb.ReadPagesRequest) -> bytes | None:
+        """Return the encoded reply, or None if a task will send it later."""
+        try:
+            return self._read(request)
+        except ChunksMissing as error:
+            if len(self._waiting_reads) >= _WAITING_READS_MAX:
+                return _refusal(request, VolumeBusy(str(error)))
+            task = asyncio.create_task(self._answer_later(stream, request))
+            self._waiting_reads.add(task)
+            task.add_done_callback(self._waiting_reads.discard)
+            return None
+        except VolumeError as error:
+            return _refusal(request, error)
+
+    async def _answer_later(self, stream: Stream, request: pb.ReadPagesRequest) -> None:
+        async def read() -> bytes:
+            return self._read(request)
+
+        try:
+            answer = await self._node.backup_reads.until_fetched(read)
+        except VolumeError as error:
+            answer = _refusal(request, error)
+        with suppress(VolumeError):  # the client has disconnected
+            await stream.send(answer)
+
+    def _read(self, request: pb.ReadPagesRequest) -> bytes:
+        """Serve one read, and return the encoded reply."""
+        pages = cast("list[PageNumber]", request.page[:])
+        if not 0 < len(pages) <= READ_PAGES_MAX or 0 in pages:
+            raise InvalidRequest(f"read {len(pages)} pages: 1 to {READ_PAGES_MAX}, numbered from 1")
+        segment = self._segment(request.volume, request.group)
+        if request.epoch:
+            segment.chain.check_promised(Epoch(request.epoch), "read")
+        segment.check_timeline(Epoch(request.timeline_epoch))
+        lsn, required = Lsn(request.read_lsn), Lsn(request.required_scl)
+        reply, in_blocks = None, request.takes_blocks
+        try:  # `detecting_corruption` would cost a tenth of a small read
+            if in_blocks:
+                reply = segment_reads.read_natively(segment, request.id, pages, lsn, required)
+            if reply is None:
+                found = segment_reads.read_pages(segment, pages, lsn, required, in_blocks=in_blocks)
+                reply = pages_message(request.id, found, pages).SerializeToString()
+        except (CorruptPage, OSError) as error:
+            raise segment.mark_corrupt(error) from error
+        self._host.pages_read += len(pages)
+        return reply
+
+    async def promise(self, request: pb.PromiseRequest) -> pb.PromiseReply:
+        segment = self._member_segment(request)
+        if request.epoch > segment.chain.promised:
+            self._node.compactor.on_opening()
+        await segment.promise(Epoch(request.epoch))
+        tail = await self._tail(segment)
+        segment.chain.check_promised(Epoch(request.epoch), "promise")
+        segment.group_slot.check_epoch(request.membership_epoch)
+        return tail
+
+    async def _tail(self, segment: SegmentStore) -> pb.PromiseReply:
+        """Report the segment's log above its known VDL. All reported log is durable."""
+        if segment.group_slot.filling:
+            return pb.PromiseReply(filling=True)
+        await segment.prepare_report()
+        scl, known_vdl, timeline = segment.chain.scl, segment.chain.known_vdl, segment.chain.timeline
+        tail = segment.report()
+        # The sync comes last: log may arrive meanwhile, and only durable log may be reported.
+        await self._host.sync_segments([segment])
+        segment.check_intact()
+        return pb.PromiseReply(
+            scl=scl,
+            known_vdl=known_vdl,
+            timeline=timeline.encode(),
+            run_first=[first for first, _ in tail.runs],
+            run_last=[last for _, last in tail.runs],
+            cpl=tail.cpls,
+            chain_base=tail.chain_base,
+            newest_commit_us=newest_time_us(segment),
+        )
+
+    async def tell_tail(self, request: pb.TellTailRequest) -> pb.TellTailReply:
+        segment = self._segment(request.volume, request.group)
+        tail = await self._tail(segment)
+        return pb.TellTailReply(tail=tail, slot=segment.id.slot)
+
+    async def look_back(self, request: pb.LookBackRequest) -> pb.LookBackReply:
+        return await self._node.backup_reads.until_fetched(lambda: self._look_back(request))
+
+    async def _look_back(self, request: pb.LookBackRequest) -> pb.LookBackReply:
+        segment, lsn = self._segment(request.volume, request.group), Lsn(request.lsn)
+        if segment.group_slot.filling:
+            raise NotYetComplete(f"look back in {segment.id}: it is being filled")
+        timeline, bound = Timeline.decode(request.timeline), CommitBound(lsn, request.time_us)
+        with segment.detecting_corruption():
+            commits_of = commit_reader(segment, timeline)
+            next_stamp = (
+                await next_stamp_in(segment, bound, timeline, commits_of) if request.wants_next else None
+            )
+            commit = await last_commit(segment, bound, timeline, commits_of)
+            end = segment.last_record(lsn, timeline)
+        # `promised` is read last, so a newer writer that gets its promise later will also see everything reported here.
+        return pb.LookBackReply(
+            slot=segment.id.slot,
+            scl=segment.chain.durable_scl,
+            timeline_epoch=segment.chain.timeline.epoch,
+            promised=segment.chain.promised,
+            commit_lsn=commit.lsn,
+            commit_us=commit.time_us,
+            next_commit_us=next_stamp,
+            end=end,
+            retained=segment.layers.retains(lsn),
+        )
+
+    async def changed_pages(self, request: pb.ChangedPagesRequest) -> pb.ChangedPagesReply:
+        segment = self._segment(request.volume, request.group)
+        segment.check_timeline(Epoch(request.timeline_epoch))
+        with segment.detecting_corruption():
+            pages = await pages_changed(segment, Lsn(request.since), Lsn(request.required_scl))
+        return pb.ChangedPagesReply(page=pages)
+
+    async def pin(self, request: pb.PinRequest) -> pb.PinReply:
+        volume = VolumeId(request.volume)
+        if request.release:
+            self._node.retention.unpin(volume, request.holder)
+            return pb.PinReply()
+        pinned = self._node.retention.pin(volume, request.holder, Lsn(request.lsn))
+        return pb.PinReply(group=pinned)
+
+    async def set_window(self, request: pb.SetWindowRequest) -> pb.SetWindowReply:
+        self._node.retention.set_window(VolumeId(request.volume), Lsn(request.window_from))
+        return pb.SetWindowReply()
+
+    async def install_timeline(self, request: pb.InstallTimelineRequest) -> pb.InstallTimelineReply:
+        segment, epoch = self._member_segment(request), Epoch(request.epoch)
+        segment.chain.check_promised(epoch, "install")
+        timeline = Timeline.decode(request.timeline)
+        if timeline.epoch > request.epoch:
+            raise InvalidRequest(f"install timeline of epoch {timeline.epoch} in epoch {request.epoch}")
+        await segment.install(timeline, Lsn(request.vdl))
+        # A newer writer that got its promise meanwhile has not seen this timeline.
+        segment.chain.check_promised(epoch, "install")
+        segment.group_slot.check_epoch(request.membership_epoch)
+        self._node.gossip.now()
+        left_s = self._node.leases.left_s(segment.volume, epoch)
+        return pb.InstallTimelineReply(scl=segment.chain.durable_scl, lease_left_ms=math.ceil(1000 * left_s))
+
+    async def create_segment(self, request: pb.CreateSegmentRequest) -> pb.CreateSegmentReply:
+        id, membership = self._slot_and_membership(request)
+        origin = _origin_of(request.origin) if request.HasField("origin") else None
+        await self._node.create_segment(VolumeId(request.volume), id, membership, origin)
+        return pb.CreateSegmentReply()
+
+    async def restore_segment(self, request: pb.RestoreSegmentRequest) -> pb.RestoreSegmentReply:
+        id, membership = self._slot_and_membership(request.segment)
+        restore_plan, timeline = (
+            unwrap(GroupRestorePlan, request.restore_plan, "a restore plan"),
+            Timeline.decode(request.timeline),
+        )
+        await self.set_keys(pb.SetKeysRequest(access=request.access))
+        origin = BackupOrigin(request.access.url, restore_plan, Lsn(request.lsn), timeline)
+        made = await self._node.restorer.make(VolumeId(request.segment.volume), id, membership, origin)
+        return pb.RestoreSegmentReply(made=made)
+
+    async def set_keys(self, request: pb.SetKeysRequest) -> None:
+        access = ObjectStoreAccess(request.access.url, dict(request.access.keys))
+        access.check()
+        self._node.backup_reads.keyring.remember(access)
+        self._node.fetcher.wake()  # the fetcher discards the credentials when it is done
+
+    def _slot_and_membership(self, request: pb.CreateSegmentRequest) -> tuple[SegmentId, QuorumSet]:
+        membership = membership_of(request.membership_epoch, request.member, f"create pg{request.group}")
+        own = membership.of(self._node.id)
+        if own is None or own.slot != request.slot or not request.volume:
+            raise InvalidRequest(
+                f"create pg{request.group}/{request.slot}: {self._node.id} is not this member"
+            )
+        return SegmentId(GroupId(request.group), request.slot), membership
+
+    async def set_membership(self, request: pb.SetMembershipRequest) -> pb.SetMembershipReply:
+        told = request.membership
+        membership = membership_of(told.epoch, told.member, f"set membership of pg{told.group}")
+        segment = self._host.segment(VolumeId(told.volume), GroupId(told.group))
+        segment.check_intact()
+        await self._host.join(segment, membership, Epoch(request.promised))
+        self._node.leases.take_over(segment.volume, request.lease_left_ms / 1000)
+        chain = segment.chain
+        return pb.SetMembershipReply(
+            scl=chain.durable_scl,
+            timeline_epoch=chain.timeline.epoch,
+            promised=chain.promised,
+            membership_epoch=segment.group_slot.membership.epoch,
+            keeps_lease=True,
+        )
+
+    async def drop_segment(self, request: pb.DropSegmentRequest) -> pb.DropSegmentReply:
+        await self._node.drop_segment(
+            VolumeId(request.volume), GroupId(request.group), request.membership_epoch
+        )
+        return pb.DropSegmentReply()
+
+    async def scrub(self, request: pb.ScrubRequest) -> pb.ScrubReply:
+        if request.start:
+            self._node.scrub.start()
+        return pb.ScrubReply(**asdict(self._node.scrub.report))
+
+    async def gossip(self, request: pb.GossipRequest) -> pb.GossipReply:
+        self._node.gossip.on_peer_request(request.node, request.layer_format)
+        return self._node.gossip.answer(list(request.ask))
+
+    async def list_layers(self, request: pb.ListLayersRequest) -> pb.ListLayersReply:
+        segment = self._segment(request.volume, request.group)
+        if segment.flushed_lsn < request.up_to:
+            await uninterrupted(self._node.flusher.flush(segment))
+            segment.check()
+        check_can_copy(
+            request.layer_format,
+            (segment.layers.reader(info.name).file_format for info in segment.layers.layers),
+        )
+        release = segment.layers.folder.hold([info.name for info in segment.layers.layers])
+        asyncio.get_running_loop().call_later(_HOLD_S, release)
+        reply = pb.ListLayersReply(
+            layer=[
+                pb.Layer(
+                    name=info.name,
+                    kind=info.kind,
+                    lsn_from=info.lsn_from,
+                    lsn_to=info.lsn_to,
+                    size=info.size_bytes,
+                    crc=info.crc,
+                    commit_lsn=info.commit_lsn,
+                    commit_us=info.commit_us,
+                    emptied=info.emptied,
+                )
+                for info in segment.layers.layers
+            ],
+            complete_lsn=segment.flushed_lsn,
+            timeline=segment.chain.timeline.encode(),
+            known_vdl=segment.chain.known_vdl,
+            retained_from=segment.layers.retained_from,
+            kept_point=sorted(segment.layers.kept_points),
+            inherited_end=segment.layers.inherited_end,
+        )
+        if request.for_backup:
+            _narrow_for_backup(reply, segment, Lsn(request.up_to))
+        return reply
+
+    async def copy_layers(self, stream: Stream) -> None:
+        """Send layers of one segment to a peer, in sequence. All its layers stay on disk until the stream closes."""
+        if (data := await stream.receive()) is None:
+            return
+        first = pb.CopyLayerRequest.FromString(data)
+        with self._segment(first.volume, first.group).layers.folder.holding_all():
+            while data is not None:
+                await self._send_layer(stream, pb.CopyLayerRequest.FromString(data))
+                data = await stream.receive()
+
+    async def _send_layer(self, stream: Stream, request: pb.CopyLayerRequest) -> None:
+        segment = self._segment(request.volume, request.group)
+        name = request.name.removesuffix(_ORIGINAL)
+        remote = segment.layers.remote.get(name)
+        if not segment.layers.folder.has(name) or (remote and request.only_local):
+            raise InvalidRequest(f"copy layer {request.name!r}: {segment.id} does not have it")
+        if remote is not None:
+            backup = self._node.backup_reads.archive(remote.source.url)
+            for offset in range(0, remote.size, LAYER_CHUNK_BYTES):
+                await stream.send(await backup.layer_bytes(remote.source.layer, offset, LAYER_CHUNK_BYTES))
+            return
+        file = segment.layers.folder.open_file(name)
+        try:
+            content = file if name == request.name else original_of(file, name)
+            for offset in range(0, content.size, LAYER_CHUNK_BYTES):
+                await stream.send(content.read(offset, LAYER_CHUNK_BYTES))
+        except OSError as error:
+            raise SegmentFailed(f"copy layer {request.name}: {error}") from None
+        finally:
+            file.close()
+
+    async def node_status(self, request: pb.NodeStatusRequest) -> pb.NodeStatusReply:
+        return self._status.build()
+
+    def _member_segment(self, request: pb.PromiseRequest | pb.InstallTimelineRequest) -> SegmentStore:
+        segment = self._segment(request.volume, request.group)
+        segment.group_slot.check_epoch(request.membership_epoch)
+        segment.group_slot.check_slot(request.slot, request.membership_epoch, filling=request.filling)
+        return segment
+
+    def _segment(self, volume: int, group: int) -> SegmentStore:
+        segment = self._host.segment(VolumeId(volume), GroupId(group))
+        segment.check()
+        return segment
+
+
+def _refusal(request: pb.ReadPagesRequest, error: VolumeError) -> bytes:
+    return pb.ReadPagesReply(id=request.id, error=error_as_text(error)).SerializeToString()
+
+
+def _narrow_for_backup(reply: pb.ListLayersReply, segment: SegmentStore, lsn: Lsn) -> None:
+    """Keep only the layers that a read at the LSN searches, and add the head and tail bytes that open each one."""
+    listed = {layer.name: layer for layer in reply.layer}
+    del reply.layer[:]
+    with segment.detecting_corruption():
+        for info in segment.layers.seen_at(lsn, segment.chain.timeline):
+            reader = segment.layers.reader(info.name)
+            head, tail = reader.edges()
+            layer = reply.layer.add(page_count=info.page_count, head=head, tail=tail)
+            layer.MergeFrom(listed[info.name])
+            if isinstance(original := reader.content, CompressedFile):
+                layer.name, layer.size, layer.crc = info.name + _ORIGINAL, original.size, original.crc
+
+
+def _origin_of(told: pb.Origin) -> SegmentOrigin:
+    timeline = Timeline.decode(told.timeline)
+    return SegmentOrigin(
+        VolumeId(told.volume), Lsn(told.lsn), Lsn(told.end), Epoch(told.source_epoch), timeline
+    )

@@ -1,0 +1,1 @@
+"""The node's segments on disk: their manifests, reads, flushes, forks, leases and retention."""

@@ -1,0 +1,144 @@
+"""Decides when a segment flushes its log from memory to a delta layer. While memory is full, writers wait."""
+
+import asyncio
+import random
+from math import inf
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from storage_node.log.hot_log import SegmentKey
+from storage_node.store.segment_host import SegmentHost
+from storage_node.store.segment_store import SegmentStore
+from volume.errors import VolumeBusy
+from volume.frame import FrameHeader
+from volume.ids import Lsn
+from volume.limits import HOT_BYTES_MAX, MIB
+
+_SEGMENT_FLUSH_BYTES: Final = 16 * MIB
+_SEGMENT_FLUSH_RECORDS: Final = 32_768
+"""All records may belong to one page. Reading that page then takes a tenth of a second."""
+
+_FLUSH_SHARE_MIN: Final = 0.5
+"""Each node flushes at its own random fraction of these limits. All six copies of a segment receive the same log, and
+if all of them flushed in the same second, commits would stall."""
+
+_NODE_FLUSH_BYTES: Final = HOT_BYTES_MAX // 2
+_HOT_LOG_FLUSH_BYTES: Final = 2 * HOT_BYTES_MAX
+
+_IDLE_S: Final = 5.0
+_IDLE_GROWTH_BYTES: Final = MIB // 4
+_IDLE_FLUSH_BYTES: Final = 4 * MIB
+"""A segment that has hardly grown for a while flushes at this size, so that an idle node uses little memory."""
+
+_IDLE_FLUSH_RECORDS: Final = 4096
+"""An idle node flushes this many records, however small. They may empty pages, whose space only compaction frees."""
+
+_IDLE_SURPLUS_BYTES: Final = 32 * MIB
+"""A few frames can retain a whole hot log file, although the rest of it is in layers or belongs to deleted volumes. An
+idle node flushes all segments if the files are this much larger than the log in memory."""
+
+_MEMORY_WAIT_S: Final = 5.0
+_CHECK_EVERY_BYTES: Final = MIB
+"""The node recomputes its segments' total memory after this much log.
+With many segments, doing so per frame would be slow."""
+
+
+class Flusher:
+    """Flushes the node's segments, applies backpressure while memory is full, and truncates the hot log."""
+
+    def __init__(self, host: SegmentHost, rng: random.Random) -> None:
+        self._host = host
+        self._share = rng.uniform(_FLUSH_SHARE_MIN, 1.0)
+        self._flushed_at = WeakKeyDictionary[SegmentStore, float]()
+        self._size_since = WeakKeyDictionary[SegmentStore, tuple[int, float]]()
+        self._bytes_since_check = 0
+
+    @property
+    def hot_bytes(self) -> int:
+        """The size of the log in memory. Failed segments are excluded, because they are never flushed."""
+        return sum(
+            segment.memory.size_bytes for segment in self._host.segments.values() if segment.failed is None
+        )
+
+    def admits(self, size: int) -> bool:
+        """Count this much log, and return whether memory has space for it. If not, call `wait_for_memory`."""
+        self._bytes_since_check += size
+        if self._bytes_since_check >= _CHECK_EVERY_BYTES and self.hot_bytes <= HOT_BYTES_MAX:
+            self._bytes_since_check = 0
+        return self._bytes_since_check < _CHECK_EVERY_BYTES
+
+    async def wait_for_memory(self, frames: list[tuple[FrameHeader, bytes]]) -> None:
+        """Wait until memory has space for these frames. Raises VolumeBusy on timeout."""
+        if self.admits(sum(len(frame) for _, frame in frames)):
+            return
+        self._bytes_since_check = 0
+        try:
+            async with asyncio.timeout(_MEMORY_WAIT_S):
+                while self.hot_bytes > HOT_BYTES_MAX:
+                    self._host.memory_freed.clear()
+                    await self._host.memory_freed.wait()
+        except TimeoutError:
+            raise VolumeBusy(
+                f"append to {self._host.id}: {self.hot_bytes} bytes wait to become layers"
+            ) from None
+
+    async def flush_what_is_due(self) -> None:
+        """Flush the segments that are due, and remove the hot log files that are then in layers."""
+        due = self._due()
+        for segment in due:
+            await self.flush(segment)
+        if due:
+            self.release_log()
+
+    async def flush(self, segment: SegmentStore) -> None:
+        """Write the segment's log from memory to a layer."""
+        await self._host.guard(segment, segment.flush(lambda: self._host.end_bulk_file(segment)))
+        self._flushed_at[segment] = self._host.clock.monotonic()
+        self._host.memory_freed.set()
+
+    def on_start(self) -> None:
+        """Count the node's start as a flush, so that compaction stays out of the way of readers with cold caches."""
+        for segment in self._host.segments.values():
+            self._flushed_at[segment] = self._host.clock.monotonic()
+
+    def since_flush_s(self, segment: SegmentStore) -> float:
+        return self._host.clock.monotonic() - self._flushed_at.get(segment, -inf)
+
+    def _due(self) -> list[SegmentStore]:
+        live = [each for each in self._host.segments.values() if each.failed is None and each.can_flush]
+        log_bytes = self._host.log.size_bytes
+        if log_bytes > _HOT_LOG_FLUSH_BYTES or (
+            self._host.is_idle and log_bytes > self.hot_bytes + _IDLE_SURPLUS_BYTES
+        ):
+            return live
+        due = [
+            segment
+            for segment in live
+            if segment.memory.size_bytes >= self._share * _SEGMENT_FLUSH_BYTES
+            or segment.memory.record_count >= self._share * _SEGMENT_FLUSH_RECORDS
+            or self._is_idle_with_much_log(segment)
+            or (self._host.is_idle and segment.memory.record_count >= _IDLE_FLUSH_RECORDS)
+        ]
+        if not due and live and self.hot_bytes > _NODE_FLUSH_BYTES:
+            due = [max(live, key=lambda segment: segment.memory.size_bytes)]
+        return due
+
+    def _is_idle_with_much_log(self, segment: SegmentStore) -> bool:
+        size, now_s = segment.memory.size_bytes, self._host.clock.monotonic()
+        before, since_s = self._size_since.get(segment, (0, now_s))
+        if abs(size - before) > _IDLE_GROWTH_BYTES:
+            self._size_since[segment] = size, now_s
+            return False
+        return size >= _IDLE_FLUSH_BYTES and now_s - since_s >= _IDLE_S
+
+    def release_log(self) -> None:
+        """Remove the hot log files whose frames are all in layers."""
+        try:
+            self._host.log.release(self.released_lsn)
+        except OSError as error:
+            self._host.fail_all(error)
+
+    def released_lsn(self, key: SegmentKey) -> Lsn:
+        """Return the LSN up to which the segment no longer needs the hot log."""
+        segment = self._host.segments.get(key)
+        return segment.released_lsn if segment is not None else Lsn(2**63)

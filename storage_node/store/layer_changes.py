@@ -1,0 +1,195 @@
+"""Changes the layers of a segment, other than by a flush: for compaction, compression, forks, restores and repair.
+
+A change of a running segment holds the segment's lock, and writes the manifest before it removes a file.
+"""
+
+from collections.abc import AsyncIterable, Callable, Iterable, Mapping
+
+from runtime.uninterrupted import uninterruptible
+from storage_node.layers.compaction import Plan
+from storage_node.layers.coverage import Coverage, LayerInfo
+from storage_node.layers.layer_directory import LayerAttributes, OpenLayers
+from storage_node.layers.layer_file import LayerWriter
+from storage_node.layers.layer_map import SortedLog
+from storage_node.layers.remote import RemoteLayer
+from storage_node.segment.chain import Chain
+from storage_node.segment.condition import Condition, SegmentHealth
+from storage_node.segment.memory_table import MemoryTable
+from storage_node.store.segment_store import SegmentStore
+from volume.errors import CorruptPage, VolumeError
+from volume.ids import Lsn
+from volume.timeline import Timeline
+
+
+async def finish(segment: SegmentStore, done: Plan, image: LayerWriter | None) -> None:
+    """Complete a compaction plan: add its image or, without one, remove its inputs.
+    Do nothing if the inputs are already gone."""
+    async with segment.lock:
+        segment.check_not_dropped()
+        if not segment.layers.holds(done.inputs):
+            return
+        gone: list[str] = []
+        if image is not None:
+            await segment.layers.add(image)
+            segment.layer_lookups = 0
+        else:
+            gone = [info.name for info in done.inputs]
+            segment.layers.collect(gone, done.lsn_to, done.points)
+        await segment.save()
+        segment.layers.folder.retire(gone)
+
+
+async def replace_file(
+    segment: SegmentStore, old: LayerInfo, path: str, crc: int, fits: Callable[[], bool]
+) -> None:
+    """Durably replace a layer's file with a synced one of the same content, if `fits` is true under the segment's lock.
+
+    Raises CorruptPage, OSError.
+    """
+    async with segment.lock:
+        folder = segment.layers.folder
+        if segment.failed is not None or old not in segment.layers.layers or not fits():
+            return
+        name = folder.new_name(old.kind, old.lsn_from, old.lsn_to)
+        segment.disk.link(path, folder.path(name))
+        segment.layers.exchange(
+            old, await folder.open_copied({name: LayerAttributes(crc, *old.commit, old.emptied)})
+        )
+        await segment.save()
+        folder.retire([old.name])
+
+
+async def inherit(
+    segment: SegmentStore, source: SegmentStore, lsn: Lsn, end: Lsn, timeline: Timeline
+) -> None:
+    """Initialize the segment as a fork (forking.py) of the source at `lsn`, with the last record `end`.
+    Raises CorruptPage, OSError."""
+    needed = source.layers.seen_at(end, timeline)
+    for info in needed:
+        segment.layers.folder.link(source.layers.folder, info.name, info.name)
+    if len(needed) > len(segment.layers.remote):  # without files, the directory does not exist yet
+        await segment.disk.sync_folder(segment.folder)
+    if bad := await segment.layers.open(needed, retained_from=lsn):
+        source.fail(f"layers damaged: {', '.join(bad)}", SegmentHealth.CORRUPT)
+        raise CorruptPage(f"fork {source.id}: {source.failed}")
+    _begin_at(segment, lsn, end, timeline)
+
+
+async def link_image(
+    segment: SegmentStore, owner: SegmentStore, image: LayerInfo, fits: Callable[[], bool]
+) -> None:
+    """Durably link another segment's image, if `fits` is true under this segment's lock. Raises OSError."""
+    async with segment.lock:
+        if not fits():
+            return
+        name = segment.layers.folder.new_name(image.kind, image.lsn_from, image.lsn_to)
+        segment.layers.folder.link(owner.layers.folder, image.name, name)
+        try:
+            await segment.layers.add_linked(name, LayerAttributes(image.crc, *image.commit, image.emptied))
+        except CorruptPage as error:
+            owner.fail(f"layer damaged: {error}", SegmentHealth.CORRUPT, error)
+            return
+        segment.layer_lookups = 0
+        await segment.save()
+
+
+async def restore(
+    segment: SegmentStore,
+    base: Iterable[RemoteLayer],
+    log: AsyncIterable[SortedLog],
+    lsn: Lsn,
+    end: Lsn,
+    timeline: Timeline,
+) -> None:
+    """Initialize the segment from a backup (restoring.py) at `lsn`, with the last record `end`.
+    Raises ArchiveDamaged, OSError."""
+    await segment.layers.open_remote(base, retained_from=lsn)
+    async for portion in log:
+        await segment.layers.write_delta(*portion, timeline)
+    _begin_at(segment, lsn, end, timeline)
+
+
+def _begin_at(segment: SegmentStore, lsn: Lsn, end: Lsn, timeline: Timeline) -> None:
+    """Continue the chain after the record `end` of the layers, which hold another volume as of `lsn`."""
+    segment.chain = Chain(end, timeline.epoch, timeline, lsn)
+    segment.flushed_lsn = segment.layers.inherited_end = end
+
+
+async def take_fetched(segment: SegmentStore, name: str, path: str) -> None:
+    """Durably replace a remote layer with this file. Raises OSError, SegmentFailed."""
+    async with segment.lock:
+        segment.check_intact()
+        if name in segment.layers.remote:
+            await segment.layers.take_fetched(name, path)
+            await segment.save()
+
+
+@uninterruptible
+async def adopt(segment: SegmentStore, copied: Mapping[str, LayerAttributes], coverage: Coverage) -> bool:
+    """Replace the layers of a healthy segment with copied ones that are further ahead.
+
+    If the segment has caught up meanwhile, or has another timeline, remove the copies and return False.
+    """
+    async with segment.lock:
+        try:
+            segment.check()
+        except VolumeError:
+            segment.layers.folder.discard(copied)
+            raise
+        chain = segment.chain
+        if coverage.complete <= chain.scl or coverage.timeline.epoch != chain.timeline.epoch:
+            segment.layers.folder.retire(copied)
+            return False
+        opened = await segment.layers.folder.open_copied(copied)
+        gone = await _replace_layers(segment, opened, coverage)
+        if coverage.complete > chain.scl:
+            segment.memory = MemoryTable(chain.jump(coverage.complete))
+        segment.layers.folder.retire(gone)
+        return True
+
+
+@uninterruptible
+async def repair(segment: SegmentStore, copied: Mapping[str, LayerAttributes], coverage: Coverage) -> bool:
+    """Replace the layers of a corrupt segment with copied ones.
+
+    The segment keeps the log above them, so its SCL does not fall below the log that it has acknowledged. If the copies
+    end too early, or belong to an older timeline, remove them and return False.
+    """
+    async with segment.lock:
+        chain, complete, timeline = segment.chain, coverage.complete, coverage.timeline
+        if (
+            segment.condition.health is not SegmentHealth.CORRUPT
+            or timeline.epoch < chain.timeline.epoch
+            or not coverage.covers(segment.flushed_lsn)
+        ):
+            segment.layers.folder.retire(copied)
+            return False
+        opened = await segment.layers.folder.open_copied(copied)
+        memory = segment.memory.clipped(timeline, above=complete)
+        if timeline.epoch > chain.timeline.epoch:
+            chain.install(timeline, memory.last_lsn or complete)
+            chain.on_synced(complete)
+        elif complete > chain.scl:
+            memory = MemoryTable(chain.jump(complete))
+        # Below the peer's VDL, its layers may be images, which have no log that this segment could report.
+        chain.learn_vdl(coverage.known_vdl)
+        segment.memory = memory
+        gone = await _replace_layers(segment, opened, coverage)
+        if segment.condition.may_become(SegmentHealth.HEALTHY):  # no worse failure has occurred meanwhile
+            segment.condition = Condition()
+        segment.layers.folder.retire(gone)
+        return segment.failed is None
+
+
+async def _replace_layers(segment: SegmentStore, opened: OpenLayers, coverage: Coverage) -> list[str]:
+    """Durably replace the layers, and return the names of the old ones. Raises SegmentFailed.
+
+    Their log may be acknowledged only afterwards: until the manifest lists the new layers, a crash would lose it.
+    """
+    layers = segment.layers
+    gone = [*layers.replace(opened), *(info.name for info in segment.missing)]
+    segment.missing = ()
+    segment.flushed_lsn, layers.inherited_end = coverage.complete, coverage.inherited_end
+    layers.retained_from, layers.kept_points = coverage.retained_from, coverage.kept_points
+    await segment.save()
+    return gone
