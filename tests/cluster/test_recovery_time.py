@@ -88,6 +88,6 @@ def test_a_clone_prefetches_for_its_replay_and_has_every_change(cluster: Cluster
     assert cluster.damage("copy") == []
     (instance,) = cluster.instances_of("copy")
     found = wait_until(
-        lambda: re.search(r'"blocks": (\d+), "event": "recovery.prefetched"', cluster.logs()[instance])
+        lambda: re.search(r'"event": "recovery.prefetched".*"blocks": (\d+)', cluster.logs()[instance])
     )
     assert int(found[1]) >= 500
