@@ -88,7 +88,7 @@ def test_a_stop_and_a_ttl_survive_a_restart_of_the_control_plane(cluster):
         connection.execute("CREATE UNLOGGED TABLE plane_u AS SELECT 8 AS n")  # a crash would empty it
     cluster.must("stop-cluster", "plane-b")
     assert pids.search(cluster.folder, "plane-b-db1") is None
-    assert "start-cluster plane-b" in cluster.run("sql", "--cluster", "plane-b", "SELECT 1").stderr
+    assert "clusters start plane-b" in cluster.run("sql", "--cluster", "plane-b", "SELECT 1").stderr
     control_port.ask(pb.MakeClusterRequest(name="plane-c", source="plane-b", ttl_s=7200))
 
     cluster.kill("control")

@@ -85,7 +85,7 @@ def test_regions_with_different_cas_switch_over(tmp_path):
         )
         west.must("region-token", "east", stdin=token)
         assert create_deployment(west) == password
-        wait_until(lambda: "region-token west" in east.must("regions", "--json"), "the hint", 60)
+        wait_until(lambda: "regions token west" in east.must("regions", "--json"), "the hint", 60)
         east.must("region-token", "west", stdin=_token(west))
         wait_until(lambda: _has_met(east) and _has_met(west), "the regions to meet", 60)
         with connect([east], password) as connection:

@@ -42,7 +42,7 @@ def test_machines_join_with_the_key_and_change_it_one_by_one(tmp_path) -> None:
         )
 
         b.must("change-key", "--master-key-file", str(new))
-        wait_until(lambda: "change-key" in a.must("status"), "a warning about different keys")
+        wait_until(lambda: "rotate-key" in a.must("status"), "a warning about different keys")
         c.must("change-key", "--master-key-file", str(new))
         wait_until(
             lambda: len(a.status()["metadata"]["members"]) == 3, "three control planes", interval_s=2.0
