@@ -61,18 +61,23 @@ def run_round(cluster: Cluster, ledger: Ledger, rng: random.Random, kind: str = 
     cluster.until(under_load)
     victims = _victims(cluster, kind, rng)
     time.sleep(rng.uniform(*_LOAD_S))
-    writer = cluster.status()["writer"] if kind == "twice" else ""
+    epoch = _epoch(cluster) if kind == "twice" else 0
     cluster.kill_at_once(victims())
-    if writer:
-        _kill_successor(cluster, writer, rng)
+    if epoch:
+        _kill_successor(cluster, epoch, rng)
     for client in clients:
         client.wait_until_cut_off()
     start(cluster)
     return ledger.verify()
 
 
-def _kill_successor(cluster: Cluster, writer: str, rng: random.Random) -> None:
-    wait_until(lambda: cluster.status()["writer"] != writer, "another writer", _DEADLINE_S, 0.01)
+def _epoch(cluster: Cluster) -> int:
+    return int(cluster.status()["epoch"])
+
+
+def _kill_successor(cluster: Cluster, epoch: int, rng: random.Random) -> None:
+    """After several failures in a row, the control plane backs off, and the same instance may be the next writer."""
+    wait_until(lambda: _epoch(cluster) > epoch, "the next writer", _DEADLINE_S, 0.01)
     victims = _victims(cluster, "instance", rng)
     time.sleep(rng.uniform(*_START_S))
     cluster.kill_at_once(victims())
