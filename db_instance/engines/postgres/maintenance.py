@@ -42,10 +42,10 @@ class Maintenance:
         self._server.restrictions.close()
         if new_icu:
             await connection.execute("SELECT pg_reload_conf()")
-        self._server.run_beside(self._watch_indexes())
-        self._server.run_beside(complete_statistics(self._data, self._sessions, self._clock))
+        self._server.run_in_background(self._watch_indexes())
+        self._server.run_in_background(complete_statistics(self._data, self._sessions, self._clock))
         if (await self._data.read(INSTALLED)).strip() != EDITION.encode():
-            self._server.run_beside(self._install_functions())
+            self._server.run_in_background(self._install_functions())
 
     async def _install_functions(self) -> None:
         while True:

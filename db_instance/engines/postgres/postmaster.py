@@ -73,7 +73,7 @@ class Postmaster:
         """Return a monitor with a session of its own, which is closed when the server exits."""
         return self.on_exit.enter_context(closing(Monitor(self.sessions, self.clock)))
 
-    def run_beside(self, work: Coroutine[Any, Any, None]) -> None:
+    def run_in_background(self, work: Coroutine[Any, Any, None]) -> None:
         """Run this in a task until the server exits."""
         self.on_exit.callback(asyncio.create_task(work).cancel)
 
@@ -109,9 +109,9 @@ class Postmaster:
         self._process = await self.sandbox.launch_server(f"exec {server}", folders, env.admission, folder)
         self.shipping.server_runs = True
         self._process.ended.add_done_callback(self._on_ended)
-        self.run_beside(self.sandbox.limit_log(self.clock))
+        self.run_in_background(self.sandbox.limit_log(self.clock))
         if env.identity is not None:
-            self.run_beside(env.identity.keep_written(folder.write, self._reload))
+            self.run_in_background(env.identity.keep_written(folder.write, self._reload))
 
     async def _reload(self) -> None:
         while not self.ended.done() and await self.data.status() not in ("ready", "standby"):

@@ -79,7 +79,7 @@ class Primary:
             self._server.settings = copies.inherited(chosen)
         is_new_copy = bool(self._takeover.new_owner)
         if prefetch := self._server.env.prefetch:
-            self._server.run_beside(self._prefetch(prefetch))
+            self._server.run_in_background(self._prefetch(prefetch))
         if not is_new_copy and (
             not histories_used or newest_timeline(await self._server.control()) > histories_used
         ):
@@ -147,7 +147,7 @@ class Primary:
         await self._server.until("standby")
         await self._data.ask_for_promotion()
         self._server.signal(signal.SIGUSR1)
-        self._server.run_beside(self._checkpoint_when_ready())
+        self._server.run_in_background(self._checkpoint_when_ready())
 
     async def _checkpoint_when_ready(self) -> None:
         """Write the first checkpoint after a promotion. Until then, a restart replays old WAL, and no reader can start."""

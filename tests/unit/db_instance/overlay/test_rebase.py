@@ -155,10 +155,10 @@ def test_a_reader_reads_what_it_has_replayed_and_its_overlay_shrinks(tmp_path, s
         reader = _Reader(VolumeFiles(overlay, clock, LocalPages(tmp_path), FILE_NAMES), rng)
         await reader.open()
         reader.position, reader.versions = len(log), {name: [*it] for name, it in writer.versions.items()}
-        upkeep = map(
+        background = map(
             asyncio.create_task, (reader.files.run(), discard_free_pages(overlay, reader.files, clock))
         )
-        upkeep = list(upkeep)
+        background = list(background)
 
         async def catch_up():
             while reader.position < len(log):
@@ -193,7 +193,7 @@ def test_a_reader_reads_what_it_has_replayed_and_its_overlay_shrinks(tmp_path, s
         shared = sum(len(blocks) for name, blocks in reader.versions.items() if name != _NAMES[-1])
         own = len(reader.versions.get(_NAMES[-1], ()))
         assert size_bytes < (own + shared // 2) * _BLOCK + 20 * PAGE
-        await cancel_and_wait(*upkeep)
+        await cancel_and_wait(*background)
         await overlay.snapshot.close()
         overlay.close()
 
