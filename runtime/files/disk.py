@@ -132,7 +132,7 @@ class Disk(Protocol):
     def free_bytes(self) -> int: ...
 
 
-QUICK_SYNC_S: Final = 0.004
+QUICK_SYNC_S: Final = 0.008
 """If syncs take less than this on average, they run on the event loop's thread, which costs the least CPU. Page reads
 wait meanwhile. On a busy machine, most of a sync's latency is the wait for a CPU."""
 

@@ -172,5 +172,6 @@ static inline bool wait_for_input(Loop *loop, long long until_us, long long yiel
     Py_BEGIN_ALLOW_THREADS
     ready = poll(loop->lent, (nfds_t)loop->count + 1, (int)((left_us + 999) / 1000));
     Py_END_ALLOW_THREADS
+    if (!ready && !yields) return wait_for_input(loop, until_us, 0);
     return ready > 0 && !loop->lent[loop->count].revents;
 }

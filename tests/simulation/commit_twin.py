@@ -188,6 +188,7 @@ class CommitTwin:
         self._clock = clock
         self.last_lsn = end.last_lsn
         self._next_lsn, self._vdl, self._stamp = end.next_lsn, end.vdl, end.stamp
+        self._follows_others = end.vdl < end.last_lsn
         self._scls = [0] * len(nodes)
         self._frames: list[bytes] = []
         self._commit_times: list[float] = []
@@ -283,7 +284,7 @@ class CommitTwin:
         windows = list(self._windows.values())
         windows = windows[: windows.index(last) + 1]
         if not (pages := [page for window in windows for page in window.pages_to_commit()]):
-            return Outcome.DONE
+            return Outcome.REFUSED if self._follows_others and not self._is_waiting() else Outcome.DONE
         is_full = sum(map(len, self._frames)) >= self._grant.log_bytes_max
         if self._is_waiting() or len(pages) > self._grant.commit_pages_max or is_full:
             return Outcome.REFUSED
@@ -336,5 +337,5 @@ class CommitTwin:
             self._answer(self.waiting_sync, b"")
             self.waiting_sync = 0
         if self._is_waiting():
-            self._vdl = self.last_lsn
+            self._vdl, self.goes_on = self.last_lsn, not self._follows_others
             self._commit_times.append(self._clock.monotonic() - self._sent_s)

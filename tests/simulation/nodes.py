@@ -170,8 +170,8 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "LSN_ALLOCATION_LIMIT": _LSN_ALLOCATION_LIMIT,
         "_UNACKNOWLEDGED_BYTES_MAX": 40_000,
     },
-    volume_client.writing.thrifty_quorum: {"HEDGE_S": _HEDGE_S},
-    volume_client.writing.fast_log: {"HEDGE_S": _HEDGE_S, "QUICK_COMMIT_S": 1000.0},
+    volume_client.writing.thrifty_quorum: {"HEDGE_S": _HEDGE_S, "_HEDGE_S_MAX": _HEDGE_S},
+    volume_client.writing.fast_log: {"QUICK_COMMIT_S": 1000.0},
     volume_client.writing.bulk_pace: {"_SLOW_QUEUE_BYTES": 20_000},
     volume_client.writing.send_queue: {
         "APPEND_MESSAGE_BYTES_MAX": 8_000,

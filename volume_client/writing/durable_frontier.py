@@ -69,6 +69,12 @@ class DurableFrontier:
         self.last_sent = commit.lsn
         self._commits.append(commit)
 
+    def sent_end(self, group: GroupId) -> Lsn | None:
+        """Return the group's last record that was sent; None if a commit in flight changes another group."""
+        if any(other != group for commit in self._commits for other, _ in commit.ends):
+            return None
+        return self.last_sent if self._commits else self.durable_end[group]
+
     def on_acknowledged(self, group: GroupId, node: str, scl: Lsn) -> bool:
         """Record one acknowledgement. Return True if it has advanced the VDL. Late and duplicate ones have no effect."""
         seen = self.scl[group]

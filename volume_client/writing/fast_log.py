@@ -18,20 +18,20 @@ from volume_client.writing.log_writer import LogWriter
 from volume_client.writing.node_client import NodeClient
 from volume_client.writing.redo import Redo
 from volume_client.writing.send_queue import Batch
-from volume_client.writing.thrifty_quorum import HEDGE_S, ThriftyQuorum
+from volume_client.writing.thrifty_quorum import ThriftyQuorum
 
 events = get_logger("volume_client.writing.fast_log")
 
-_BLOCKING_S: Final = 0.004
-"""A run blocks the event loop for at most this long for a commit."""
-
-QUICK_COMMIT_S: Final = 0.008
-"""With slower commits, most runs would leave them to the general path. A busy machine needs half of this, mostly to wait
+QUICK_COMMIT_S: Final = 0.02
+"""With slower commits, runs would block the event loop for too long. A busy machine needs up to half of this, mostly to wait
 for a CPU, and would need more on the general path."""
 
 
 class LogEnd(NamedTuple):
-    """The position at which the next commit continues the log of one group. All earlier commits are durable."""
+    """The position at which the next commit continues the log of one group.
+
+    Commits in flight lie in this group, so they are durable when the next one is.
+    """
 
     volume: VolumeId
     epoch: Epoch
@@ -103,10 +103,8 @@ class FastLog:
     @property
     def is_open(self) -> bool:
         """False if `grant` would refuse any group."""
-        frontier = self._log.frontier
-        return self._log.mean_commit_s < QUICK_COMMIT_S and (
-            self._quorum.is_thrifty and frontier.vdl == frontier.last_sent and not self._lifetime.ended.done()
-        )
+        is_quick = self._log.mean_commit_s < QUICK_COMMIT_S
+        return is_quick and self._quorum.is_thrifty and not self._lifetime.ended.done()
 
     def group_of(self, page: int) -> GroupId:
         return GroupId((page - 1) // self._opened.layout.pages_per_group)
@@ -117,21 +115,16 @@ class FastLog:
         if not self.is_open or not clients or len(streams) < len(clients):
             return None
         layout, clock, frontier = self._opened.layout, self._opened.commit_clock, self._log.frontier
+        if (last_lsn := frontier.sent_end(group)) is None:
+            return None
         stamp = next_stamp(self._redo.last_stamp, int(1e6 * clock.now()))
         end = LogEnd(
-            *(
-                layout.volume,
-                layout.epoch,
-                group,
-                self._log.next_lsn,
-                frontier.durable_end[group],
-                frontier.vdl,
-            ),
+            *(layout.volume, layout.epoch, group, self._log.next_lsn, last_lsn, frontier.vdl),
             *(stamp, make_stamp(period_of(stamp), 0) + int(1e6 * clock.correction_s)),
             min(len(frontier.groups) * layout.pages_per_group, STAMP_PAGES_MAX),
             page_base(group, layout.pages_per_group),
         )
-        return LogGrant(end, clients, streams, HEDGE_S, _BLOCKING_S)
+        return LogGrant(end, clients, streams, self._quorum.hedge_s, self._quorum.hedge_s / 2)
 
     def book(self, grant: LogGrant, report: LogReport) -> None:
         group = grant.end.group

@@ -2,7 +2,7 @@
 
 A commit first goes to all six nodes. The four that acknowledge it first receive the next commits immediately, and the
 others receive them every BATCH_S. The four are chosen again after a second, after an idle period, and when a
-commit is not durable within HEDGE_S. An isolated commit therefore reaches every node immediately, and a slow node is
+commit is not durable in time. An isolated commit therefore reaches every node immediately, and a slow node is
 soon replaced among the four.
 """
 
@@ -18,9 +18,12 @@ from volume_client.writing.node_client import NodeClient
 from volume_client.writing.send_queue import Batch
 
 HEDGE_S: Final = 0.01
-"""On a busy machine, healthy nodes often need 5 ms. Each needless hedge costs CPU, which makes more commits late."""
+_HEDGE_S_MAX: Final = 0.04
+_HEDGE_FACTOR: Final = 6
+"""A commit is late after this many times the mean latency, within those limits. On a busy machine, healthy nodes often wait
+for a CPU. Each needless hedge costs CPU, which makes more commits late."""
 
-_BATCHES_PER_CHOICE: Final = 20
+_BATCHES_PER_CHOICE: Final = 10
 """A choice costs one commit on the general path, on six nodes."""
 
 _SMALL_BYTES_MAX: Final = 64 * KIB
@@ -32,6 +35,7 @@ class ThriftyQuorum:
 
     def __init__(self, clients: Mapping[str, NodeClient], log: LogWriter) -> None:
         self.hedges = 0
+        self.hedge_s = HEDGE_S
         self._clients = clients
         self._log = log
         self._loop = asyncio.get_running_loop()
@@ -72,6 +76,8 @@ class ThriftyQuorum:
     def on_progress(self) -> None:
         """Handle an advance of the VDL: choose the four nodes where that is due, and restart the hedge timer."""
         frontier = self._log.frontier
+        if not self._chosen:
+            self.hedge_s = min(max(HEDGE_S, _HEDGE_FACTOR * self._log.mean_commit_s), _HEDGE_S_MAX)
         for group in self._choosing:
             if not frontier.groups[group].is_changing:
                 scls = frontier.scl[group]
@@ -108,7 +114,7 @@ class ThriftyQuorum:
 
     def _watch_oldest_commit(self) -> None:
         if self._hedge_timer is None and (waited_s := self._log.oldest_wait_s) is not None:
-            self._hedge_timer = self._loop.call_later(HEDGE_S - waited_s, self._hedge)
+            self._hedge_timer = self._loop.call_later(self.hedge_s - waited_s, self._hedge)
 
     def _hedge(self) -> None:
         self.hedges += 1

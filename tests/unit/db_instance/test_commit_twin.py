@@ -133,7 +133,7 @@ def _case(seed: int) -> Case:
     last_lsn = 1000 + any_number(rng, 62)
     end = LogEnd(
         *(any_number(rng, 64), any_number(rng, 64), any_number(rng, 32), last_lsn + rng.choice([1, 9])),
-        *(last_lsn, rng.choice([0, last_lsn]), _END.stamp, 0, any_number(rng, 32)),
+        *(last_lsn, rng.choice([0, last_lsn, last_lsn, last_lsn]), _END.stamp, 0, any_number(rng, 32)),
     )
     grant = CommitGrant(
         *(
