@@ -15,7 +15,7 @@ from typing import Final
 from runtime.clock import LONG_IDLE_TICK_S, until_tick
 from runtime.logs import get_logger
 from storage_node.compaction.compressor import Compressor
-from storage_node.compaction.pace import OVERLOAD_DELTAS, PAUSE_S, STEADY_DELTAS, sleep_after
+from storage_node.compaction.pace import OVERLOAD_DELTAS, PAUSE_S, SLICE_S, STEADY_DELTAS, sleep_after
 from storage_node.compaction.sharing import LayerSharing
 from storage_node.layers.compaction import BULK_PER_DELTA, Exemptions, Plan
 from storage_node.layers.image_writing import write_image
@@ -26,7 +26,7 @@ from storage_node.store.leases import Leases
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
 from volume.ids import LSN_ZERO, VolumeId
-from volume.limits import MIB, RESERVE_BYTES
+from volume.limits import BATCH_S, MIB, RESERVE_BYTES
 from volume.quorum import COPIES
 
 events = get_logger("storage_node.compactor")
@@ -35,9 +35,11 @@ _TICK_S: Final = 0.1
 _IDLE_TICK_S: Final = 1.0
 """The polling interval: while there is work, and while there is none."""
 
-_SLICE_S: Final = 0.001
 _SLICE_STEPS: Final = 16
-"""A slice of work ends after this time or this many steps, whichever comes first."""
+"""A slice of work ends after SLICE_S or this many steps, whichever comes first."""
+
+_BUSY_BATCHES_PER_S: Final = 0.5 / BATCH_S
+"""Compaction gives way to log that arrives at this rate. Under load, even a node outside the thrifty quorum gets more."""
 
 _CALM_S: Final = 30.0
 """A few deltas are compacted once no new delta was flushed for this long. Until then, CPU and disk are left to commits."""
@@ -80,8 +82,10 @@ class Compactor:
         self._opening_until_s = 0.0
         self._slice_began_s = 0.0
         self._slice_steps = 0
-        self._seen = 0, 0
-        """The node's counts of batches and pages served when the current slice began."""
+        self._pages_read = 0
+        """The node's count of pages served when the last sleep began. It serves none during a slice."""
+        self._batches, self._is_log_busy = 0, False
+        """As of the last survey: the node's count of batches, and whether many had arrived."""
         self._backlogs: dict[VolumeId, int] = {}
         """While there is work: the largest backlog of each volume that still receives deltas."""
         self._surveyed_s = -inf
@@ -247,31 +251,32 @@ class Compactor:
     async def _pace(self) -> None:
         """Count a step of work, and sleep if the slice is used up."""
         self._slice_steps += 1
-        if self._slice_steps >= _SLICE_STEPS or self._worked_s >= _SLICE_S:
+        if self._slice_steps >= _SLICE_STEPS or self._worked_s >= SLICE_S:
             await self._sleep()
 
     async def _sleep(self) -> None:
         """Sleep, so that the node can serve requests. Any backlog shortens that, because its step waits for this one."""
-        host, (batches, pages) = self._host, self._seen
+        self._survey()
+        pages_before, self._pages_read = self._pages_read, self._host.pages_read
         sleep_s = sleep_after(
             self._worked_s,
-            log_came=host.batches != batches,
-            pages_read=host.pages_read - pages,
-            backlog=self._largest_backlog(),
+            log_came=self._is_log_busy,
+            pages_read=self._pages_read - pages_before,
+            backlog=max(self._backlogs.values(), default=0),
         )
         await asyncio.sleep(max(sleep_s, self._opening_until_s - self._clock.monotonic()))
         self._begin_slice()
 
-    def _largest_backlog(self) -> int:
+    def _survey(self) -> None:
         if (now_s := self._clock.monotonic()) >= self._surveyed_s + _SURVEY_S:
+            batches_per_s = (self._host.batches - self._batches) / (now_s - self._surveyed_s)
+            self._batches, self._is_log_busy = self._host.batches, batches_per_s >= _BUSY_BATCHES_PER_S
             self._surveyed_s, self._backlogs = now_s, {}
             for segment in self._host.segments.values():
                 if segment.failed is None and not self._is_calm(segment) and not segment.layers.remote:
                     known = self._backlogs.get(segment.volume, 0)
                     self._backlogs[segment.volume] = max(known, backlog_of(segment))
-        return max(self._backlogs.values(), default=0)
 
     def _begin_slice(self) -> None:
-        self._seen = self._host.batches, self._host.pages_read
         self._slice_began_s = self._clock.monotonic()
         self._slice_steps = 0

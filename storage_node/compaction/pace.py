@@ -18,6 +18,10 @@ OVERLOAD_DELTAS: Final = 192
 
 assert _STEADY_SHARE * 2 ** ((OVERLOAD_DELTAS - STEADY_DELTAS) / _DOUBLING_DELTAS) >= 1
 
+SLICE_S: Final = 0.001
+_SLICES_MAX: Final = 5
+"""Compaction works for one slice at a time. A step that takes longer counts as up to this many."""
+
 PAUSE_S: Final = 0.03
 """The sleep after a slice while pages are read: compaction uses a thirtieth of a core. Six nodes may share one machine."""
 
@@ -48,8 +52,9 @@ def sleep_after(worked_s: float, *, log_came: bool, pages_read: int, backlog: in
 def _giving_way_s(worked_s: float, log_came: bool, pages_read: int) -> float:
     if pages_read > _MANY_PAGES:
         return max(PAUSE_S, _READS_FACTOR * worked_s)
+    slices = min(max(1.0, worked_s / SLICE_S), _SLICES_MAX)
     if pages_read:
-        return PAUSE_S
+        return slices * PAUSE_S
     if log_came:
-        return _COMMIT_PAUSE_S
+        return slices * _COMMIT_PAUSE_S
     return min(PAUSE_S, _QUIET_FACTOR * worked_s)
