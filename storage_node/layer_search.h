@@ -39,6 +39,7 @@ typedef struct {
 typedef struct {
     int blobs;
     PyObject *holes, *index_block, *note_hole, *read;
+    PyObject *filters; /* from LayerReader.filtered_handle, or NULL */
     Input sparse;
 } Layer;
 
@@ -202,18 +203,41 @@ static bool find_entry(Search *search, const Layer *layer, Input entries, size_t
     return result != NULL;
 }
 
+/* The Bloom filter of an index block has one hash function, and is built when the block is first read. Its last byte says so. */
+enum { FILTER_BYTES = 256, FILTER_BITS = 2039 };
+
+static u8 *filter_of(const Layer *layer, size_t number) {
+    bool has = layer->filters && layer->blobs == BLOBS_RECORDS && number < (size_t)PyByteArray_Size(layer->filters) / FILTER_BYTES;
+    return has ? (u8 *)PyByteArray_AsString(layer->filters) + number * FILTER_BYTES : NULL;
+}
+
+static bool excludes(const u8 *filter, u32 page) {
+    u32 bit = page % FILTER_BITS;
+    return filter && filter[FILTER_BYTES - 1] && !(filter[bit / 8] >> bit % 8 & 1);
+}
+
+static void build_filter(u8 *filter, Input entries) {
+    if (!filter || filter[FILTER_BYTES - 1]) return;
+    for (const u8 *entry; (entry = take(&entries, ENTRY_BYTES));) {
+        u32 bit = get32(entry) % FILTER_BITS;
+        filter[bit / 8] |= (u8)(1 << bit % 8);
+    }
+    filter[FILTER_BYTES - 1] = 1;
+}
+
 static bool find_entries(Search *search, const Layer *layer, Entry *found, int *count) {
     const Pages *wanted = &search->wanted;
     for (int i = 0; i < wanted->count;) {
         size_t after = count_up_to(layer->sparse, 4, key_of(layer->blobs, wanted->numbers[i]));
         u64 end = after < layer->sparse.left / 4 ? get32(layer->sparse.at + 4 * after) : 1ULL << 32;
-        if (!after) {
+        if (!after || excludes(filter_of(layer, after - 1), wanted->numbers[i])) {
             i++;
             continue;
         }
         PyObject *bytes = PyObject_CallFunction(layer->index_block, "n", (Py_ssize_t)after - 1);
         Input entries = {NULL, 0};
         bool is_ok = bytes && open_input(bytes, &entries);
+        if (is_ok) build_filter(filter_of(layer, after - 1), entries);
         do is_ok = is_ok && find_entry(search, layer, entries, after - 1, wanted->numbers[i], found, count);
         while (++i < wanted->count && key_of(layer->blobs, wanted->numbers[i]) < end);
         Py_XDECREF(bytes);
@@ -229,7 +253,7 @@ static bool look_in(Search *search, PyObject *handle) {
     int is_near = layer.holes ? may_have(layer.holes, key_of(BLOBS_BLOCKS, wanted->numbers[0]), wanted->numbers[wanted->count - 1]) : -1;
     if (is_near <= 0) return is_near == 0;
     PyObject *sparse;
-    if (!PyArg_ParseTuple(handle, "OiSOOO", &layer.holes, &layer.blobs, &sparse, &layer.index_block, &layer.note_hole, &layer.read) ||
+    if (!PyArg_ParseTuple(handle, "OiSOOO|Y", &layer.holes, &layer.blobs, &sparse, &layer.index_block, &layer.note_hole, &layer.read, &layer.filters) ||
         !open_input(sparse, &layer.sparse) || layer.blobs == BLOBS_UNKNOWN)
         return false;
     Entry entries[READ_PAGES_MAX];

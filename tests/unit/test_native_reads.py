@@ -134,11 +134,14 @@ class Read:
     def by_twin(self) -> bytes:
         return pages_message(7, self._search(self.pages).packed(), self.pages).SerializeToString()
 
-    def natively(self, change: Callable[[LayerReader], object] = lambda reader: reader) -> bytes | None:
+    def natively(self, change: Callable[[LayerReader], object] | None = None) -> bytes | None:
         known = self._search(self.pages[3:4]).packed_singly(self.pages[3:4]).singles if self.lsn % 2 else {}
         in_memory = known, self._newer([page for page in self.pages if page not in known])
         timeline = self.segment.log.timeline
-        layers = [change(reader).search_handle for reader in self.segment.readers_at(self.lsn)]
+        if change:
+            layers = [change(reader).search_handle for reader in self.segment.readers_at(self.lsn)]
+        else:
+            layers = self.segment.layers.search_handles(self.lsn, timeline)
         return native_search.search_natively(
             7, self.pages, in_memory, layers, self.lsn, timeline, self._singly
         )
@@ -300,7 +303,7 @@ def test_the_handles_follow_the_lsn_and_new_layers() -> None:
     for _ in range(2):
         for lsn in (log.chain[0].lsn, log.lsn, log.lsn):
             expected = [reader.search_handle for reader in segment.readers_at(lsn)]
-            assert layers.search_handles(lsn, log.timeline) == expected
+            assert [each[:6] for each in layers.search_handles(lsn, log.timeline)] == expected
         record = encode_record(log.write(100, cpl=True))
         run(layers.write_delta({100: [record]}, layers.complete_lsn, log.lsn, log.timeline))
 
@@ -332,3 +335,16 @@ def test_both_ways_of_writing_pieces_give_the_same_file(
         with pytest.raises(OSError, match="Invalid argument"):
             write_buffered(file.fileno(), [(-1, b"g")])
     assert (tmp_path / "pages").read_bytes() == b"\0de\0\0afc"
+
+
+def test_a_bloom_filter_saves_the_index_block_of_a_delta_without_the_page():
+    log, layers = GroupLog(), LayerMap(SimDisk(random.Random(1)), "segment")
+    records = {page: [encode_record(log.write(page))] for page in (1, 3)}
+    run(layers.write_delta(records, 0, log.lsn, log.timeline))
+    segment, loads = SimpleNamespace(log=log, layers=layers, memory={}), []
+    for page in (2, 2, 3):
+        layer_file._searched_block.cache_clear()
+        read = Read(segment, [page], log.lsn)
+        assert unpacked_by_twin(read.natively(), [page]) == read.expected()
+        loads.append(layer_file._searched_block.cache_info().misses)
+    assert loads == [1, 0, 1]
