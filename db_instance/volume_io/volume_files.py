@@ -231,7 +231,8 @@ class VolumeFiles:
 
     def fill_local_cache(self, ino: int, offset: int, size: int) -> None:
         """Begin to fetch a part of a file, if the local cache has free slots for it."""
-        self._runs.fill_local_cache(_attempt(self.tree.runs_in, (ino, offset, size)) or [])
+        if (local := self._runs.local) and not local.is_nearly_full:
+            self._runs.fill_local_cache(_attempt(self.tree.runs_in, (ino, offset, size)) or [])
 
     async def read_file(self, path: str) -> bytes | None:
         """Return the whole content of a small file; None if it does not exist."""
