@@ -84,8 +84,10 @@ class Compactor:
         self._slice_steps = 0
         self._pages_read = 0
         """The node's count of pages served when the last sleep began. It serves none during a slice."""
-        self._batches, self._is_log_busy = 0, False
-        """As of the last survey: the node's count of batches, and whether many had arrived."""
+        self._batches = 0
+        """The node's count of batches at the last survey."""
+        self._gives_way_to_log = False
+        """True if many batches had arrived by then, unless compaction must free disk space."""
         self._backlogs: dict[VolumeId, int] = {}
         """While there is work: the largest backlog of each volume that still receives deltas."""
         self._surveyed_s = -inf
@@ -260,7 +262,7 @@ class Compactor:
         pages_before, self._pages_read = self._pages_read, self._host.pages_read
         sleep_s = sleep_after(
             self._worked_s,
-            log_came=self._is_log_busy,
+            log_came=self._gives_way_to_log,
             pages_read=self._pages_read - pages_before,
             backlog=max(self._backlogs.values(), default=0),
         )
@@ -270,7 +272,10 @@ class Compactor:
     def _survey(self) -> None:
         if (now_s := self._clock.monotonic()) >= self._surveyed_s + _SURVEY_S:
             batches_per_s = (self._host.batches - self._batches) / (now_s - self._surveyed_s)
-            self._batches, self._is_log_busy = self._host.batches, batches_per_s >= _BUSY_BATCHES_PER_S
+            self._batches = self._host.batches
+            self._gives_way_to_log = (
+                batches_per_s >= _BUSY_BATCHES_PER_S and self._host.free_bytes >= _HISTORY_BYTES
+            )
             self._surveyed_s, self._backlogs = now_s, {}
             for segment in self._host.segments.values():
                 if segment.failed is None and not self._is_calm(segment) and not segment.layers.remote:

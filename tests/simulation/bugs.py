@@ -584,6 +584,16 @@ def three_acknowledgements_counted_as_four() -> None:
     CommitTwin._awaited = lambda self: awaited(self) or None  # type: ignore[method-assign]
 
 
+def fast_path_overtakes_another_group() -> None:
+    """A run begins although a commit of another protection group is in flight."""
+    from volume_client.writing.durable_frontier import DurableFrontier
+
+    def sent_end(self: Any, group: Any) -> Any:
+        return max([self.durable_end[group], *(dict(each.ends).get(group, 0) for each in self._commits)])
+
+    DurableFrontier.sent_end = sent_end  # type: ignore[method-assign]
+
+
 def late_acknowledgement_triggers_no_hedge() -> None:
     from volume_client.writing.thrifty_quorum import ThriftyQuorum
 
@@ -710,6 +720,7 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     fast_path_acknowledges_before_the_sync,
     grant_outlives_a_promise,
     three_acknowledgements_counted_as_four,
+    fast_path_overtakes_another_group,
     late_acknowledgement_triggers_no_hedge,
     booking_forgets_the_page_cache,
     written_through_before_it_is_durable,

@@ -385,3 +385,12 @@ def test_an_invalid_window_is_refused(changes: dict[str, Any]) -> None:
 
 def test_no_memory_leaks() -> None:
     assert leaked_bytes(lambda seed: _observe(_case(seed), _in_c), range(100)) < 500
+
+
+@pytest.mark.parametrize("run", [_in_c, _in_twin])
+@pytest.mark.parametrize("has_changed", [False, True])
+def test_behind_commits_in_flight_a_sync_is_answered_only_after_a_commit_of_the_run(run, has_changed):
+    case = _one_commit(ZERO_PAGE, _NOISE[:PAGE] if has_changed else ZERO_PAGE, _END._replace(vdl=800))
+    seen = _observe(case, run)
+    assert (protocol.answer_header(3, 0) in seen["answers"]) == has_changed
+    assert seen["log"].vdl == (1001 if has_changed else 800)

@@ -2,7 +2,7 @@
 
 import random
 
-from db_instance.mount.read_ahead import AHEAD_BYTES_MAX, PART_BYTES, ReadAhead
+from db_instance.mount.read_ahead import AHEAD_BYTES_MAX, PART_BYTES, MissedParts, ReadAhead
 from volume.limits import KIB, MIB
 
 FILE = 7
@@ -60,3 +60,13 @@ def test_reads_by_key_in_a_small_table_are_not_a_scan() -> None:
     ahead, rng = ReadAhead(CACHE_BYTES), random.Random(1)
     places = rng.sample(range(0, 100 * MIB, 8 * KIB), 2000)
     assert not any(ahead.on_read(FILE, place, 8 * KIB, missed=True) for place in places)
+
+
+def test_a_part_is_fetched_at_its_first_miss_once_many_parts_of_its_file_have_missed_twice():
+    parts = MissedParts()
+    for offset in range(0, 32 * MIB, MIB):
+        assert parts.before_read(FILE, offset, 8 * KIB) is None
+        assert parts.on_miss(FILE, offset, 8 * KIB) is None
+        assert parts.on_miss(FILE, offset + 64 * KIB, 8 * KIB) == (offset, MIB)
+    assert parts.before_read(FILE, 50 * MIB + 8 * KIB, 8 * KIB) == (50 * MIB, MIB)
+    assert parts.before_read(FILE + 1, 0, 8 * KIB) is None

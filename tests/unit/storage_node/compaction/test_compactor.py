@@ -1,9 +1,13 @@
 """Compaction yields to log writes, more to many reads, and entirely to an instance that opens the volume."""
 
+import asyncio
+
 import pytest
 
+from proto import storage_pb2 as pb
 from storage_node.compaction.pace import sleep_after
 from storage_node.node import StorageNode
+from storage_node.rpc.server import StorageService
 from tests.simulation.sim_disk import SimDisk
 from tests.unit.storage_node.log_model import GroupLog
 from tests.unit.storage_node.reading import read
@@ -30,6 +34,36 @@ def test_compaction_sleeps_after_a_millisecond_of_work(
 ) -> None:
     rest_s = sleep_after(0.001, log_came=log_came, pages_read=pages_read, backlog=backlog)
     assert rest_s == pytest.approx(rest_ms / 1000)
+
+
+@pytest.mark.parametrize(("load", "sleep_ms"), [("none", 0), ("reads", 30), ("commits", 150)])
+def test_compaction_gives_way_to_requests_that_arrive_while_it_sleeps(load, sleep_ms):
+    """Time is virtual, so work takes none."""
+
+    async def work(disk, log, node):
+        segment, clock = await append_pages(node, log, [1], vdl=1), node.host.clock
+
+        async def serve():
+            while load != "none":
+                if load == "commits":
+                    await append_pages(node, log, [1])
+                else:
+                    StorageService(node)._read(
+                        pb.ReadPagesRequest(volume=segment.volume, page=[1], read_lsn=1)
+                    )
+                await clock.sleep(0.01)
+
+        serving = asyncio.create_task(serve())
+        await node.compactor._sleep()
+        await clock.sleep(2)
+        for _ in range(3):
+            began_s = clock.monotonic()
+            node.compactor._begin_slice()
+            await node.compactor._sleep()
+        serving.cancel()
+        assert clock.monotonic() - began_s == pytest.approx(sleep_ms / 1000, abs=1e-3)
+
+    with_node(work)
 
 
 def test_compaction_waits_while_an_instance_opens_the_volume() -> None:

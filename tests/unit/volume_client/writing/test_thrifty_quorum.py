@@ -81,3 +81,18 @@ def test_silent_nodes_among_the_four_delay_one_commit_by_the_hedge(silent: int) 
         await volume.close()
 
     in_world(work)
+
+
+def test_commits_that_are_all_slow_are_not_hedged():
+    async def work(world):
+        volume, hedges = await idle_volume(world), []
+        for disk in world.disks.values():
+            disk.faults.sync_s = (1.5 * HEDGE_S, 1.5 * HEDGE_S)
+        for _ in range(100):
+            await world.commit(volume)
+            hedges.append(volume._nodes.quorum.hedges)
+        assert hedges[-1] == hedges[20]
+        assert volume.fast_log.is_open
+        await volume.close()
+
+    in_world(work)
