@@ -36,7 +36,7 @@ from storage_node.store.volume_retention import VolumeRetention
 from volume.errors import CorruptRecord, InvalidRequest, SegmentFailed, StaleMembership
 from volume.frame import FrameHeader
 from volume.ids import Epoch, GroupId, Lsn, SegmentId, VolumeId
-from volume.limits import RESERVE_BYTES
+from volume.limits import MIB, RESERVE_BYTES
 from volume.quorum_set import QuorumSet
 
 events = get_logger("storage_node.node")
@@ -44,6 +44,10 @@ events = get_logger("storage_node.node")
 _TICK_S: Final = 0.1
 _IDLE_TICK_S: Final = 1.0
 """The housekeeping interval: while log arrives, and while none does."""
+
+_FAST_PATH_TICK_S: Final = 0.5
+_LITTLE_LOG_BYTES: Final = MIB
+"""Each tick ends a run of the fast path. So ticks are rarer while that is in use, and little log arrives between them."""
 
 
 class StorageNode:
@@ -66,6 +70,8 @@ class StorageNode:
         self.acks_sent = 0
         self.flusher = Flusher(host, rng)
         self.fast_path = FastAppend(host, self.flusher, run_append) if run_append else None
+        self._at_last_tick = 0, 0
+        """The counts of the fast path's batches, and of the hot log's bytes."""
         self.gossip = Gossip(host, transport, rng)
         self.scrub = Scrubber(host, self.flusher, self.gossip.copier, rng)
         self.leases = Leases(host)
@@ -260,12 +266,18 @@ class StorageNode:
 
     # Background
 
+    def _next_tick_s(self) -> float:
+        batches, size = self.fast_path.batches if self.fast_path else 0, self.host.log.bytes_appended
+        (batches_before, size_before), self._at_last_tick = self._at_last_tick, (batches, size)
+        is_light = batches > batches_before and size - size_before < _LITTLE_LOG_BYTES
+        return _FAST_PATH_TICK_S if is_light else _TICK_S
+
     async def _housekeeping(self) -> None:
         """Check the free space, sync log for which no sync was requested, and flush the segments that are due."""
         while True:
             was_idle = self.host.is_idle
             if await self.host.wait_for_log(until_tick(LONG_IDLE_TICK_S if was_idle else _IDLE_TICK_S)):
-                await asyncio.sleep(_TICK_S)
+                await asyncio.sleep(self._next_tick_s())
             if was_idle and (not self.host.is_idle or self.gossip.lacks_log()):
                 self.gossip.now()  # its next round may be far off
             self.host.lacks_room = self.host.free_bytes < RESERVE_BYTES

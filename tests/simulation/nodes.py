@@ -81,7 +81,7 @@ LEASE_S: Final = 0.6
 """An instance is idle without a lease, and a new instance starts after every few faults."""
 
 _SMALL: Final[dict[Any, dict[str, Any]]] = {
-    storage_node.node: {"_IDLE_TICK_S": 0.1},
+    storage_node.node: {"_IDLE_TICK_S": 0.1, "_FAST_PATH_TICK_S": 0.1},
     storage_node.store.flusher: {
         "_SEGMENT_FLUSH_BYTES": 12_000,
         "_NODE_FLUSH_BYTES": 40_000,
