@@ -19,7 +19,7 @@ _ROW_BYTES = 1_000
 """Enough for a layer, which is written at 16 MiB."""
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Its volume is large enough to have layers."""
     rng = random.Random(1)
@@ -32,14 +32,14 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield made
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def ledger(cluster: Cluster) -> Ledger:
     made = Ledger(cluster.connect)
     made.set_up()
     return made
 
 
-def test_the_segments_of_a_lost_node_are_rebuilt_on_a_spare(cluster: Cluster, ledger: Ledger) -> None:
+def test_a_lost_node_is_rebuilt_on_a_spare_that_a_scrub_repairs(cluster: Cluster, ledger: Ledger) -> None:
     with _under_load(cluster, ledger):
         holders, spare = _holders(cluster), f"s{max(int(id[1:]) for id in _health(cluster)) + 1}"
         assert f"Added storage node {spare} in az1" in cluster.must("add-node", "--az", "az1")
@@ -61,6 +61,7 @@ def test_the_segments_of_a_lost_node_are_rebuilt_on_a_spare(cluster: Cluster, le
     cluster.until(cluster.all_copies_are_alike)
     cluster.until(lambda: set(_health(cluster).values()) == {"ok"})
     cluster.until(lambda: not list(cluster.folder.data_dir("s1").glob("segments/*/manifest")))
+    _corrupt_and_scrub(cluster, ledger, spare)
 
 
 @pytest.mark.long
@@ -90,9 +91,8 @@ def test_a_node_is_drained_and_removed(cluster: Cluster, ledger: Ledger) -> None
     cluster.until(cluster.all_copies_are_alike)
 
 
-def test_a_scrub_repairs_a_corrupt_layer(cluster: Cluster, ledger: Ledger) -> None:
+def _corrupt_and_scrub(cluster: Cluster, ledger: Ledger, node: str) -> None:
     with _under_load(cluster, ledger):
-        node = max(_holders(cluster))  # a spare with copied layers, if one has joined
         (manifest, *_) = sorted(cluster.folder.data_dir(node).glob("segments/*/manifest"))
         finished = manifest.read_bytes()  # a layer that is still being written is not scrubbed
         layer = min(each for each in manifest.parent.glob("*.layer") if each.name.encode() in finished)
