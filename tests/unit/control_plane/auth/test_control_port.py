@@ -206,15 +206,12 @@ async def test_a_grpc_client_can_send_much_data_only_after_it_has_shown_a_token(
         for size in (256 * 1024, 2_000_000):
             token = [("authorization", f"Bearer {leader.jane}")]
             await channel.unary_unary(FAILOVER)(_failover_of(size), timeout=20, metadata=token)
+    # Any other call is refused unread, and the refusal may stop the client before it has sent much.
+    await leader.port.metadata.change(join_rules.add_token, "a", time.time())
     async with grpc.aio.secure_channel(leader.address, files, options) as channel:
-        for _ in range(20):  # a call may be refused before the client has sent much of it
-            with pytest.raises(grpc.aio.AioRpcError):
-                await channel.unary_unary(FAILOVER)(_failover_of(2_000_000), timeout=20)
-            if any(
-                each.reason == pending_connections.TOO_MUCH_DATA for each in await leader.port.audit.lines()
-            ):
-                return
-    pytest.fail("the connection was not closed")
+        with pytest.raises(grpc.aio.AioRpcError):
+            await channel.unary_unary(JOIN)(_failover_of(2_000_000), timeout=20)
+    assert pending_connections.TOO_MUCH_DATA in [each.reason for each in await leader.port.audit.lines()]
 
 
 async def test_a_grpc_request_to_join_is_read_only_while_a_join_token_is_valid(leader):
