@@ -4,10 +4,19 @@ from functools import partial
 from typing import Final
 
 from clients.access import RIGHTS
-from cluster.security.roles import CHANGES, REPEATED, ROOT_KEY_PRINCIPAL, Principal, denial_reason, is_allowed
+from cluster.security.roles import (
+    CHANGES,
+    REPEATED,
+    ROOT_KEY_PRINCIPAL,
+    Action,
+    Principal,
+    denial_reason,
+    is_allowed,
+)
 from control_plane.auth.actions import action_of, describe_request, short_name
 from control_plane.auth.audit import AuditedRequest, AuditLog
 from control_plane.auth.authentication import authenticate
+from control_plane.auth.redaction import redacted
 from control_plane.auth.rpc import AccessHandlers
 from control_plane.machines.join_rules import token_of
 from control_plane.metadata.metadata import Metadata
@@ -111,11 +120,12 @@ class AuthInterceptor(AdmissionPolicy):
                 await self._audit.store()
             return reply
         try:
-            return await handler(request)
+            reply = await handler(request)
         except _REFUSALS as error:
             if name != "Rights/ActFor":  # the inner request has its own entry
                 self._audit.refuse(attempt._replace(what=name), str(error))
             raise
+        return reply if is_allowed(attempt.who, Action.USE) else redacted(name, reply)
 
     async def _change(self, attempt: AuditedRequest, handler: Unary, request: bytes) -> bytes:
         """Run and audit a change.

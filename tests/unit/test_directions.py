@@ -60,6 +60,7 @@ PROTO_EDGES: Final = {
     "control_plane/probes/rpc_clients.py",
     "control_plane/auth/interceptor.py",
     "control_plane/auth/actions.py",
+    "control_plane/auth/redaction.py",
     "control_plane/auth/rpc.py",
     "control_plane/election/controller.py",
     "control_plane/metadata/etcd_client.py",
