@@ -10,8 +10,8 @@ from volume.errors import InvalidRequest
 _UNITS_S: Final = {"hour": 3600, "day": 86_400}
 _MONTHS: Final = "JAN FEB MAR APR MAY JUN JUL AUG SEP OCT NOV DEC"
 _WEEKDAYS: Final = "SUN MON TUE WED THU FRI SAT"
-_DAYS_AHEAD_MAX: Final = 8 * 366
-"""The longest gap between two leap days."""
+_DAYS_AHEAD_MAX: Final = 40 * 366
+"""The longest gap between two leap days on the same weekday. So an expression that has one time has a next one."""
 
 
 def next_time_s(expression: str, after_s: float) -> float:
@@ -67,11 +67,12 @@ def _numbered(field: str, names: str) -> str:
 
 
 def _numbers(field: str, least: int, most: int) -> set[int]:
-    """Expand a list of values, ranges and steps, such as `1,5-7,10/4`. Raises ValueError."""
+    """Expand a list of values, ranges and steps, such as `1,5-7,10/4` or `/8`. Raises ValueError."""
     found: set[int] = set()
     for part in field.split(","):
         span, _, step = part.partition("/")
-        first, _, last = (f"{least}-{most}" if span in ("*", "?") else span).partition("-")
+        is_all = span in ("*", "?") or (step and not span)
+        first, _, last = (f"{least}-{most}" if is_all else span).partition("-")
         start, end, stride = int(first), int(last or (most if step else first)), int(step or 1)
         if not least <= start <= end <= most or stride < 1:
             raise ValueError("out of range")
