@@ -15,6 +15,9 @@ from runtime.network.addresses import host_and_port
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_DEFAULT
 
+_NAME_LENGTH_MAX: Final = 63
+"""An instance's name is also a DNS label, a certificate's common name, and an `application_name`."""
+
 INSTANCES_MAX: Final = 16
 CLONES_MAX: Final = 254
 
@@ -69,8 +72,10 @@ def check_instance_limit(instances: int) -> None:
 
 
 def next_name(cluster: str, taken: Collection[str]) -> str:
-    prefix = "db" if cluster == MAIN_VOLUME else f"{cluster}-db"
-    return next(id for number in count(1) if (id := f"{prefix}{number}") not in taken)
+    """Return an unused instance name. A long cluster name is truncated."""
+    prefix, word = ("", "db") if cluster == MAIN_VOLUME else (cluster, "-db")
+    suffixes = (f"{word}{number}" for number in count(1))
+    return next(id for it in suffixes if (id := prefix[: _NAME_LENGTH_MAX - len(it)] + it) not in taken)
 
 
 def free_endpoint(spec: DeploymentSpec, endpoints: Iterable[str]) -> str:

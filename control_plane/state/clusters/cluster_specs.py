@@ -26,7 +26,16 @@ PORTS: Final = range(1024, 65535)
 RESERVED_NAMES: Final = re.compile(r"control|endpoints|api|run|log|(s|az)\d+")
 """Names that are reserved for processes, zones and directories, including future ones."""
 
-_RESERVED_ON_MACHINES: Final = ("machine", "etcd", "tls", "password", "control-planes")
+_OWN_FILES: Final = (
+    "confirmed",
+    "control-planes",
+    "etcd",
+    "etcd-program",
+    "metadata-in-etcd",
+    "password",
+    "tls",
+)
+"""An instance's directory lies beside these in the data directory."""
 
 
 def check_cluster(state: State, name: str) -> None:
@@ -135,10 +144,10 @@ def check_instance_name(state: State, id: str) -> None:
         )
     if any(each.id == id for each in state.instances):
         raise InvalidRequest(f"{id!r} is already the name of an instance")
-    of_machines = any(id in (each.name, *_RESERVED_ON_MACHINES) for each in state.machines)
-    if of_machines or RESERVED_NAMES.fullmatch(id) or any(id in (each.id, each.az) for each in state.nodes):
+    is_own = id in _OWN_FILES or any(id in (each.name, "machine") for each in state.machines)
+    if is_own or RESERVED_NAMES.fullmatch(id) or any(id in (each.id, each.az) for each in state.nodes):
         raise InvalidRequest(
-            f"the name {id!r} is reserved for Sixfold's processes and zones: choose another one"
+            f"the name {id!r} is reserved for Sixfold's processes, files and zones: choose another one"
         )
 
 

@@ -126,7 +126,7 @@ def test_another_port_moves_endpoints_and_instances():
 
 
 @pytest.mark.parametrize(
-    "name", ["dev-db1", "s7", "az4", "control", "run", "1a", "a.b", "a/b", "a\n", "a" * 64]
+    "name", ["dev-db1", "s7", "az4", "control", "run", "password", "1a", "a.b", "a/b", "a\n", "a" * 64]
 )
 def test_a_name_that_could_collide_is_refused(name):
     with pytest.raises(InvalidRequest):
