@@ -4,6 +4,7 @@ The key of an API record is an ARN with the region REGION. Clients see the regio
 """
 
 import re
+from collections.abc import Iterable
 from typing import Final
 
 from api.current_request import REQUEST_REGION
@@ -46,6 +47,15 @@ def kind_and_name(text: str) -> tuple[str, str]:
 def name_in(identifier: str) -> str:
     """The name that a name or an ARN stands for. RDS ignores case."""
     return kind_and_name(identifier)[1] if identifier.startswith("arn:") else _own_name(identifier)
+
+
+def name_among(names: Iterable[str], identifier: str) -> str:
+    """Like `name_in`, but in the spelling of `names`, because the command line allows capitals."""
+    name = name_in(identifier)
+    found = [each for each in names if each.lower() == name]
+    if len(found) > 1 and identifier != identifier.lower():
+        raise invalid(f"{' and '.join(found)} differ only in case, which RDS ignores: use the command line")
+    return found[0] if len(found) == 1 else name
 
 
 def _own_name(identifier: str) -> str:

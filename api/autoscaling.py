@@ -13,12 +13,12 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from api.arns import ACCOUNT
+from api.arns import ACCOUNT, name_among
 from api.control_client import ControlClient
 from api.current_request import REQUEST_REGION
 from api.errors import ApiError
 from api.protocols.json_protocol import read_json
-from api.rds.tags import with_tags
+from api.rds.tags import TAGS_MAX
 from api.records import ApiRecord, Fields, despite_conflicts, get_records, pick, put_records
 from cluster.capacity import COOLDOWN_S_MAX, READERS_MAX, Load
 from cluster.security.roles import Action
@@ -67,7 +67,7 @@ def _invalid(message: str) -> ApiError:
 
 async def _register_target(control: ControlClient, given: Fields) -> Fields:
     clusters = {f"cluster:{each.name}": each for each in await control.describe() if not each.is_snapshot}
-    if (cluster := clusters.get(given["ResourceId"].lower())) is None:
+    if (cluster := clusters.get(name_among(clusters, given["ResourceId"]))) is None:
         raise _invalid(f"{given['ResourceId']} does not exist: a ResourceId is cluster:NAME")
     key, region = f"{_PREFIX}{cluster.number}", REQUEST_REGION.get()
     new = {
@@ -79,7 +79,7 @@ async def _register_target(control: ControlClient, given: Fields) -> Fields:
     }
     target = (await get_records(control, key)).get(key, ApiRecord(key, new, cluster.name))
     suspended = target.fields["SuspendedState"] | given.get("SuspendedState", {})
-    target = _tagged(target, given.get("Tags", {})).with_fields(
+    target = _tagged(target, given.get("Tags", {}), "LimitExceededException").with_fields(
         pick(given, "MinCapacity", "MaxCapacity", "RoleARN") | {"SuspendedState": suspended}
     )
     if not 0 <= target.fields.get("MinCapacity", -1) <= target.fields.get("MaxCapacity", -1) <= READERS_MAX:
@@ -187,7 +187,8 @@ def _resource(target: ApiRecord) -> Fields:
 
 async def _targets(control: ControlClient, resource_ids: list[str]) -> list[ApiRecord]:
     """Return the targets with these IDs; without IDs, all of them."""
-    wanted, found = {each.lower() for each in resource_ids}, (await get_records(control, _PREFIX)).values()
+    found = (await get_records(control, _PREFIX)).values()
+    wanted = {name_among((f"cluster:{it.cluster}" for it in found), each) for each in resource_ids}
     return sorted(
         (it for it in found if not wanted or f"cluster:{it.cluster}" in wanted), key=lambda it: it.cluster
     )
@@ -206,9 +207,11 @@ async def _target_by_arn(control: ControlClient, given: Fields) -> ApiRecord:
     raise ApiError("ResourceNotFoundException", f"{given['ResourceARN']} not found.")
 
 
-def _tagged(target: ApiRecord, added: dict[str, str]) -> ApiRecord:
+def _tagged(target: ApiRecord, added: dict[str, str], too_many: str) -> ApiRecord:
+    """Add the tags. `too_many` is the operation's error code."""
     tags = target.fields["Tags"] | added
-    with_tags([], [{"Key": key, "Value": value} for key, value in tags.items()])  # checks the limits
+    if len(tags) > TAGS_MAX:
+        raise ApiError(too_many, f"a resource has at most {TAGS_MAX} tags")
     return target.with_fields({"Tags": tags})
 
 
@@ -217,7 +220,8 @@ async def _list_tags(control: ControlClient, given: Fields) -> Fields:
 
 
 async def _tag(control: ControlClient, given: Fields) -> Fields:
-    await put_records(control, _tagged(await _target_by_arn(control, given), given["Tags"]).saved())
+    target = _tagged(await _target_by_arn(control, given), given["Tags"], "TooManyTagsException")
+    await put_records(control, target.saved())
     return {}
 
 

@@ -4,7 +4,7 @@ import json
 import re
 from typing import NamedTuple
 
-from api.arns import arn
+from api.arns import arn, name_among
 from api.client_networks import check_network
 from api.control_client import ControlClient
 from api.data import mysql, postgres
@@ -80,10 +80,10 @@ async def find_target(control: ControlClient, given: Fields) -> CallTarget:
 
 
 async def _cluster(control: ControlClient, resource: str) -> pb.Cluster:
-    named = re.fullmatch(r"arn:[^:]*:rds:[^:]*:[^:]*:cluster:(.+)", resource.lower())
-    for cluster in await control.describe():
-        if named and cluster.name == named[1] and not cluster.is_snapshot:
-            return cluster
+    named = re.fullmatch(r"arn:[^:]*:rds:[^:]*:[^:]*:cluster:([^:]+)", resource, re.IGNORECASE)
+    clusters = {each.name: each for each in await control.describe() if not each.is_snapshot}
+    if named and (name := name_among(clusters, named[1])) in clusters:
+        return clusters[name]
     raise bad_request(f"No cluster has the ARN {resource}. DescribeDBClusters shows DBClusterArn.")
 
 

@@ -14,7 +14,7 @@ from api.rds.engine.upgrades import is_upgrading
 from api.rds.engine.versions import running_series, version_of
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.serverless import SCALING, scaling_of
-from api.records import Fields
+from api.records import ApiRecord, Fields
 from api.resume import is_resuming
 from cluster.engine import EngineName, Login
 from cluster.engines.aurora_versions import RUNS_AS
@@ -25,6 +25,7 @@ from runtime.network.addresses import host_and_port
 
 DAY_S: Final = 86_400
 BACKUP_WINDOW: Final = "03:00-03:30"
+VPC_ID: Final = "vpc-00000000"
 ZONES: Final = ("az1", "az2", "az3")
 CERTIFICATE: Final = {"CAIdentifier": "rds-ca-rsa2048-g1", "ValidTill": 2_884_000_000}
 """A placeholder, because Terraform needs one. The engines use the deployment's own certificate."""
@@ -137,9 +138,15 @@ def cluster_fields(inventory: Inventory, cluster: pb.Cluster) -> Fields:
         "DBClusterMembers": [_member(each) for each in cluster.instance],
         SCALING: scaling_of(cluster.capacity, kept),
         PROTECTION: is_protected(cluster, kept),
+        "Domain": _domain(kept),
         "Capacity": 0 if cluster.paused else None,
     }
     return with_encryption(_DEFAULTS | _CLUSTER_DEFAULTS | defaults | kept | real, cluster)
+
+
+def _domain(record: Fields) -> str:
+    """Return the value for the filter `domain`. Responses have no such field."""
+    return "".join(each["Domain"] for each in record.get("DomainMemberships", []))
 
 
 def is_protected(cluster: pb.Cluster, record: Fields) -> bool:
@@ -177,6 +184,7 @@ def instance_fields(inventory: Inventory, cluster: pb.Cluster, instance: pb.Inst
         "PubliclyAccessible": False,
     }
     group = kept.get("DBParameterGroupName", default_group(cluster.engine, running_series(cluster)))
+    subnets = of_cluster["DBSubnetGroup"]
     problem = {"StatusType": "engine", "Normal": False, "Status": "error", "Message": instance.failure}
     real = {
         **{name: of_cluster.get(name) for name in _FROM_CLUSTER},
@@ -187,8 +195,8 @@ def instance_fields(inventory: Inventory, cluster: pb.Cluster, instance: pb.Inst
         "Endpoint": {"Address": host, "Port": port},
         "PromotionTier": instance.tier,
         "DBName": of_cluster["DatabaseName"],
-        "DBSubnetGroup": inventory.record("subgrp", of_cluster["DBSubnetGroup"]).fields
-        | {"DBSubnetGroupName": of_cluster["DBSubnetGroup"]},
+        "DBSubnetGroup": subnet_group_fields(subnets, inventory.record("subgrp", subnets)),
+        "Domain": _domain(kept) or of_cluster["Domain"],
         "DBParameterGroups": [
             {"DBParameterGroupName": group, "ParameterApplyStatus": _apply_status(instance)}
         ],
@@ -197,6 +205,18 @@ def instance_fields(inventory: Inventory, cluster: pb.Cluster, instance: pb.Inst
         "MultiAZ": False,
     }
     return _DEFAULTS | _INSTANCE_DEFAULTS | defaults | kept | real
+
+
+def subnet_group_fields(name: str, record: ApiRecord) -> Fields:
+    return {
+        "DBSubnetGroupName": name,
+        "DBSubnetGroupArn": record.arn,
+        "DBSubnetGroupDescription": "default",
+        "SubnetGroupStatus": "Complete",
+        "SupportedNetworkTypes": ["IPV4"],
+        "Subnets": [],
+        "VpcId": VPC_ID,
+    } | record.fields
 
 
 def cluster_status(cluster: pb.Cluster) -> str:

@@ -15,6 +15,7 @@ from starlette.responses import Response
 
 from api.control_client import ControlClient
 from api.errors import ApiError
+from api.rds.protocol.constraints import check_constraints
 from api.rds.protocol.empty_lists import empty_lists
 from api.rds.protocol.idempotency import Operation, created_earlier
 from api.rds.protocol.model import CODEC
@@ -73,6 +74,8 @@ def _needed_for(action: str) -> Action:
 async def _execute(control: ControlClient, action: str, given: Fields, call: str) -> Fields:
     if _needed_for(action) is Action.OPERATE:
         check_supported(given)
+    if given:
+        check_constraints(CODEC.model.operation_model(action).input_shape, given)
     may_repeat = call and action.startswith(("Create", "Copy", "Restore"))
     if may_repeat and (made := await created_earlier(control, call, OPERATIONS)):
         return made

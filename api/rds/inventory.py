@@ -4,7 +4,7 @@ with `read_inventory`.
 
 from dataclasses import dataclass
 
-from api.arns import AUTOMATED, arn, name_in
+from api.arns import AUTOMATED, arn, name_among
 from api.control_client import ControlClient
 from api.errors import ApiError
 from api.records import HOME_REGION, ApiRecord, get_records
@@ -26,17 +26,17 @@ class Inventory:
         return {each.name: (cluster, each) for cluster in self.clusters.values() for each in cluster.instance}
 
     def cluster(self, identifier: str) -> pb.Cluster:
-        if (name := name_in(identifier)) not in self.clusters:
+        if (name := name_among(self.clusters, identifier)) not in self.clusters:
             raise ApiError("DBClusterNotFoundFault", f"DBCluster {name} not found.")
         return self.clusters[name]
 
     def snapshot(self, identifier: str) -> pb.Cluster:
-        if (name := name_in(identifier)) not in self.snapshots:
+        if (name := name_among(self.snapshots, identifier)) not in self.snapshots:
             raise ApiError("DBClusterSnapshotNotFoundFault", f"DBClusterSnapshot {name} not found.")
         return self.snapshots[name]
 
     def instance(self, identifier: str) -> tuple[pb.Cluster, pb.Instance]:
-        if (name := name_in(identifier)) not in self.instances:
+        if (name := name_among(self.instances, identifier)) not in self.instances:
             raise ApiError("DBInstanceNotFound", f"DBInstance {name} not found.")
         return self.instances[name]
 
@@ -79,6 +79,7 @@ class Inventory:
 
     def check_free(self, name: str, code: str = "DBClusterAlreadyExistsFault") -> None:
         """Raise ApiError if the name is taken. Clusters and snapshots share one namespace."""
+        name = name_among((*self.clusters, *self.snapshots), name.lower())
         if name in self.clusters or name in self.snapshots:
             raise ApiError(
                 code, f"a {'cluster' if name in self.clusters else 'snapshot'} named {name} already exists"

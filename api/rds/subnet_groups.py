@@ -6,13 +6,11 @@ from typing import Final
 from api.arns import name_in
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from api.rds.descriptions import zones_of
+from api.rds.descriptions import subnet_group_fields, zones_of
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.protocol.listing import paged
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, pick, put_records
-
-VPC_ID: Final = "vpc-00000000"
 
 _KIND: Final = "subgrp"
 _DEFAULT: Final = "default"
@@ -23,19 +21,7 @@ def subnet_group(inventory: Inventory, identifier: str) -> Fields:
     name = name_in(identifier)
     if name != _DEFAULT and not inventory.record(_KIND, name).version:
         raise ApiError("DBSubnetGroupNotFoundFault", f"DBSubnetGroup {name} not found.")
-    return _fields(name, inventory.record(_KIND, name))
-
-
-def _fields(name: str, record: ApiRecord) -> Fields:
-    return {
-        "DBSubnetGroupName": name,
-        "DBSubnetGroupArn": record.arn,
-        "DBSubnetGroupDescription": _DEFAULT,
-        "SubnetGroupStatus": "Complete",
-        "SupportedNetworkTypes": ["IPV4"],
-        "Subnets": [],
-        "VpcId": VPC_ID,
-    } | record.fields
+    return subnet_group_fields(name, inventory.record(_KIND, name))
 
 
 async def create_db_subnet_group(control: ControlClient, given: Fields) -> Fields:
@@ -68,7 +54,7 @@ async def _save(control: ControlClient, name: str, record: ApiRecord, given: Fie
     ]
     record = record.with_fields({"Subnets": subnets} | pick(given, "DBSubnetGroupDescription"))
     await put_records(control, record.saved())
-    return {"DBSubnetGroup": _fields(name, record)}
+    return {"DBSubnetGroup": subnet_group_fields(name, record)}
 
 
 async def describe_db_subnet_groups(control: ControlClient, given: Fields) -> Fields:

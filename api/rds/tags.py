@@ -2,16 +2,17 @@
 
 from typing import Final
 
-from api.arns import kind_and_name
+from api.arns import kind_and_name, name_among
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid
 from api.rds.inventory import read_inventory
-from api.records import ApiRecord, Fields, put_records
+from api.records import HOME_REGION, ApiRecord, Fields, put_records
 
 TAGS_MAX: Final = 50
 _KEY_LENGTH_MAX: Final = 128
 _VALUE_LENGTH_MAX: Final = 256
 _NOT_FOUND: Final = {
+    "branch": "BranchNotFound",
     "cluster-pg": "DBParameterGroupNotFound",
     "db-proxy": "DBProxyNotFoundFault",
     "db-proxy-endpoint": "DBProxyEndpointNotFoundFault",
@@ -67,12 +68,22 @@ async def _record(control: ControlClient, given: Fields) -> ApiRecord:
     """Return the resource's record. Resources from the command line have no stored one yet, and default
     groups never do.
     """
-    kind, name = kind_and_name(given["ResourceName"])
+    kind, name = kind_and_name(resource := given["ResourceName"])
     inventory = await read_inventory(control)
+    if kind == "db":
+        return inventory.record(kind, inventory.instance(resource)[1].name)
+    if kind in (finders := {"cluster": inventory.cluster, "cluster-snapshot": inventory.snapshot}):
+        return inventory.record(kind, finders[kind](resource).name)
+    if kind == "branch":
+        name = name_among(inventory.clusters, resource)
     record = inventory.record(kind, name)
-    finders = {"cluster": inventory.cluster, "cluster-snapshot": inventory.snapshot, "db": inventory.instance}
-    if kind in finders:
-        finders[kind](name)
-    elif not record.version and not (kind in _NOT_FOUND and name.partition(".")[0] == "default"):
-        raise ApiError(_NOT_FOUND.get(kind, "InvalidParameterValue"), f"{given['ResourceName']} not found.")
+    if kind == "cluster-endpoint" and not record.version:
+        owners = {
+            it.name.lower(): each.name for each in inventory.clusters.values() for it in each.custom_endpoint
+        }
+        owner = owners.get(name, "")
+        record = ApiRecord(record.key, {HOME_REGION: inventory.region_of(owner)}, owner)
+    is_default = kind in _NOT_FOUND and name.partition(".")[0] == "default"
+    if not (record.version or record.cluster or is_default):
+        raise ApiError(_NOT_FOUND.get(kind, "InvalidParameterValue"), f"{resource} not found.")
     return record

@@ -71,6 +71,11 @@ async def delete_secret(control: ControlClient, given: Fields) -> Fields:
     at_once, days = given.get("ForceDeleteWithoutRecovery"), given.get("RecoveryWindowInDays", 30)
     if not 7 <= days <= 30 or (at_once and "RecoveryWindowInDays" in given):
         raise invalid_parameter("Give RecoveryWindowInDays from 7 to 30, or ForceDeleteWithoutRecovery.")
+    if at_once and not await find_secret(control, given["SecretId"]):  # as in AWS, so that a retry succeeds
+        return {
+            "ARN" if given["SecretId"].startswith("arn:") else "Name": given["SecretId"],
+            "DeletionDate": time.time(),
+        }
     secret, now_s = await existing_secret(control, given), time.time()
     check_unmanaged(secret)
     secret = secret.with_fields(

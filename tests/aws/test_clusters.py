@@ -178,7 +178,7 @@ def test_a_create_whose_answer_was_lost_can_be_repeated(aws, rds):
         ({"MasterUserPassword": "short"}, "InvalidParameterValue", "8 to"),
         ({"BackupRetentionPeriod": 36}, "InvalidParameterValue", "1 to 35"),
         ({"DBSubnetGroupName": "none"}, "DBSubnetGroupNotFoundFault", "none"),
-        ({"DBClusterParameterGroupName": "none"}, "DBParameterGroupNotFound", "none"),
+        ({"DBClusterParameterGroupName": "none"}, "DBClusterParameterGroupNotFound", "none"),
         ({"DBClusterParameterGroupName": "default.aurora-mysql8.0"}, "InvalidParameterCombination", ENGINE),
     ],
 )

@@ -424,6 +424,9 @@ def test_a_restored_cluster_gets_an_automated_snapshot_and_new_names(aws, rds, s
         return [it for it in found if it["DBClusterSnapshotIdentifier"].startswith("rds:ops-live-")]
 
     wait_until(automated, timeout_s=120)
+    named = {"DBClusterSnapshotIdentifier": automated()[0]["DBClusterSnapshotIdentifier"]}
+    attributes = rds.describe_db_cluster_snapshot_attributes(**named)["DBClusterSnapshotAttributesResult"]
+    assert attributes.items() >= named.items()
     with refused("InvalidDBClusterSnapshotStateFault", "only manual"):
         rds.delete_db_cluster_snapshot(DBClusterSnapshotIdentifier=automated()[0]["DBClusterSnapshotArn"])
     delete(rds, "ops-live")

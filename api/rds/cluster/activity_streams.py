@@ -38,11 +38,12 @@ async def stop_activity_stream(control: ControlClient, given: Fields) -> Fields:
 
 async def _cluster_of(control: ControlClient, given: Fields) -> tuple[ApiRecord, int]:
     """Return the cluster's record and number."""
-    kind, name = kind_and_name(given["ResourceArn"])
+    kind, _ = kind_and_name(given["ResourceArn"])
     if kind != "cluster":
         raise ApiError("ResourceNotFoundFault", "an activity stream belongs to a cluster: give its ARN")
     inventory = await read_inventory(control)
-    return inventory.record(kind, name), inventory.cluster(name).number
+    cluster = inventory.cluster(given["ResourceArn"])
+    return inventory.record(kind, cluster.name), cluster.number
 
 
 async def _save(control: ControlClient, record: ApiRecord, stream: Fields) -> None:

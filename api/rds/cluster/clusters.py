@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from api.arns import kind_and_name, name_in, new_name
+from api.arns import kind_and_name, name_among, name_in, new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
 from api.rds.cluster.automated_snapshots import changed_schedule, first_schedule, release_automated_snapshots
@@ -14,7 +14,7 @@ from api.rds.cluster.renaming import new_cluster_name, rename_cluster
 from api.rds.cluster.snapshots import make_final_snapshot, snapshot_record
 from api.rds.descriptions import cluster_answer, cluster_fields, is_protected, window_s_of
 from api.rds.engine.engines import ENGINES, check_takes_tokens, engine_named, version_for_new_cluster
-from api.rds.engine.parameter_groups import CLUSTER_GROUPS
+from api.rds.engine.parameter_groups import CLUSTER_GROUPS, INSTANCE_GROUPS
 from api.rds.engine.upgrades import start_upgrade, upgrade_target
 from api.rds.engine.versions import checked_series, label_fields, running_series
 from api.rds.inventory import Inventory, read_inventory
@@ -29,6 +29,7 @@ from cluster.engines.aurora_versions import RUNS_AS
 from cluster.security.protection import PROTECTION, check_unprotected
 from proto import clusters_pb2 as pb
 from proto import control_pb2
+from volume.ids import MAIN_VOLUME
 
 _FILTERS: Final = {
     "clone-group-id": "CloneGroupId",
@@ -191,8 +192,10 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
             CLUSTER_GROUPS.attach(inventory, given["DBClusterParameterGroupName"], cluster.engine, request)
         )
     request.record.extend(await changed_schedule(control, cluster_fields(inventory, cluster), given))
+    if group := given.get("DBInstanceParameterGroupName"):
+        INSTANCE_GROUPS.for_engine(inventory, group, cluster.engine)
     await control.change(request)
-    for each in cluster.instance if (group := given.get("DBInstanceParameterGroupName")) else ():
+    for each in cluster.instance if group else ():
         await modify_db_instance(control, {"DBInstanceIdentifier": each.name, "DBParameterGroupName": group})
     if name != cluster.name:
         await rename_cluster(control, cluster.name, name)
@@ -207,6 +210,10 @@ async def delete_db_cluster(control: ControlClient, given: Fields) -> Fields:
     fields = cluster_fields(inventory, cluster)
     # The control plane would refuse only after the final snapshot.
     check_unprotected(cluster.name, is_protected=fields[PROTECTION])
+    if cluster.name == MAIN_VOLUME:
+        raise invalid("cannot delete main; stop it with `sixfold down`")
+    if cluster.has_regions:
+        raise invalid_cluster_state(f"{cluster.name} has other regions: use RemoveFromGlobalCluster first")
     names = ", ".join(each.name for each in cluster.instance if not each.scaled)  # Terraform knows no others
     if names and not given.get("DeleteDBInstances"):
         raise invalid_cluster_state(f"{cluster.name} still has instances: delete {names} first")
@@ -254,8 +261,9 @@ async def disable_http_endpoint(control: ControlClient, given: Fields) -> Fields
 
 async def _set_http_endpoint(control: ControlClient, resource: str, enabled: bool) -> Fields:
     """Enable or disable the Data API for a cluster."""
-    kind, name = kind_and_name(resource)
+    kind, _ = kind_and_name(resource)
     inventory = await read_inventory(control)
+    name = name_among(inventory.clusters, resource)
     if kind != "cluster" or name not in inventory.clusters:
         raise ApiError("ResourceNotFoundFault", f"No cluster has the ARN {resource}.")
     change = {"HttpEndpointEnabled": enabled}

@@ -113,7 +113,9 @@ def _find(inventory: Inventory, identifier: str) -> tuple[pb.Cluster, pb.CustomE
 
 
 def _order(fields: Fields) -> str:
-    return " ".join(fields.get(key, "") for key in ("DBClusterIdentifier", "EndpointType", "Endpoint"))
+    """On several machines, all endpoints have the same host."""
+    keys = ("DBClusterIdentifier", "EndpointType", "Endpoint", "DBClusterEndpointIdentifier")
+    return " ".join(fields.get(key, "") for key in keys)
 
 
 def _built_in(cluster: pb.Cluster) -> list[Fields]:

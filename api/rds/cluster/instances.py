@@ -5,7 +5,7 @@ import time
 from dataclasses import replace
 from typing import Final
 
-from api.arns import name_in, new_name
+from api.arns import name_among, name_in, new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
 from api.rds.cluster.renaming import new_instance_name, rename_instance
@@ -17,6 +17,7 @@ from api.rds.protocol.listing import filtered, paged
 from api.rds.protocol.model import fields_to_store
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields
+from launcher.local_instances import INSTANCES_MAX
 from proto import clusters_pb2 as pb
 from volume.limits import TIER_MAX
 
@@ -47,12 +48,14 @@ async def create_db_instance(control: ControlClient, given: Fields) -> Fields:
             "every instance belongs to a cluster: call CreateDBCluster, then give DBClusterIdentifier"
         )
     cluster = inventory.cluster(given["DBClusterIdentifier"])
-    if name in inventory.instances:
+    if name_among(inventory.instances, name) in inventory.instances:
         raise ApiError("DBInstanceAlreadyExists", f"an instance named {name} already exists")
     if engine_named(given["Engine"]) != cluster.engine:
         raise invalid_combination(f"{cluster.name} has the engine {ENGINES[cluster.engine]}")
     if cluster.stopped or not cluster.ready:
         raise invalid_cluster_state(f"{cluster.name} is not currently in the available state")
+    if len(cluster.instance) >= INSTANCES_MAX:
+        raise ApiError("InstanceQuotaExceeded", f"a cluster can have at most {INSTANCES_MAX} instances")
     _check_shared(cluster_fields(inventory, cluster), given)
     record = replace(inventory.record("db", name), cluster=cluster.name, instance=name)
     record = _changed(record, given).with_fields(

@@ -1,6 +1,6 @@
 """Renames clusters and instances. The control plane restarts the cluster, and moves the API records with it."""
 
-from api.arns import arn, new_name
+from api.arns import arn, name_among, new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid_cluster_state
 from api.rds.descriptions import instance_fields
@@ -28,7 +28,7 @@ def new_instance_name(inventory: Inventory, instance: pb.Instance, given: Fields
     """Return the name that the instance has after a ModifyDBInstance request."""
     if (identifier := given.get("NewDBInstanceIdentifier", instance.name)).lower() == instance.name.lower():
         return instance.name
-    if (name := new_name(identifier)) in inventory.instances:
+    if name_among(inventory.instances, name := new_name(identifier)) in inventory.instances:
         raise ApiError("DBInstanceAlreadyExists", f"an instance named {name} already exists")
     return name
 

@@ -5,12 +5,11 @@ from typing import Final
 from api.arns import arn, name_in, new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from api.rds.descriptions import cluster_fields, license_of, with_encryption
+from api.rds.descriptions import VPC_ID, cluster_fields, license_of, with_encryption
 from api.rds.engine.engines import ENGINES
 from api.rds.engine.versions import version_of
 from api.rds.inventory import Inventory, is_automated, read_inventory
 from api.rds.protocol.listing import filtered, paged
-from api.rds.subnet_groups import VPC_ID
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, pick, put_records
 from cluster.engines.aurora_versions import RUNS_AS
@@ -101,7 +100,8 @@ async def delete_db_cluster_snapshot(control: ControlClient, given: Fields) -> F
 
 async def describe_db_cluster_snapshot_attributes(control: ControlClient, given: Fields) -> Fields:
     inventory = await read_inventory(control)
-    return _attributes(inventory.record(_KIND, inventory.snapshot(given["DBClusterSnapshotIdentifier"]).name))
+    snapshot = inventory.snapshot(given["DBClusterSnapshotIdentifier"])
+    return _attributes(inventory, inventory.record(_KIND, snapshot.name))
 
 
 async def modify_db_cluster_snapshot_attribute(control: ControlClient, given: Fields) -> Fields:
@@ -113,7 +113,7 @@ async def modify_db_cluster_snapshot_attribute(control: ControlClient, given: Fi
     accounts = {*record.fields.get("SharedWith", []), *given.get("ValuesToAdd", [])}
     record = record.with_fields({"SharedWith": sorted(accounts - set(given.get("ValuesToRemove", [])))})
     await put_records(control, record.saved())
-    return _attributes(record)
+    return _attributes(inventory, record)
 
 
 def _fields_from_cluster(inventory: Inventory, cluster: pb.Cluster, tags: list[Fields]) -> Fields:
@@ -165,11 +165,11 @@ def _fields(inventory: Inventory, snapshot: pb.Cluster) -> Fields:
     return with_encryption(usual | record | real, snapshot)
 
 
-def _attributes(record: ApiRecord) -> Fields:
+def _attributes(inventory: Inventory, record: ApiRecord) -> Fields:
     restore = {"AttributeName": "restore", "AttributeValues": record.fields.get("SharedWith", [])}
     return {
         "DBClusterSnapshotAttributesResult": {
-            "DBClusterSnapshotIdentifier": record.cluster,
+            "DBClusterSnapshotIdentifier": inventory.identifier(record.cluster),
             "DBClusterSnapshotAttributes": [restore],
         }
     }

@@ -7,13 +7,14 @@ from collections.abc import Callable, Iterable
 from itertools import groupby
 from typing import Final
 
-from api.arns import new_arn
+from api.arns import name_in, new_arn
 from api.control_client import ControlClient
 from api.current_request import REQUEST_REGION
 from api.errors import ApiError
 from api.rds.descriptions import CERTIFICATE, license_of, zones_of
 from api.rds.engine.engines import ENGINES, engine_named, family_of
 from api.rds.engine.versions import LISTED
+from api.rds.inventory import read_inventory
 from api.rds.protocol.listing import filtered, paged
 from api.records import Fields
 from cluster.engine import EngineName
@@ -137,6 +138,11 @@ async def describe_certificates(control: ControlClient, given: Fields) -> Fields
 
 
 async def describe_pending_maintenance_actions(control: ControlClient, given: Fields) -> Fields:
+    if resource := given.get("ResourceIdentifier"):
+        inventory = await read_inventory(control)
+        names = (*inventory.clusters, *inventory.instances)
+        if name_in(resource) not in map(str.lower, names):
+            raise ApiError("ResourceNotFoundFault", f"{resource} not found.")
     return {"PendingMaintenanceActions": []}
 
 

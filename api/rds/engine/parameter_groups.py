@@ -11,7 +11,7 @@ from api.rds.descriptions import default_group
 from api.rds.engine.default_parameters import defaults_of_family
 from api.rds.engine.engines import ENGINES, check_parameters, engine_named
 from api.rds.inventory import Inventory, read_inventory
-from api.rds.protocol.listing import paged
+from api.rds.protocol.listing import filtered, paged
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, put_records
 from cluster.engine import EngineName
@@ -21,6 +21,7 @@ from cluster.settings.parameters import canonical_name
 from proto import clusters_pb2 as pb
 
 _Request = pb.MakeClusterRequest | pb.ChangeClusterRequest | pb.MakeInstanceRequest | pb.ChangeInstanceRequest
+_FILTERS: Final = {"parameter-name": "ParameterName"}
 
 
 def settings_in(group: Fields) -> dict[str, str]:
@@ -37,9 +38,11 @@ class _Groups:
     user_field: str
     """The field in which a cluster's or an instance's record names its group."""
 
-    def find(self, inventory: Inventory, identifier: str) -> ApiRecord:
+    def find(
+        self, inventory: Inventory, identifier: str, missing: str = "DBParameterGroupNotFound"
+    ) -> ApiRecord:
         """Return the group's record. Each family has a default group, with no parameters and no stored
-        record.
+        record. `missing` is the error code.
         """
         name = name_in(identifier)
         record = inventory.record(self.kind, name)
@@ -47,11 +50,11 @@ class _Groups:
             family = name.removeprefix("default.")
             return record.with_fields(self._fields(name, family, f"The defaults of {family}"))
         if not record.version:
-            raise ApiError("DBParameterGroupNotFound", f"{self.shape} {name} not found.")
+            raise ApiError(missing, f"{self.shape} {name} not found.")
         return record
 
     def for_engine(self, inventory: Inventory, identifier: str, engine: str) -> ApiRecord:
-        group = self.find(inventory, identifier)
+        group = self.find(inventory, identifier, f"{self.shape}NotFound")
         if engine_named(group.fields["DBParameterGroupFamily"]) != engine:
             raise invalid_combination(f"{identifier} is not a group for {ENGINES[engine]}")
         return group
@@ -105,7 +108,7 @@ class _Groups:
                 found.get(name, {}) | each | _note(engine_named(family), name, each["ParameterValue"])
             )
         listed = (each for each in found.values() if source in (None, each["Source"]))
-        return paged(given, "Parameters", listed, "ParameterName")
+        return paged(given, "Parameters", filtered(given, listed, _FILTERS), "ParameterName")
 
     async def modify(self, control: ControlClient, given: Fields) -> Fields:
         changes = {each["ParameterName"]: each for each in map(_parameter, given["Parameters"])}
@@ -117,7 +120,8 @@ class _Groups:
 
     async def reset(self, control: ControlClient, given: Fields) -> Fields:
         names = {each.get("ParameterName", "").lower() for each in given.get("Parameters", [])}
-        if bool(names) == bool(given.get("ResetAllParameters")):
+        # AWS documents this default only for the groups of instances.
+        if bool(names) == given.get("ResetAllParameters", self is INSTANCE_GROUPS and not names):
             raise invalid_combination("give either Parameters or ResetAllParameters")
         inventory = await read_inventory(control)
         group = self._own(inventory, given)
@@ -179,7 +183,8 @@ def _note(engine: EngineName, name: str, value: str) -> Fields:
 
 async def describe_engine_default_parameters(control: ControlClient, given: Fields) -> Fields:
     family = given["DBParameterGroupFamily"]
-    page = paged(given, "Parameters", (await defaults_of_family(control, family)).values(), "ParameterName")
+    found = filtered(given, (await defaults_of_family(control, family)).values(), _FILTERS)
+    page = paged(given, "Parameters", found, "ParameterName")
     return {"EngineDefaults": {"DBParameterGroupFamily": family} | page}
 
 

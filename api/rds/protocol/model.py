@@ -39,6 +39,8 @@ def fields_to_store(given: Fields, shape: str, before: Fields) -> Fields:
         fields["EnabledCloudwatchLogsExports"] = sorted(logs - {*change.get("DisableLogTypes", [])})
     if scaling := given.get(SCALING):
         fields[SCALING] = before.get(SCALING, {}) | scaling
+    if "AssociatedRoles" in given:
+        fields["AssociatedRoles"] = [each | {"Status": "ACTIVE"} for each in given["AssociatedRoles"]]
     if "Domain" in given:
         domain = {"Domain": given["Domain"], "IAMRoleName": given.get("DomainIAMRoleName")}
         fields["DomainMemberships"] = [] if given["Domain"] == "none" else [domain]

@@ -15,11 +15,13 @@ _REASONS: Final = {
         ),
         _NOT_AURORA,
     ),
+    "ClusterScalabilityType": "it does not shard a database",
     "DataGroupRestoreConfigurations": "it has no data groups",
     "EnableLimitlessDatabase": "it does not shard a database",
     "MasterUserAuthenticationType": "give the master user a password, and create another user for IAM tokens",
     "TagSpecifications": "automated backups have no tags; use Tags",
 }
+_DEFAULTS: Final = {"ClusterScalabilityType": "standard", "MasterUserAuthenticationType": "password"}
 
 
 def check_supported(given: Fields) -> None:
@@ -32,4 +34,4 @@ def check_supported(given: Fields) -> None:
 def _is_default(name: str, value: Any) -> bool:
     if name == "OptionGroupName" and value.startswith("default:"):
         return True
-    return not value or (name, value) == ("MasterUserAuthenticationType", "password")
+    return not value or value == _DEFAULTS.get(name)

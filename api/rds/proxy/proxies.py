@@ -6,6 +6,7 @@ from typing import Final
 from api.arns import new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_combination
+from api.rds.descriptions import VPC_ID
 from api.rds.protocol.listing import filtered, paged
 from api.rds.proxy.records import (
     DEFAULT,
@@ -18,7 +19,6 @@ from api.rds.proxy.records import (
     read_proxy,
     save,
 )
-from api.rds.subnet_groups import VPC_ID
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, pick, put_records
 from cluster.engine import EngineName

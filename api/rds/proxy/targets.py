@@ -36,9 +36,9 @@ async def register_db_proxy_targets(control: ControlClient, given: Fields) -> Fi
 
 async def deregister_db_proxy_targets(control: ControlClient, given: Fields) -> Fields:
     proxy, name = await read_proxy(control, given), _cluster_in(given)
-    if proxy.route.cluster != name:
+    if proxy.route.cluster.lower() != name:
         raise ApiError("DBProxyTargetNotFoundFault", f"{name} is not a target of {proxy.name}")
-    await save(control, name, proxy.route.removed())
+    await save(control, proxy.route.cluster, proxy.route.removed())
     return {}
 
 

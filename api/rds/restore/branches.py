@@ -67,7 +67,7 @@ async def describe_branches(control: ControlClient, given: Fields) -> Fields:
             raise invalid_combination("give the branch's ARN, or also DBClusterIdentifier")
         found = _matching(inventory, root, name)
     else:
-        found = [each for each in _branches(inventory) if root in ("", each["Root"])]
+        found = [each for each in _branches(inventory) if root in ("", each["Root"].lower())]
     if root and not name and not found:
         inventory.cluster(root)
     names = {name_in(each["BranchArn"]): each["BranchName"] for each in _branches(inventory)}
@@ -101,7 +101,7 @@ def _check_new(inventory: Inventory, root: pb.Cluster, name: str) -> None:
             f"invalid branch name {name!r}: use up to 63 letters, digits and hyphens, beginning with a letter"
         )
     for each in _branches(inventory):
-        if name_in(each["BranchArn"]) == root.name:
+        if name_in(each["BranchArn"]) == root.name.lower():
             raise ApiError(
                 "InvalidBranchSource",
                 f"{root.name} is a branch: give it as SourceBranchName of {each['Root']}",
@@ -157,7 +157,7 @@ def _matching(inventory: Inventory, root: str, identifier: str) -> list[Fields]:
     return [
         each
         for each in _branches(inventory)
-        if root in ("", each["Root"]) and name_in(each[key]) == name_in(identifier)
+        if root.lower() in ("", each["Root"].lower()) and name_in(each[key]) == name_in(identifier)
     ]
 
 
