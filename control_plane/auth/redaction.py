@@ -1,4 +1,4 @@
-"""Removes the values of parameters from replies to viewers. Applications keep secrets there, as in `app.jwt_secret`."""
+"""Removes the values of parameters that may be secrets, such as `app.jwt_secret`, from replies to viewers."""
 
 import json
 import re
@@ -7,6 +7,11 @@ from typing import Final
 from proto import clusters_pb2 as pb
 
 _REDACTED: Final = "****"
+_MAY_BE_SECRET: Final = re.compile(
+    r"^(?!(rds|auto_explain|pg_stat_statements)\.).*\.|(command|conninfo|password|pwd|secret|token|init.connect)$",
+    re.IGNORECASE,
+)
+"""The names of applications' and extensions' own parameters, and of those that hold credentials or commands."""
 _PARAMETER_GROUP: Final = re.compile(r"arn:aws:rds:[^:]*:[^:]*:(cluster-)?pg:")
 
 
@@ -15,7 +20,8 @@ def redacted(method: str, reply: bytes) -> bytes:
     if method == "Clusters/Describe":
         clusters = pb.DescribeReply.FromString(reply)
         for cluster in clusters.cluster:
-            cluster.options.settings.update(dict.fromkeys(cluster.options.settings, _REDACTED))
+            settings = cluster.options.settings
+            settings.update(dict.fromkeys(filter(_MAY_BE_SECRET.search, settings), _REDACTED))
         return clusters.SerializeToString()
     if method == "Clusters/GetRecords":
         records = pb.GetRecordsReply.FromString(reply)
@@ -27,4 +33,5 @@ def redacted(method: str, reply: bytes) -> bytes:
 
 
 def _without_value(fields: dict[str, object]) -> dict[str, object]:
-    return fields | {"ParameterValue": _REDACTED} if "ParameterValue" in fields else fields
+    is_secret = "ParameterValue" in fields and _MAY_BE_SECRET.search(str(fields["ParameterName"]))
+    return fields | {"ParameterValue": _REDACTED} if is_secret else fields

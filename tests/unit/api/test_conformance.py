@@ -217,17 +217,17 @@ async def test_endpoints_of_the_command_line_are_all_listed_and_take_tags(world)
 
 
 @simulated
-async def test_a_viewer_sees_the_names_of_parameters_but_not_their_values(world):
-    deployment, values = await world.deploy(), {"app.jwt_secret": "hunter2"}
+async def test_a_viewer_sees_only_the_values_of_parameters_that_hold_no_secrets(world):
+    deployment, values = await world.deploy(), {"app.jwt_secret": "hunter2", "work_mem": "8192"}
     await deployment.ask(pb.ChangeClusterRequest(name="main", parameters={"set": values}))
     for kind in ("pg", "cluster-pg"):
         await store_group(deployment, kind, **values)
     for role, value in ((AccessRole.LOOK, "****"), (AccessRole.OPERATE, "hunter2")):
         made = await deployment.ask(MakeTokenRequest(name=role, right=role, lifetime_s=600))
         rds = Api(world, who=Principal(role, role, key_id=key_id_of(made.token)))
-        assert (await rds.control.describe())[0].options.settings == {"app.jwt_secret": value}
+        assert (await rds.control.describe())[0].options.settings == values | {"app.jwt_secret": value}
         for kind in ("DB", "DBCluster"):
             found = await rds.must(
                 f"Describe{kind}Parameters", **{f"{kind}ParameterGroupName": "g"}, Source="user"
             )
-            assert found["Parameters"][0]["ParameterValue"] == value
+            assert [each["ParameterValue"] for each in found["Parameters"]] == [value, "8192"]
