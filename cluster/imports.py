@@ -17,6 +17,9 @@ AUTHORITY_FILE: Final = "/sixfold/local/import-ca.crt"
 INPUT_SETTINGS: Final = {"array_nulls": "on", "xmloption": "content"}
 """PostgreSQL only: the settings without which a subscription would misread values."""
 
+RESUME_TRIGGERS: Final = "UPDATE pg_class SET relhastriggers = true WHERE NOT relhastriggers AND oid IN (SELECT tgrelid FROM pg_trigger)"
+"""PostgreSQL only: reverses what the writer does to apply a TRUNCATE (import_truncates.py)."""
+
 UNDO_OVERRIDES: Final = f"""
 DO $$ DECLARE function regprocedure; name text; BEGIN
   FOR function IN SELECT oid FROM pg_proc, unnest(proconfig) AS setting WHERE setting ~ '^search_path=.*{ID_PREFIX}' LOOP
@@ -25,10 +28,11 @@ DO $$ DECLARE function regprocedure; name text; BEGIN
   FOREACH name IN ARRAY ARRAY{list(INPUT_SETTINGS)} LOOP
     EXECUTE format('ALTER ROLE CURRENT_USER IN DATABASE %I RESET %I', current_database(), name);
   END LOOP;
+  {RESUME_TRIGGERS};
 END $$
 """
 """PostgreSQL only: removes the search_path that an import has given to functions, and the INPUT_SETTINGS of the
-subscription's owner. The import's end and each clone run it."""
+subscription's owner, and resumes suspended triggers. The import's end and each clone run it."""
 
 
 class ImportPhase(StrEnum):

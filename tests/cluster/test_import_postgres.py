@@ -86,6 +86,11 @@ def _named(printed):
     return {f"{it['kind']} {it['name']}" for it in printed["inventory"] if it["handling"] == "named"}
 
 
+def _wait_for_blocked_session(url):
+    waits = "SELECT count(*) FROM pg_locks WHERE NOT granted"
+    wait_until(lambda: psql(url, waits) == "1", "a session to wait for a lock", 60)
+
+
 def _dump(url, program="pg_dump", *options):
     text = subprocess.run(
         [POSTGRES.installed / "bin" / program, "-d", url, *options],
@@ -168,10 +173,7 @@ def test_a_refused_or_killed_cut_over_changes_nothing(moving):
         with psycopg.connect(move.new) as blocker:
             blocker.execute("SELECT lo_put(5000, 0, 'x')")  # the cut-over replaces it after the tables
             with subprocess.Popen(words, start_new_session=True) as process:
-                wait_until(
-                    lambda: psql(move.new, "SELECT count(*) FROM pg_locks WHERE NOT granted") == "1",
-                    "its wait",
-                )
+                _wait_for_blocked_session(move.new)
                 os.killpg(process.pid, signal.SIGKILL)
             blocker.rollback()
         assert psql(move.new, state) == before
@@ -229,13 +231,10 @@ def test_what_works_at_the_source_is_followed(moving):
       CREATE FUNCTION is_sane(int) RETURNS bool LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN $1 > lowest(); END';
       CREATE DOMAIN sane AS int CHECK (is_sane(VALUE));
       CREATE TABLE checked (id sane PRIMARY KEY CHECK (is_sane(id)), ok bool GENERATED ALWAYS AS (is_sane(id)) STORED);
-      CREATE TABLE days (day int PRIMARY KEY); CREATE TABLE events (day int REFERENCES days) PARTITION BY LIST (day);
       INSERT INTO tags VALUES (1); INSERT INTO links VALUES (1); INSERT INTO checked VALUES (1)"""
     paths = "SELECT proconfig FROM pg_proc WHERE proname = 'is_sane'"
     with moving(schema) as move:
-        assert "a TRUNCATE of one stops the import" in move.cluster.must(
-            "import", move.name, "--from", move.old
-        )
+        move.start()
         psql(
             move.old,
             "INSERT INTO notes VALUES (1, 'a'); TRUNCATE tags CASCADE; INSERT INTO checked VALUES (2)",
@@ -245,12 +244,37 @@ def test_what_works_at_the_source_is_followed(moving):
         assert psql(move.url_of("copy"), paths) == ""
         move.cluster.must("delete", "copy")
 
-        psql(move.old, "TRUNCATE days CASCADE; INSERT INTO days VALUES (1)")
-        move.cluster.until(lambda: '"events" references "days". Drop that foreign key' in move.error())
-        psql(move.new, "ALTER TABLE events DROP CONSTRAINT events_day_fkey")
-        key = "fk constraint public.events events_day_fkey"
-        assert move.differences(key).keys() == {key}
-        move.assert_same(paths, "TABLE notes", "TABLE links", "TABLE checked", "TABLE days")
+        assert move.differences() == {}
+        move.assert_same(paths, "TABLE notes", "TABLE links", "TABLE checked")
+
+
+@pytest.mark.parametrize("version", ["15", "16", "17", "18"])
+def test_a_truncate_is_followed_whatever_refers_to_the_table(moving, version):
+    schema = """CREATE ROLE app LOGIN REPLICATION IN ROLE pg_read_all_data; ALTER DATABASE shop OWNER TO app; SET ROLE app;
+      CREATE TABLE days (day int PRIMARY KEY); CREATE UNLOGGED TABLE cache (day int REFERENCES days);
+      CREATE TABLE events (day int PRIMARY KEY REFERENCES days) PARTITION BY LIST (day);
+      CREATE TABLE all_events PARTITION OF events DEFAULT; CREATE TABLE gate (id int PRIMARY KEY);
+      RESET ROLE; CREATE TABLE unowned (day int REFERENCES events); INSERT INTO days VALUES (1);
+      INSERT INTO events TABLE days; INSERT INTO cache TABLE days; INSERT INTO unowned TABLE days"""
+    has_triggers = "SELECT relhastriggers FROM pg_class WHERE relname = 'days'"
+    with moving(schema, binaries(version)) as move:
+        move.cluster.must("import", move.name, "--from", move.old.replace("//postgres@", "//app@"))
+        with psycopg.connect(move.new) as blocker:
+            blocker.execute("INSERT INTO gate VALUES (1)")
+            psql(move.old, "BEGIN; TRUNCATE days CASCADE; INSERT INTO gate VALUES (1); COMMIT")
+            _wait_for_blocked_session(move.new)
+            move.cluster.must("clone", "copy", "--cluster", move.name)
+            assert [psql(url, has_triggers) for url in (move.new, move.url_of("copy"))] == ["f", "t"]
+            move.cluster.must("delete", "copy")
+            blocker.rollback()
+        move.cluster.until(lambda: psql(move.new, has_triggers) == "t" and not move.error())
+
+        psql(move.old, "TRUNCATE days CASCADE; INSERT INTO days VALUES (2); INSERT INTO cache TABLE days")
+        assert move.differences() == {}
+        move.assert_same_rows("days", "events", "cache", "unowned")
+        assert _dump(move.new) == _dump(move.old)
+        with pytest.raises(AssertionError, match="violates foreign key"):
+            psql(move.new, "DELETE FROM days")
 
 
 def test_what_cannot_be_followed_is_refused_before_the_copy(moving):

@@ -35,11 +35,9 @@ def _has_column(output: str, column: str) -> bool:
 
 
 def _truncates(workload: Workload) -> list[str]:
-    """Leave out the tables for which `import` warns of TRUNCATE, and those that cascade to them."""
-    parent, spared = next(it for it in workload.tables if it.shape == "partitioned").parent, []
-    while parent:
-        parent, spared = parent.parent, [*spared, parent.sql]
-    return [f"TRUNCATE {it.sql} CASCADE" for it in workload.tables if it.sql not in spared][:2]
+    """The second table is the one that the partitioned table refers to, if there is one."""
+    partitioned = next(it for it in workload.tables if it.shape == "partitioned")
+    return [f"TRUNCATE {it.sql} CASCADE" for it in (workload.tables[0], partitioned.parent or partitioned)]
 
 
 def _refreshes(workload: Workload) -> list[str]:

@@ -98,7 +98,7 @@ def inspect(session: psycopg.Connection[Any], source: ImportSource, settings: Se
         if unreadable
         else [],
         [*_follow_problems(server, tables), *import_following.obstacles(session, settings)],
-        [*_follow_notices(server, tables), *import_following.truncate_notices(session)],
+        _follow_notices(server, tables),
         settings={} if prepared == "0" else {"max_prepared_transactions": prepared},
         inventory=[*inventory_of(session), *settings_inventory(session, settings)],
         unfit_versions=unfit_versions(session),

@@ -62,13 +62,6 @@ SELECT attrelid::regclass || '.' || quote_ident(attname) FROM pg_attribute JOIN 
  WHERE relkind IN ('r', 'c') AND ARRAY[atttypid, typbasetype, typelem] && ARRAY['money'::regtype::oid]
 """
 
-_UNPUBLISHABLE_REFERRERS: Final = """
-SELECT DISTINCT confrelid::regclass::text FROM pg_constraint JOIN pg_class ON pg_class.oid = conrelid
-  JOIN pg_class AS referenced ON referenced.oid = confrelid AND referenced.relpersistence = 'p'
- WHERE conrelid <> confrelid AND (pg_class.relkind = 'p' OR pg_class.relpersistence = 'u'
-                                  OR NOT pg_has_role(pg_class.relowner, 'USAGE')) ORDER BY 1
-"""
-
 
 def obstacles(source: Session, settings: Settings) -> Iterator[str]:
     """Describe what would stop the subscription, or make it store other values."""
@@ -83,18 +76,9 @@ def obstacles(source: Session, settings: Settings) -> Iterator[str]:
         )
 
 
-def truncate_notices(source: Session) -> list[str]:
-    if names := [name for (name,) in source.execute(_UNPUBLISHABLE_REFERRERS)]:
-        return [
-            "A partitioned, unlogged or unowned table refers to these tables, so a TRUNCATE of one stops the import"
-            f" until you follow the advice in `sixfold status`: {some_of(names)}."
-        ]
-    return []
-
-
 def create_publications(source: Session, id: str, keyed: Sequence[str], referring: Sequence[str]) -> None:
-    """The cluster can repeat a TRUNCATE only together with all tables that refer to the table, even those without a
-    key."""
+    """The apply worker repeats a TRUNCATE without the writer's help only together with all tables that refer to the
+    table, even those without a key."""
     for name, tables, options in (
         (id, keyed, ""),
         (id + TRUNCATE_SUFFIX, referring, "WITH (publish = 'truncate')"),

@@ -14,7 +14,15 @@ from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 
 from cluster.engine import Login
-from cluster.imports import AUTHORITY_FILE, ID_PREFIX, PASSFILE, UNDO_OVERRIDES, Import, ImportSource
+from cluster.imports import (
+    AUTHORITY_FILE,
+    ID_PREFIX,
+    PASSFILE,
+    RESUME_TRIGGERS,
+    UNDO_OVERRIDES,
+    Import,
+    ImportSource,
+)
 from db_instance.engines.programs import POSTGRES
 from runtime.network.addresses import host_and_port
 from sixfold.connections.client_programs import client_program
@@ -370,6 +378,7 @@ class PostgresImporter:
     @contextmanager
     def copy_unreplicated(self, job: Import, target: Server) -> Iterator[None]:
         session = self._in_target(target)
+        session.execute(RESUME_TRIGGERS)  # the writer may do so only a second later
         # The dumps come first, because they would wait for the locks of the copy.
         spellings = {each for (each,) in session.execute(_SPELLINGS)}
         self._found = self._schema_differences(target, self._definitions(target), spellings)
@@ -414,12 +423,12 @@ def release_target(job: Import, target: Server) -> None:
         databases = session.execute(query, [job.id]).fetchall()
     for (database,) in databases:
         with _target_session(target, database) as session:
-            session.execute(UNDO_OVERRIDES)
             for statement in (
                 "ALTER SUBSCRIPTION {} DISABLE",
                 "ALTER SUBSCRIPTION {} SET (slot_name = NONE)",
             ):
                 session.execute(SQL(statement).format(Identifier(job.id)))
+            session.execute(UNDO_OVERRIDES)  # only now does the writer leave the triggers alone
             session.execute(SQL("DROP SUBSCRIPTION {}").format(Identifier(job.id)))
 
 

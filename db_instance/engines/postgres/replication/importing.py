@@ -11,8 +11,9 @@ from cluster.imports import ID_PREFIX, UNDO_OVERRIDES, Import, ImportPhase, Impo
 from db_instance.engines.engine import EngineError
 from db_instance.engines.paths import IMPORT_AUTHORITY, IMPORT_PASSFILE
 from db_instance.engines.postgres.monitoring.monitor import MUST_LEAVE, Monitor
+from db_instance.engines.postgres.replication.import_truncates import TruncateReconciler, refused_truncate
 from db_instance.engines.postgres.sandbox import PostgresSandbox
-from db_instance.engines.postgres.sessions import APPLICATION
+from db_instance.engines.postgres.sessions import APPLICATION, Sessions
 from runtime.clock import Clock
 
 _SAMPLES_MAX: Final = 3600
@@ -24,7 +25,8 @@ _WORKER_ERROR: Final = re.compile(
 _RESTART: Final = "run `sixfold import` again with --restart"
 _ADVICE: Final = {
     "cannot truncate a table referenced": (
-        "Drop that foreign key in the cluster, accept its absence at the cut-over, and then add it again"
+        "The import continues within seconds. If it does not, drop that foreign key in the cluster until after the"
+        " cut-over"
     ),
     "target relation|invalid input value for enum": f"Make the source's schema change in the cluster, or {_RESTART}",
     "duplicate key|conflict detected": f"Delete the conflicting row or drop the constraint in the cluster, or {_RESTART}",
@@ -86,9 +88,10 @@ def with_advice(error: str) -> str:
 class PostgresFollower:
     """The `SourceFollower` of PostgreSQL (db_instance/management/importing.py)."""
 
-    def __init__(self, sandbox: PostgresSandbox, monitor: Monitor, clock: Clock) -> None:
+    def __init__(self, sandbox: PostgresSandbox, sessions: Sessions, clock: Clock) -> None:
         self._sandbox = sandbox
-        self._monitor = monitor
+        self._monitor = Monitor(sessions, clock)
+        self._truncates = TruncateReconciler(sessions)
         self._clock = clock
         self._source: psycopg.AsyncConnection | None = None
         self._unreceived: deque[tuple[int, float]] = deque()
@@ -124,7 +127,9 @@ class PostgresFollower:
             return status._replace(
                 lag_s=lag_s, error=f"the subscription {desired.id} is disabled or dropped: {_RESTART}"
             )
-        return status._replace(lag_s=lag_s, error=self._worker_error(row.pid or 0))
+        log = "\n".join(self._sandbox.log.last_lines())
+        await self._truncates.reconcile(desired, refused_truncate(log))
+        return status._replace(lag_s=lag_s, error=self._worker_error(row.pid or 0, log))
 
     async def _ask_source(self, desired: Import) -> tuple[int, int]:
         source = desired.source
@@ -153,11 +158,11 @@ class PostgresFollower:
             waiting.popleft()
         return now_s - waiting[0][1] if waiting else 0.0
 
-    def _worker_error(self, worker: int) -> str:
+    def _worker_error(self, worker: int, log: str) -> str:
         """Return the apply worker's last error, until one worker has run for two calls in a row."""
         if worker and worker == self._worker:
             self._error = ""
-        elif errors := _WORKER_ERROR.findall("\n".join(self._sandbox.log.last_lines())):
+        elif errors := _WORKER_ERROR.findall(log):
             self._error = with_advice(": ".join(filter(None, errors[-1])))
         self._worker = worker
         return self._error
