@@ -13,7 +13,7 @@ from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
 from sixfold.importing.cluster import ErrorTimer, ImportingCluster, driver_errors, engine_import
 from sixfold.importing.findings import Difference, Handling, Item, difference_lines
-from sixfold.importing.importer import Importer, substitutes_of
+from sixfold.importing.importer import Importer, SourceChanging, substitutes_of
 
 _QUIET_S: Final = 1.0
 """How long the source must stay unchanged before the cut-over succeeds."""
@@ -126,10 +126,7 @@ def _equalize(
 
     def check_unchanged() -> None:
         if current_marker() != marker or importer.has_open_writes():
-            raise CommandFailed(
-                f"{job.source} is still changing: stop all writes and close open transactions there, and try again."
-                f" {cluster.name} keeps following it"
-            )
+            raise SourceChanging(job.source)
 
     with console.status("catching up"):
         marker = current_marker()

@@ -15,6 +15,16 @@ class LoginRefused(CommandFailed):
     """The source has refused the user or the password."""
 
 
+class SourceChanging(CommandFailed):
+    """A cut-over has found that the application still writes to the source."""
+
+    def __init__(self, source: ImportSource) -> None:
+        super().__init__(
+            f"{source} is still changing: stop all writes and close open transactions there, and try again."
+            " The cluster keeps following it"
+        )
+
+
 @dataclass(frozen=True, slots=True)
 class SourceReport:
     """The result of checking a source."""

@@ -6,6 +6,7 @@ import re
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
@@ -180,6 +181,34 @@ def test_a_refused_or_killed_cut_over_changes_nothing(moving):
 
         assert move.cut_over()["equal"]
         move.assert_same(state)
+
+
+def test_a_schema_change_during_the_cut_over_is_noticed(moving):
+    schema = "CREATE ROLE app; CREATE TABLE t AS SELECT 1 AS n; GRANT SELECT ON t TO app"
+    with moving(schema) as move, ThreadPoolExecutor() as pool:
+
+        def refusal_after(change):
+            with psycopg.connect(move.new) as blocker:
+                blocker.execute("LOCK t IN SHARE MODE")  # admits the dump, and stops the copy
+                running = pool.submit(move.cluster.run, "cut-over", move.name)
+                _wait_for_blocked_session(move.new)
+                change()
+            assert running.result().returncode == 1
+            return " ".join(running.result().stderr.split())
+
+        def alter_table():
+            pool.submit(psql, move.old, "ALTER TABLE t ENABLE ROW LEVEL SECURITY")
+            _wait_for_blocked_session(move.old)
+
+        move.start()
+        psql(move.old, "INSERT INTO t VALUES (2)")
+        with psycopg.connect(move.old) as migration:
+            migration.execute("CREATE FUNCTION one() RETURNS int RETURN 1")
+            assert "still changing" in move.cluster.run("cut-over", move.name).stderr
+            migration.rollback()
+        refusal = refusal_after(lambda: psql(move.old, "REVOKE ALL ON t FROM app; ALTER ROLE app LOGIN"))
+        assert "privileges on table public.t" in refusal and "role app" in refusal
+        assert "still changing" in refusal_after(alter_table)
 
 
 def test_rights_and_settings_are_carried_or_named(moving):

@@ -5,7 +5,7 @@ then does the import get a permanent slot at the same position, and a subscripti
 """
 
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Final
 
@@ -29,7 +29,7 @@ from sixfold.connections.client_programs import client_program
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
 from sixfold.importing.findings import Difference, Handling, Item
-from sixfold.importing.importer import LoginRefused, SourceReport
+from sixfold.importing.importer import LoginRefused, SourceChanging, SourceReport
 from sixfold.importing.pipelines import Program, authority_file, outputs_of
 from sixfold.postgres.extensions import Session
 from sixfold.postgres.imports import checks as import_checks
@@ -81,7 +81,11 @@ _FLUSH: Final = "SELECT pg_logical_emit_message(true, 'sixfold', '')"
 _OPEN_WRITES: Final = f"""
 SELECT FROM pg_locks JOIN pg_class ON pg_class.oid = relation JOIN pg_database ON pg_database.oid = database
  WHERE datname = current_database() AND mode = 'RowExclusiveLock' AND relkind = 'r' AND {IS_USERS}
+UNION ALL SELECT FROM pg_prepared_xacts WHERE database = current_database()
+UNION ALL SELECT FROM pg_stat_activity WHERE datname = current_database() AND backend_xid IS NOT NULL
+                                         AND usesysid IS NOT NULL
 """
+"""A schema change has a transaction ID, also while it waits for an exclusive lock. Autovacuum has no user."""
 
 _SPELLINGS: Final = f"""
 SELECT unnest(string_to_array(obj_description(oid, 'pg_subscription'), ' ')) FROM pg_subscription
@@ -154,6 +158,7 @@ class PostgresImporter:
         self._session.execute(f"{_SESSION}; SET lock_timeout = '{_LOCK_S_MAX}s'")
         self._target_session: Session | None = None
         self._rows: RowCopy | None = None
+        self._target_dumps: Sequence[bytes] = ()
         self._found: list[Difference] = []
         """The differences that the cut-over has found before it compares the rows."""
         self._uncopied: list[Item] = []
@@ -235,7 +240,8 @@ class PostgresImporter:
                     )
                 first.rows(tables, excluded=relations_of(self._session, of_extensions_only=True))
             session.execute("ANALYZE")
-            definitions = self._definitions(target, f"--snapshot={snapshot}")
+            dumps = [*first.source.definitions(f"--snapshot={snapshot}"), *first.target.definitions()]
+            definitions = self._definitions(target, outputs_of(dumps))
             spellings = import_schemas.spellings(*definitions)
             if job.follows:
                 self._subscribe(job, target, spellings)
@@ -275,13 +281,8 @@ class PostgresImporter:
                 each.execute(f"SET LOCAL lock_timeout = '{_LOCK_S_MAX}s'")
             yield reader, RowCopy(reader, session)
 
-    def _definitions(self, target: Server, *of_source: str) -> tuple[Definitions, Definitions]:
-        """Dump the schema and the roles of both sides."""
-        old, new = self._programs(target)
-        dumps = [
-            it.decode(errors="backslashreplace")
-            for it in outputs_of([*old.definitions(*of_source), *new.definitions()])
-        ]
+    def _definitions(self, target: Server, dumps: Sequence[bytes]) -> tuple[Definitions, Definitions]:
+        """Parse the dumps of the source's schema and roles, which are followed by the target's."""
         ((own,),) = self._session.execute("SELECT quote_ident(%s)", [target.login.user])
         version = self._session.info.server_version
 
@@ -292,7 +293,8 @@ class PostgresImporter:
                 **of_roles,
             }
 
-        return parsed(*dumps[:2]), parsed(*dumps[2:])
+        texts = [each.decode(errors="backslashreplace") for each in dumps]
+        return parsed(*texts[:2]), parsed(*texts[2:])
 
     def _schema_differences(
         self, target: Server, definitions: tuple[Definitions, Definitions], spellings: set[str]
@@ -379,9 +381,8 @@ class PostgresImporter:
     def copy_unreplicated(self, job: Import, target: Server) -> Iterator[None]:
         session = self._in_target(target)
         session.execute(RESUME_TRIGGERS)  # the writer may do so only a second later
-        # The dumps come first, because they would wait for the locks of the copy.
-        spellings = {each for (each,) in session.execute(_SPELLINGS)}
-        self._found = self._schema_differences(target, self._definitions(target), spellings)
+        # The target's dumps come first, because they would wait for the locks of the copy.
+        self._target_dumps = outputs_of(self._programs(target)[1].definitions())
         with self._row_copy(target) as (reader, self._rows):
             self._rows.copy(sorted(self._rows.pairs.keys() - self._replicated(job, target)))
             if not copy_large_objects(reader, session):
@@ -392,8 +393,19 @@ class PostgresImporter:
             session.execute(_FLUSH)  # the subscription commits asynchronously
 
     def differences(self, target: Server) -> list[Difference]:
+        """Read the source's definitions last, because `change_marker` does not see a change of them."""
         assert self._rows is not None
-        return [*self._found, *self._rows.differences()]
+        of_rows = self._rows.differences()
+        if (
+            self.has_open_writes()
+        ):  # pg_dump would queue behind a statement that waits for the comparison's locks
+            raise SourceChanging(self._source)
+        with self._open() as fresh:
+            self._settings = settings_of(fresh)
+        dumps = outputs_of(self._programs(target)[0].definitions(f"--lock-wait-timeout={_LOCK_S_MAX * 1000}"))
+        definitions = self._definitions(target, [*dumps, *self._target_dumps])
+        spellings = {each for (each,) in self._in_target(target).execute(_SPELLINGS)}
+        return [*self._schema_differences(target, definitions, spellings), *self._found, *of_rows]
 
     def finish(self, target: Server) -> None:
         """Do nothing: the target has been ready since the sequences were set."""
