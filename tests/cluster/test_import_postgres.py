@@ -15,6 +15,7 @@ import psycopg
 import pytest
 
 from db_instance.engines.programs import POSTGRES
+from sixfold.postgres.imports.large_objects import large_objects_checksum
 from tests.harness.postgres_sources import binaries, postgres_source, psql, stored_rows
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until
@@ -341,6 +342,14 @@ def test_values_and_views_arrive_as_they_are_stored(moving, once):
         move.assert_same("SELECT matviewname, ispopulated FROM pg_matviews ORDER BY 1")
         checks = "CREATE EXTENSION amcheck; SELECT bt_index_check('closing_count_idx', true)"
         psql(move.new, f"{checks}; REFRESH MATERIALIZED VIEW CONCURRENTLY closing")
+
+
+def test_the_comparison_reads_a_large_object_beyond_a_gigabyte():
+    with postgres_source() as url, psycopg.connect(url) as session:
+        session.execute("SELECT lo_put(lo_create(5000), 1 << 30, 'a')")
+        before = large_objects_checksum(session)
+        session.execute("SELECT lo_put(5000, 1 << 30, 'b')")
+        assert large_objects_checksum(session) != before
 
 
 def test_the_comparison_sees_bits_that_text_loses(moving):

@@ -11,8 +11,17 @@ from sixfold.postgres.extensions import Session
 from sixfold.postgres.imports.roles import grant
 from volume.limits import MIB
 
-_STATES: Final = """
-SELECT oid, sha256(lo_get(oid)), pg_get_userbyid(lomowner), obj_description(oid, 'pg_largeobject'),
+_HASH: Final = f"""
+WITH RECURSIVE chunks(start, hash, is_last) AS (
+  SELECT 0::bigint, ''::bytea, false
+  UNION ALL SELECT start + {MIB}, sha256(hash || data), length(data) < {MIB}
+    FROM (SELECT start, hash, lo_get(oid, start, {MIB}) AS data FROM chunks WHERE NOT is_last OFFSET 0) AS chunk)
+SELECT hash FROM chunks WHERE is_last
+"""
+"""Hashes an object in chunks. Reading it whole needs as much memory, and fails from 1 GB on."""
+
+_STATES: Final = f"""
+SELECT oid, ({_HASH}), pg_get_userbyid(lomowner), obj_description(oid, 'pg_largeobject'),
        ARRAY(SELECT each::text FROM unnest(coalesce(lomacl, acldefault('L', lomowner))) AS each ORDER BY 1)
   FROM pg_largeobject_metadata
 """
