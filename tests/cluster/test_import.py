@@ -224,18 +224,19 @@ def test_an_administrator_cannot_act_as_the_account_of_a_mysql_import(shared_clu
             assert rows(
                 new, "SELECT definer FROM information_schema.triggers WHERE trigger_name = 'latest'"
             ) == [("owner@%",)]
-            assert not re.search("SET_ANY_DEFINER|GRANT OPTION", str(rows(new, f"SHOW GRANTS FOR {account}")))
-
-            execute(
-                old,
-                f"CREATE DEFINER = {account} PROCEDURE lent() DO 0",
-                "CREATE DEFINER = owner PROCEDURE next() DO 0",
+            assert not re.search(
+                "SET_ANY_DEFINER|GRANT OPTION|CREATE VIEW|TRIGGER",
+                str(rows(new, f"SHOW GRANTS FOR {account}")),
             )
+
+            execute(old, f"CREATE DEFINER = {account} PROCEDURE lent() DO 0")
             wait_until(
-                lambda: "drop my_shop.lent" in _report(cluster, "guarded")["error"],
+                lambda: "import's own account as a definer" in _report(cluster, "guarded")["error"],
                 lambda: str(_report(cluster, "guarded")),
                 60,
             )
+            with pytest.raises(pymysql.Error, match="does not exist"):
+                execute(new, "CALL lent()")
         cluster.must("delete", "guarded")
 
 

@@ -4,8 +4,8 @@ Without an account, MySQL applies the source's statements with every privilege. 
 there would then run as the instance's own account here.
 
 The applier may write without the binary log. So it has SYSTEM_USER, without which an administrator could make it a
-definer or a role. Because of that, it may not manage accounts, and may name another definer only for one transaction
-at a time, whose definer the instance has checked.
+definer or a role. Because of that, it may not manage accounts, and may create a routine, view or trigger or name
+another definer only for one transaction at a time, whose definer the instance has checked.
 """
 
 import re
@@ -19,6 +19,10 @@ APPLIER: Final = "sixfold_import@localhost"
 _DROP: Final = f"DROP USER IF EXISTS {APPLIER}"
 
 _WITHHELD: Final = "CREATE USER, CREATE ROLE, DROP ROLE, ROLE_ADMIN, CONNECTION_ADMIN"
+
+_DEFINING: Final = "CREATE ROUTINE, CREATE VIEW, TRIGGER"
+"""With these, the source could name the applier itself as a definer. An event does no harm, because it arrives
+disabled, and whoever enables it becomes its definer."""
 
 OBJECTS_OF_APPLIER: Final = " UNION ALL ".join(
     f"SELECT concat({schema}_schema, '.', {schema}_name) AS name FROM information_schema.{table} WHERE definer = '{APPLIER}'"
@@ -35,8 +39,7 @@ SYSTEM_ACCOUNTS: Final = (
     "SELECT user AS user, host AS host FROM mysql.global_grants WHERE priv = 'SYSTEM_USER'"
 )
 
-_NEEDS_PRIVILEGE: Final = 1227
-_DENIED: Final = (1044, 1045, 1142, 1143, 1370, 1698, _NEEDS_PRIVILEGE)
+_DENIED: Final = (1044, 1045, 1142, 1143, 1227, 1370, 1698)
 _UNKNOWN_DATABASE_OR_ROUTINE: Final = (1049, 1305, 1539)
 _FILTERED_XA: Final = 3898
 """The filter has removed all changes of an XA transaction."""
@@ -47,7 +50,7 @@ _NO_DEFINER: Final = re.compile(
 )
 
 _FAILED: Final = re.compile(
-    r" on query\. Default database: '(.*?)'\. Query: '(?:\s|/\*[^!].*?\*/)*+(.*)", re.S
+    r" on query\. Default database: '(.*?)'\. Query: '(?:\s|/\*(?!!).*?\*/|(?:--|#)[^\n]*)*+(.*)", re.S
 )
 _OF_SERVER: Final = re.compile(
     r"(?:GRANT|REVOKE|FLUSH|(?:CREATE|ALTER|DROP|RENAME)\s+(?:USER|ROLE)|SET\s+(?:PASSWORD|DEFAULT\s+ROLE))\b",
@@ -65,11 +68,16 @@ _DEFINER: Final = re.compile(
     r"\s+(?:SQL SECURITY|PROCEDURE|FUNCTION|TRIGGER|EVENT)\b",
     re.I,
 )
+_DROP_TRIGGER: Final = re.compile(r"(?:/\*!5\d{4}\s*)?DROP(?:\s|/\*(?!!).*?\*/)++TRIGGER\b", re.I)
 
 _RESTART: Final = "`sixfold import` again with --restart"
 _ADVICE: Final = (
     (
-        "SET_ANY_DEFINER|SET_USER_ID",
+        "DEFINER=.sixfold_import.@.localhost",
+        f"the source names the import's own account as a definer. Give that object another one, and run {_RESTART}",
+    ),
+    (
+        "SET_ANY_DEFINER|SET_USER_ID|DEFINER=.root.@.localhost",
         "a trigger, view, routine or event of the source's root would run as Sixfold's own account. Run"
         f" {_RESTART}, which gives it your account",
     ),
@@ -108,26 +116,31 @@ DROP_APPLIER: Final = _unlogged(_DROP)
 def create_applier(series: Series) -> str:
     """Return statements that create the account, with most of an administrator's privileges and those that replication needs."""
     privileges = f"{privileges_of(series, aurora_defaults=False)}, REPLICATION_APPLIER, SESSION_VARIABLES_ADMIN, SYSTEM_USER"
-    withhold = f"REVOKE {_WITHHELD}, {any_definer_of(series)} ON *.* FROM {APPLIER}"
+    withhold = f"REVOKE {_WITHHELD}, {_DEFINING}, {any_definer_of(series)} ON *.* FROM {APPLIER}"
     grant, revoke = grants(APPLIER, privileges)
     create = f"CREATE USER {APPLIER} ACCOUNT LOCK"
     return _unlogged(create, grant.removesuffix(" WITH GRANT OPTION"), revoke, withhold)
 
 
 def allow_any_definer(series: Series) -> str:
-    return _unlogged(f"GRANT {any_definer_of(series)} ON *.* TO {APPLIER}")
+    return _unlogged(
+        f"GRANT {_DEFINING}, {any_definer_of(series)} ON *.* TO {APPLIER}",
+        f"REVOKE {_DEFINING} ON mysql.* FROM {APPLIER}",
+    )
 
 
 def forbid_any_definer(series: Series) -> str:
-    return _unlogged(f"REVOKE {any_definer_of(series)} ON *.* FROM {APPLIER}")
+    return _unlogged(f"REVOKE {_DEFINING}, {any_definer_of(series)} ON *.* FROM {APPLIER}")
 
 
 def needs_ordinary_definer(number: int, message: str, system_accounts: Iterable[tuple[str, str]]) -> bool:
-    """Return True if the statement has failed for its definer, and that is certainly none of these accounts."""
+    """Return True if the statement needs `allow_any_definer`, and certainly names none of these accounts."""
     failed = _FAILED.search(message)
     # The name of a database or a definer could imitate the message's own words, or hide a character behind an escape.
-    if number != _NEEDS_PRIVILEGE or failed is None or message.count("'. Query: '") != 1:
+    if number not in _DENIED or failed is None or message.count("'. Query: '") != 1:
         return False
+    if _DROP_TRIGGER.match(failed[2]):
+        return True
     if (definer := _DEFINER.match(failed[2])) is None or "\\" in definer[0]:
         return False
     user, host = (_unquoted(each).strip() for each in (definer[1], definer[2] or "%"))
@@ -157,7 +170,7 @@ def is_foreign(number: int, message: str, database: str) -> bool:
     is_other = name.lower() != database.lower() and (
         database.isascii() or (name.isascii() and "?" not in name)
     )
-    return number == _NEEDS_PRIVILEGE and is_other
+    return number in _DENIED and is_other
 
 
 def _unquoted(name: str) -> str:

@@ -102,7 +102,7 @@ class MysqlFollower:
         return False
 
     async def _apply_with_definer(self, desired: Import) -> bool:
-        """Apply a statement that has failed because it names an ordinary account as its definer.
+        """Apply a statement that has failed because it drops a trigger, or names an ordinary account as its definer.
 
         Return False if there is none, or if it has failed again for a reason that cannot be resolved.
         """
