@@ -26,7 +26,7 @@ _SETTINGS = {
     "group_concat_max_len": (4, 1024),
 }
 _SHAPES = ("auto_increment", "typed key", "typed key", "unique index", "no key", "partitioned", "child")
-_TRIGGER_BODIES = (
+TRIGGER_BODIES = (
     "INSERT INTO audit VALUES (NEW.n)",
     "INSERT INTO audit VALUES (NEW.n); DO 0",
     "BEGIN INSERT INTO audit VALUES (NEW.n); INSERT INTO audit VALUES (-NEW.n); END",
@@ -141,7 +141,7 @@ class Database:
         ]
 
     def _objects(self, prefix: str) -> list[str]:
-        table, body = quoted(self._random.choice(self.tables).name), self._random.choice(_TRIGGER_BODIES)
+        table, body = quoted(self._random.choice(self.tables).name), self._random.choice(TRIGGER_BODIES)
         status = self._random.choice(["ENABLE", "DISABLE"])
         return [
             f"CREATE TABLE {prefix}_orders (n int PRIMARY KEY AUTO_INCREMENT, note text)",

@@ -7,7 +7,8 @@ import pytest
 from cluster.engine import EngineName
 from tests.exact import mysql_judge as judge
 from tests.exact import mysql_seeds as seeds
-from tests.exact.mysql_servers import plain_mysql, run
+from tests.exact.mysql_generator import TRIGGER_BODIES
+from tests.exact.mysql_servers import VERSIONS, plain_mysql, run
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until
 
@@ -55,6 +56,55 @@ def test_the_advice_works_and_a_refused_cut_over_changes_nothing(cluster):
             assert judge.settings(session)["event_scheduler"] == "OFF"
             assert judge.query(session, "SELECT user FROM mysql.user WHERE user = 'app'") == []
     cluster.must("delete", "shop")
+
+
+def _xa(name, *tables):
+    return [f"XA START '{name}'", *(f"INSERT INTO {it} VALUES (7)" for it in tables), f"XA END '{name}'"]
+
+
+_MIGRATION = (
+    *(f"CREATE TRIGGER g{at} AFTER INSERT ON t FOR EACH ROW {it}" for at, it in enumerate(TRIGGER_BODIES)),
+    "/*!50003 CREATE*/ /*!50017 DEFINER=app*/ /*!50003 TRIGGER h BEFORE INSERT ON t FOR EACH ROW"
+    " BEGIN SAVEPOINT s; INSERT INTO other.t VALUES (1); INSERT INTO audit VALUES (1); END */",
+    "INSERT INTO t VALUES (1)",
+    "-- no longer needed\nDROP TRIGGER g0",
+    "/*!50032 DROP TRIGGER IF EXISTS h */",
+    "DROP TRIGGER IF EXISTS absent",
+    "CREATE /* new */ TRIGGER i BEFORE DELETE ON t FOR EACH ROW BEGIN DO 0; DO 1; END",
+    "CREATE OR REPLACE VIEW v AS SELECT 1 AS n; ALTER VIEW v AS SELECT n FROM t; RENAME TABLE v TO w",
+    "RENAME TABLE t TO u, u TO t; ALTER TABLE t FORCE",
+    "CREATE PROCEDURE p() DO 0; ALTER PROCEDURE p COMMENT 'x'; DROP PROCEDURE p",
+    "ALTER EVENT e DISABLE",
+    "CREATE TRIGGER other.g BEFORE INSERT ON other.t FOR EACH ROW DO 0; DROP TRIGGER other.g",
+    "CREATE VIEW other.v AS SELECT n FROM t; CREATE PROCEDURE other.p() DO 0",
+    "CREATE TABLE other.copy LIKE t",
+    *(*_xa("a", "t"), "XA COMMIT 'a' ONE PHASE"),
+    *(*_xa("b", "other.t"), "XA COMMIT 'b' ONE PHASE"),
+    *(*_xa("c", "other.t", "t"), "XA PREPARE 'c'", "XA COMMIT 'c'"),
+    *(*_xa("d"), "XA PREPARE 'd'", "XA ROLLBACK 'd'"),
+)
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_triggers_and_xa_transactions_are_followed(cluster, version):
+    name = f"xa{version.replace('.', '')}"
+    with plain_mysql(version) as source:
+        source.reset()
+        source.run(
+            "CREATE TABLE t (n int); CREATE TABLE audit LIKE t; CREATE DATABASE other; CREATE TABLE other.t LIKE t",
+            "CREATE FUNCTION twice(x int) RETURNS int DETERMINISTIC RETURN 2 * x",
+            "CREATE EVENT e ON SCHEDULE EVERY 1 YEAR STARTS '2037-01-01' DO DO 0",
+        )
+        cluster.must(*seeds.import_arguments(cluster, source, name))
+        source.run(*_MIGRATION)
+        source.run(*_xa("open", "t"), "XA PREPARE 'open'")
+        with source.root() as old, seeds.session_in(cluster, name) as new:
+            refusal = cluster.run("cut-over", name).stderr
+            assert "still changing" in refusal, refusal
+            run(old, "XA COMMIT 'open'")
+            cluster.must("cut-over", name)
+            judge.assert_same(*(judge.describe(it, definitions=False) for it in (old, new)), "the import")
+    cluster.must("delete", name)
 
 
 def test_an_upgrade_names_what_it_would_break(cluster):
