@@ -76,6 +76,9 @@ class UndoDialect(Protocol):
     def equals(self, column: Column) -> str:
         """Return the column's equality operator."""
 
+    def exact_match(self, column: Column, value: Value) -> str:
+        """Return a condition for a value that the equality operator confuses with another; else the empty string."""
+
     def key_hash(self, table: Table) -> str:
         """Return the expression for `Row.key_hash`."""
 

@@ -337,11 +337,13 @@ class _Batch:
 
     def _matching(self, columns: Sequence[Column], rows: Sequence[Sequence[Value]]) -> str:
         sql, first = self._sql, columns[0]
-        if len(rows) > 1 and len(columns) == 1 and sql.equals(first) == "=":
+        is_list = len(rows) > 1 and len(columns) == 1 and sql.equals(first) == "="
+        if is_list and not any(sql.exact_match(first, value) for (value,) in rows):
             return f"{sql.name(first.name)} IN ({', '.join(sql.literal(first, value) for (value,) in rows)})"
         return "\n  OR ".join(
             " AND ".join(
-                f"{sql.name(column.name)} {sql.equals(column)} {sql.literal(column, value)}"
+                sql.exact_match(column, value)
+                or f"{sql.name(column.name)} {sql.equals(column)} {sql.literal(column, value)}"
                 for column, value in zip(columns, values, strict=True)
             )
             for values in rows

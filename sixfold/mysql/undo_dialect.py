@@ -1,14 +1,19 @@
 """The MySQL implementation of `UndoDialect` (sixfold/history/undo_dialect.py)."""
 
 from collections.abc import Callable, Collection, Iterator, Sequence
+from datetime import datetime, timedelta
+from functools import lru_cache
 from itertools import groupby
 from typing import Any, Final
 
-from sixfold.comparison.tables import Column, Row, Table, TableName
+from sixfold.comparison.tables import Column, Row, Table, TableName, Value
 from sixfold.history.undo_dialect import ForeignKey, KeyEnd, Related, TableRules
 from sixfold.mysql.quoting import quote_name, quote_text
 from sixfold.mysql.table_reader import SETTINGS, MysqlReader, checksum_of, key_hash_of
-from sixfold.mysql.values import literal
+from sixfold.mysql.values import ZERO_TIME, literal
+
+_ZONE_SHIFT_MAX: Final = timedelta(hours=3)
+_CACHED_HOURS: Final = 4096
 
 _FOREIGN_KEYS: Final = """
 SELECT constraint_name, table_schema, table_name, referenced_table_schema, referenced_table_name,
@@ -66,6 +71,7 @@ class MysqlUndo:
         self.query = live.query
         self._old = old
         self._has_expressions = False
+        self._may_repeat = lru_cache(_CACHED_HOURS)(self._clocks_go_back)
 
     def foreign_keys(self) -> list[ForeignKey]:
         return foreign_keys(self.query)
@@ -139,6 +145,30 @@ class MysqlUndo:
 
     def equals(self, column: Column) -> str:
         return "="
+
+    def exact_match(self, column: Column, value: Value) -> str:
+        """MySQL compares a TIMESTAMP by its local time, which repeats when daylight saving time ends."""
+        if not column.type.startswith("timestamp") or value is None or value.startswith(ZERO_TIME):
+            return ""
+        whole, point, fraction = value.partition(".")
+        at, name = datetime.fromisoformat(f"{whole}+00:00"), quote_name(column.name)
+        if not self._may_repeat(at.replace(minute=0, second=0)):
+            return ""
+        # The range lets the statement use the index.
+        return (
+            f"{name} BETWEEN '{at - _ZONE_SHIFT_MAX}' AND '{at + _ZONE_SHIFT_MAX}'"
+            f" AND UNIX_TIMESTAMP({name}) = {at.timestamp():.0f}{point}{fraction}"
+        )
+
+    def _clocks_go_back(self, near: datetime) -> bool:
+        """Return whether the cluster's time zone lowers its offset around this time."""
+        before, after = (
+            f"CONVERT_TZ('{each:%F %T}', '+00:00', @@global.time_zone)"
+            for each in (near - _ZONE_SHIFT_MAX, near + _ZONE_SHIFT_MAX)
+        )
+        [(seconds,)] = self.query(f"SELECT TIMESTAMPDIFF(SECOND, {before}, {after})")
+        # CONVERT_TZ leaves a time before the epoch unconverted.
+        return (near - _ZONE_SHIFT_MAX).timestamp() > 0 and timedelta(seconds=seconds) < 2 * _ZONE_SHIFT_MAX
 
     def require(self, condition: str, message: str) -> str:
         # Only a stored program can SIGNAL. But the error for an invalid value of a variable quotes that value.

@@ -29,7 +29,7 @@ UNTYPED_JSON: Final = "json (untyped)"
 _ESCAPED: Final = re.compile(r"_([a-z0-9]+) 0x((?:[0-9a-f]{2})*)")
 _NUMBERED: Final = re.compile(r"_number ([0-9]+)")
 _NUMBER: Final = re.compile(r"-?[0-9]+(\.[0-9]+)?")
-_ZERO_TIME: Final = "0000-00-00"
+ZERO_TIME: Final = "0000-00-00"
 
 Fields = Iterator[bytes | None]
 
@@ -123,7 +123,7 @@ class _Timestamp(Codec):
         return [f"UNIX_TIMESTAMP({self._name})"]
 
     def literal(self, value: str) -> str:
-        return quote_text(value if value.startswith(_ZERO_TIME) else f"{value}+00:00")
+        return quote_text(value if value.startswith(ZERO_TIME) else f"{value}+00:00")
 
     def server_literal(self) -> str:
         return f"QUOTE({self._in_utc('+00:00')})"

@@ -127,6 +127,9 @@ class PostgresUndo:
         schema = self._operator_schemas.get(re.sub(r"\([^()]*\)$", "", column.type))
         return f"OPERATOR({schema}.=)" if schema else "="
 
+    def exact_match(self, column: Column, value: Value) -> str:
+        return ""
+
     def key_hash(self, table: Table) -> str:
         return hash_of(table, table.key or table.names)
 

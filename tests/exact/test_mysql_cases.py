@@ -199,12 +199,16 @@ def test_diff_sees_changes_that_have_the_same_text(source):
     ]
 
 
-def test_undo_tells_keys_with_the_same_local_time_apart(source):
+@pytest.mark.parametrize("generated", ["", ", hour int AS (hour(at))"])
+@pytest.mark.parametrize(
+    "mistake", ["UPDATE t SET n = 3 WHERE n = 2", "UPDATE t SET n = -n", "DELETE FROM t"]
+)
+def test_undo_tells_keys_with_the_same_local_time_apart(source, generated, mistake):
     source.run(
-        "CREATE TABLE t (at timestamp PRIMARY KEY, n int)",
-        "INSERT INTO t VALUES ('2024-10-27 00:30', 1), ('2024-10-27 01:30', 2)",
+        f"CREATE TABLE t (at timestamp PRIMARY KEY, n int{generated})",
+        "INSERT INTO t (at, n) VALUES ('2024-10-27 00:30', 1), ('2024-10-27 01:30', 2)",
     )
-    seeds.undo(source, ["UPDATE t SET n = 3 WHERE n = 2"])
+    seeds.undo(source, [mistake])
     assert _query(source, "SELECT unix_timestamp(at), n FROM t") == [(1729989000, 1), (1729992600, 2)]
 
 
