@@ -302,7 +302,8 @@ def test_a_truncate_is_followed_whatever_refers_to_the_table(moving, version):
         psql(move.old, "TRUNCATE days CASCADE; INSERT INTO days VALUES (2); INSERT INTO cache TABLE days")
         assert move.differences() == {}
         move.assert_same_rows("days", "events", "cache", "unowned")
-        assert _dump(move.new) == _dump(move.old)
+        program = binaries(version) / "pg_dump"
+        assert _dump(move.new, program) == _dump(move.old, program)
         with pytest.raises(AssertionError, match="violates foreign key"):
             psql(move.new, "DELETE FROM days")
 

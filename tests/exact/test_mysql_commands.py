@@ -36,6 +36,9 @@ def test_the_advice_works_and_a_refused_cut_over_changes_nothing(cluster):
         )
         arguments = seeds.import_arguments(cluster, source, "shop")
         assert "event forgotten" in cluster.must(*arguments)
+        with source.root() as root:
+            run(root, "ALTER EVENT shop.forgotten COMMENT 'of root'")
+        assert "definer of event forgotten" in cluster.run("cut-over", "shop").stdout
         source.run("XA START 'x'", "INSERT INTO t VALUES (2)", "XA END 'x'", "XA PREPARE 'x'")
         source.run("SET sql_mode = NO_ENGINE_SUBSTITUTION", "CREATE TABLE unsafe (n int) ENGINE=MyISAM")
         wait_until(lambda: "Convert or drop" in _error(cluster, "shop"), lambda: _error(cluster, "shop"), 60)

@@ -24,14 +24,14 @@ from sixfold.display.output import some_of
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
 from sixfold.importing.findings import Difference, difference_lines
-from sixfold.importing.importer import LoginRefused, SourceReport
+from sixfold.importing.importer import LoginRefused, SourceChanging, SourceReport
 from sixfold.mysql import connections
 from sixfold.mysql.connections import rows_of
 from sixfold.mysql.definitions import Definitions, definition_differences, definitions
 from sixfold.mysql.imports import checks as import_checks
 from sixfold.mysql.imports import dump as import_dump
 from sixfold.mysql.imports.accounts import account_differences
-from sixfold.mysql.imports.events import copy_event_statuses
+from sixfold.mysql.imports.events import copy_event_statuses, definer_differences
 from sixfold.mysql.imports.settings import setting_differences
 from sixfold.mysql.quoting import quote_name
 from sixfold.mysql.row_copy import copy_rows, float_defaults, prepare_to_load, set_default, verify_rows
@@ -266,12 +266,16 @@ class MysqlImporter:
         """Do nothing: MySQL cannot roll back a change of counters and events, so `finish` makes it."""
 
     def differences(self, target: Server) -> list[Difference]:
+        # In MySQL 5.7, a prepared transaction whose session has ended holds no lock that `has_open_writes` sees.
+        if self._in_target(target, "XA RECOVER CONVERT XID"):
+            raise SourceChanging(self._source)
         database, json_types = self._source.database, lists_json_types(self._session)
         with _connect_to_source(self._source) as old, connections.connect(target) as new:
             readers = [MysqlReader(each, [database], json_types=json_types) for each in (old, new)]
             tables = compare(readers[0], readers[1])
         return [
             *self._schema_differences(definitions(self._session, database), target),
+            *definer_differences(self._session_in(target)),
             *account_differences(self._session, self._session_in(target), database),
             *(
                 Difference(f"rows of {each.name}", summary)

@@ -68,7 +68,10 @@ _DEFINER: Final = re.compile(
     r"\s+(?:SQL SECURITY|PROCEDURE|FUNCTION|TRIGGER|EVENT)\b",
     re.I,
 )
-_DROP_TRIGGER: Final = re.compile(r"(?:/\*!5\d{4}\s*)?DROP(?:\s|/\*(?!!).*?\*/)++TRIGGER\b", re.I)
+_WITHOUT_DEFINER: Final = re.compile(
+    r"(?:/\*!5\d{4}\s*)?(?:DROP|ALTER)(?:\s|/\*(?!!).*?\*/)++(?:TRIGGER|EVENT)\b", re.I
+)
+"""ALTER EVENT makes the source's user the definer, whom the error does not name. It also disables the event."""
 
 _RESTART: Final = "`sixfold import` again with --restart"
 _ADVICE: Final = (
@@ -139,7 +142,7 @@ def needs_ordinary_definer(number: int, message: str, system_accounts: Iterable[
     # The name of a database or a definer could imitate the message's own words, or hide a character behind an escape.
     if number not in _DENIED or failed is None or message.count("'. Query: '") != 1:
         return False
-    if _DROP_TRIGGER.match(failed[2]):
+    if _WITHOUT_DEFINER.match(failed[2]):
         return True
     if (definer := _DEFINER.match(failed[2])) is None or "\\" in definer[0]:
         return False

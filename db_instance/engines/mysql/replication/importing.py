@@ -102,7 +102,7 @@ class MysqlFollower:
         return False
 
     async def _apply_with_definer(self, desired: Import) -> bool:
-        """Apply a statement that has failed because it drops a trigger, or names an ordinary account as its definer.
+        """Apply a statement that has failed because it changes a routine, view, trigger or event of an ordinary account.
 
         Return False if there is none, or if it has failed again for a reason that cannot be resolved.
         """
