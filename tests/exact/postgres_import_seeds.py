@@ -19,7 +19,7 @@ from tests.harness.real_cluster import Cluster
 _OF_CLUSTER: Final = re.compile(r"(CREATE|ALTER) ROLE sixfold\b")
 
 
-def _observe(server: str, database: str) -> State:
+def observe_import(server: str, database: str) -> State:
     """Each server has its own first superuser, who is also the grantor of memberships."""
     state = observe(server, database, POSTGRES.installed / "bin")
     return {
@@ -75,7 +75,9 @@ def import_seed(cluster: Cluster, seed: int) -> None:
                 workload.run(server, _refreshes(workload))
                 named = _cut_over(cluster, name)
             new = f"postgresql://sixfold@{cluster.spec().endpoint_of(name)}/postgres"
-            found = differences(_observe(server, workload.database), _observe(new, workload.database))
+            found = differences(
+                observe_import(server, workload.database), observe_import(new, workload.database)
+            )
             wrong = [
                 it
                 for it in found
