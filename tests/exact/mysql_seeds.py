@@ -139,9 +139,13 @@ def commands(cluster, source, seed):
     try:
         assert f"/{DATABASE}\n" in cluster.must(*import_arguments(cluster, source, name))
         source.run(*database.changes)
-        cluster.must("cut-over", name)
+        done = cluster.run("cut-over", name)
+        assert done.returncode == 0, done.stdout + done.stderr
         with source.root() as old, session_in(cluster, name) as new:
             expected = judge.settings(old)
+            for event in judge.query(old, f"SHOW EVENTS FROM {DATABASE}"):
+                still_runs = "ENABLED" in event and expected["event_scheduler"] == "ON"
+                assert (event[1] in done.stderr) == still_runs, done.stderr
             wait_until(
                 lambda: judge.settings(new) == expected, lambda: f"{expected}, not {judge.settings(new)}"
             )

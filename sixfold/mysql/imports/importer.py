@@ -56,6 +56,10 @@ _TABLES: Final = (
 _FUNCTION_DEFINERS: Final = """
 SELECT DISTINCT definer FROM information_schema.routines WHERE routine_schema = database() AND routine_type = 'FUNCTION'
 """
+_RUNNING_EVENTS: Final = """
+SELECT event_name FROM information_schema.events
+ WHERE event_schema = database() AND status = 'ENABLED' AND @@event_scheduler = 'ON'
+"""
 _MISSING_DEFINERS: Final = """
 SELECT definer FROM information_schema.triggers WHERE trigger_schema = database()
  UNION SELECT definer FROM information_schema.routines WHERE routine_schema = database() AND security_type = 'DEFINER'
@@ -287,6 +291,11 @@ class MysqlImporter:
     def finish(self, target: Server) -> None:
         self._raise_counters(target)
         copy_event_statuses(self._session, self._session_in(target))
+        if running := sorted(name for (name,) in rows_of(self._session, _RUNNING_EVENTS)):
+            print_notice(
+                "the cluster now runs these events, and so does the source until you turn its event_scheduler off:"
+                f" {some_of(running)}"
+            )
         self._report_missing_definers(target)
 
     def _raise_counters(self, target: Server) -> None:
