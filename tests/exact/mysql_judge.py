@@ -92,7 +92,7 @@ def _collations(session, name):
 def describe(session, *, definitions=True):
     """Return the database as a dictionary. Two series of MySQL spell `definitions` differently."""
     _prepare(session)
-    found = {"collation": query(session, "SELECT @@collation_database")}
+    found = {"collation": query(session, "SELECT replace(@@collation_database, 'utf8_', 'utf8mb3_')")}
     objects = [(kind.split()[-1], name) for name, kind in query(session, "SHOW FULL TABLES")]
     for name in [name for kind, name in objects if kind == "TABLE"]:
         found |= {f"{name}: {place}": values for place, values in rows(session, name).items()}

@@ -72,7 +72,10 @@ def test_mysql(cluster, tmp_path):
     with plain_mysql() as source:
         source.reset()
         source.run(*_schemas(tmp_path, "mysql"), _USER_ROWS.format("early"))
-        cluster.must(*mysql_seeds.import_arguments(cluster, source, name))
+        arguments = mysql_seeds.import_arguments(cluster, source, name)
+        assert "table searchindex: a cluster stores only InnoDB" in cluster.run(*arguments).stderr
+        source.run("ALTER TABLE searchindex ENGINE=InnoDB")
+        cluster.must(*arguments)
         source.run(_USER_ROWS.format("late"))
         cluster.must("cut-over", name)
         with source.root() as old, mysql_seeds.session_in(cluster, name) as new:
