@@ -6,6 +6,7 @@ import re
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
@@ -14,6 +15,7 @@ import psycopg
 import pytest
 
 from db_instance.engines.programs import POSTGRES
+from sixfold.postgres.imports.large_objects import large_objects_checksum
 from tests.harness.postgres_sources import binaries, postgres_source, psql, stored_rows
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until
@@ -84,6 +86,11 @@ def moving(shared_cluster):
 
 def _named(printed):
     return {f"{it['kind']} {it['name']}" for it in printed["inventory"] if it["handling"] == "named"}
+
+
+def _wait_for_blocked_session(url):
+    waits = "SELECT count(*) FROM pg_locks WHERE NOT granted"
+    wait_until(lambda: psql(url, waits) == "1", "a session to wait for a lock", 60)
 
 
 def _dump(url, program="pg_dump", *options):
@@ -168,16 +175,41 @@ def test_a_refused_or_killed_cut_over_changes_nothing(moving):
         with psycopg.connect(move.new) as blocker:
             blocker.execute("SELECT lo_put(5000, 0, 'x')")  # the cut-over replaces it after the tables
             with subprocess.Popen(words, start_new_session=True) as process:
-                wait_until(
-                    lambda: psql(move.new, "SELECT count(*) FROM pg_locks WHERE NOT granted") == "1",
-                    "its wait",
-                )
+                _wait_for_blocked_session(move.new)
                 os.killpg(process.pid, signal.SIGKILL)
             blocker.rollback()
         assert psql(move.new, state) == before
 
         assert move.cut_over()["equal"]
         move.assert_same(state)
+
+
+def test_a_schema_change_during_the_cut_over_is_noticed(moving):
+    schema = "CREATE ROLE app; CREATE TABLE t AS SELECT 1 AS n; GRANT SELECT ON t TO app"
+    with moving(schema) as move, ThreadPoolExecutor() as pool:
+
+        def refusal_after(change):
+            with psycopg.connect(move.new) as blocker:
+                blocker.execute("LOCK t IN SHARE MODE")  # admits the dump, and stops the copy
+                running = pool.submit(move.cluster.run, "cut-over", move.name)
+                _wait_for_blocked_session(move.new)
+                change()
+            assert running.result().returncode == 1
+            return " ".join(running.result().stderr.split())
+
+        def alter_table():
+            pool.submit(psql, move.old, "ALTER TABLE t ENABLE ROW LEVEL SECURITY")
+            _wait_for_blocked_session(move.old)
+
+        move.start()
+        psql(move.old, "INSERT INTO t VALUES (2)")
+        with psycopg.connect(move.old) as migration:
+            migration.execute("CREATE FUNCTION one() RETURNS int RETURN 1")
+            assert "still changing" in move.cluster.run("cut-over", move.name).stderr
+            migration.rollback()
+        refusal = refusal_after(lambda: psql(move.old, "REVOKE ALL ON t FROM app; ALTER ROLE app LOGIN"))
+        assert "privileges on table public.t" in refusal and "role app" in refusal
+        assert "still changing" in refusal_after(alter_table)
 
 
 def test_rights_and_settings_are_carried_or_named(moving):
@@ -229,13 +261,10 @@ def test_what_works_at_the_source_is_followed(moving):
       CREATE FUNCTION is_sane(int) RETURNS bool LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN $1 > lowest(); END';
       CREATE DOMAIN sane AS int CHECK (is_sane(VALUE));
       CREATE TABLE checked (id sane PRIMARY KEY CHECK (is_sane(id)), ok bool GENERATED ALWAYS AS (is_sane(id)) STORED);
-      CREATE TABLE days (day int PRIMARY KEY); CREATE TABLE events (day int REFERENCES days) PARTITION BY LIST (day);
       INSERT INTO tags VALUES (1); INSERT INTO links VALUES (1); INSERT INTO checked VALUES (1)"""
     paths = "SELECT proconfig FROM pg_proc WHERE proname = 'is_sane'"
     with moving(schema) as move:
-        assert "a TRUNCATE of one stops the import" in move.cluster.must(
-            "import", move.name, "--from", move.old
-        )
+        move.start()
         psql(
             move.old,
             "INSERT INTO notes VALUES (1, 'a'); TRUNCATE tags CASCADE; INSERT INTO checked VALUES (2)",
@@ -245,12 +274,38 @@ def test_what_works_at_the_source_is_followed(moving):
         assert psql(move.url_of("copy"), paths) == ""
         move.cluster.must("delete", "copy")
 
-        psql(move.old, "TRUNCATE days CASCADE; INSERT INTO days VALUES (1)")
-        move.cluster.until(lambda: '"events" references "days". Drop that foreign key' in move.error())
-        psql(move.new, "ALTER TABLE events DROP CONSTRAINT events_day_fkey")
-        key = "fk constraint public.events events_day_fkey"
-        assert move.differences(key).keys() == {key}
-        move.assert_same(paths, "TABLE notes", "TABLE links", "TABLE checked", "TABLE days")
+        assert move.differences() == {}
+        move.assert_same(paths, "TABLE notes", "TABLE links", "TABLE checked")
+
+
+@pytest.mark.parametrize("version", ["15", "16", "17", "18"])
+def test_a_truncate_is_followed_whatever_refers_to_the_table(moving, version):
+    schema = """CREATE ROLE app LOGIN REPLICATION IN ROLE pg_read_all_data; ALTER DATABASE shop OWNER TO app; SET ROLE app;
+      CREATE TABLE days (day int PRIMARY KEY); CREATE UNLOGGED TABLE cache (day int REFERENCES days);
+      CREATE TABLE events (day int PRIMARY KEY REFERENCES days) PARTITION BY LIST (day);
+      CREATE TABLE all_events PARTITION OF events DEFAULT; CREATE TABLE gate (id int PRIMARY KEY);
+      RESET ROLE; CREATE TABLE unowned (day int REFERENCES events); INSERT INTO days VALUES (1);
+      INSERT INTO events TABLE days; INSERT INTO cache TABLE days; INSERT INTO unowned TABLE days"""
+    has_triggers = "SELECT relhastriggers FROM pg_class WHERE relname = 'days'"
+    with moving(schema, binaries(version)) as move:
+        move.cluster.must("import", move.name, "--from", move.old.replace("//postgres@", "//app@"))
+        with psycopg.connect(move.new) as blocker:
+            blocker.execute("INSERT INTO gate VALUES (1)")
+            psql(move.old, "BEGIN; TRUNCATE days CASCADE; INSERT INTO gate VALUES (1); COMMIT")
+            _wait_for_blocked_session(move.new)
+            move.cluster.must("clone", "copy", "--cluster", move.name)
+            assert [psql(url, has_triggers) for url in (move.new, move.url_of("copy"))] == ["f", "t"]
+            move.cluster.must("delete", "copy")
+            blocker.rollback()
+        move.cluster.until(lambda: psql(move.new, has_triggers) == "t" and not move.error())
+
+        psql(move.old, "TRUNCATE days CASCADE; INSERT INTO days VALUES (2); INSERT INTO cache TABLE days")
+        assert move.differences() == {}
+        move.assert_same_rows("days", "events", "cache", "unowned")
+        program = binaries(version) / "pg_dump"
+        assert _dump(move.new, program) == _dump(move.old, program)
+        with pytest.raises(AssertionError, match="violates foreign key"):
+            psql(move.new, "DELETE FROM days")
 
 
 def test_what_cannot_be_followed_is_refused_before_the_copy(moving):
@@ -288,6 +343,14 @@ def test_values_and_views_arrive_as_they_are_stored(moving, once):
         move.assert_same("SELECT matviewname, ispopulated FROM pg_matviews ORDER BY 1")
         checks = "CREATE EXTENSION amcheck; SELECT bt_index_check('closing_count_idx', true)"
         psql(move.new, f"{checks}; REFRESH MATERIALIZED VIEW CONCURRENTLY closing")
+
+
+def test_the_comparison_reads_a_large_object_beyond_a_gigabyte():
+    with postgres_source() as url, psycopg.connect(url) as session:
+        session.execute("SELECT lo_put(lo_create(5000), 1 << 30, 'a')")
+        before = large_objects_checksum(session)
+        session.execute("SELECT lo_put(5000, 1 << 30, 'b')")
+        assert large_objects_checksum(session) != before
 
 
 def test_the_comparison_sees_bits_that_text_loses(moving):
