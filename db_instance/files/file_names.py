@@ -29,7 +29,11 @@ class FileNames(NamedTuple):
     """True for the name of a file that the engine never syncs, and deletes at the next start."""
     order: tuple[Purpose, ...] = ()
     """The commit order. A write to a file of one of these purposes is committed only with or after all earlier
-    writes to files of the preceding purposes, so one sync covers them all."""
+    writes to files of the preceding purposes, so one sync covers them all.
+
+    If tables precede a log, the fdatasync of a table that has kept its size is only a write barrier: its content is
+    committed with the next log, or by the background flush. The engine must write to its log before it relies on
+    such a sync."""
     ends_whole: Callable[[int, bytes], bool] = lambda offset, data: False
     """True if a write is certainly complete, although it ends inside a block."""
     recycled_in: tuple[bytes, ...] = ()

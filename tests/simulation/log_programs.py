@@ -196,7 +196,8 @@ class LogPrograms:
     async def _sync(self, index: int) -> None:
         log = self.model.logs[index]
         position = log.done
-        await self._mount.sync(self._files[index][1], data_only=self._rng.random() < 0.97)
+        is_table = self.model.engine is MYSQL and index == 0  # its fdatasync would be only a barrier
+        await self._mount.sync(self._files[index][1], data_only=self._rng.random() < 0.97 and not is_table)
         self.model.synced(log, position)
 
     async def _read(self, index: int) -> None:

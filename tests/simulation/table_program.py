@@ -3,7 +3,7 @@
 A block's content follows from its number and its version, and differs little between versions. The guarantees:
 
 - A read returns the newest version, wherever its pages come from.
-- After a crash each block is whole, and at least as new as it was before the last sync.
+- After a crash each block is whole, and at least as new as it was before the last sync that was more than a barrier.
 """
 
 import random
@@ -80,8 +80,10 @@ class TableProgram:
             await mount.write(self._ino, block * size, model.content(block, model.written[block]))
             model.done[block] = model.written[block]
         if self._rng.random() < 0.25:
-            await mount.sync(self._ino)
-            model.synced(model.done)
+            is_barrier = bool(model.file_names.order) and self._rng.random() < 0.5
+            await mount.sync(self._ino, data_only=is_barrier or not model.file_names.order)
+            if not is_barrier:
+                model.synced(model.done)
 
 
 async def read_back(files: OpenFiles) -> bytes:

@@ -30,7 +30,8 @@ FILE_NAMES: Final = FileNames(
     _purpose,
     is_temporary=lambda name: False,
     # InnoDB builds an index without redo, and without doublewrite it does not sync the index before it commits. A binary
-    # log that is ahead of the redo would give readers a transaction that the next writer lacks.
+    # log that is ahead of the redo would give readers a transaction that the next writer lacks. InnoDB relies on
+    # the sync of a table only for a checkpoint or the end of a DDL statement, and records both in the redo log.
     order=(Purpose.TABLE, Purpose.LOG, Purpose.SECOND_LOG),
     ends_whole=_is_compressed,
 )

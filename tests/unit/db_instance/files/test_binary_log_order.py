@@ -117,6 +117,35 @@ def test_the_logs_take_only_whole_pages_along(number, is_committed) -> None:
     assert data.after_crash().read(data.table, 32 * KIB, 8 * KIB) == (written if is_committed else b"")
 
 
+def _with_rewritten_table() -> Data:
+    data = Data()
+    data.append(data.table, 32 * KIB)
+    data.volume.commit_all(data.files.sync(data.table, own=True))
+    data.do(data.files.write, data.table, 0, b"y" * 16 * KIB)
+    return data
+
+
+@pytest.mark.parametrize("by", ["redo", "binlog", "background flush"])
+def test_the_fdatasync_of_a_table_is_a_barrier(by) -> None:
+    data = _with_rewritten_table()
+    assert data.volume.commit_all(data.files.sync(data.table, own=True, data_only=True)) == 0
+    assert not data.files.syncs_need_only([data.redo[0], data.binlog])
+    data.do(data.files.write, data.table, 0, b"z" * 4 * KIB)  # half a write must not hold the page back
+    (ino,) = {"redo": data.redo[:1], "binlog": [data.binlog]}.get(by) or data.files.dirty_inodes()
+    is_log = ino != data.table
+    assert data.volume.commit_all(data.files.sync(ino, own=is_log, data_only=is_log)) == 1
+    assert data.after_crash().read(data.table, 0, 16 * KIB) == b"y" * 16 * KIB
+
+
+@pytest.mark.parametrize(("size", "data_only"), [(16 * KIB, True), (48 * KIB, True), (32 * KIB, False)])
+def test_an_fsync_or_a_new_size_commits_a_table_at_once(size, data_only) -> None:
+    data = _with_rewritten_table()
+    data.do(data.files.truncate, data.table, size)
+    data.volume.commit_all(data.files.sync(data.table, own=True, data_only=data_only))
+    files = data.after_crash()
+    assert (files.attributes(data.table).size, files.read(data.table, 0, 1)) == (size, b"y")
+
+
 def test_portions_of_a_large_sync_end_between_pages() -> None:
     data = Data()
     data.append(data.table, 300 * 16 * KIB)
