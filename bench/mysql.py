@@ -147,7 +147,7 @@ def _sustained(settings: argparse.Namespace, comparison: Comparison, temporary: 
 
 
 def _shared_settings(ours: MySqlSide) -> list[str]:
-    options = settings_of(ours.port)
+    options = settings_of(ours)
     say(f"settings of both: {' '.join(options)}")
     return options
 

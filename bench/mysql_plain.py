@@ -15,9 +15,10 @@ from typing import Final
 from bench.commands import run, start
 from bench.failover import until
 from bench.lag import Replication
-from bench.mysql_side import first_answer, gtid_replication
+from bench.mysql_side import MySqlSide, first_answer, gtid_replication
 from bench.processes import ProcessClass
 from bench.side import HOST
+from runtime.network.addresses import host_and_port
 
 REPLICAS: Final = 2
 _SHARED: Final = (
@@ -52,12 +53,14 @@ _REPLICA: Final = (
 )
 
 
-def settings_of(port: int) -> list[str]:
-    """Return options for a plain server, from the settings of Sixfold's writer at this port."""
-    chosen = first_answer(_CHOSEN, port)
+def settings_of(ours: MySqlSide) -> list[str]:
+    """Return options for a plain server: the settings of Sixfold's writer, and those of its reader's applier."""
+    host, port = host_and_port(ours.reader())
+    chosen = {name: value for name, value in first_answer(_CHOSEN, ours.port)}
+    chosen |= {name: value for name, value in first_answer(_CHOSEN, port, host) if name.startswith("replica_")}
     return [
         f"--{name}={value}"
-        for name, value in chosen
+        for name, value in chosen.items()
         if name.startswith(_SHARED) and not name.startswith(_OF_THE_VOLUME)
     ]
 

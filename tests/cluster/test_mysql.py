@@ -81,6 +81,7 @@ def _as_root(cluster, instance, *statements):
         "SET sql_log_bin = 0",
         "RESET MASTER" if version_under_test(EngineName.MYSQL) == "8.0" else "RESET BINARY LOGS AND GTIDS",
         "STOP REPLICA",
+        "ALTER INSTANCE DISABLE INNODB REDO_LOG",
         "GRANT SUPER ON *.* TO CURRENT_USER",
         "GRANT SYSTEM_VARIABLES_ADMIN ON *.* TO CURRENT_USER",
         "GRANT SESSION_VARIABLES_ADMIN ON *.* TO CURRENT_USER",
@@ -143,6 +144,11 @@ def _read_binary_log(cluster, executed):
     source = ("--read-from-remote-source=BINLOG-DUMP-GTIDS", f"--exclude-gtids={executed}")
     login = ("-h127.0.0.1", f"-P{cluster.port}", "-usixfold")
     return subprocess.run([program, "--no-defaults", *source, *login, ""], capture_output=True, text=True)
+
+
+def test_only_the_writer_has_a_redo_log(mysql) -> None:
+    question = "SHOW GLOBAL STATUS LIKE 'Innodb_redo_log_enabled'"
+    assert [_ask(each, question)[0][1] for each in (mysql.connect, _reader(mysql))] == ["ON", "OFF"]
 
 
 def test_a_reader_has_no_binary_log(mysql) -> None:

@@ -36,8 +36,21 @@ def of_machine(env: EngineEnvironment) -> dict[str, str]:
     """Return the defaults that depend on the machine's memory and CPUs."""
     return {
         "innodb_buffer_pool_size": f"{buffer_mib(env.memory_bytes)}M",
-        "replica_parallel_workers": str(min(max(usable_cpus() // 2, 1), 4)),
+        "replica_parallel_workers": str(_applier_workers()),
     }
+
+
+def of_reader() -> dict[str, str]:
+    """Return those of these defaults that differ on a reader.
+
+    A coordinator spins while its only worker is busy, so a single thread applies at about half the cost. Versions
+    that always have a coordinator read 0 as 1.
+    """
+    return {"replica_parallel_workers": "0"} if _applier_workers() == 1 else {}
+
+
+def _applier_workers() -> int:
+    return min(max(usable_cpus() // 2, 1), 4)
 
 
 class Mysqld:

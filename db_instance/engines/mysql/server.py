@@ -35,6 +35,7 @@ from db_instance.engines.mysql.configuration.accounts import (
 )
 from db_instance.engines.mysql.configuration.settings import (
     CLOSE_BINARY_LOG,
+    DISABLE_REDO_LOG,
     OF_COPY,
     READER,
     SECONDARY,
@@ -44,7 +45,7 @@ from db_instance.engines.mysql.files.data import MysqlData
 from db_instance.engines.mysql.gateways import MysqlGatewaySupport
 from db_instance.engines.mysql.load import MysqlLoad
 from db_instance.engines.mysql.passwords import set_replica_password
-from db_instance.engines.mysql.process import Mysqld, of_machine
+from db_instance.engines.mysql.process import Mysqld, of_machine, of_reader
 from db_instance.engines.mysql.replication.binlog_keeper import BinlogKeeper
 from db_instance.engines.mysql.replication.conflicts import ApplierWatch
 from db_instance.engines.mysql.replication.group_requirements import incompatible_tables
@@ -134,11 +135,11 @@ class Mysql:
 
     @property
     def _defaults(self) -> dict[str, str]:
-        """The defaults that depend on how the database came to be."""
-        if not self._aurora_defaults.are_on:
-            return {**self._of_copy}
+        """The defaults that depend on how the database came to be, and on the server's role."""
+        series = self._sandbox.binaries.version.series
         return {
-            **aurora.default_settings(self._sandbox.binaries.version.series, self._of_user),
+            **(aurora.default_settings(series, self._of_user) if self._aurora_defaults.are_on else {}),
+            **(of_reader() if self._is_reader else {}),
             **self._of_copy,
         }
 
@@ -275,7 +276,7 @@ class Mysql:
         statements = self._replication.first_statements
         if self._is_reader:
             await self._data.exhaust_binary_log_numbers()
-            statements.append(CLOSE_BINARY_LOG)
+            statements = [DISABLE_REDO_LOG, *statements, CLOSE_BINARY_LOG]
         await self._server.start(self._settings, role)
         await self._server.open(statements)
         return self._replication

@@ -29,9 +29,11 @@ DEFAULTS: Final[Mapping[str, str]] = {
     "innodb_redo_log_capacity": "256M",
     # A transaction writes its redo itself, instead of waking three threads.
     "innodb_log_writer_threads": "OFF",
-    # Each written byte is sent to six disks. So redo is padded to one page of the volume, and tables are written
-    # lazily.
-    "innodb_log_write_ahead_size": "4096",
+    # InnoDB splits its writes of redo at multiples of this size, and each write is a request to the mount.
+    "innodb_log_write_ahead_size": "16384",
+    # The default since 8.4. Only fdatasync takes the fast path, or acts as a barrier (`FileNames.order`).
+    "innodb_use_fdatasync": "ON",
+    # Each written byte is sent to six disks, so tables are written lazily.
     "innodb_io_capacity": "1000",
     "innodb_io_capacity_max": "20000",
     "innodb_idle_flush_pct": "10",
@@ -72,6 +74,9 @@ READER: Final[Mapping[str, str]] = {
     # With this, CLOSE_BINARY_LOG does not stop the server.
     "binlog_error_action": "IGNORE_ERROR",
 }
+
+DISABLE_REDO_LOG: Final = "ALTER INSTANCE DISABLE INNODB REDO_LOG"
+"""A reader's first statement after its recovery. No server ever starts on the files that a reader has changed."""
 
 CLOSE_BINARY_LOG: Final = "FLUSH NO_WRITE_TO_BINLOG BINARY LOGS"
 """The last statement before a reader admits clients.
