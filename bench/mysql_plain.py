@@ -57,7 +57,9 @@ def settings_of(ours: MySqlSide) -> list[str]:
     """Return options for a plain server: the settings of Sixfold's writer, and those of its reader's applier."""
     host, port = host_and_port(ours.reader())
     chosen = {name: value for name, value in first_answer(_CHOSEN, ours.port)}
-    chosen |= {name: value for name, value in first_answer(_CHOSEN, port, host) if name.startswith("replica_")}
+    chosen |= {
+        name: value for name, value in first_answer(_CHOSEN, port, host) if name.startswith("replica_")
+    }
     return [
         f"--{name}={value}"
         for name, value in chosen.items()
