@@ -34,6 +34,8 @@ def test_rewritten_rows_survive_kills_and_a_bad_cache_disk(tmp_path, engine, is_
         pytest.skip("the cache pauses on a disk that is nearly full")
     cluster, table, rng = Cluster(tmp_path, engine=engine), LargeTable(), random.Random(1)
     key = ["--master-key-file", str(tmp_path / "master.key")] if is_encrypted else []
+    # Otherwise InnoDB's recovery and read-ahead load all of this small table into the kernel's cache, in large reads.
+    direct = ["--set", "innodb_flush_method=O_DIRECT"] if engine is EngineName.MYSQL else []
 
     def served(name):
         return counter(cluster, "db1", f"fast_path_table_{name}")
@@ -43,7 +45,7 @@ def test_rewritten_rows_survive_kills_and_a_bad_cache_disk(tmp_path, engine, is_
         cluster.until(cluster.answers)
 
     try:
-        cluster.up("--set", cluster.dialect.LEAST_MEMORY, *key)
+        cluster.up("--set", cluster.dialect.LEAST_MEMORY, *key, *direct)
         with cluster.connect() as connection:
             table.set_up(connection)
         restart()
@@ -51,7 +53,7 @@ def test_rewritten_rows_survive_kills_and_a_bad_cache_disk(tmp_path, engine, is_
             with ThreadPoolExecutor(1) as pool:
                 if damage:
                     damage(cluster.folder.data_dir("db1") / "cache" / "pages")
-                wanted = table.commits + 300
+                wanted = table.commits + (100 if direct else 300)
                 rewriting = pool.submit(table.until_cut_off, cluster.connect, rng)
                 try:
                     cluster.until(lambda: rewriting.done() or table.commits > wanted)  # noqa: B023
