@@ -396,9 +396,8 @@ class PostgresImporter:
         """Read the source's definitions last, because `change_marker` does not see a change of them."""
         assert self._rows is not None
         of_rows = self._rows.differences()
-        if (
-            self.has_open_writes()
-        ):  # pg_dump would queue behind a statement that waits for the comparison's locks
+        # pg_dump would queue behind a statement that waits for the comparison's locks.
+        if self.has_open_writes():
             raise SourceChanging(self._source)
         with self._open() as fresh:
             self._settings = settings_of(fresh)
