@@ -199,6 +199,7 @@ class SimMount:
         is_served = twin.on_request(self._request)
         if twin.last_lsn != lsn:
             self._check_no_table_waits()
+            self._check_no_other_group_waits()
         if twin.last_lsn != lsn and (deadline_s := twin.deadline_s) is not None:
             self._loop.call_at(deadline_s, self._on_deadline, twin, deadline_s)
             check_s = deadline_s + _HEDGE_SLACK_S
@@ -212,6 +213,12 @@ class SimMount:
             for inode in filter(None, map(self._tree.inode_in_memory, self._opened)):
                 is_overtaken = inode.purpose is Purpose.TABLE and inode.content.has_changes
                 assert not is_overtaken, f"a log was committed before an earlier write to table {inode.ino}"
+
+    def _check_no_other_group_waits(self) -> None:
+        """The same nodes usually get both groups' frames in order, so a crash would show this too rarely."""
+        log = self._volume._log
+        for group in log.frontier.groups.keys() - {self._grant.log.end.group}:
+            assert not list(log.unacknowledged.of(group)), f"a run has overtaken a commit of pg{group}"
 
     def _on_readable(self) -> None:
         twin = self._twin

@@ -301,3 +301,14 @@ def test_log_that_a_disk_has_lost_does_not_count_for_unfinished_commits() -> Non
     frontier.on_joined(GroupId(0), "a", Lsn(0))
     assert not frontier.on_joined(GroupId(0), "stranger", end)
     assert (frontier.vdl, frontier.pgcl[GroupId(0)]) == (end, end), "what was durable is promised"
+
+
+@pytest.mark.parametrize(
+    ("in_flight", "ends"),
+    [([], [9, 8]), ([[0], [0]], [12, None]), ([[1], [0]], [None, None]), ([[0, 1]], [None, None])],
+)
+def test_a_group_has_a_sent_end_only_without_commits_in_flight_in_other_groups(in_flight, ends):
+    frontier = _frontier()
+    for commit in _commits(in_flight):
+        frontier.on_sent(commit)
+    assert [frontier.sent_end(group) for group in _GROUPS] == ends
