@@ -44,6 +44,9 @@ _COUNTING_REFERENCES: Final = """
 import gc, sys, pytest
 
 def counts():
+    from storage_node.layers import layer_file
+
+    layer_file._searched_block.cache_clear()  # it holds the layers of earlier tests, which any test may release
     gc.collect()
     return [sys.getrefcount(each) for each in (None, True, False, 0, 1, (), b"")]
 
