@@ -7,8 +7,11 @@ import os
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from enum import StrEnum
 from pathlib import Path
+from threading import Event, Lock
 from typing import Final, NamedTuple
 
 from runtime.system.processor_time import process_cpu_ns
@@ -20,6 +23,10 @@ SETTLE_S_MAX: Final = 20.0
 SETTLE_SAMPLE_S: Final = 2.0
 IDLE_CORES: Final = 0.1
 """Databases that use less have finished their background work."""
+
+POLL_S: Final = 0.1
+POLLS_PER_SCAN: Final = 20
+"""A poll needs one system call for each known process. A scan finds new ones, but reads all of /proc."""
 
 # Fields of /proc/PID/stat, counted from the state that follows the program's name.
 _PARENT: Final = 1
@@ -77,10 +84,12 @@ class CpuMeter:
     The difference of two `cpu_seconds_by_class` is negative for a class whose process has exited: the kernel moves
     all of its time to the parent, or discards it if the process was killed with its PID namespace, as a reader's
     engine is. Here, a process keeps what was counted for it, and its parent gets only the rest.
+    That rest is what it used after the last reading, so `polling` keeps it small.
     """
 
     def __init__(self, roots: Mapping[int, ProcessClass]) -> None:
         self._roots = roots
+        self._lock = Lock()
         self._seen = self._snapshot()
         self._used_s = dict.fromkeys(ProcessClass, 0.0)
         self._counted_s: dict[int, float] = defaultdict(float)
@@ -88,6 +97,40 @@ class CpuMeter:
 
     def read(self) -> dict[ProcessClass, float]:
         """Return the seconds that each class has used so far."""
+        with self._lock:
+            self._scan()
+            return dict(self._used_s)
+
+    @contextmanager
+    def polling(self) -> Iterator[None]:
+        """Read in the background, so that a class keeps all but the last POLL_S of a process that exits."""
+        stop = Event()
+
+        def poll() -> None:
+            polls = 0
+            while not stop.wait(POLL_S):
+                polls += 1
+                with self._lock:
+                    if polls % POLLS_PER_SCAN:
+                        self._read_known()
+                    else:
+                        self._scan()
+
+        with ThreadPoolExecutor(1) as pool:
+            running = pool.submit(poll)
+            try:
+                yield
+            finally:
+                stop.set()
+            running.result()
+
+    def _read_known(self) -> None:
+        for pid, (process, earlier_s, kind) in self._seen.items():
+            if (own_ns := process_cpu_ns(pid)) is not None:
+                self._used_s[kind] += own_ns / 1e9 - earlier_s
+                self._seen[pid] = (process, own_ns / 1e9, kind)
+
+    def _scan(self) -> None:
         before, self._seen = self._seen, self._snapshot()
         for pid in before.keys() - self._seen.keys():
             gone, own_s, _ = before[pid]
@@ -101,7 +144,6 @@ class CpuMeter:
             counted_s = min(inherited_s, self._counted_s[pid])
             self._counted_s[pid] -= counted_s
             self._used_s[kind] += own_s - earlier_s + inherited_s - counted_s
-        return dict(self._used_s)
 
     def _snapshot(self) -> dict[int, tuple[_Process, float, ProcessClass]]:
         return {

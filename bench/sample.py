@@ -89,15 +89,16 @@ def observe(
 ) -> Sample:
     """Run `load` against `side`. `sides` are all databases that are running. `load` may read `meter`."""
     classes, resting = side.classes(), [pid for each in sides if each is not side for pid in each.pids()]
-    with ExitStack() as stack:
+    meter = meter or CpuMeter(classes)
+    with meter.polling(), ExitStack() as stack:
         replication = stack.enter_context(side.replication()) if probes_lag else None
-        meter = meter or CpuMeter(classes)
         commits, cpu_s = side.commits(), meter.read()
         resting_s, began_s = cpu_seconds(resting), time.monotonic()
         lags_ms = stack.enter_context(probing(replication)) if replication else []
         run = load()
         resting_cores = (cpu_seconds(resting) - resting_s) / (time.monotonic() - began_s)
-    until_idle(list(classes), CATCH_UP_S_MAX, sample_s=0.2)  # lagging copies still work for this run
+    with meter.polling():
+        until_idle(list(classes), CATCH_UP_S_MAX, sample_s=0.2)  # lagging copies still work for this run
     cpu_us = {
         kind: 1e6 * (seconds - cpu_s[kind]) / run.transactions
         for kind, seconds in meter.read().items()

@@ -68,13 +68,14 @@ def test_the_ratio_is_the_median_of_the_rounds_ratios():
 
 
 class Database:
-    """A database stub without processes or readers, which reports the given counters in order."""
+    """A database stub without readers, which reports the given counters in order."""
 
-    def __init__(self, *commits):
+    def __init__(self, *commits, classes=()):
         self._commits = iter(commits)
+        self._classes = dict(classes)
 
     def classes(self):
-        return {}
+        return self._classes
 
     def commits(self):
         return next(self._commits)
@@ -127,6 +128,13 @@ def test_cpu_time_is_attributed_by_the_process_tree(tmp_path):
     assert all(as_writer.values())
 
 
+PARENT = """
+import signal, subprocess, sys
+if sys.argv[1] == "ignore": signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+subprocess.run([sys.executable, "-c", sys.argv[2]])
+print(flush=True); input()"""
+
+
 @pytest.mark.parametrize("parent", ["wait", "ignore"])
 def test_a_process_that_exits_keeps_its_cpu_time(parent):
     """The kernel adds the time of a child to a parent that waits for it, and discards it otherwise."""
@@ -136,12 +144,7 @@ while time.process_time() < 0.3: pass
 print(flush=True); input()
 while time.process_time() < 0.4: pass
 print(flush=True); input()"""
-    instance = """
-import signal, subprocess, sys
-if sys.argv[1] == "ignore": signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-subprocess.run([sys.executable, "-c", sys.argv[2]])
-print(flush=True); input()"""
-    words = [sys.executable, "-c", instance, parent, child]
+    words = [sys.executable, "-c", PARENT, parent, child]
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as root:
         root.stdout.readline()
         (pid,) = children_of(str(root.pid))
@@ -155,6 +158,31 @@ print(flush=True); input()"""
     alive, exited = (each[ProcessClass.READER_ENGINE] for each in readings)
     assert 0 < alive == exited
     assert 0 <= readings[1][ProcessClass.READER_INSTANCE] < 0.3
+
+
+@pytest.mark.parametrize("parent", ["wait", "ignore"])
+def test_a_process_that_exits_during_a_turn_counts_for_its_own_class(parent):
+    """A COPY stops a walsender, whose time goes to the postmaster, and a reader's engine, whose time is discarded."""
+    child = """
+import time
+print(flush=True); input()
+end_s = time.process_time() + 0.6
+while time.process_time() < end_s: pass"""
+    words = [sys.executable, "-c", PARENT, parent, child]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as root:
+
+        def load():
+            root.stdin.write(b"\n")
+            root.stdout.readline()
+            return Run(1, 1.0)
+
+        root.stdout.readline()
+        (pid,) = children_of(str(root.pid))
+        classes = {root.pid: ProcessClass.WRITER_ENGINE, int(pid): ProcessClass.WALSENDERS}
+        side = Database(None, None, classes=classes)
+        cpu_us = observe(side, [side], load, probes_lag=False).cpu_us
+        root.stdin.write(b"\n")
+    assert cpu_us.get(ProcessClass.WALSENDERS, 0) > cpu_us[ProcessClass.WRITER_ENGINE] >= 0
 
 
 def _summary(ours, theirs):
