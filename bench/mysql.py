@@ -126,8 +126,8 @@ def _plain(settings: argparse.Namespace, folder: Path, options: Sequence[str]) -
 def _sustained(settings: argparse.Namespace, comparison: Comparison, temporary: Path) -> None:
     """Fill each database once, and then measure with only one of them running at a time."""
 
-    def turn(side: MySqlSide) -> Sample:
-        load = partial(sysbench.work, side, sysbench.READ_WRITE, BUSY_THREADS, settings.seconds, tables)
+    def turn(side: MySqlSide, seconds: int) -> Sample:
+        load = partial(sysbench.work, side, sysbench.READ_WRITE, BUSY_THREADS, seconds, tables)
         return sustained.sample(side, load)
 
     matching(settings.only, [BUSY_WORK])
@@ -143,7 +143,7 @@ def _sustained(settings: argparse.Namespace, comparison: Comparison, temporary: 
         with start() as side:
             _fill(side, tables)
     name = f"{BUSY_WORK}, {settings.seconds} s at scale {settings.scale}"
-    sustained.compare(comparison, name, starts, settings.rounds, turn)
+    sustained.compare(comparison, name, starts, settings.rounds, settings.seconds, turn)
 
 
 def _shared_settings(ours: MySqlSide) -> list[str]:

@@ -81,6 +81,11 @@ def is_filled(side: Side) -> bool:
         return value_of(connection, "SELECT to_regclass('pgbench_accounts_pkey')") is not None
 
 
+def vacuum(side: Side) -> None:
+    with psycopg.connect(side.dsn, autocommit=True) as connection:
+        connection.execute("VACUUM (INDEX_CLEANUP off) pgbench_accounts")
+
+
 def warm_up(side: Side) -> None:
     """Read all accounts, and change each of their pages once.
 

@@ -86,11 +86,13 @@ class BusyWork:
     workload: pgbench.Workload
     has_small_cache: bool = False
     """Whether Sixfold's local cache is a third of the tables."""
+    needs_vacuum: bool = False
+    """Whether the workload scans. It would then rewrite every page in which an earlier turn has left a dead row."""
 
 
 BUSY_WORKS: Final = {
     pgbench.TPCB_16.name: BusyWork("sustained", pgbench.TPCB_16),
-    pgbench.READ_HEAVY.name: BusyWork("read-heavy", pgbench.READ_HEAVY),
+    pgbench.READ_HEAVY.name: BusyWork("read-heavy", pgbench.READ_HEAVY, needs_vacuum=True),
     "small local cache, 16 clients": BusyWork("small-cache", pgbench.TPCB_16, has_small_cache=True),
 }
 
@@ -262,13 +264,15 @@ def _compare(comparison: Comparison, work: Work, sides: Sequence[Database]) -> b
     return True
 
 
-def _busy_turn(settings: argparse.Namespace, workload: pgbench.Workload, side: Database) -> Sample:
+def _busy_turn(
+    settings: argparse.Namespace, workload: pgbench.Workload, side: Database, seconds: int
+) -> Sample:
     checkpoints = 0
 
     def load(progress: Progress) -> Run:
         nonlocal checkpoints
         before = _query(side, _CHECKPOINTS)
-        run = pgbench.work(side, workload, settings.seconds, progress)
+        run = pgbench.work(side, workload, seconds, progress)
         checkpoints = _query(side, _CHECKPOINTS) - before
         return run
 
@@ -285,11 +289,17 @@ def _sustained(settings: argparse.Namespace, comparisons: Mapping[str, Compariso
             _prepare(settings, side)
     for name in chosen:
         work = BUSY_WORKS[name]
+        for start in _starts(settings, folder) if work.needs_vacuum else ():
+            with start() as side:
+                say(f"{name}: vacuuming {side.name}")
+                pgbench.vacuum(side)
+                _prepare(settings, side)
         sustained.compare(
             comparisons[_section(settings, work.section)],
             f"{name}, {settings.seconds} s at scale {settings.scale}",
             _starts(settings, folder, sustained.third_mib(settings.scale) if work.has_small_cache else None),
             settings.rounds,
+            settings.seconds,
             partial(_busy_turn, settings, work.workload),
         )
 

@@ -24,7 +24,7 @@ from bench.sample import (
     observe,
 )
 from bench.script import say
-from bench.summary import LONG_S
+from bench.summary import LONG_S, WINDOW_S
 from bench.turns import order
 
 SETTLE_S_MAX: Final = 120.0
@@ -47,14 +47,19 @@ def compare(
     name: str,
     starts: Sequence[Callable[[], AbstractContextManager[S]]],
     rounds: int,
-    turn: Callable[[S], Sample],
+    seconds: int,
+    turn: Callable[[S, int], Sample],
 ) -> None:
-    """Start each database for each of its turns, and add the workload's rows. The first of `starts` is the peer's."""
+    """Start each database for each of its turns, and add the workload's rows. The first of `starts` is the peer's.
+
+    A long run shows whether Sixfold keeps its pace, so the peer's turn is then only five minutes.
+    """
+    peer_s = WINDOW_S if seconds >= LONG_S else seconds
     samples: list[list[Sample]] = [[] for _ in starts]
     for at in order(len(starts), rounds):
         with starts[at]() as side:
             say(f"{name}: measuring {side.name}")
-            samples[at].append(turn(side))
+            samples[at].append(turn(side, seconds if at else peer_s))
             say(f"{name}: {side.name}: {samples[at][-1].value:,.0f} tps")
     comparison.add(name, "tps", samples)
     comparison.summarize(samples)
