@@ -55,11 +55,11 @@ Target = Annotated[
     ),
 ]
 OutCooldown = Annotated[
-    str | None, _option(metavar="TIME", help="Cooldown before a reader is added. Default: 1 minute.")
+    str | None, _option(metavar="LENGTH", help="Cooldown before a reader is added. Default: 1 minute.")
 ]
 InCooldown = Annotated[
     str | None,
-    _option(metavar="TIME", help="Cooldown before a reader is removed. Default: 5 minutes."),
+    _option(metavar="LENGTH", help="Cooldown before a reader is removed. Default: 5 minutes."),
 ]
 NoAutoscaling = Annotated[
     bool, _option("--no-autoscaling", help="Disable auto scaling, and keep the current readers.")

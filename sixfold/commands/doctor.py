@@ -26,8 +26,9 @@ def doctor(
 
     It checks FUSE and user namespaces, ports, disk space and fsync latency.
     If the data directory has a deployment, it also checks the certificate,
-    the clocks, the backup of `main` and the redundancy. Otherwise --engine
-    and --base-port choose the ports to check.
+    the clocks, the backup of `main`, the redundancy, and that other local
+    users need a password. Otherwise --engine and --base-port choose the
+    ports to check.
 
     Exit status 1 means that it found an error. Warnings do not change it.
 

@@ -57,4 +57,5 @@ def restart(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None, as_
 
 def _print(processes: list[str], state: str, as_json: bool) -> None:
     with json_result(as_json, processes=processes, state=state):
-        print_lines(f"{id} {state}" for id in processes)
+        # Only --json says "paused" for SIGSTOP, because users know that word from auto-pause.
+        print_lines(f"{id} {'frozen' if state == 'paused' else state}" for id in processes)
