@@ -36,6 +36,8 @@ class FileNames(NamedTuple):
     such a sync."""
     ends_whole: Callable[[int, bytes], bool] = lambda offset, data: False
     """True if a write is certainly complete, although it ends inside a block."""
+    must_grow: Callable[[bytes], bool] = lambda head: False
+    """True for a table that the engine would corrupt if it were refused growth. `head` is the file's first page."""
     recycled_in: tuple[bytes, ...] = ()
     """The path of the directory in which the engine keeps old log files for reuse; empty if it has none."""
     is_recycled: Callable[[bytes, int, bytes], bool] = lambda name, size, head: False

@@ -88,3 +88,23 @@ def test_full_disks_fail_a_statement_but_not_the_server(cluster: Cluster) -> Non
             cluster.until(lambda number=number: _fits(cluster, connection, number))
         assert _rows(connection) == (refused + 50) * _BATCH
     assert cluster.damage() + cluster.unequal_readers() == []
+
+
+@pytest.mark.parametrize("cluster", [EngineName.MYSQL], indirect=True)
+def test_an_index_of_a_compressed_table_is_built_on_full_disks(cluster: Cluster) -> None:
+    """With these rows, InnoDB needs one more page after it has allocated the index's root, and cannot undo that."""
+    rows = [(number, number * 7 % 500) for number in range(500)]
+    with cluster.connect() as connection:
+        connection.execute("CREATE TABLE large (id bigint PRIMARY KEY, content text)")
+        connection.execute("CREATE TABLE packed (id bigint PRIMARY KEY, tag bigint) KEY_BLOCK_SIZE=4")
+        connection.execute(f"INSERT INTO packed VALUES {', '.join(map(str, rows))}")
+        _leave_free(cluster, RESERVE_BYTES // 2)
+        assert not all(_fits(cluster, connection, number) for number in range(_BATCHES_MAX))
+
+        connection.execute("CREATE INDEX by_tag ON packed (tag)")
+        connection.execute("FLUSH TABLES packed FOR EXPORT")
+        connection.execute("UNLOCK TABLES")
+        assert connection.execute("SELECT id FROM packed FORCE INDEX (by_tag) WHERE tag = 7").fetchall() == [
+            (1,)
+        ]
+    assert cluster.damage() == []

@@ -25,13 +25,23 @@ def _is_compressed(offset: int, data: bytes) -> bool:
     return any(number * size == offset > 0 and len(data) % size == 0 for size in (1024, 2048, 4096, 8192))
 
 
+def _is_compressed_tablespace(head: bytes) -> bool:
+    """Return True for the first page of a tablespace with ROW_FORMAT=COMPRESSED: bits 1 to 4 of its flags hold the size
+    of a compressed page."""
+    return bool(int.from_bytes(head[54:58], "big") & 0b11110)
+
+
 FILE_NAMES: Final = FileNames(
     _PAGE_BYTES,
     _purpose,
     is_temporary=lambda name: False,
     # InnoDB builds an index without redo, and without doublewrite it does not sync the index before it commits. A binary
     # log that is ahead of the redo would give readers a transaction that the next writer lacks. InnoDB relies on
-    # the sync of a table only for a checkpoint or the end of a DDL statement, and records both in the redo log.
+    # the sync of a table only for a checkpoint, a new tablespace or the end of a DDL statement, and records each in the
+    # redo log.
     order=(Purpose.TABLE, Purpose.LOG, Purpose.SECOND_LOG),
     ends_whole=_is_compressed,
+    # If space runs out while InnoDB creates an index there, it leaves a root page that it cannot write. The server then
+    # aborts, and so does every recovery, because the redo log has that page.
+    must_grow=_is_compressed_tablespace,
 )
