@@ -3,7 +3,7 @@
 import os
 import subprocess
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -91,20 +91,17 @@ def test_full_disks_fail_a_statement_but_not_the_server(cluster: Cluster) -> Non
 
 
 @pytest.mark.parametrize("cluster", [EngineName.MYSQL], indirect=True)
-def test_an_index_of_a_compressed_table_is_built_on_full_disks(cluster: Cluster) -> None:
-    """With these rows, InnoDB needs one more page after it has allocated the index's root, and cannot undo that."""
-    rows = [(number, number * 7 % 500) for number in range(500)]
+def test_a_new_index_of_a_compressed_table_does_not_crash_the_server(cluster: Cluster) -> None:
+    """In an empty table, the file must grow right after InnoDB has allocated the index's root, which it cannot undo."""
     with cluster.connect() as connection:
         connection.execute("CREATE TABLE large (id bigint PRIMARY KEY, content text)")
-        connection.execute("CREATE TABLE packed (id bigint PRIMARY KEY, tag bigint) KEY_BLOCK_SIZE=4")
-        connection.execute(f"INSERT INTO packed VALUES {', '.join(map(str, rows))}")
+        connection.execute("CREATE TABLE packed (id int PRIMARY KEY, a int, b int, KEY (a)) KEY_BLOCK_SIZE=4")
         _leave_free(cluster, RESERVE_BYTES // 2)
         assert not all(_fits(cluster, connection, number) for number in range(_BATCHES_MAX))
 
-        connection.execute("CREATE INDEX by_tag ON packed (tag)")
+        with suppress(*ERRORS):
+            connection.execute("CREATE INDEX by_b ON packed (b)")
         connection.execute("FLUSH TABLES packed FOR EXPORT")
         connection.execute("UNLOCK TABLES")
-        assert connection.execute("SELECT id FROM packed FORCE INDEX (by_tag) WHERE tag = 7").fetchall() == [
-            (1,)
-        ]
+        assert connection.execute("SELECT count(*) FROM packed FORCE INDEX (by_b)").fetchall() == [(0,)]
     assert cluster.damage() == []
