@@ -36,6 +36,11 @@ def _windows(sample: Sample) -> tuple[Sequence[Interval], Sequence[Interval]]:
     return (intervals[:count], intervals[-count:]) if len(intervals) >= 2 * count - 1 else ((), ())
 
 
+def _first_to_peer(sample: Sample, peer: Sample) -> float | None:
+    first, _ = _windows(sample)
+    return mean(each.tps for each in first) / peer.value if first else None
+
+
 def _last_to_first(sample: Sample, _peer: Sample) -> float | None:
     first, last = (sum(each.tps for each in window) for window in _windows(sample))
     return last / first if first else None
@@ -53,6 +58,7 @@ _FIGURES: Final[Sequence[tuple[str, int, _Figure]]] = (
     ("throughput, ratio to the peer", 2, lambda it, peer: it.value / peer.value),
     ("latency p99, ms", 1, lambda it, _: it.latencies_ms[PERCENTILES.index(99)]),
     (f"worst {INTERVAL_S} s after the first {WARM_UP_S}, ratio to the peer's mean", 2, _worst_interval),
+    ("first five minutes, ratio to the peer", 2, _first_to_peer),
     ("last five minutes, ratio to the first five", 2, _last_to_first),
     ("compaction backlog in the first five minutes, deltas", 0, lambda it, _: _mean_backlog(_windows(it)[0])),
     ("compaction backlog in the last five minutes, deltas", 0, lambda it, _: _mean_backlog(_windows(it)[1])),

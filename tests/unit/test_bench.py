@@ -209,6 +209,7 @@ def test_the_summary_ignores_the_first_20_s_for_the_worst_interval():
 
 def test_the_summary_of_a_long_run_compares_its_last_five_minutes_with_the_first():
     rows = _summary([200] * 30 + [1] * 10 + [150] * 30, [100] * 70)
+    assert rows["first five minutes, ratio to the peer"] == ("2.00", "1.00")
     assert rows["last five minutes, ratio to the first five"] == ("0.75", "1.00")
     assert rows["compaction backlog in the first five minutes, deltas"] == ("31", "")
     assert rows["compaction backlog in the last five minutes, deltas"] == ("111", "")
