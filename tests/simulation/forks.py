@@ -109,6 +109,7 @@ class PageWriter:
     instance: PageInstance = field(default_factory=PageInstance)
     programs: None = None
     opened: asyncio.Event = field(default_factory=asyncio.Event)
+    commits: bool = True
     task: asyncio.Task[None] = field(init=False)
 
 
@@ -201,7 +202,8 @@ class ForkWorld(UncheckedWorld):
         with suppress(VolumeError):
             await volume.grow(2 * _PAGES_PER_GROUP)
             while not volume.fenced.done():
-                self.commit(writer, volume)
+                if writer.commits:
+                    self.commit(writer, volume)
                 await asyncio.sleep(self.rng.expovariate(30.0))
                 await volume.room()
         writer.instance.state = "fenced"
@@ -590,6 +592,10 @@ class ForkWorld(UncheckedWorld):
     async def _compare_copies(self, writer: PageWriter) -> None:
         volume = writer.instance.volume
         assert volume is not None
+        # Nothing pins the read point, so storage may collect it once a later commit is durable.
+        writer.commits = False
+        while volume.vdl < volume.last_lsn:
+            await asyncio.sleep(0.1)
         point, timeline = volume.read_point(), volume._opened.recovered.timeline
         wanted = writer.past.at(point.lsn, timeline)
         found = await self._metadata_of(writer.past.name)
