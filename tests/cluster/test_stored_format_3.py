@@ -17,6 +17,7 @@ import pytest
 from runtime.network.addresses import host_and_port
 from tests.harness.own_network import own_network_or_skip
 from tests.harness.postgres_database import Database
+from tests.harness.postgres_sources import binaries
 from tests.harness.real_cluster import Cluster
 from tests.harness.stored import unpack
 
@@ -40,6 +41,7 @@ def unpacked(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 @pytest.fixture(scope="module")
 def stored(unpacked: Path) -> Iterator[Cluster]:
+    binaries("16")  # a stored snapshot needs it, and the test's network cannot reach conda-forge
     with own_network_or_skip(), ExitStack() as stack:
         cluster = Cluster(unpacked)
         (unpacked / "cluster").rename(cluster.folder.path)
