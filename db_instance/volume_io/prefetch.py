@@ -1,7 +1,7 @@
 """Fetches scattered blocks of files into the local cache, before an engine asks for them one by one.
 
 A request costs the instance and a storage node several times as much as one more block in it, so the blocks travel in
-sorted, full requests.
+full requests. These follow the order in which the engine needs the blocks, so its own reads can wait for them.
 """
 
 import asyncio
@@ -18,7 +18,8 @@ _REQUESTS_MAX: Final = 8
 
 
 async def prefetch_blocks(files: VolumeFiles, parts: Mapping[str, Collection[range]]) -> None:
-    """Fetch these ranges of bytes of files, which are given by their paths on the volume.
+    """Fetch these ranges of bytes of files, which are given by their paths on the volume. Each file's ranges are in
+    the order of their use.
 
     Files and blocks that do not exist are skipped. Without a local cache, this does nothing: memory would evict most
     blocks before their use.
@@ -26,7 +27,9 @@ async def prefetch_blocks(files: VolumeFiles, parts: Mapping[str, Collection[ran
     if (local := files.volume.runs.local) is None:
         return
     runs = await asyncio.gather(*(files.call(_runs_of, files, *each) for each in parts.items()))
-    pages = sorted(PageNumber(page) for each in runs for run in each if not local.has(run) for page in run)
+    by_use = sorted((at / len(each), run.start, run.stop) for each in runs for at, run in enumerate(each))
+    missing = (run for _, start, stop in by_use if not local.has(run := range(start, stop)))
+    pages = [PageNumber(page) for run in missing for page in run]
     starts = iter(range(0, len(pages), READ_PAGES_MAX))
 
     async def fetch() -> None:

@@ -226,3 +226,21 @@ def test_the_end_of_the_volume_ends_the_wait_for_a_run() -> None:
         assert pages.get_run(range(1, 21)) is None
 
     run(main())
+
+
+def test_a_small_read_waits_for_the_request_that_has_its_pages() -> None:
+    async def main() -> None:
+        rng = random.Random(1)
+        storage, lifetime = Storage(rng, 1000), Lifetime(rng, StaleEpoch)
+        pages = ReadBatcher(PageCache(1 << 20, Lsn(0)), 1000, storage.fetch, storage.begin_fetch, lifetime)
+        scattered, block, fetched = [1, 2, 7, 8, 20, 21], range(7, 9), asyncio.Event()
+        reading = asyncio.create_task(pages.read(scattered))
+        await asyncio.sleep(0)
+        assert not pages.read_directly(block, print, keep=True)
+        pages.prefetch([block], keep=True, then=fetched.set)
+        await fetched.wait()
+        assert pages.get_run(block) == 2 * ZERO_PAGE
+        await reading
+        assert storage.asked == [scattered]
+
+    run(main())
