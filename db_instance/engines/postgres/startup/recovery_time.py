@@ -15,11 +15,11 @@ from db_instance.engines.postgres.monitoring.monitor import CheckpointSettings
 from db_instance.engines.postgres.postmaster import Postmaster
 from runtime.loops import ErrorLog
 
-_SHARE_OF_WAL_SIZE: Final = 1 / 128
-"""2 MB by default, or about 5,000 transactions of TPC-B. Less WAL needs no checkpoint."""
+_SHARE_OF_WAL_SIZE: Final = 1 / 256
+"""1 MB by default, or about 2,500 transactions of TPC-B. Less WAL needs no checkpoint."""
 
-_SHARE_OF_TIMEOUT: Final = 1 / 10
-"""6 s by default: the least time between checkpoints, which limits their cost in throughput."""
+_SHARE_OF_TIMEOUT: Final = 1 / 20
+"""3 s by default: the least time between checkpoints, which limits their cost in throughput."""
 
 
 class RecoveryTimeTarget:

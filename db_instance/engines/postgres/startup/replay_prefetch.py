@@ -5,7 +5,7 @@ PostgreSQL's own prefetch asks for each block separately, and a new session read
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from itertools import count
 from typing import Final
 
@@ -53,8 +53,14 @@ async def prefetch_for_replay(data: DataDirectory, control: Mapping[str, str], p
     timeline, size = int(control["Latest checkpoint's TimeLineID"]), int(control["Bytes per WAL segment"])
     references, found, major = BlockReferences(redo), 0, await data.major() or 0
 
-    def read(start: int) -> Awaitable[bytes]:
-        return data.read(f"pg_wal/{segment_name(WalPosition(timeline, start), size)}")
+    timelines = range(await data.last_timeline(control), timeline - 1, -1)
+
+    async def read(start: int) -> bytes:
+        """Return a segment of the newest timeline that has it. A promotion may have followed the checkpoint."""
+        for each in timelines:
+            if segment := await data.read(f"pg_wal/{segment_name(WalPosition(each, start), size)}"):
+                return segment
+        return b""
 
     segment = await read(redo - redo % size)
     for start in count(redo - redo % size, size):
