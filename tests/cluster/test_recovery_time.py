@@ -1,4 +1,4 @@
-"""What keeps PostgreSQL's crash recovery short: the prefetch of its blocks, and additional checkpoints."""
+"""What keeps crash recovery short: the prefetch of its blocks, and additional checkpoints."""
 
 import re
 import subprocess
@@ -7,9 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from db_instance.engines.mysql.binaries import find_binaries
+from db_instance.engines.mysql.files.data import MysqlData
+from db_instance.engines.mysql.server import Mysql
+from db_instance.engines.mysql.startup import replay_prefetch as mysql_prefetch
 from db_instance.engines.postgres.files.data import DataDirectory
 from db_instance.engines.postgres.startup.replay_prefetch import prefetch_for_replay
-from tests.harness.engine_host import EngineHost
+from runtime.clock import RealClock
+from tests.harness.engine_host import EngineHost, nothing
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until, wait_until_async
 
@@ -60,6 +65,52 @@ def _read_by_replay(host: EngineHost, control: Mapping[str, str]) -> set[tuple[s
             is_new = ("+INIT" in record and at == 0) or ("SPLIT" in record and at == 1) or "NEWROOT" in record
             is_read.setdefault((relation, int(block)), not image and not is_new)
     return {block for block, read in is_read.items() if read}
+
+
+async def test_the_prefetch_names_the_pages_that_innodb_has_not_written(tmp_path: Path) -> None:
+    rows = (
+        "WITH RECURSIVE n (id) AS (SELECT 1 UNION ALL SELECT id + 1 FROM n WHERE id < 600) SELECT id FROM n"
+    )
+    lazily = {"innodb_idle_flush_pct": "0", "innodb_max_dirty_pages_pct_lwm": "0"}
+    async with EngineHost(tmp_path) as host:
+
+        async def restart(*statements: str) -> list[dict]:
+            if not host.engine.ended.done():
+                await host.engine.stop(within_s=60)
+            host.engine = Mysql(host.place, find_binaries(None), lazily, RealClock())
+            await host.engine.initialise()
+            await host.engine.start(nothing)
+            await host.engine.ready()
+            return [await host.engine._server.session.query(each) for each in statements][-1]
+
+        await restart(
+            "CREATE TABLE main.plain (id int PRIMARY KEY, k int, body blob)",
+            "CREATE TABLE main.packed (id int PRIMARY KEY, k int, body blob) KEY_BLOCK_SIZE = 8",
+            f"INSERT INTO main.plain SELECT a.id * 1000 + b.id, 0, random_bytes(1000) FROM ({rows}) a, ({rows}) b WHERE b.id <= 10",
+            "INSERT INTO main.packed SELECT * FROM main.plain",
+        )
+        dirty = await restart(
+            "UPDATE main.plain SET k = 1 WHERE id % 3000 = 1",
+            "DELETE FROM main.packed WHERE id % 3000 = 1",
+            "SELECT name AS name, page_number AS page FROM information_schema.innodb_buffer_page"
+            " JOIN information_schema.innodb_tablespaces USING (space)"
+            " WHERE oldest_modification > 0 AND name LIKE 'main/%' AND page_type = 'INDEX'",
+        )
+        await host.kill()
+        fetched = set[tuple[str, int, int]]()
+
+        async def prefetch(offsets: Mapping[str, Collection[range]]) -> None:
+            fetched.update(
+                (path, at.start // len(at), len(at)) for path, each in offsets.items() for at in each
+            )
+
+        await mysql_prefetch.prefetch_for_replay(MysqlData(host.volume / "data", host.place.read), prefetch)
+    sizes = {"main/plain": 16384, "main/packed": 8192}
+    expected = {(f"data/{each['name']}.ibd", each["page"], sizes[each["name"]]) for each in dirty}
+    assert {path for path, _, _ in expected} == {"data/main/plain.ibd", "data/main/packed.ibd"}
+    assert len(expected) > 300
+    assert expected <= fetched
+    assert len({each for each in fetched if "main/" in each[0]}) < 1.2 * len(expected)
 
 
 async def test_a_writer_with_much_wal_writes_a_checkpoint_before_postgres_would(host_folder: Path) -> None:

@@ -57,11 +57,14 @@ from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import IS_CLIENT, SqlError, root_session
 from db_instance.engines.mysql.startup import copies
 from db_instance.engines.mysql.startup.creating import create_database
+from db_instance.engines.mysql.startup.replay_prefetch import prefetch_for_replay
 from db_instance.engines.mysql.startup.table_name_case import SETTING, TableNameCase
 from db_instance.engines.mysql.upgrade import upgrading
 from db_instance.engines.mysql.upgrade.obstacles import check_upgraded, upgrade_obstacles
 from db_instance.engines.tokens import TokenCheck
 from runtime.clock import Clock
+from runtime.loops import ErrorLog
+from volume.errors import VolumeError
 from volume.limits import MIB, READER_STALL_S
 
 _IDENTITY: Final = "identity"
@@ -235,6 +238,7 @@ class Mysql:
 
     async def start(self, alone: UntilSoleWriter) -> None:
         await self.shipping.forget_final_position()
+        self._server.run_in_background(self._prefetch())
         await self._server.start(self._settings, self.shipping.primary_settings)
         await alone()
         if self._aurora_defaults.are_on and not await copies.purged_gtid(self._data):
@@ -246,6 +250,12 @@ class Mysql:
         refusal = await copies.refusing_old_replicas(self._data)
         self._refuses_replicas = self._has_new_history and bool(refusal)
         await self._server.open([FORGET_SOURCE, *refusal, *passwords, *proxy_statements(proxy_host())])
+
+    async def _prefetch(self) -> None:
+        """Fetch what the start will read. The server does not wait for this, and reads on demand what is missing."""
+        if prefetch := self._env.prefetch:
+            with ErrorLog("recovery.not_prefetched", EngineError, VolumeError):
+                await prefetch_for_replay(self._data, prefetch)
 
     async def start_reader(self, writer: Upstream, name: str) -> None:
         self._is_reader = True
@@ -277,6 +287,7 @@ class Mysql:
         if self._is_reader:
             await self._data.exhaust_binary_log_numbers()
             statements = [DISABLE_REDO_LOG, *statements, CLOSE_BINARY_LOG]
+        self._server.run_in_background(self._prefetch())
         await self._server.start(self._settings, role)
         await self._server.open(statements)
         return self._replication

@@ -35,8 +35,11 @@ DEFAULTS: Final[Mapping[str, str]] = {
     "innodb_use_fdatasync": "ON",
     # Each written byte is sent to six disks, so tables are written lazily.
     "innodb_io_capacity": "1000",
-    "innodb_io_capacity_max": "20000",
     "innodb_idle_flush_pct": "10",
+    # Recovery reads and writes each page that has changed since the checkpoint. So flushing begins at 2% of the redo
+    # log's capacity, and its rate rises steeply from there, in proportion to this maximum.
+    "innodb_adaptive_flushing_lwm": "2",
+    "innodb_io_capacity_max": "200000",
     # The kernel reads ahead only through its page cache.
     "innodb_flush_method": "fsync",
     "innodb_buffer_pool_dump_at_shutdown": "OFF",

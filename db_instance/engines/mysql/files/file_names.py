@@ -25,10 +25,18 @@ def _is_compressed(offset: int, data: bytes) -> bool:
     return any(number * size == offset > 0 and len(data) % size == 0 for size in (1024, 2048, 4096, 8192))
 
 
+def _compressed_size(head: bytes) -> int:
+    """Return bits 1 to 4 of the flags in a tablespace's first page. They are 0 unless it has ROW_FORMAT=COMPRESSED."""
+    return int.from_bytes(head[54:58], "big") >> 1 & 0b1111
+
+
 def _is_compressed_tablespace(head: bytes) -> bool:
-    """Return True for the first page of a tablespace with ROW_FORMAT=COMPRESSED: bits 1 to 4 of its flags hold the size
-    of a compressed page."""
-    return bool(int.from_bytes(head[54:58], "big") & 0b11110)
+    return _compressed_size(head) > 0
+
+
+def page_bytes_of(head: bytes) -> int:
+    """Return the size of the pages of the tablespace that begins with these bytes."""
+    return 512 << shift if (shift := _compressed_size(head)) else _PAGE_BYTES
 
 
 FILE_NAMES: Final = FileNames(
