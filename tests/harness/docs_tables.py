@@ -136,7 +136,8 @@ def limit_rows() -> Rows:
     )
     yield (
         "local overlay of a MySQL reader, or of one whose rebase fails",
-        f"{_size(reader.PRIVATE_BYTES_MAX)}; for any reader, a quarter of that if the disk has less than {_size(FREE_BYTES_MIN)} free",
+        f"{_size(reader.WITH_CLIENTS_FACTOR * reader.PRIVATE_BYTES_MAX)}, or {_size(reader.PRIVATE_BYTES_MAX)} without clients;"
+        f" for any reader, {_size(reader.PRIVATE_BYTES_MAX // 4)} if the disk has less than {_size(FREE_BYTES_MIN)} free",
         "the reader restarts, and its clients must reconnect",
     )
     yield (
