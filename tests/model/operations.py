@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from typing import Final, TypeVar
 
+from cluster.engine import EngineName
 from sixfold.engines import CLIENTS
 from tests.model.deployment import Deployment, NotYet, eventually
 from tests.model.ledger import BackupModel, ClusterModel, Rows, Violation, compare
@@ -26,6 +27,9 @@ LONG_WEIGHTS: Final[dict[str, float]] = {}
 
 _CLUSTERS_MAX: Final = 3
 """In one deployment."""
+
+_BULK_DATABASES: Final = 4
+"""Each is a copy of a template of 7 MB. Together they fill the overlay of a reader with a small local cache."""
 
 
 def operation(weight: float, weights: dict[str, float] = WEIGHTS) -> Callable[[Operation], Operation]:
@@ -334,6 +338,37 @@ def failover(world: World) -> None:
     with _maybe_load(world, region, name):
         world.command(region, "failover", "--cluster", name)
     cluster.paused = False
+
+
+@operation(1.5, LONG_WEIGHTS)
+def rebase(world: World) -> None:
+    """Write until a PostgreSQL reader has moved to a newer read snapshot. Its session must continue."""
+    region, chosen = world.primary, world.configuration
+    if chosen.engine is not EngineName.POSTGRES or not chosen.reader or len(world.regions) > 1:
+        return
+    world.write(region, MAIN_VOLUME)
+    region.wait_for_instances(MAIN_VOLUME, region.ledger.main.rows)
+    readers = [each["id"] for each in region.status()["instances"] if each["role"] == "reader"]
+    if not readers:
+        return
+
+    def rebases() -> int:
+        return region.logs()[readers[0]].count("reader.rebased")
+
+    before = rebases()
+    with region.instances_of()[readers[0]]() as session, region.connect() as writer:
+        with world.under_load(region, MAIN_VOLUME):
+            for number in range(_BULK_DATABASES):
+                writer.execute(f"CREATE DATABASE bulk{number}")
+            region.until(lambda: rebases() > before)
+        for number in range(_BULK_DATABASES):
+            writer.execute(f"DROP DATABASE bulk{number}")
+        region.wait_for_instances(MAIN_VOLUME, region.ledger.main.rows)
+        found = frozenset(id for (id,) in session.execute("SELECT id FROM numbers"))
+    compare(f"a session on {readers[0]}", region.ledger.main.rows, found)
+    if world.step.interrupt:
+        region.crash(world.step.interrupt)
+        world.recover(region)
 
 
 @operation(2)

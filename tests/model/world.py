@@ -42,7 +42,7 @@ class World:
     def start(self) -> None:
         first, chosen = self.new_deployment("region"), self.configuration
         options = [*first.first_options, "--engine", chosen.engine, "--readers", str(int(chosen.reader))]
-        options += first.version_options
+        options += [*first.version_options, *["--local-cache=4MiB"] * chosen.reader]  # it then rebases early
         if chosen.encrypted:
             first.key = self.folder / self.new_name("key")
             options += ["--master-key-file", str(first.key)]

@@ -3,6 +3,7 @@
 python -m tests.simulation.failover_bugs [--only NAME] [--seeds 40]
 """
 
+import asyncio
 import dataclasses
 import sys
 from collections.abc import Callable
@@ -77,6 +78,20 @@ def local_cache_trusted_in_a_new_role() -> None:
     CacheSource._ask = nothing  # type: ignore[method-assign]
 
 
+def rebase_before_the_checkpoint() -> None:
+    """The reader drops blocks that the writer has only in its buffers."""
+    from db_instance.roles.rebasing import Rebasing
+
+    Rebasing._until_checkpoint = lambda self: asyncio.sleep(0)  # type: ignore[method-assign]
+
+
+def rebase_before_the_replay() -> None:
+    """The reader gets blocks with changes that it has not replayed yet."""
+    from db_instance.roles.rebasing import Rebasing
+
+    Rebasing._until_replayed = lambda self, position: asyncio.sleep(0)  # type: ignore[method-assign]
+
+
 FAILOVER_BUGS: Final[tuple[Callable[[], None], ...]] = (
     a_new_writer_does_not_wait_for_the_old_one,
     told_to_be_alone_too_early,
@@ -85,6 +100,8 @@ FAILOVER_BUGS: Final[tuple[Callable[[], None], ...]] = (
     a_writer_stays_on_the_volume_that_was_left,
     timelines_used_again,
     local_cache_trusted_in_a_new_role,
+    rebase_before_the_checkpoint,
+    rebase_before_the_replay,
 )
 
 

@@ -4,7 +4,7 @@ under faults and backtracks.
 Goal: no failover loses an acknowledged change, no replaced writer responds to a client, and no instance
 follows a wrong history. After the faults, all instances serve the same data.
 
-Method: the real instances (writer and reader, with read snapshots, pins and local overlays), control plane
+Method: the real instances (writer and reader, with read snapshots, pins, local overlays and rebases), control plane
 and storage nodes run on the machines of simulation.py. A server that stores a list of numbers (log_server.py)
 replaces PostgreSQL. A model keeps the history of every volume (lineage.py).
 
@@ -25,6 +25,8 @@ import control_plane.probes.instance_watch
 import control_plane.volumes.extended_leases
 import control_plane.volumes.repair_rules
 import db_instance.roles.reader
+import db_instance.roles.rebasing
+import db_instance.roles.role
 import db_instance.roles.writer
 import storage_node.store.flusher
 import storage_node.store.leases
@@ -93,7 +95,7 @@ class FailoverWorld(UncheckedWorld):
             model.Instance(each.name, each.az, f"{each.name}:1", f"{each.name}:{each.port}", tier)
             for tier, each in enumerate(self.machines)
         ]
-        self.site = SimEnvironment(self.rng, self._reaches, self._on_ended)
+        self.site = SimEnvironment(self.rng, self._reaches, self._on_ended, readers_rebase=seed % 3 > 0)
         self.lineage = Lineage()
         self.closed = False
         self.acknowledged = self.reads = self.backtracked = 0
@@ -420,7 +422,14 @@ _WITH_LEASES: Final = (
 _SMALL: Final[dict[Any, dict[str, Any]]] = {
     control_plane.probes.instance_watch: {"WAIT_S": 0.2, "SILENCE_S_MAX": 0.1},
     control_plane.failover.rules: {"STEADY_S": 1.0, "PAUSE_S_MAX": 2.0},
-    db_instance.roles.reader: {"READER_LEASE_S": 1.0, "PRIVATE_BYTES_MAX": 30_000},
+    db_instance.roles.reader: {"READER_LEASE_S": 1.0, "PRIVATE_BYTES_MAX": 55_000},
+    db_instance.roles.rebasing: {
+        "GROWTH_BYTES": 8_000,
+        "_POLL_S": 0.1,
+        "_RETRY_S": 0.5,
+        "evict_from_kernel": lambda *_: asyncio.sleep(0.05),
+    },
+    db_instance.roles.role: {"_ACTIVITY_S": 0.3},
     db_instance.roles.writer: {"LEASE_S": _LEASE_S},
     **{module: {"LEASE_S": _LEASE_S} for module in _WITH_LEASES},
     volume_client.writing.lease_renewal: {

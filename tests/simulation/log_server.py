@@ -4,7 +4,8 @@ volume.
 It has the features of PostgreSQL that instances and the control plane must handle: a log with timelines,
 recovery, promotion to a new timeline, and readers that replicate from the end of their read snapshot. A
 writer rejects a reader whose last timeline is not in its own history at that position. Like PostgreSQL, it
-does not compare the content. So a reused timeline number lets a reader follow a wrong history.
+does not compare the content. So a reused timeline number lets a reader follow a wrong history. Each record also
+changes a table (log_table.py).
 
 Clients call `append` and `read`. Both respond only while the instance has its lease, even if its process is
 frozen.
@@ -14,6 +15,7 @@ import asyncio
 import random
 import struct
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -32,6 +34,7 @@ from db_instance.engines.postgres.files.file_names import FILE_NAMES
 from db_instance.overlay.store import LocalOverlay
 from db_instance.volume_io.volume_files import VolumeFiles
 from runtime.clock import Clock
+from tests.simulation.log_table import BLOCKS, LogTable
 from tests.simulation.process import Process, current_process
 from volume.errors import VolumeError
 from volume.ids import VolumeId
@@ -42,6 +45,7 @@ _ROOT: Final = 1
 _NAME: Final = b"log"
 _FILE: Final = 0o100600
 _LOOK_S: Final = 0.05
+_USE_S: Final = 0.1
 _LATENCY_S: Final = 0.002
 
 
@@ -70,6 +74,7 @@ class SimulatedMount:
     write_back_failed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def abort(self) -> None: ...
+    def take_back_reads(self) -> None: ...
     async def close(self) -> None: ...
 
 
@@ -86,6 +91,8 @@ class SimEnvironment:
     servers: dict[int, "LogServer"] = field(default_factory=dict)
     """The servers that accept connections, by port."""
     release: str = "1"
+    readers_rebase: bool = True
+    """If false, a reader restarts when its overlay is large, as MySQL's does."""
 
     def mount(
         self, folder: Path, files: VolumeFiles, _clock: Clock, _cache_bytes: int, _write_back: bool
@@ -95,8 +102,9 @@ class SimEnvironment:
 
     @property
     def kind(self) -> EngineKind["SimEnvironment"]:
+        names = FILE_NAMES if self.readers_rebase else FILE_NAMES._replace(is_shared=None)
         return EngineKind(
-            "LogServer", FILE_NAMES, lambda _: self, lambda *_: None, lambda *_: asyncio.sleep(0.1), LogServer
+            "LogServer", names, lambda _: self, lambda *_: None, lambda *_: asyncio.sleep(0.1), LogServer
         )
 
 
@@ -119,6 +127,7 @@ class LogServer:
         self._files = site.mounts[place.volume].files
         self._store = site.mounts[place.volume].store
         self._inode = 0
+        self._table = LogTable(self._files)
         self._writing = asyncio.Lock()
         self._tasks: dict[asyncio.Task[Any], None] = {}
         """The server's processes."""
@@ -191,18 +200,34 @@ class LogServer:
             task.cancel()
         self._note_end()
 
-    async def checkpoint(self) -> None: ...
+    async def checkpoint(self) -> None:
+        if self.writes and not self._killed:
+            await asyncio.wait([self._start(self._checkpoint)])
+
+    async def _checkpoint(self) -> None:
+        with suppress(VolumeError):
+            await self._table.checkpoint()
 
     async def start_files(self) -> dict[str, bytes]:
         return {"settings": b""}
 
     async def activity(self) -> Activity:
-        return Activity(0, 0, history=self.rows[-1].timeline if self.writes else 0)
+        history, position = self.rows[-1].timeline if self.writes else 0, len(self.rows)
+        return Activity(0, position - self._table.redo, history=history, position=position)
 
     def _accept_connections(self) -> None:
         if not self._killed:
             self._site.servers[self._place.port] = self
             self._start(self._watch_lease)
+            self._start(self._use_table)
+
+    async def _use_table(self) -> None:
+        with suppress(VolumeError):
+            while True:
+                await self._clock.sleep(self._site.rng.uniform(0, _USE_S))
+                await self._table.use(self._site.rng.randrange(BLOCKS))
+                if self.writes and self._site.rng.random() < 0.03:
+                    await self._table.checkpoint()
 
     async def _watch_lease(self) -> None:
         while self._has_lease():
@@ -272,6 +297,7 @@ class LogServer:
         except FileNotFoundError:
             self._inode = await call(tree.names.create, _ROOT, _NAME, _FILE, 0, 0)
         self.rows = await self._read_rows()
+        await self._table.recover(len(self.rows))
 
     async def _read_rows(self) -> list[Row]:
         tree, call = self._files.tree, self._files.call
@@ -285,6 +311,7 @@ class LogServer:
         await self._files.call(self._files.tree.write, self._inode, offset, _ROW.pack(*row))
         await self._files.sync(self._inode)
         self.rows.append(row)
+        self._table.replay(len(self.rows))
 
     # Replication
 
