@@ -3,8 +3,8 @@
 import re
 import subprocess
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from statistics import mean
 from threading import Event, Thread
@@ -32,6 +32,9 @@ _SUMS_AGREE: Final = """
 SELECT total = ALL (VALUES ((SELECT sum(abalance) FROM pgbench_accounts)), ((SELECT sum(tbalance) FROM pgbench_tellers)))
   FROM (SELECT sum(bbalance) AS total FROM pgbench_branches) AS branches"""
 
+Ask = Callable[[str], Any]
+"""Runs a statement, and returns its first value, if any."""
+
 
 class BusyDatabase(Protocol):
     """What differs between the engines. `address` is HOST:PORT of a cluster's endpoint."""
@@ -45,14 +48,18 @@ class BusyDatabase(Protocol):
     def fill(self) -> None:
         """Create the tables, unless they exist."""
 
+    def session(self, address: str) -> AbstractContextManager[Ask]: ...
+
     def ask(self, address: str, statement: str) -> Any:
-        """Run a statement on a new connection, and return its first value, if any."""
+        """Run a statement on a new connection."""
+        with self.session(address) as ask:
+            return ask(statement)
 
     def check(self, address: str) -> None:
         """Check the tables with the engine's own tools. Raises BenchFailed."""
 
 
-class BusyPostgres:
+class BusyPostgres(BusyDatabase):
     """pgbench's TPC-B."""
 
     def __init__(self, folder: Path, port: int, scale: int) -> None:
@@ -66,10 +73,14 @@ class BusyPostgres:
         if not pgbench.is_filled(self.side):
             pgbench.fill(self.side, scale=self._scale)
 
-    def ask(self, address: str, statement: str) -> Any:
-        with psycopg.connect(self._dsn(address), autocommit=True) as connection:
+    @contextmanager
+    def session(self, address: str) -> Iterator[Ask]:
+        def first_value(statement: str) -> Any:
             cursor = connection.execute(statement)
             return cursor.fetchall()[0][0] if cursor.description else None
+
+        with psycopg.connect(self._dsn(address), autocommit=True) as connection:
+            yield first_value
 
     def check(self, address: str) -> None:
         if not self.ask(address, _SUMS_AGREE):
@@ -81,7 +92,7 @@ class BusyPostgres:
         return make_conninfo(self.side.dsn, host=host, port=port)
 
 
-class BusyMySql:
+class BusyMySql(BusyDatabase):
     """sysbench's read-write workload."""
 
     def __init__(self, folder: Path, port: int, scale: int) -> None:
@@ -104,10 +115,10 @@ class BusyMySql:
         if self.ask(self.side.folder.load().endpoint, f"SELECT count(*) {indexes}") < self._tables.number:
             sysbench.fill(self._side, self._tables)
 
-    def ask(self, address: str, statement: str) -> Any:
+    @contextmanager
+    def session(self, address: str) -> Iterator[Ask]:
         with _connect(address) as connection:
-            rows = ask(connection, statement)
-            return rows[0][0] if rows else None
+            yield lambda statement: next((row[0] for row in ask(connection, statement)), None)
 
     def check(self, address: str) -> None:
         with _connect(address) as connection:
@@ -128,6 +139,8 @@ class Clients:
     """Runs the load, and starts it again whenever it has lost its server."""
 
     def __init__(self, command: Sequence[str | Path]) -> None:
+        self.failures = 0
+        """How often the load has ended with an error."""
         self._command = command
         self._seconds: list[tuple[float, float]] = []
         """The end of each second that the load has reported, with its transactions."""
@@ -143,6 +156,7 @@ class Clients:
                         self._seconds.append((time.monotonic(), float(found[1] or found[2])))
                     if self._stopped.is_set():
                         process.kill()
+            self.failures += not self._stopped.is_set()
 
     def stop(self) -> None:
         self._stopped.set()

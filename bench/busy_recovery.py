@@ -5,8 +5,10 @@ import random
 import signal
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import datetime
+from itertools import pairwise
 from statistics import median
 from typing import Any, Final, NamedTuple
 
@@ -21,13 +23,24 @@ from bench.sixfold_side import ANSWER_S_MAX, POLL_EVERY_S
 from bench.tables import TextTable
 from launcher import pids
 
-COLUMNS: Final = ("Measurement", "Idle", "Under load, median", "Maximum", "Throughput, ratio to before")
+COLUMNS: Final = (
+    "Measurement",
+    "Idle",
+    "Under load, median",
+    "Maximum",
+    "Throughput before",
+    "Ratio to before",
+)
 CLONE, PAST_CLONE, BACKTRACK = "clone of the present", "clone of a past moment", "backtrack"
 RESTART, FAILOVER = "kill -9 without a reader", "kill -9 with a reader"
-OPERATIONS: Final = (CLONE, PAST_CLONE, BACKTRACK, RESTART, FAILOVER)
+SWITCHOVER = "planned failover through the gateway"
+OPERATIONS: Final = (CLONE, PAST_CLONE, BACKTRACK, RESTART, FAILOVER, SWITCHOVER)
 
 LIFETIME_S: Final = 11.0
 """An instance that exits sooner after its start counts as crashing, and its restarts back off."""
+
+_WARM_UP_S: Final = 20.0
+"""The load fills the caches before the first round."""
 
 _BEFORE_S: Final = 10.0
 _AFTER_S: Final = (5.0, 15.0)
@@ -66,23 +79,29 @@ class BusyRecovery:
             BACKTRACK: self._backtrack,
             RESTART: self._kill,
             FAILOVER: self._kill,
+            SWITCHOVER: self._switch_over,
         }
         database.ask(self._endpoint, "CREATE TABLE IF NOT EXISTS bench_mark (n bigint PRIMARY KEY)")
 
     def measure(self, name: str, rounds: int, wait_s: int, table: TextTable) -> None:
         """Add a row to the table. Each round under load begins after a random delay of up to `wait_s`."""
+        self._side.command("clusters", "set", "main", "--gateway" if name == SWITCHOVER else "--no-gateway")
         self._set_readers(0 if name == RESTART else 1)
         idle = self._operations[name]()
         self._finish(name, checks=False)
         with clients(self._database) as running:
+            time.sleep(_WARM_UP_S)
             found = [self._round(name, running, wait_s, is_last=each == rounds - 1) for each in range(rounds)]
+        if name == SWITCHOVER and running.failures:
+            raise BenchFailed(f"the load had {running.failures} errors during a {name}")
         self._finish(name, checks=self._checks)
-        seconds, ratios = zip(*found, strict=True)
+        seconds, before, ratios = zip(*found, strict=True)
         times = (f"{each:.1f} s" for each in (idle.seconds, median(seconds), max(seconds)))
-        table.add(name, *times, f"{median(ratios):.2f}")
+        table.add(name, *times, f"{median(before):.0f} tps", f"{median(ratios):.2f}")
 
-    def _round(self, name: str, running: Clients, wait_s: int, *, is_last: bool) -> tuple[float, float]:
-        """Return the operation's duration, and the throughput during a clone or after any other operation."""
+    def _round(self, name: str, running: Clients, wait_s: int, *, is_last: bool) -> tuple[float, ...]:
+        """Return the operation's duration, the throughput before it, and the ratio to that during a clone or after any
+        other operation."""
         until(self._cluster.all_serve)
         time.sleep(_BEFORE_S + random.uniform(0, wait_s))
         timed = self._operations[name]()
@@ -96,7 +115,7 @@ class BusyRecovery:
         say(f"{name}: {timed.seconds:.1f} s; {before:.0f} and then {after:.0f} transactions a second")
         if not is_last:
             self._finish(name, checks=False)
-        return timed.seconds, after / before
+        return timed.seconds, before, after / before
 
     def _finish(self, name: str, *, checks: bool) -> None:
         is_clone = name in (CLONE, PAST_CLONE)
@@ -158,6 +177,23 @@ class BusyRecovery:
             raise BenchFailed(f"the acknowledged commit number {number} is lost")
         self._database.ask(self._endpoint, f"UPDATE bench_mark SET n = -n WHERE n = {-number}")
         return Timed(began_s, self._killed_s)
+
+    def _switch_over(self) -> Timed:
+        """Return the longest time between two commits of one session, which must see no error."""
+        number, epoch, commits_s = self._mark(), self._cluster.epoch(), list[float]()
+        with self._database.session(self._endpoint) as ask, ThreadPoolExecutor() as pool:
+            switching = pool.submit(self._side.command, "failover")
+            is_over = False
+            while not is_over:
+                is_over = switching.done()
+                ask(f"DELETE FROM bench_mark WHERE n = {number}")
+                ask(f"INSERT INTO bench_mark VALUES ({number})")
+                commits_s.append(time.monotonic())
+                time.sleep(POLL_EVERY_S)
+        switching.result()
+        if self._cluster.epoch() == epoch:
+            raise BenchFailed("the writer has not changed")
+        return max((Timed(*each) for each in pairwise(commits_s)), key=lambda each: each.seconds)
 
     def _until_answer(self, began_s: float, address: str, number: int) -> Timed:
         if (found := self._first_answer(address, _LAST_MARK)) != number:
