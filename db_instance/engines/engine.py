@@ -28,6 +28,8 @@ UntilSoleWriter = Callable[[], Awaitable[None]]
 """Returns when no older writer can answer clients any more."""
 Prefetch = Callable[[Mapping[str, Collection[range]]], Awaitable[None]]
 """Brings these ranges of bytes to this machine. The keys are the paths of files on the volume."""
+ReadPart = Callable[[str, range], Awaitable[bytes | None]]
+"""Like `EngineEnvironment.read`, but returns only this range of bytes."""
 
 
 class EngineError(Exception):
@@ -191,6 +193,7 @@ class EngineEnvironment:
     """The engine sizes its buffers by this."""
     admission: ClientAdmission = field(default_factory=ClientAdmission)
     prefetch: Prefetch | None = None
+    read_part: ReadPart | None = None
 
 
 def buffer_mib(memory_bytes: int) -> int:

@@ -234,14 +234,15 @@ class VolumeFiles:
         if (local := self._runs.local) and not local.is_nearly_full:
             self._runs.fill_local_cache(_attempt(self.tree.runs_in, (ino, offset, size)) or [])
 
-    async def read_file(self, path: str) -> bytes | None:
-        """Return the whole content of a small file; None if it does not exist."""
+    async def read_file(self, path: str, part: range | None = None) -> bytes | None:
+        """Return a range of a file's bytes, or the whole content of a small file; None if it does not exist."""
         ino: int = ROOT
         try:
             for name in path.split("/"):
                 ino = await self.call(self.tree.names.lookup, ino, name.encode())
-            size = (await self.call(self.tree.attributes, ino)).size
-            return await self.call(self.tree.read, ino, 0, size)
+            if part is None:
+                part = range((await self.call(self.tree.attributes, ino)).size)
+            return await self.call(self.tree.read, ino, part.start, len(part))
         except FileNotFoundError:
             return None
 

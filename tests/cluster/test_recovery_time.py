@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from db_instance.engines.mysql.binaries import find_binaries
-from db_instance.engines.mysql.files.data import MysqlData
 from db_instance.engines.mysql.server import Mysql
 from db_instance.engines.mysql.startup import replay_prefetch as mysql_prefetch
 from db_instance.engines.postgres.files.data import DataDirectory
@@ -104,7 +103,10 @@ async def test_the_prefetch_names_the_pages_that_innodb_has_not_written(tmp_path
                 (path, at.start // len(at), len(at)) for path, each in offsets.items() for at in each
             )
 
-        await mysql_prefetch.prefetch_for_replay(MysqlData(host.volume / "data", host.place.read), prefetch)
+        async def read(path: str, part: range) -> bytes:
+            return (await host.place.read(path))[part.start : part.stop]
+
+        await mysql_prefetch.prefetch_for_replay(host.volume, read, prefetch)
     sizes = {"main/plain": 16384, "main/packed": 8192}
     expected = {(f"data/{each['name']}.ibd", each["page"], sizes[each["name"]]) for each in dirty}
     assert {path for path, _, _ in expected} == {"data/main/plain.ibd", "data/main/packed.ibd"}

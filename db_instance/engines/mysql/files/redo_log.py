@@ -6,11 +6,11 @@ start of a record. The result may have pages too many or too few, and is good on
 
 import re
 from collections.abc import Collection
-from typing import Final
+from typing import Final, NamedTuple
 
 _BLOCK_BYTES: Final = 512
 _BLOCK_HEADER_BYTES, _BLOCK_TRAILER_BYTES = 12, 4
-_FILE_HEADER_BYTES: Final = 4 * _BLOCK_BYTES
+HEADER_BYTES: Final = 4 * _BLOCK_BYTES
 _START_LSN_AT: Final = 8
 _CHECKPOINT_LSNS_AT: Final = (_BLOCK_BYTES + 8, 3 * _BLOCK_BYTES + 8)
 _BLOCK_NUMBERS: Final = 1 << 30
@@ -25,22 +25,29 @@ _TYPE: Final = b"[%s]" % re.escape(bytes([*_TYPES, *(each | _ONLY_RECORD for eac
 _PAGE_NUMBER: Final = rb"[\x00-\x7f]|[\x80-\xbf].|[\xc0-\xdf]..|[\xe0-\xef]..."
 
 
-def checkpoint_in(file: bytes) -> int:
-    """Return the LSN of the last checkpoint within this file of the log; 0 if there is none."""
-    lsn = max(_number(file, at, 8) for at in _CHECKPOINT_LSNS_AT)
-    return lsn if lsn >= _number(file, _START_LSN_AT, 8) else 0
+class ReplayStart(NamedTuple):
+    """The first block that recovery reads in one file of the log."""
+
+    offset: int
+    lsn: int
+    is_checkpoint: bool
+    """If false, recovery begins in an earlier file."""
 
 
-def records_since_checkpoint(file: bytes) -> bytes:
-    """Return the records of one file of the log, from its last checkpoint if it has one, and without block headers."""
-    start = _number(file, _START_LSN_AT, 8)
-    checkpoint = checkpoint_in(file) or start
-    first = _FILE_HEADER_BYTES + (checkpoint - start) // _BLOCK_BYTES * _BLOCK_BYTES
+def replay_start(header: bytes) -> ReplayStart:
+    first = _number(header, _START_LSN_AT, 8)
+    checkpoint = max(_number(header, at, 8) for at in _CHECKPOINT_LSNS_AT)
+    skipped = max(0, checkpoint - first) // _BLOCK_BYTES * _BLOCK_BYTES
+    return ReplayStart(HEADER_BYTES + skipped, first + skipped, checkpoint >= first)
+
+
+def records_in(blocks: bytes, lsn: int) -> bytes:
+    """Return the content of these blocks, which begin at `lsn`, up to the old content of a recycled file."""
     parts = []
-    for block, at in enumerate(range(first, len(file), _BLOCK_BYTES), checkpoint // _BLOCK_BYTES):
-        if _number(file, at, 4) % _BLOCK_NUMBERS != (block + 1) % _BLOCK_NUMBERS:
-            break  # the file is recycled, and this is its old content
-        parts.append(file[at + _BLOCK_HEADER_BYTES : at + _BLOCK_BYTES - _BLOCK_TRAILER_BYTES])
+    for block, at in enumerate(range(0, len(blocks), _BLOCK_BYTES), lsn // _BLOCK_BYTES):
+        if _number(blocks, at, 4) % _BLOCK_NUMBERS != (block + 1) % _BLOCK_NUMBERS:
+            break
+        parts.append(blocks[at + _BLOCK_HEADER_BYTES : at + _BLOCK_BYTES - _BLOCK_TRAILER_BYTES])
     return b"".join(parts)
 
 

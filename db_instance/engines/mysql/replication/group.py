@@ -113,6 +113,7 @@ class MysqlMember(Mysql):
 
     async def start(self, alone: UntilSoleWriter) -> None:
         fixed = member_settings(self._assignment, self._id, self._authority)
+        self._server.run_in_background(self._prefetch())
         await self._server.start(self._settings, {"plugin_load": "group_replication.so", **fixed})
         await alone()
         # Each member sets the password for itself, because the group rejects a member with a transaction of its own.

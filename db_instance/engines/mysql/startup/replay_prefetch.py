@@ -4,14 +4,17 @@ each undo tablespace. InnoDB asks for each page separately.
 
 import asyncio
 import re
-import shlex
 from collections import defaultdict
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from itertools import count
+from pathlib import Path
 from typing import Final, NamedTuple
 
-from db_instance.engines.data_directory import EngineDataDirectory, output_of
-from db_instance.engines.engine import Prefetch
+from db_instance.engines.data_directory import output_of
+from db_instance.engines.engine import Prefetch, ReadPart
 from db_instance.engines.mysql.files.file_names import page_bytes_of
-from db_instance.engines.mysql.files.redo_log import changed_pages, checkpoint_in, records_since_checkpoint
+from db_instance.engines.mysql.files.redo_log import HEADER_BYTES, changed_pages, records_in, replay_start
 from runtime.logs import get_logger
 from volume.limits import KIB, MIB
 
@@ -20,22 +23,21 @@ events = get_logger("instance")
 _PAGES_MAX: Final = 65_536
 """1 GiB, a quarter of the default local cache. The server reads further pages itself."""
 
-_SCAN_BYTES: Final = 256 * KIB
+_SCAN_BYTES: Final = MIB
 """How much of the log is searched at a time. The event loop waits meanwhile."""
 
+_SCANNED_BYTES_MIN: Final = 8 * MIB
 _REDO_BYTES_PER_PAGE_MAX: Final = 32 * KIB
 """The scan stops at redo that names fewer pages, because it would cost more than it saves."""
+
+_TABLESPACES_MAX: Final = 64
+"""Only the largest ones are searched for. A small one is fetched whole after a few reads."""
 
 _ROLLBACK_SEGMENTS: Final = range(4 * MIB)
 """Every start reads this part of each undo tablespace."""
 
-_LIST_TABLESPACES: Final = (
-    r"find . -type f -size +4M \( -name '*.ibd' -o -name '*.ibu' -o -name 'undo_[0-9][0-9][0-9]' \)"
-    r" -printf '%P' -exec od -An -tx1 -N58 -w58 {} \;"
-)
-"""Prints the path and the first bytes of each large tablespace. A small one is fetched whole after a few reads."""
-
-_REDO_FILE: Final = re.compile(r"^#ib_redo(\d+)$", re.MULTILINE)
+_TABLESPACE: Final = re.compile(r"^(\d+) (.+\.ib[du]|undo_\d{3})$", re.MULTILINE)
+_REDO_FILE: Final = re.compile(r"^\d+ #innodb_redo/#ib_redo(\d+)$", re.MULTILINE)
 
 
 class _Tablespace(NamedTuple):
@@ -43,36 +45,50 @@ class _Tablespace(NamedTuple):
     page_bytes: int
 
 
-async def prefetch_for_replay(data: EngineDataDirectory, prefetch: Prefetch) -> None:
-    tablespaces = await _tablespaces(data)
-    undo = {
-        each.path: [_ROLLBACK_SEGMENTS] for each in tablespaces.values() if not each.path.endswith(".ibd")
-    }
-    await prefetch(undo)
-    names = await output_of("ls", data.path / "#innodb_redo") or ""
-    found: set[tuple[int, int]] = set()
-    for number in sorted(map(int, _REDO_FILE.findall(names)), reverse=True):
-        file = await data.read(f"#innodb_redo/#ib_redo{number}")
-        records, before = records_since_checkpoint(file), len(found)
-        parts = defaultdict(list)
-        for at in range(0, len(records), _SCAN_BYTES):
-            for id, page in changed_pages(records[at : at + _SCAN_BYTES], tablespaces) - found:
-                found.add((id, page))
+async def prefetch_for_replay(volume: Path, read: ReadPart, prefetch: Prefetch) -> None:
+    listing = await output_of("find", volume / "data", "-type", "f", "-printf", r"%s %P\n") or ""
+    tablespaces = await _largest_tablespaces(listing, read)
+    await prefetch(
+        {path: [_ROLLBACK_SEGMENTS] for path, _ in tablespaces.values() if not path.endswith(".ibd")}
+    )
+    found, scanned = set[tuple[int, int]](), 0
+    async with aclosing(_records_since_checkpoint(listing, read)) as portions:
+        async for records in portions:
+            parts, pages = defaultdict(list), changed_pages(records, tablespaces) - found
+            for id, page in sorted(pages):
                 path, size = tablespaces[id]
                 parts[path].append(range(page * size, (page + 1) * size))
-            await asyncio.sleep(0)
-        await prefetch(parts)
-        is_sparse = len(found) - before < len(records) // _REDO_BYTES_PER_PAGE_MAX
-        if checkpoint_in(file) or is_sparse or len(found) > _PAGES_MAX:
-            break
+            await prefetch(parts)
+            found, scanned = found | pages, scanned + len(records)
+            if (
+                len(found) > _PAGES_MAX
+                or scanned > _SCANNED_BYTES_MIN + len(found) * _REDO_BYTES_PER_PAGE_MAX
+            ):
+                break
     events.info("recovery.prefetched", blocks=len(found))
 
 
-async def _tablespaces(data: EngineDataDirectory) -> dict[int, _Tablespace]:
-    """Return the large tablespaces by their IDs, which are in bytes 34 to 37 of each page."""
-    listing = await output_of("sh", text=f"cd {shlex.quote(str(data.path))} && {_LIST_TABLESPACES}") or ""
-    found = {}
-    for path, digits in re.findall(r"^(.+?)((?: [0-9a-f]{2}){58})$", listing, re.MULTILINE):
-        head = bytes.fromhex(digits)
-        found[int.from_bytes(head[34:38])] = _Tablespace(f"{data.path.name}/{path}", page_bytes_of(head))
-    return found
+async def _largest_tablespaces(listing: str, read: ReadPart) -> dict[int, _Tablespace]:
+    """Return them by their IDs, which are in bytes 34 to 37 of each page."""
+    by_size = sorted((int(size), f"data/{name}") for size, name in _TABLESPACE.findall(listing))
+    paths = [path for _, path in by_size[-_TABLESPACES_MAX:]]
+    heads = await asyncio.gather(*(read(path, range(KIB)) for path in paths))
+    return {
+        int.from_bytes(head[34:38]): _Tablespace(path, page_bytes_of(head))
+        for path, head in zip(paths, heads, strict=True)
+        if head
+    }
+
+
+async def _records_since_checkpoint(listing: str, read: ReadPart) -> AsyncGenerator[bytes, None]:
+    """Yield the log in portions. The newest file comes first, because files before the checkpoint may still exist."""
+    for number in sorted(map(int, _REDO_FILE.findall(listing)), reverse=True):
+        path = f"data/#innodb_redo/#ib_redo{number}"
+        start = replay_start(await read(path, range(HEADER_BYTES)) or b"")
+        for at in count(0, _SCAN_BYTES):
+            blocks = await read(path, range(start.offset + at, start.offset + at + _SCAN_BYTES))
+            if not (records := records_in(blocks or b"", start.lsn + at)):
+                break
+            yield records
+        if start.is_checkpoint:
+            return
