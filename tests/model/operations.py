@@ -365,6 +365,7 @@ def rebase(world: World) -> None:
             writer.execute(f"DROP DATABASE bulk{number}")
         region.wait_for_instances(MAIN_VOLUME, region.ledger.main.rows)
         found = frozenset(id for (id,) in session.execute("SELECT id FROM numbers"))
+    world.log(f"  {readers[0]} has rebased")
     compare(f"a session on {readers[0]}", region.ledger.main.rows, found)
     if world.step.interrupt:
         region.crash(world.step.interrupt)
