@@ -41,6 +41,8 @@ _REDO_FILE: Final = re.compile(r"^\d+ #innodb_redo/#ib_redo(\d+)$", re.MULTILINE
 
 
 class _Tablespace(NamedTuple):
+    """The path of a tablespace on the volume, and the size of its pages."""
+
     path: str
     page_bytes: int
 
