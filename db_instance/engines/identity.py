@@ -1,5 +1,6 @@
 """The engine's TLS certificate from the deployment's CA. Each instance generates a new private key at each start."""
 
+import re
 from collections.abc import Awaitable, Callable
 from typing import Final
 
@@ -19,7 +20,7 @@ class Identity(SqlCertificate):
     """An engine's certificate, and the files from which the engine reads it."""
 
     def __init__(self, tls: Tls, instance: str, host: str, cluster: str = MAIN_VOLUME) -> None:
-        names = [f"{instance}.sixfold"] if instance.isalnum() and instance.isascii() else []
+        names = [f"{instance}.sixfold"] if re.fullmatch(r"[A-Za-z0-9-]+", instance) else []
         if cluster != MAIN_VOLUME and (domain := domain_of(cluster)):
             names = [f"*.{domain}"]
         super().__init__(tls, instance, [host, *names])

@@ -187,7 +187,8 @@ async def test_the_control_plane_takes_the_key_and_repairs_its_own_certificate(c
 async def test_an_engine_gets_a_new_certificate_when_a_machine_joins(cluster, monkeypatch):
     monkeypatch.setattr(sql_certificate, "RELOAD_S", 0.01)
     tls, files, reloaded = await cluster.found(), {}, asyncio.Event()
-    identity = Identity(tls, "db1", "10.0.0.1")
+    name = "reports-".ljust(63, "1")
+    identity = Identity(tls, name, "10.0.0.1")
 
     async def reload():
         reloaded.set()
@@ -199,7 +200,7 @@ async def test_an_engine_gets_a_new_certificate_when_a_machine_joins(cluster, mo
     assert {"10.0.0.1", "10.0.0.2", "sixfold"} & _hosts(files["server.crt"].decode()) == {"10.0.0.1"}
     write_policy(tls.folder, Policy(hosts=("10.0.0.2",)))
     await reloaded.wait()
-    assert "10.0.0.2" in _hosts(files["server.crt"].decode())
+    assert {"10.0.0.2", f"{name}.sixfold"} <= _hosts(files["server.crt"].decode())
     for task in tasks:
         task.cancel()
 
