@@ -10,10 +10,10 @@ from ipaddress import ip_address
 from itertools import count, cycle
 from typing import Any, Final
 
+from cluster.instance_names import RESERVED_NAMES
 from cluster.routing.endpoint import BUILT_IN_ENDPOINTS, WRITER_ENDPOINT
 from control_plane.machines import placement_rules
 from control_plane.machines.rebalance_rules import rebalance
-from control_plane.state.clusters.cluster_specs import RESERVED_NAMES
 from control_plane.state.models.core import Instance
 from control_plane.state.models.machines import (
     LOOPBACK,

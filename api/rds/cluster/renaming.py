@@ -6,6 +6,7 @@ from api.errors import ApiError, invalid_cluster_state
 from api.rds.descriptions import instance_fields
 from api.rds.inventory import Inventory, read_inventory
 from api.records import HOME_REGION, ApiRecord, Fields, get_records
+from cluster.instance_names import check_not_reserved
 from cluster.scheduling.schedules import SCHEDULE_PREFIX
 from proto import clusters_pb2 as pb
 from volume.errors import InvalidRequest
@@ -30,6 +31,7 @@ def new_instance_name(inventory: Inventory, instance: pb.Instance, given: Fields
         return instance.name
     if name_among(inventory.instances, name := new_name(identifier)) in inventory.instances:
         raise ApiError("DBInstanceAlreadyExists", f"an instance named {name} already exists")
+    check_not_reserved(name)
     return name
 
 

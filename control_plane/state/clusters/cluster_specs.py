@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from cluster.assignment import Assignment
+from cluster.instance_names import check_not_reserved
 from cluster.phase import STOPPED_PHASES, Phase, Transition
 from cluster.routing.endpoint import BUILT_IN_ENDPOINTS, READER_ENDPOINT, domain_of
 from cluster.settings.parameters import ClusterParameters, Sibling
@@ -22,20 +23,6 @@ from volume.limits import TIER_MAX
 TTL_S_MAX: Final = 10 * 365 * 24 * 3600
 PORTS: Final = range(1024, 65535)
 """The reader endpoint also takes the port after the cluster's."""
-
-RESERVED_NAMES: Final = re.compile(r"control|endpoints|api|run|log|(s|az)\d+")
-"""Names that are reserved for processes, zones and directories, including future ones."""
-
-_OWN_FILES: Final = (
-    "confirmed",
-    "control-planes",
-    "etcd",
-    "etcd-program",
-    "metadata-in-etcd",
-    "password",
-    "tls",
-)
-"""An instance's directory lies beside these in the data directory."""
 
 
 def check_cluster(state: State, name: str) -> None:
@@ -144,11 +131,8 @@ def check_instance_name(state: State, id: str) -> None:
         )
     if any(each.id == id for each in state.instances):
         raise InvalidRequest(f"{id!r} is already the name of an instance")
-    is_own = id in _OWN_FILES or any(id in (each.name, "machine") for each in state.machines)
-    if is_own or RESERVED_NAMES.fullmatch(id) or any(id in (each.id, each.az) for each in state.nodes):
-        raise InvalidRequest(
-            f"the name {id!r} is reserved for Sixfold's processes, files and zones: choose another one"
-        )
+    machines = {name for each in state.machines for name in (each.name, "machine")}
+    check_not_reserved(id, machines | {name for each in state.nodes for name in (each.id, each.az)})
 
 
 def check_tier(tier: int) -> None:
