@@ -2,11 +2,12 @@
 with `read_inventory`.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
-from api.arns import AUTOMATED, arn, name_among
+from api.arns import AUTOMATED, arn, kind_and_name, name_among
 from api.control_client import ControlClient
-from api.errors import ApiError
+from api.errors import ApiError, invalid
 from api.records import HOME_REGION, ApiRecord, get_records
 from proto import clusters_pb2 as pb
 
@@ -26,17 +27,17 @@ class Inventory:
         return {each.name: (cluster, each) for cluster in self.clusters.values() for each in cluster.instance}
 
     def cluster(self, identifier: str) -> pb.Cluster:
-        if (name := name_among(self.clusters, identifier)) not in self.clusters:
+        if (name := _name_of("cluster", self.clusters, identifier)) not in self.clusters:
             raise ApiError("DBClusterNotFoundFault", f"DBCluster {name} not found.")
         return self.clusters[name]
 
     def snapshot(self, identifier: str) -> pb.Cluster:
-        if (name := name_among(self.snapshots, identifier)) not in self.snapshots:
+        if (name := _name_of("cluster-snapshot", self.snapshots, identifier)) not in self.snapshots:
             raise ApiError("DBClusterSnapshotNotFoundFault", f"DBClusterSnapshot {name} not found.")
         return self.snapshots[name]
 
     def instance(self, identifier: str) -> tuple[pb.Cluster, pb.Instance]:
-        if (name := name_among(self.instances, identifier)) not in self.instances:
+        if (name := _name_of("db", self.instances, identifier)) not in self.instances:
             raise ApiError("DBInstanceNotFound", f"DBInstance {name} not found.")
         return self.instances[name]
 
@@ -84,6 +85,14 @@ class Inventory:
             raise ApiError(
                 code, f"a {'cluster' if name in self.clusters else 'snapshot'} named {name} already exists"
             )
+
+
+def _name_of(kind: str, names: Iterable[str], identifier: str) -> str:
+    """Resolve a name or an ARN. The ARN of another type is refused, because two types may share a name."""
+    given = kind_and_name(identifier)[0] if identifier.startswith("arn:") else kind
+    if kind != ("cluster" if given == "branch" else given):
+        raise invalid(f"{identifier} has the wrong resource type: give a name, or {arn(kind, 'NAME')}")
+    return name_among(names, identifier)
 
 
 def is_automated(snapshot: pb.Cluster) -> bool:
