@@ -67,7 +67,8 @@ class _Global:
         if self.is_of_main:
             return MAIN_VOLUME if self.regions.members or self.record.fields[_HAS_MAIN] else ""
         clusters = self.inventory.records_of("cluster").items()
-        unnamed = self.name if self.regions.members and not self.record.version else ""
+        spelled = self.record.key.rpartition(":")[2]  # a cluster of the command line may have capitals
+        unnamed = spelled if self.regions.members and not self.record.version else ""
         return next((name for name, each in clusters if each.fields.get(_NAME) == self.name), unnamed)
 
     @property
@@ -88,8 +89,8 @@ class _Global:
     def member(self, identifier: str) -> pb.RegionStatus:
         """Find a member by its ARN or its region's name. A cluster's name means this region."""
         for key, each in self.members.items():
-            is_own = identifier.lower() == self.source and key == self.inventory.arn("cluster", self.source)
-            if is_own or identifier.lower() in (key, each.name):
+            own = [self.source] if key == self.inventory.arn("cluster", self.source) else []
+            if identifier.lower() in map(str.lower, (key, each.name, *own)):
                 return each
         known = ", ".join(self.members) or "none"
         raise ApiError(  # Terraform looks for these words
@@ -168,8 +169,10 @@ def joining(inventory: Inventory, given: Fields) -> tuple[Fields, list[clusters_
 
 
 async def describe_global_clusters(control: ControlClient, given: Fields) -> Fields:
-    """List the global clusters. As in AWS, filters are ignored: Terraform sends one that AWS does not have."""
+    """List the global clusters. Filters other than `region` are ignored, because Terraform sends one."""
     found = [await _named(control, given)] if given.get(_NAME) else (await _read_global_clusters(control))[1]
+    for regions in (each["Values"] for each in given.get("Filters", []) if each["Name"] == "region"):
+        found = [each for each in found if any(key.split(":")[3] in regions for key in each.members)]
     return paged(given, "GlobalClusters", map(_fields, found), _NAME)
 
 
