@@ -201,7 +201,7 @@ def instance_fields(inventory: Inventory, cluster: pb.Cluster, instance: pb.Inst
             {"DBParameterGroupName": group, "ParameterApplyStatus": _apply_status(instance)}
         ],
         "CertificateDetails": CERTIFICATE,
-        "StorageType": of_cluster.get("StorageType", "aurora"),
+        "StorageType": of_cluster.get("StorageType") or "aurora",
         "MultiAZ": False,
     }
     return _DEFAULTS | _INSTANCE_DEFAULTS | defaults | kept | real

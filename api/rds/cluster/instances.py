@@ -37,6 +37,7 @@ _OF_THE_CLUSTER: Final = (
         "EnableIAMDatabaseAuthentication",
     ),
     *("ManageMasterUserPassword", "MasterUsername", "MasterUserPassword", "Port"),
+    *("MasterUserSecretKmsKeyId", "RotateMasterUserPassword"),
 )
 
 

@@ -16,6 +16,8 @@ from proto import instance_pb2 as pb
 from volume.errors import DeadlineExceeded, InvalidRequest, PeerUnavailable
 
 _LINES: Final = 10_000
+_PAGE_SIZES: Final = (1, 2**31 - 1)
+"""AWS documents no limits for the MaxRecords of DescribeDBLogFiles."""
 
 
 async def describe_db_log_files(control: ControlClient, given: Fields) -> Fields:
@@ -26,7 +28,7 @@ async def describe_db_log_files(control: ControlClient, given: Fields) -> Fields
         and 1000 * each.written_s >= given.get("FileLastWritten", 0)
         and each.size_bytes > given.get("FileSize", -1)
     ]
-    return paged(given, "DescribeDBLogFiles", found, "LogFileName")
+    return paged(given, "DescribeDBLogFiles", found, "LogFileName", _PAGE_SIZES)
 
 
 async def download_db_log_file_portion(control: ControlClient, given: Fields) -> Fields:

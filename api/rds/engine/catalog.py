@@ -114,12 +114,12 @@ async def describe_orderable_db_instance_options(control: ControlClient, given: 
         "StorageType": "aurora",
         "SupportedNetworkTypes": ["IPV4"],
         "SupportsClusters": True,
-        "SupportsIAMDatabaseAuthentication": engine is EngineName.POSTGRES,
+        "SupportsIAMDatabaseAuthentication": True,
         "Vpc": True,
     }
     options = [common | {"DBInstanceClass": each} for each in _CLASSES]
     found = _asked_for(given, options, "EngineVersion", "DBInstanceClass", "LicenseModel")
-    return paged(given, "OrderableDBInstanceOptions", found, "DBInstanceClass")
+    return paged(given, "OrderableDBInstanceOptions", found, "DBInstanceClass", sizes=(20, 1000))
 
 
 async def describe_certificates(control: ControlClient, given: Fields) -> Fields:

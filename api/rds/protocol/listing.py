@@ -24,15 +24,22 @@ def filtered(given: Fields, items: Iterable[Fields], fields: Mapping[str, str]) 
     return found
 
 
-def paged(given: Fields, name: str, items: Iterable[Fields], order: str | Callable[[Fields], str]) -> Fields:
+def paged(
+    given: Fields,
+    name: str,
+    items: Iterable[Fields],
+    order: str | Callable[[Fields], str],
+    sizes: tuple[int, int] = (RECORDS_MIN, RECORDS_MAX),
+) -> Fields:
     """Return a response with one page of the items in its field `name`.
 
     `order` is a field or a function that gives each item a unique sort key. The marker is the last item's
-    key, so no item is skipped if another is deleted between two pages.
+    key, so no item is skipped if another is deleted between two pages. `sizes` are the limits of MaxRecords.
     """
     size = given.get("MaxRecords", RECORDS_MAX)
-    if not RECORDS_MIN <= size <= RECORDS_MAX:
-        raise invalid(f"MaxRecords must be from {RECORDS_MIN} to {RECORDS_MAX}")
+    least, most = sizes
+    if not least <= size <= most:
+        raise invalid(f"MaxRecords must be from {least} to {most}")
     key = order if callable(order) else lambda item: str(item[order])
     rest = sorted((item for item in items if key(item) > given.get("Marker", "")), key=key)
     return {name: rest[:size], "Marker": key(rest[size - 1]) if len(rest) > size else None}

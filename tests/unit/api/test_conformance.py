@@ -104,6 +104,11 @@ async def test_a_refused_request_has_the_modelled_code_and_changes_nothing(world
         ("ModifyDBCluster", MAIN | {"DatabaseInsightsMode": "deep"}, INVALID),
         ("ModifyDBCluster", MAIN | {"PreferredMaintenanceWindow": "sunday"}, INVALID),
         ("ModifyDBCluster", MAIN | {"PreferredMaintenanceWindow": "sun:23:45-mon:00:14"}, INVALID),
+        (
+            "ModifyDBInstance",
+            {"DBInstanceIdentifier": "db1", "RotateMasterUserPassword": True},
+            "InvalidParameterCombination",
+        ),
         ("AddRoleToDBCluster", MAIN | {"RoleArn": "a" * 2049}, INVALID),
         (
             "CreateDBCluster",
@@ -188,7 +193,9 @@ async def test_descriptions_are_complete_and_documented_filters_apply(world):
         "DBClusters"
     ]
     assert found["AssociatedRoles"] == [role | {"Status": "ACTIVE"}]
+    await rds.must("ModifyDBCluster", **MAIN, StorageType="aurora")
     (instance,) = (await rds.must("DescribeDBInstances"))["DBInstances"]
+    assert instance["StorageType"] == "aurora"
     assert [instance["DBSubnetGroup"]] == (await rds.must("DescribeDBSubnetGroups"))["DBSubnetGroups"]
 
     await store_group(deployment, "pg", jit="off", work_mem="1024")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from api.rds.engine.catalog import describe_db_engine_versions
+from api.rds.engine.catalog import describe_db_engine_versions, describe_orderable_db_instance_options
 
 
 async def _listed(**given):
@@ -41,3 +41,8 @@ async def test_pages_list_every_version_once():
         page = await describe_db_engine_versions(None, given)
         seen, given["Marker"] = seen + page["DBEngineVersions"], page["Marker"]
     assert len(seen) > 40 and seen == await _listed()
+
+
+async def test_instance_options_take_their_larger_page_and_offer_iam_authentication():
+    page = await describe_orderable_db_instance_options(None, {"Engine": "aurora-mysql", "MaxRecords": 1000})
+    assert {it["SupportsIAMDatabaseAuthentication"] for it in page["OrderableDBInstanceOptions"]} == {True}
