@@ -1,5 +1,6 @@
 """Rotates managed master passwords, and generates passwords. The control plane runs the scheduled rotations."""
 
+import re
 import secrets
 import string
 import time
@@ -76,9 +77,11 @@ def _schedule(secret: ApiRecord, rules: Fields, now_s: float) -> Schedule:
         raise invalid_parameter(
             f"Give either AutomaticallyAfterDays from 1 to {_DAYS_MAX}, or ScheduleExpression."
         )
+    if not re.fullmatch(r"[0-9]+h", rules.get("Duration", "1h")):
+        raise invalid_parameter("Duration is a number of hours, such as 3h.")
     expression = rules.get("ScheduleExpression", f"rate({days} days)")
     try:
-        next_s = next_time_s(expression, now_s)
+        next_s = next_time_s(expression, now_s, from_midnight=True)
     except InvalidRequest as error:
         raise invalid_parameter(str(error)) from None
     return Schedule(_SCHEDULE, Job.ROTATE_PASSWORD, expression, next_s, secret=secret.key)

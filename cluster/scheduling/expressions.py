@@ -14,10 +14,16 @@ _DAYS_AHEAD_MAX: Final = 40 * 366
 """The longest gap between two leap days on the same weekday. So an expression that has one time has a next one."""
 
 
-def next_time_s(expression: str, after_s: float) -> float:
-    """Return the first time after `after_s` that the expression names. Raises InvalidRequest."""
+def next_time_s(expression: str, after_s: float, *, from_midnight: bool = False) -> float:
+    """Return the first time after `after_s` that the expression names. Raises InvalidRequest.
+
+    A rate counts from `after_s`, or `from_midnight`, as the rotation windows of Secrets Manager do.
+    """
     if rate := re.fullmatch(r"rate\(([1-9][0-9]{0,3}) (hour|day)s?\)", expression):
-        return after_s + int(rate[1]) * _UNITS_S[rate[2]]
+        interval_s = int(rate[1]) * _UNITS_S[rate[2]]
+        if from_midnight:
+            after_s -= after_s % (interval_s if interval_s % _UNITS_S["day"] else _UNITS_S["day"])
+        return after_s + interval_s
     try:
         if cron := re.fullmatch(r"cron\((.*) \*\)", expression):
             return _next_of_cron(cron[1].upper().split(), after_s)

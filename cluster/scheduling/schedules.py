@@ -63,6 +63,10 @@ class Schedule:
     def retention(self) -> SnapshotRetention:
         return SnapshotRetention(self.daily, self.weekly, self.monthly)
 
+    def next_after(self, time_s: float) -> float:
+        """Return when the job is due again after a run at this time."""
+        return next_time_s(self.expression, time_s, from_midnight=self.job == Job.ROTATE_PASSWORD)
+
     def to_json(self) -> str:
         return json.dumps(asdict(self))
 

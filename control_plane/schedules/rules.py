@@ -7,7 +7,6 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
-from cluster.scheduling.expressions import next_time_s
 from cluster.scheduling.schedules import BACKUP_JOBS, SCHEDULE_PREFIX, Job, Schedule, parse_schedule
 from cluster.security.secret_versions import with_password
 from cluster.settings.parameters import new_admin
@@ -55,7 +54,7 @@ def advanced(state: State, due: StoredSchedule, now_s: float, **result: Any) -> 
     """
     if not is_current(state, due):
         raise RecordChanged(f"the schedule {due.schedule.name} of {due.cluster} has changed")
-    result["next_s"] = next_time_s(due.schedule.expression, now_s)
+    result["next_s"] = due.schedule.next_after(now_s)
     if due.record:
         return put_api_records(
             state, [replace(due.record, json=json.dumps(json.loads(due.record.json) | result))]
@@ -121,7 +120,7 @@ def rotated(state: State, due: StoredSchedule, new: NewPassword, now_s: float) -
         fields = with_password(json.loads(secret.json), new.version_id, user, new.password, now_s)
     except (ValueError, LookupError, TypeError, AttributeError):
         raise InvalidRequest(f"cannot rotate the password of {due.cluster}: its secret is corrupt") from None
-    fields["NextRotationDate"] = next_time_s(due.schedule.expression, now_s)
+    fields["NextRotationDate"] = due.schedule.next_after(now_s)
     admin = new_admin(state.engine_of(due.cluster), user, database, new.password, new.salt)
     state = set_parameters(state, due.cluster, replace(options, admin=admin))
     return advanced(put_api_records(state, [replace(secret, json=json.dumps(fields))]), due, now_s)

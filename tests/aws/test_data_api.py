@@ -367,9 +367,8 @@ def test_a_managed_password_is_rotated_and_shows_nowhere(postgresql, rds, cluste
     wait(rds, "db_cluster_available", DBClusterIdentifier=db.name)
     described = db.secrets.describe_secret(SecretId=secret)
     assert described["VersionIdsToStages"][rotated["VersionId"]] == ["AWSCURRENT"]
-    assert (described["NextRotationDate"] - described["LastRotatedDate"]).total_seconds() == pytest.approx(
-        15 * 86_400
-    )
+    day = described["LastRotatedDate"].timestamp() // 86_400
+    assert described["NextRotationDate"].timestamp() == (day + 15) * 86_400
     assert db.rows("SELECT current_user") == [["boss"]]
     previous = db.secrets.get_secret_value(SecretId=secret, VersionStage="AWSPREVIOUS")["SecretString"]
     with refused(ERROR, "28P01"):

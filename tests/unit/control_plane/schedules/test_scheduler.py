@@ -69,6 +69,9 @@ async def test_a_rotation_changes_the_password_with_its_secret_and_ends_without_
         return len(await versions()) == 2
 
     await eventually(has_rotated)
+    midnight_s = (SimClock().now() // 86_400 + 7) * 86_400
+    assert json.loads((await records(deployment, key))[0].json)["next_s"] == midnight_s
+    assert json.loads((await records(deployment, "secret"))[0].json)["NextRotationDate"] == midnight_s
     previous, current = await versions()
     assert previous["VersionStages"] == ["AWSPREVIOUS"] and "the first" not in current["SecretString"]
     events = [each.message for each in (await deployment.ask(pb.GetEventsRequest())).event]

@@ -1,0 +1,26 @@
+"""Secrets Manager behaves as AWS documents it."""
+
+from proto import clusters_pb2 as pb
+from tests.unit.api.simulated_api import Api
+from tests.unit.control_plane.simulated_deployment import simulated
+
+
+async def managed_secret(world, rds):
+    """Create the cluster `shop` without instances, and return the parameter that names its secret."""
+    await world.deployments[0].ask(pb.MakeClusterRequest(name="shop", source="main"))
+    found = await rds.must("ModifyDBCluster", DBClusterIdentifier="shop", ManageMasterUserPassword=True)
+    return {"SecretId": found["DBCluster"]["MasterUserSecret"]["SecretArn"]}
+
+
+@simulated
+async def test_the_rotation_windows_of_a_rate_start_at_midnight(world):
+    await world.deploy()
+    secrets, named = Api(world, "secretsmanager"), await managed_secret(world, Api(world))
+    for rate, unit_s, units in (("10 days", 86_400, 10), ("48 hours", 86_400, 2), ("4 hours", 14_400, 1)):
+        rules = {"ScheduleExpression": f"rate({rate})", "Duration": "3h"}
+        await secrets.must("RotateSecret", **named, RotationRules=rules)
+        found = await secrets.must("DescribeSecret", **named)
+        last_s, next_s = (found[name].timestamp() for name in ("LastRotatedDate", "NextRotationDate"))
+        assert next_s == (last_s // unit_s + units) * unit_s
+    rules["Duration"] = "30m"
+    assert await secrets("RotateSecret", **named, RotationRules=rules) == "InvalidParameterException"
