@@ -16,6 +16,8 @@ from cluster.security.secret_versions import PASSWORD_BYTES, with_password
 from proto import clusters_pb2 as pb
 
 _FIELD: Final = "MasterUserSecret"
+_DESCRIPTION: Final = "The master user of the cluster "
+_CLUSTER_TAG: Final = "aws:rds:primaryDBClusterArn"
 
 
 class PasswordChange(NamedTuple):
@@ -32,6 +34,17 @@ class PasswordChange(NamedTuple):
 async def secret_of(control: ControlClient, cluster: ApiRecord) -> ApiRecord | None:
     managed = cluster.fields.get(_FIELD)
     return await find_secret(control, managed["SecretArn"]) if managed else None
+
+
+def for_renamed_cluster(secret: ApiRecord, name: str, cluster_arn: str) -> ApiRecord:
+    """Return the secret with its cluster's new ARN, by which applications search for it."""
+    tags = secret.fields.get("Tags", [])
+    fields: Fields = {
+        "Tags": [it | {"Value": cluster_arn} if it["Key"] == _CLUSTER_TAG else it for it in tags]
+    }
+    if secret.fields.get("Description", "").startswith(_DESCRIPTION):
+        fields["Description"] = _DESCRIPTION + cluster_arn
+    return replace(secret, cluster=name).with_fields(fields)
 
 
 def password_change(cluster: ApiRecord, secret: ApiRecord | None, user: str, given: Fields) -> PasswordChange:
@@ -71,9 +84,9 @@ def _with_new_password(
         name = f"rds!cluster-{uuid.uuid4()}"
         fields = {
             "OwningService": "rds",
-            "Description": f"The master user of the cluster {cluster.arn}",
+            "Description": _DESCRIPTION + cluster.arn,
             "Tags": [
-                {"Key": "aws:rds:primaryDBClusterArn", "Value": cluster.arn},
+                {"Key": _CLUSTER_TAG, "Value": cluster.arn},
                 {"Key": "aws:secretsmanager:owningService", "Value": "rds"},
             ],
         }

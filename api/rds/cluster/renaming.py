@@ -3,6 +3,7 @@
 from api.arns import arn, name_among, new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid_cluster_state
+from api.rds.cluster.master_secret import for_renamed_cluster, secret_of
 from api.rds.descriptions import instance_fields
 from api.rds.inventory import Inventory, read_inventory
 from api.records import HOME_REGION, ApiRecord, Fields, get_records
@@ -42,10 +43,13 @@ async def rename_cluster(control: ControlClient, old: str, new: str) -> None:
         for key, each in (await get_records(control, f"{kind}{old}:")).items():
             records += _moved(each, ApiRecord(kind + new + key.removeprefix(kind + old), cluster=new))
     old_arn = inventory.arn("cluster", old)
+    new_arn = old_arn.removesuffix(old) + new
+    if secret := await secret_of(control, inventory.record("cluster", old)):
+        records.append(for_renamed_cluster(secret, new, new_arn).saved())
     for each in inventory.records_of("branch").values():
         if each.fields.get("Root") == old:
             source = each.fields["SourceArn"]
-            source = source.removesuffix(old) + new if source == old_arn else source
+            source = new_arn if source == old_arn else source
             records.append(each.with_fields({"Root": new, "SourceArn": source}).saved())
     try:
         await control.change(pb.ChangeClusterRequest(name=old, new_name=new, record=records))

@@ -24,3 +24,17 @@ async def test_the_rotation_windows_of_a_rate_start_at_midnight(world):
         assert next_s == (last_s // unit_s + units) * unit_s
     rules["Duration"] = "30m"
     assert await secrets("RotateSecret", **named, RotationRules=rules) == "InvalidParameterException"
+
+
+@simulated
+async def test_a_managed_secret_names_its_cluster_after_a_rename(world):
+    await world.deploy()
+    rds, secrets = Api(world), Api(world, "secretsmanager")
+    named = await managed_secret(world, rds)
+    renamed = await rds.must("ModifyDBCluster", DBClusterIdentifier="shop", NewDBClusterIdentifier="N" * 63)
+    arn = renamed["DBCluster"]["DBClusterArn"]
+    listed = await secrets.must("ListSecrets", Filters=[{"Key": "tag-value", "Values": [arn]}])
+    (found,) = listed["SecretList"]
+    assert found["ARN"] == named["SecretId"] and found["Description"].endswith(arn)
+    await rds.must("DeleteDBCluster", DBClusterIdentifier=arn, SkipFinalSnapshot=True)
+    assert await secrets("DescribeSecret", **named) == "ResourceNotFoundException"
