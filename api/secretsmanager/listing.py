@@ -8,7 +8,7 @@ from api.control_client import ControlClient
 from api.errors import ApiError
 from api.records import Fields, pick
 from api.secretsmanager.store import all_secrets, existing_secret, invalid_parameter, live_secret
-from api.secretsmanager.versions import value_of
+from api.secretsmanager.versions import id_and_stages, value_of
 from cluster.security.secret_versions import versions_of
 
 Item = TypeVar("Item")
@@ -46,7 +46,7 @@ async def list_secrets(control: ControlClient, given: Fields) -> Fields:
 async def list_secret_version_ids(control: ControlClient, given: Fields) -> Fields:
     secret = (await existing_secret(control, given)).fields
     found: Iterable[Fields] = (
-        pick(each, "VersionId", "VersionStages")
+        id_and_stages(each)
         | {
             "CreatedDate": each["VersionCreatedDate"],
             "KmsKeyIds": [secret.get("KmsKeyId", "DefaultEncryptionKey")],
@@ -96,20 +96,25 @@ def _passes(secret: Fields, key: str, values: list[str]) -> bool:
 def _has(secret: Fields, key: str, prefix: str) -> bool:
     texts = {
         "name": [secret["Name"]],
-        "description": [secret.get("Description", "").lower()],
+        "description": [secret.get("Description", "")],
         "tag-key": [each.get("Key", "") for each in secret.get("Tags", [])],
         "tag-value": [each.get("Value", "") for each in secret.get("Tags", [])],
         "owning-service": [secret.get("OwningService", "")],
     }
     if key == "all":
-        words = _words(" ".join(text for each in texts.values() for text in each))
-        return all(any(word.startswith(part) for word in words) for part in _words(prefix))
-    prefix = prefix.lower() if key == "description" else prefix
+        text = " ".join(text for each in texts.values() for text in each)
+        return any(
+            all(any(word.startswith(part) for word in words) for part in _words(search))
+            for words, search in ((_words(text), prefix), (_words(text.lower()), prefix.lower()))
+        )
+    if key == "description":
+        return bool(texts[key][0].lower().startswith(prefix.lower()))
     return any(each.startswith(prefix) for each in texts.get(key, []))
 
 
 def _words(text: str) -> list[str]:
-    return re.findall(r"[^\W_]+", text.lower())
+    """Split a text as AWS does: `credsDatabase#892` has the words creds, database and 892."""
+    return re.findall(r"\d+|[^\W\d_]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", text).lower())
 
 
 def _order(value: str | float, name: str) -> str:

@@ -41,12 +41,17 @@ def _checked(secret: Fields) -> Fields:
     return secret
 
 
+def id_and_stages(version: Fields) -> Fields:
+    """Describe a version. A deprecated one has no VersionStages, because the model allows no empty list."""
+    return {name: version[name] for name in ("VersionId", "VersionStages") if version[name]}
+
+
 def value_of(secret: Fields, id: str = "", stage: str = "") -> Fields:
     """Return the version with this ID and stage, by default the current one, as GetSecretValue does."""
     stage = stage or ("" if id else CURRENT)
     for each in versions_of(secret):
         if id in ("", each["VersionId"]) and stage in ("", *each["VersionStages"]):
-            value = pick(each, "VersionId", "VersionStages", *VALUES)
+            value = id_and_stages(each) | pick(each, *VALUES)
             return pick(secret, "ARN", "Name") | value | {"CreatedDate": each["VersionCreatedDate"]}
     wanted = f"VersionId: {id}" if id else f"staging label: {stage}"
     raise ApiError(

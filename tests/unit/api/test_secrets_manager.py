@@ -38,3 +38,26 @@ async def test_a_managed_secret_names_its_cluster_after_a_rename(world):
     assert found["ARN"] == named["SecretId"] and found["Description"].endswith(arn)
     await rds.must("DeleteDBCluster", DBClusterIdentifier=arn, SkipFinalSnapshot=True)
     assert await secrets("DescribeSecret", **named) == "ResourceNotFoundException"
+
+
+@simulated
+async def test_a_deprecated_version_has_no_stages(world):
+    await world.deploy()
+    secrets, ids = Api(world, "secretsmanager"), [32 * digit for digit in "123"]
+    await secrets.must("CreateSecret", Name="a")
+    for id in ids:
+        await secrets.must("PutSecretValue", SecretId="a", SecretString=id, ClientRequestToken=id)
+    assert "VersionStages" not in await secrets.must("GetSecretValue", SecretId="a", VersionId=ids[0])
+    found = await secrets.must("ListSecretVersionIds", SecretId="a", IncludeDeprecated=True)
+    assert [it.get("VersionStages") for it in found["Versions"]] == [None, ["AWSPREVIOUS"], ["AWSCURRENT"]]
+
+
+@simulated
+async def test_a_search_splits_words_at_capitals_and_digits(world):
+    await world.deploy()
+    secrets = Api(world, "secretsmanager")
+    await secrets.must("CreateSecret", Name="credsDatabase892", Description="For myShop")
+    await secrets.must("CreateSecret", Name="other")
+    for search in ("database", "892", "credsdatabase", "CREDSDATA", "shopCreds"):
+        found = await secrets.must("ListSecrets", Filters=[{"Key": "all", "Values": [search]}])
+        assert [it["Name"] for it in found["SecretList"]] == ["credsDatabase892"], search
