@@ -39,6 +39,18 @@ BODY_S_MAX: Final = 30.0
 
 _REGION_NAME: Final = re.compile(r"[a-z][a-z0-9-]{0,31}")
 
+_DENIED: Final = {"AccessDenied": "AccessDeniedException"}
+_JSON_ERRORS: Final = {
+    autoscaling.SERVICE: _DENIED | {"InternalFailure": "InternalServiceException"},
+    "monitoring": {
+        "InvalidParameterCombination": "InvalidParameterCombinationException",
+        "InvalidParameterValue": "InvalidParameterValueException",
+    },
+    "rds-data": _DENIED | {"InternalFailure": "InternalServerErrorException"},
+    "secretsmanager": _DENIED | {"InternalFailure": "InternalServiceError"},
+}
+"""Each JSON service's own names for shared errors. An SDK chooses its exception class by that name."""
+
 SignedService = Callable[[ControlClient, Request, bytes, SignatureScope], Awaitable[Response]]
 """A handler for requests with a valid signature. It must call `ControlClient.admit`, and may raise ApiError and
 VolumeError.
@@ -163,5 +175,8 @@ def error_response(request: Request, error: ApiError) -> Response:
     is_form = request.headers.get("content-type", "").startswith("application/x-www-form-urlencoded")
     if is_form or service == "s3":
         return Response(error_xml(error, service), error.status, media_type="text/xml")
-    content = {"__type": error.code, "message": error.message}
-    return JSONResponse(content, error.status, {"x-amzn-ErrorType": error.code})
+    name = _JSON_ERRORS.get(service, {}).get(error.code, error.code)
+    headers = {"x-amzn-ErrorType": name}
+    if service == "monitoring":  # clients report the code of its former Query protocol
+        headers["x-amzn-query-error"] = f"{error.code};{'Sender' if error.status < 500 else 'Receiver'}"
+    return JSONResponse({"__type": name, "message": error.message}, error.status, headers)

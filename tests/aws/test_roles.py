@@ -41,7 +41,7 @@ def test_the_role_look_changes_nothing_and_sees_no_secret(cluster, person, monke
     assert "Metrics" in client("cloudwatch").list_metrics()
     with refused("AccessDenied", "lea has the role viewer"):
         client("rds").failover_db_cluster(DBClusterIdentifier="main")
-    with refused("AccessDenied"):
+    with refused("AccessDeniedException"):
         client("secretsmanager").get_secret_value(SecretId="any")
     assert client("sts").get_caller_identity()["Arn"] == "arn:aws:iam::000000000000:user/lea"
     with refused("AccessDenied", "requires the role admin"):
