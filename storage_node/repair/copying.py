@@ -55,6 +55,7 @@ class CopyProgress:
     started_s: float
     bytes_done: int = 0
     bytes_per_s: int = 0
+    throttled_s: float = 0.0
 
 
 class Copier:
@@ -184,6 +185,7 @@ class Copier:
             layers=len(copied),
             bytes=progress.bytes_done,
             seconds=round(asyncio.get_running_loop().time() - now, 3),
+            throttled_s=round(progress.throttled_s, 3),
         )
         return copied
 
@@ -249,7 +251,7 @@ class Copier:
                 fill.bytes_done += len(chunk)
                 await syncer.sync_if_due(served=self._busy)
                 fill.bytes_per_s = round(fill.bytes_done / max(loop.time() - fill.started_s, 0.001))
-                await self.throttle(loop.time() - began)
+                fill.throttled_s += await self.throttle(loop.time() - began)
         except TimeoutError:
             raise DeadlineExceeded(
                 f"copy layer {layer.name}: nothing came for {CALL_TIMEOUT_S:.0f} s"
@@ -265,11 +267,13 @@ class Copier:
         finally:
             file.close()
 
-    async def throttle(self, worked_s: float) -> None:
-        """Sleep while clients are being served. This node and the peer may even share a machine."""
+    async def throttle(self, worked_s: float) -> float:
+        """Sleep while clients are being served, and return for how long. This node and the peer may share a machine."""
         served = self._host.served
         self._busy, self._served_before = served != self._served_before, served
-        await asyncio.sleep(_SLEEP_FACTOR * worked_s if self._busy else 0)
+        sleep_s = _SLEEP_FACTOR * worked_s if self._busy else 0.0
+        await asyncio.sleep(sleep_s)
+        return sleep_s
 
 
 def _identity(layer: pb.Layer) -> Identity:
