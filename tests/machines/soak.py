@@ -1,7 +1,8 @@
 """`python -m tests.machines.soak`: two hours on three machines with TLS, encryption, a backup and the gateway.
 
-Clients write through the gateways, a fault comes every few minutes, and clones are created and deleted throughout.
-No acknowledged row may be lost, resource use must level off, and a restore of the backup must equal the ledger.
+Clients write through the gateways at half their maximum throughput, to a table that is larger than the buffers.
+A fault comes every few minutes, and clones are created and deleted throughout. No acknowledged row may be lost,
+resource use and latency must level off, and a restore of the backup must equal the database.
 """
 
 import argparse
@@ -11,6 +12,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial, wraps
@@ -18,6 +20,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
+from cluster.engine import EngineName
 from cluster.routing.ports import GATEWAY_PORT
 from runtime.network.addresses import host_and_port
 from tests.harness.chaos.checks import Finding, check_all, scrub_all, wait_until_converged, wait_until_served
@@ -26,19 +29,20 @@ from tests.harness.chaos.history import History
 from tests.harness.chaos.injector import Fault, FaultInjector
 from tests.harness.chaos.report import Run
 from tests.harness.chaos.runner import print_fault, read_options, report_run
-from tests.harness.chaos.setup import Load, run_with_cluster, start
+from tests.harness.chaos.setup import Load, is_complete, run_with_cluster, start
 from tests.harness.chaos.workloads import BankClient, ChurnClient, LedgerReader
 from tests.harness.dialects import ERRORS, damage
 from tests.harness.ledger import ACCOUNTS, BALANCE, Ledger
 from tests.harness.real_cluster import Cluster
-from tests.harness.waiting import becomes_true
-from tests.machines import usage
+from tests.harness.waiting import becomes_true, wait_until
+from tests.machines import soak_load, usage
 from tests.machines.chaos import FAULTS
 from tests.machines.hosts import Host
 from tests.machines.three_machines import ThreeMachines
 
 _CLIENTS: Final = (BankClient, BankClient, LedgerReader, ChurnClient)
-_WINDOW: Final = "10 minutes"
+_WINDOW_MINUTES: Final = 10
+_WINDOW: Final = f"{_WINDOW_MINUTES} minutes"
 """The retention window, and the backup's retention period. Disk use can level off only after it."""
 _LEVELS_OFF_MINUTES: Final = 60
 """A shorter run does not check that resource use levels off."""
@@ -52,6 +56,7 @@ class SoakCluster(ThreeMachines):
 
     SETTING = "Three machines with TLS, encryption, a backup and the gateway"
     TARGET = "soak"
+    SCRUB_S_MAX = 600.0
 
     def start(self) -> None:
         super().start()
@@ -73,19 +78,26 @@ class SoakCluster(ThreeMachines):
             undoing.enter_context(super().down([host for host in victims if host is not first]))
             yield
 
+    def crashed(self) -> list[str]:
+        """Return the id of the process for each crash so far, including those that `exits` expects."""
+        return [each["id"] for each in self._events("process.crashed")]
+
     def check_restore(self, ledger: Ledger) -> Finding:
         """Kill all machines, restore the backup into a new deployment, and compare that with the ledger."""
-        self.hosts[0].must("backup", "--wait")
-        self._stop()
         (folder := self._path / "restored").mkdir()
         restored = Cluster(folder, engine=self.engine)
         try:
+            totals = soak_load.totals(self.connect)
+            self.hosts[0].must("backup", "--wait")
+            self._stop()
             restored.must(
                 "restore", "--from", self.backup, "main", f"--base-port={restored.port}", *self._key
             )
             ledger.connect = partial(self.dialect.connect, "127.0.0.1", restored.port, 30)
             verdict = ledger.verify()
             problems = ([] if verdict else [str(verdict)[:500]]) + damage(ledger.connect)
+            if soak_load.totals(ledger.connect) != totals:
+                problems.append("the balances differ from the writer's")
         except (AssertionError, subprocess.TimeoutExpired, *ERRORS) as error:
             return Finding("restore", [str(error)])
         finally:
@@ -100,7 +112,8 @@ class Cloner(threading.Thread):
         super().__init__(daemon=True)
         self._cluster = cluster
         self._ledger = ledger
-        self._checked = self._interrupted = 0
+        self.has_clone = False
+        self._checked = self.interrupted = 0
         self._violations: list[str] = []
         self._stopping = threading.Event()
         self.start()
@@ -110,22 +123,23 @@ class Cloner(threading.Thread):
             self._violations.append("clones were not checked throughout")
         self._stopping.set()
         self.join()
-        note = f"{self._checked} checked, {self._interrupted} interrupted"
+        note = f"{self._checked} checked, {self.interrupted} interrupted"
         return Finding("clones", self._violations, note)
 
     def run(self) -> None:
         for number in count(1):
             if self._stopping.wait(_CLONE_INTERVAL_S):
                 return
-            name = f"clone{number}"
+            name, self.has_clone = f"clone{number}", True
             try:
                 self._check(name)
                 self._checked += 1
             except (AssertionError, subprocess.TimeoutExpired, *ERRORS) as error:
-                self._interrupted += 1
+                self.interrupted += 1
                 print(f"{name} was interrupted: {' '.join(str(error).split())[-300:]}", flush=True)
             if not becomes_true(partial(self._is_deleted, name), _DELETED_S_MAX, 2.0):
                 self._violations.append(f"{name} cannot be deleted")
+            self.has_clone = False
 
     def _check(self, name: str) -> None:
         cluster, newest = self._cluster, sorted(self._ledger.known())[-_NEWEST_ROWS:]
@@ -162,42 +176,87 @@ def _reporting(fault: Fault) -> Fault:
     return inject
 
 
-def _soak(cluster: SoakCluster, options: argparse.Namespace, output: Path) -> Run:
-    history, gate, rng = History(), Gate(), random.Random(options.seed)
-    ledger = start(cluster)
-    load, cloner = Load(cluster, history, gate, ledger, rng, _CLIENTS), Cloner(cluster, ledger)
-    sampler, begin = usage.Sampler(cluster.hosts, output / "usage.csv"), time.monotonic()
-    injector = FaultInjector(cluster, gate, ledger, rng)
+def _inject_faults(injector: FaultInjector, options: argparse.Namespace, begin: float) -> Finding:
     faults = [(_reporting(each), weight) for each, weight in FAULTS if options.fault in (None, each.__name__)]
     alone = [fault for fault, _ in faults]
     injector.run(faults, alone, 60 * options.minutes, partial(print_fault, begin=begin), options.interval)
-    faults_end = time.monotonic()
-    findings = [serves := wait_until_served(cluster), cloner.end(), Finding("faults", injector.violations)]
+    return Finding("faults", injector.violations)
+
+
+def _run_without_faults(
+    cluster: SoakCluster, transfers: soak_load.Transfers, cloner: Cloner, minutes: float
+) -> Finding:
+    """Let the load run. Nothing may fail or restart, because a restart would hide a leak."""
+    epoch, crashes = wait_until(cluster.epoch, "the epoch"), Counter(cluster.crashed())
+    time.sleep(60 * minutes)
+    problems = [f"{id} crashed" for id in Counter(cluster.crashed()) - crashes] + transfers.errors()
+    if wait_until(cluster.epoch, "the epoch") != epoch:
+        problems.append("the writer restarted or failed over")
+    if cloner.interrupted:
+        problems.append(f"{cloner.interrupted} clones failed")
+    return Finding("no interruption", problems)
+
+
+def _check_usage(sampler: usage.Sampler, minutes: float, output: Path) -> Finding:
+    problems = [] if sampler.is_alive() else ["the sampling stopped early"]
     sampler.end()
-    load.end()
-    end, series = time.monotonic(), usage.read_series(output / "usage.csv")
+    series = usage.read_series(output / "usage.csv")
     usage.plot(series, output / "usage.png")
+    if minutes < _LEVELS_OFF_MINUTES:
+        return Finding("usage is sampled", problems, "the run is too short for the check of growth")
+    return Finding("usage and latency level off", problems + usage.growing(series))
+
+
+def _soak(cluster: SoakCluster, options: argparse.Namespace, output: Path) -> Run:
+    history, gate, rng = History(), Gate(), random.Random(options.seed)
+    ledger = start(cluster)
+    rows = soak_load.fill(cluster, options.scale)
+    wait_until(lambda: is_complete(cluster), "a complete cluster after the bulk load", interval_s=1.0)
+    load = Load(cluster, history, gate, ledger, rng, _CLIENTS)
+    transfers = soak_load.Transfers(cluster, ledger, rng, rows)
+    transfers.limit_to_half()
+
+    cloner, injector = Cloner(cluster, ledger), FaultInjector(cluster, gate, ledger, rng)
+    # A clone's own processes and files would look like growth.
+    sampler = usage.Sampler(cluster.hosts, output / "usage.csv", transfers.recent, lambda: cloner.has_clone)
+    begin = time.monotonic()
+    if options.no_faults:
+        findings = [_run_without_faults(cluster, transfers, cloner, options.minutes)]
+    else:
+        findings = [_inject_faults(injector, options, begin)]
+    faults_end = time.monotonic()
+    findings += [serves := wait_until_served(cluster), cloner.end()]
+    transfers.end()
+    load.end()
+    end = time.monotonic()
+
+    findings += [_check_usage(sampler, options.minutes, output), transfers.check_rate(begin, faults_end)]
     findings.append(Finding("logs", cluster.bugs()))
-    if options.minutes >= _LEVELS_OFF_MINUTES:
-        findings.append(Finding("usage levels off", usage.growing(series)))
     if not serves.violations:
         findings += [wait_until_converged(cluster), scrub_all(cluster)]
-        findings += [*check_all(cluster, ledger, history, load.clients), cluster.check_restore(ledger)]
-    results = (history.samples, injector.records, findings, cluster.exits(), gate.rests)
-    return Run(
-        options.seed, begin, faults_end, end, *results, cluster.engine, cluster.SETTING, cluster.TARGET
-    )
+        findings += check_all(cluster, ledger, history, [*load.clients, *transfers.clients])
+        findings += [soak_load.check_balances(cluster, rows), cluster.check_restore(ledger)]
+    samples = [each for each in history.samples if each.begin >= begin]
+    results = (samples, injector.records, findings, cluster.exits(), gate.rests)
+    mode = "--no-faults" if options.no_faults else f"--interval {options.interval:g}"
+    setting = (cluster.engine, cluster.SETTING, cluster.TARGET, f" --scale {options.scale} {mode}")
+    return Run(options.seed, begin, faults_end, end, *results, *setting)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.machines.soak", description=__doc__)
     parser.add_argument("--interval", type=float, default=150.0, help="seconds between faults (default 150)")
+    parser.add_argument("--no-faults", action="store_true", help="run only the load and the clones")
+    parser.add_argument("--scale", type=int, default=25, help="of the table, as in pgbench (default 25)")
     options = read_options(parser, FAULTS, minutes=120.0)
     output = options.output or Path("build/soak")
     output.mkdir(parents=True, exist_ok=True)
     print(f"seed {options.seed}", flush=True)
+    up = ("--segment-size", "128MiB", "--set", soak_load.buffers_setting(options.engine, options.scale))
+    if options.engine is EngineName.MYSQL:
+        up += ("--set", f"binlog_expire_logs_seconds={60 * _WINDOW_MINUTES}")
     return run_with_cluster(
-        lambda _prefix, undoing: SoakCluster(undoing, options.engine, ("--segment-size", "128MiB"), True),
+        lambda _prefix, undoing: SoakCluster(undoing, options.engine, up, True),
         lambda cluster: report_run(_soak(cluster, options, output), output),
         options.keep_logs or output / "logs",
         options.engine,

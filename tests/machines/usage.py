@@ -1,4 +1,4 @@
-"""Samples the memory, descriptors, metadata and disk use of hosts, plots them, and checks that they level off."""
+"""Samples the hosts' resource use and the clients' latency, plots them, and checks that they level off."""
 
 import asyncio
 import csv
@@ -7,7 +7,7 @@ import statistics
 import threading
 import time
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from importlib import import_module
 from importlib.util import find_spec
@@ -18,16 +18,18 @@ from control_plane.metadata.etcd_client import EtcdClient
 from control_plane.metadata.etcd_store import EtcdStore
 from launcher.etcd_files import EtcdFiles
 from runtime.clock import RealClock
+from tests.harness.chaos.history import Figures
 from tests.machines.hosts import Host
 from volume.errors import VolumeBusy
 
 MEMORY, DESCRIPTORS, METADATA, DISK = "memory, MB", "file descriptors", "metadata, kB", "disk, MB"
+LATENCY: Final = "latency, ms"
 Series = dict[tuple[str, str, str], list[tuple[float, float]]]
 """Minutes and values, by measure, host and part."""
 
 _INTERVAL_S: Final = 15.0
-_GROWTH_MAX: Final = 1.25
-_NOISE: Final = {MEMORY: 20, DESCRIPTORS: 10, METADATA: 5, DISK: 100}
+_GROWTH_MAX: Final = 0.25
+_NOISE: Final = {MEMORY: 20, DESCRIPTORS: 10, METADATA: 5, DISK: 100, LATENCY: 10}
 """Growth that is no leak."""
 _CAPPED: Final = {"event": "events", "audit": "audit log"}
 """By key prefix, the metadata that grows to a fixed number of entries. A run may end before that is reached."""
@@ -37,12 +39,17 @@ _ENGINES: Final = ("postgres", "mysqld")
 
 
 class Sampler(threading.Thread):
-    """A thread that appends the hosts' resource use to a CSV file until `end`."""
+    """A thread that appends the hosts' resource use and the clients' latency to a CSV file until `end`."""
 
-    def __init__(self, hosts: Sequence[Host], path: Path) -> None:
+    def __init__(
+        self, hosts: Sequence[Host], path: Path, recent: Callable[[float], Figures], skips: Callable[[], bool]
+    ) -> None:
+        """`recent` returns the clients' figures for the last seconds. No sample is taken while `skips` is true."""
         super().__init__(daemon=True)
         self._hosts = hosts
         self._path = path
+        self._recent = recent
+        self._skips = skips
         self._stopping = threading.Event()
         self.start()
 
@@ -54,12 +61,20 @@ class Sampler(threading.Thread):
         begin = time.monotonic()
         with self._path.open("w", buffering=1) as file:
             while not self._stopping.wait(_INTERVAL_S):
-                minutes = round((time.monotonic() - begin) / 60, 2)
-                csv.writer(file).writerows(
-                    (minutes, measure, host.name, part, round(value, 2))
-                    for host in self._hosts
-                    for (measure, part), value in (_processes(host) + _files(host) + _metadata(host)).items()
-                )
+                if not self._skips():
+                    minutes = round((time.monotonic() - begin) / 60, 2)
+                    csv.writer(file).writerows(
+                        (minutes, *key, round(value, 2)) for *key, value in self._sample()
+                    )
+
+    def _sample(self) -> Iterable[tuple[str, str, str, float]]:
+        # Latency is listed under the first host, whose gateway the clients try first.
+        if (clients := self._recent(_INTERVAL_S)).ok:
+            yield LATENCY, self._hosts[0].name, "p50", 1000 * clients.p50_s
+            yield LATENCY, self._hosts[0].name, "p99", 1000 * clients.p99_s
+        for host in self._hosts:
+            for (measure, part), value in (_processes(host) + _files(host) + _metadata(host)).items():
+                yield measure, host.name, part, value
 
 
 def _processes(host: Host) -> Counter:
@@ -133,28 +148,41 @@ def read_series(path: Path) -> Series:
 
 
 def growing(series: Series) -> list[str]:
-    """Describe each series whose median in the last quarter of the run is well above that in the second."""
-    end = max(points[-1][0] for points in series.values())
-    found = []
+    """Describe each series whose median in the last quarter of the run is well above that in the second.
+
+    Growth counts only as far as the sum of all hosts has grown, because a failover moves use between hosts.
+    """
+    end = max((points[-1][0] for points in series.values()), default=0.0)
+    sums = defaultdict(Counter)
+    for (measure, _, part), points in series.items():
+        sums[measure, part].update(dict(points))
+    found, checked = [], set()
     for (measure, host, part), points in sorted(series.items()):
-        early = [value for minutes, value in points if end / 4 <= minutes < end / 2]
-        late = [value for minutes, value in points if minutes >= end * 3 / 4]
-        if early and late and part not in _CAPPED.values():
-            before, after = statistics.median(early), statistics.median(late)
-            if after > before * _GROWTH_MAX + _NOISE[measure]:
+        if part not in _CAPPED.values() and (medians := _medians(points, end)):
+            checked.add(measure)
+            before, after = medians
+            sum_before, sum_after = _medians(list(sums[measure, part].items()), end)
+            if min(after - before, sum_after - sum_before) > before * _GROWTH_MAX + _NOISE[measure]:
                 found.append(f"{host}, {part}: {measure} from {before:.0f} to {after:.0f}")
-    return found
+    return found + [f"{measure}: too few samples" for measure in _NOISE if measure not in checked]
+
+
+def _medians(points: Sequence[tuple[float, float]], end: float) -> tuple[float, float] | None:
+    """Return the medians of the second and the last quarter; None if either has no samples."""
+    early = [value for minutes, value in points if end / 4 <= minutes < end / 2]
+    late = [value for minutes, value in points if minutes >= end * 3 / 4]
+    return (statistics.median(early), statistics.median(late)) if early and late else None
 
 
 def plot(series: Series, path: Path) -> None:
     """Draw the largest parts, with a row for each measure and a column for each host. Does nothing without matplotlib."""
-    if find_spec("matplotlib") is None:
+    if not series or find_spec("matplotlib") is None:
         return
     import_module("matplotlib").use("Agg")
     pyplot: Any = import_module("matplotlib.pyplot")
     hosts = sorted({host for _, host, _ in series})
     figure, rows = pyplot.subplots(
-        len(_NOISE), len(hosts), sharex=True, sharey="row", figsize=(14, 10), layout="constrained"
+        len(_NOISE), len(hosts), sharex=True, sharey="row", figsize=(14, 12), layout="constrained"
     )
     for measure, row in zip(_NOISE, rows, strict=True):
         peaks = Counter()

@@ -32,6 +32,7 @@ class BaseCluster(ABC):
     """For the report: what the cluster consists of."""
     TARGET: str
     """For the report: the NAME for `make stress`."""
+    SCRUB_S_MAX = 20.0
 
     def __init__(self, engine: EngineName, password: str, nodes: list[str], instances: list[str]) -> None:
         self.engine = engine

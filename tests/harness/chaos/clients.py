@@ -138,6 +138,10 @@ class Client(threading.Thread):
         """Record the outcome of the last transaction, which may be unknown."""
         raise NotImplementedError
 
+    def think_s(self) -> float:
+        """Return the pause before the next transaction."""
+        return self.rng.uniform(*_THINK_S)
+
     def end(self) -> None:
         self._stopping.set()
 
@@ -159,7 +163,7 @@ class Client(threading.Thread):
             while not self._stopping.is_set() and not connection.closed and failures < _FAILURES_MAX:
                 with self._gate.passed():
                     failures = 0 if self._try(connection) else failures + 1
-                self._stopping.wait(self.rng.uniform(*(_RETRY_S if failures else _THINK_S)))
+                self._stopping.wait(self.rng.uniform(*_RETRY_S) if failures else self.think_s())
         finally:
             connection.close()
 

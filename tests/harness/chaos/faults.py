@@ -23,7 +23,6 @@ _AWAY_S: Final = (REPLACE_AFTER_S + 3.0, REPLACE_AFTER_S + 10.0)
 _HEALTHY_S_MAX: Final = 15.0
 _ALIKE_S_MAX: Final = 5.0
 _CONVERGED_S_MAX: Final = 20.0
-_SCRUB_S_MAX: Final = 20.0
 _SCRUB_POLL_S: Final = 0.3
 _FLIP_BYTES: Final = 16
 _COPY_S_MAX: Final = 60.0
@@ -344,7 +343,7 @@ def scrub(cluster: BaseCluster, name: str) -> list[str] | None:
         return report if report.get("number", 0) >= number > 0 and not report["running"] else None
 
     try:
-        report = wait_until(finished_report, "the scrub", _SCRUB_S_MAX, _SCRUB_POLL_S)
+        report = wait_until(finished_report, "the scrub", cluster.SCRUB_S_MAX, _SCRUB_POLL_S)
     except WaitTimeout:
         return None
     return [str(each) for each in report["found"]]

@@ -36,6 +36,8 @@ class Run:
     """What the cluster consists of."""
     target: str = "chaos"
     """The NAME for `make stress`."""
+    options: str = ""
+    """Further options that repeat the run, each after a space."""
 
     @property
     def silence_s(self) -> float:
@@ -52,7 +54,7 @@ def markdown(run: Run, plot: str | None) -> str:
     parts = [
         "# Chaos",
         f"{run.setting}, with {len(_happened(run.records))} faults in {seconds:.0f} s. Seed {run.seed}:"
-        f' `make stress NAME={run.target} ARGS="--engine {run.engine} --minutes {seconds / 60:.3g} --seed {run.seed}"`.',
+        f' `make stress NAME={run.target} ARGS="--engine {run.engine} --minutes {seconds / 60:.3g} --seed {run.seed}{run.options}"`.',
         f"Verdict: **{'passed' if run.passed else 'VIOLATED'}**."
         f" Longest time without a commit: {run.silence_s:.1f} s.",
         *([f"![throughput and latency over time]({plot})"] if plot else []),
