@@ -4,6 +4,8 @@
  * connection after `accept`, except for reporting the peer's address.
  */
 #define _GNU_SOURCE
+#include "file_sizes.h" /* the library's other part */
+
 #include <arpa/inet.h>
 #include <errno.h>
 #include <netinet/in.h>
