@@ -8,22 +8,28 @@ import asyncio
 import os
 import shlex
 import shutil
-from collections.abc import Awaitable, Callable
+import socket
+import subprocess
+from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
-from db_instance.engines.engine import EngineEnvironment, EngineError
+from db_instance.engines.engine import EngineEnvironment, EngineError, ReadFile
+from runtime.system.children import exit_status
+
+_RECEIVE_BYTES: Final = 65536
 
 
 class EngineDataDirectory:
     """An engine's data directory at `path`, as the instance sees it. `read` is `EngineEnvironment.read`."""
 
-    def __init__(self, path: Path, read: Callable[[str], Awaitable[bytes | None]]) -> None:
+    def __init__(self, path: Path, read: ReadFile) -> None:
         self.path = path
         self._read = read
 
-    async def read(self, name: str) -> bytes:
-        """Return the content of a file; empty if it does not exist."""
-        return await self._read(f"{self.path.name}/{name}") or b""
+    async def read(self, name: str, part: range | None = None) -> bytes:
+        """Return the content of a file, or this range of its bytes; empty if it does not exist."""
+        return await self._read(f"{self.path.name}/{name}", part) or b""
 
     async def read_marker(self, name: str) -> str:
         """Return the text of one of Sixfold's marker files beside the data directory; empty if it does not exist."""
@@ -59,12 +65,23 @@ async def move_to_volume(env: EngineEnvironment, made: Path) -> None:
 
 async def output_of(*command: str | Path, text: str = "") -> str | None:
     """Run a program with `text` as its input. Return its output, or None if it fails."""
-    program = await asyncio.create_subprocess_exec(
-        *command,
-        env={"PATH": os.defpath, "LC_ALL": "C"},
-        stdin=asyncio.subprocess.PIPE if text else asyncio.subprocess.DEVNULL,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.DEVNULL,
-    )
-    output, _ = await program.communicate(text.encode() or None)
-    return output.decode() if program.returncode == 0 else None
+    loop, (ours, its) = asyncio.get_running_loop(), socket.socketpair()
+    with ours:
+        with its:
+            program = subprocess.Popen(  # noqa: ASYNC220 (see children.py)
+                command,
+                env={"PATH": os.defpath, "LC_ALL": "C"},
+                stdin=its.fileno(),
+                stdout=its.fileno(),
+                stderr=subprocess.DEVNULL,
+            )
+        ours.setblocking(False)
+        output = bytearray()
+        # Both errors mean that the program has exited without reading its input. Its output arrives anyway.
+        with suppress(BrokenPipeError, ConnectionResetError):
+            await loop.sock_sendall(ours, text.encode())
+            ours.shutdown(socket.SHUT_WR)
+        with suppress(ConnectionResetError):
+            while more := await loop.sock_recv(ours, _RECEIVE_BYTES):
+                output += more
+    return output.decode() if await exit_status(program) == 0 else None

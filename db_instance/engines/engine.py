@@ -28,8 +28,12 @@ UntilSoleWriter = Callable[[], Awaitable[None]]
 """Returns when no older writer can answer clients any more."""
 Prefetch = Callable[[Mapping[str, Collection[range]]], Awaitable[None]]
 """Brings these ranges of bytes to this machine. The keys are the paths of files on the volume."""
-ReadPart = Callable[[str, range], Awaitable[bytes | None]]
-"""Like `EngineEnvironment.read`, but returns only this range of bytes."""
+
+
+class ReadFile(Protocol):
+    """Returns a file's content, or a range of its bytes, by its path on the volume; None if it does not exist."""
+
+    async def __call__(self, path: str, part: range | None = None, /) -> bytes | None: ...
 
 
 class EngineError(Exception):
@@ -154,9 +158,8 @@ class EngineEnvironment:
 
     volume: Path
     """The volume's mount point. Only the engine uses it."""
-    read: Callable[[str], Awaitable[bytes | None]]
-    """Returns a file's content by its path on the volume, or None if it does not exist. The instance must not open
-    files on the mount: it serves the mount itself, and would deadlock."""
+    read: ReadFile
+    """The instance must not open files on the mount: it serves the mount itself, and would deadlock."""
     copy_in: Callable[[Path, str], Awaitable[None]]
     """Copies a local directory to the volume, under the given name."""
     make_durable: Callable[[], Awaitable[None]]
@@ -193,7 +196,6 @@ class EngineEnvironment:
     """The engine sizes its buffers by this."""
     admission: ClientAdmission = field(default_factory=ClientAdmission)
     prefetch: Prefetch | None = None
-    read_part: ReadPart | None = None
 
 
 def buffer_mib(memory_bytes: int) -> int:

@@ -3,22 +3,24 @@
 import asyncio
 import os
 import signal
+import subprocess
 from pathlib import Path
 
 from db_instance.engines.watchdog import Launch
 from runtime.installation import IMPORT_ROOT
 from runtime.loops import until_readable
+from runtime.system.children import exit_status
 
 
 class EngineProcess:
     """One run of a program below a watchdog (watchdog.py)."""
 
-    def __init__(self, watchdog: asyncio.subprocess.Process, running: int) -> None:
+    def __init__(self, watchdog: "subprocess.Popen[bytes]", running: int) -> None:
         self._watchdog = watchdog
         self.ended: asyncio.Future[int] = asyncio.ensure_future(self._wait(running))
         """Done once every process in the namespace has exited. Its result is the program's exit status, or -9 if
         the watchdog was killed."""
-        self.watchdog_ended: asyncio.Future[int] = asyncio.ensure_future(watchdog.wait())
+        self.watchdog_ended: asyncio.Future[int] = asyncio.ensure_future(exit_status(watchdog))
         """Done when the watchdog has exited. The kernel then kills the namespace, but a thread that is blocked on
         the mount exits only when the mount answers."""
 
@@ -28,10 +30,10 @@ class EngineProcess:
         running, held = os.pipe()
         try:
             with log.open("ab") as output:
-                watchdog = await asyncio.create_subprocess_exec(
-                    *launch.arguments(),
+                watchdog = subprocess.Popen(  # noqa: ASYNC220 (see children.py)
+                    launch.arguments(),
                     env={"PYTHONPATH": str(IMPORT_ROOT)},
-                    stdin=asyncio.subprocess.DEVNULL,
+                    stdin=subprocess.DEVNULL,
                     stdout=output,
                     stderr=output,
                     pass_fds=(held, launch.device) if launch.device >= 0 else (held,),
@@ -46,8 +48,7 @@ class EngineProcess:
 
     def signal(self, number: signal.Signals) -> None:
         """Send a signal to the program, unless it has exited."""
-        if self._watchdog.returncode is None:
-            self._watchdog.send_signal(number)
+        self._watchdog.send_signal(number)
 
     def kill(self) -> None:
         """Kill the watchdog. The kernel then kills everything in the namespace, even stopped processes."""
@@ -59,4 +60,4 @@ class EngineProcess:
             await until_readable(running)
         finally:
             os.close(running)
-        return await self._watchdog.wait()
+        return await exit_status(self._watchdog)

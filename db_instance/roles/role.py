@@ -172,7 +172,6 @@ class InstanceRole(ABC):
             copy_in=served.files.copy_in,
             make_durable=served.files.flush,
             prefetch=partial(prefetch_blocks, served.files),
-            read_part=served.files.read_file,
             local=config.dir,
             lease=context.lease,
             addresses=tuple(host_and_port(address)[0] for address in addresses),

@@ -69,9 +69,11 @@ class EngineHost:
         self.engine = Postgres(self.place, binaries or self.binaries, settings, RealClock())
         return self.engine
 
-    async def _read(self, path: str) -> bytes | None:
+    async def _read(self, path: str, part: range | None = None) -> bytes | None:
         file = self.volume / path
-        return file.read_bytes() if file.exists() else None
+        if not file.exists():
+            return None
+        return file.read_bytes() if part is None else file.read_bytes()[part.start : part.stop]
 
     async def _copy_in(self, folder: Path, name: str) -> None:
         copied = await output_of("cp", "-r", "--preserve=mode,ownership", folder, self.volume / name)

@@ -253,9 +253,9 @@ class Mysql:
 
     async def _prefetch(self) -> None:
         """Fetch what the start will read. The server does not wait for this, and reads on demand what is missing."""
-        if (prefetch := self._env.prefetch) and (read := self._env.read_part):
+        if prefetch := self._env.prefetch:
             with ErrorLog("recovery.not_prefetched", EngineError, VolumeError):
-                await prefetch_for_replay(self._env.volume, read, prefetch)
+                await prefetch_for_replay(self._env.volume, self._env.read, prefetch)
 
     async def start_reader(self, writer: Upstream, name: str) -> None:
         self._is_reader = True

@@ -68,6 +68,7 @@ class Postmaster:
         self.shipping: Final = WalShipping(self.data, self.sandbox, Monitor(self.sessions, clock))
         self.on_exit.callback(self.shipping.close)
         self._process: EngineProcess | None = None
+        self._control: tuple[bytes, dict[str, str]] | None = None
 
     def new_monitor(self) -> Monitor:
         """Return a monitor with a session of its own, which is closed when the server exits."""
@@ -82,7 +83,11 @@ class Postmaster:
         self._process.signal(number)
 
     async def control(self) -> dict[str, str]:
-        return await self.data.control_data(self.binaries)
+        """Return the output of `pg_controldata`. A start asks several times, so it runs only if its file has changed."""
+        content = await self.data.read("global/pg_control")
+        if self._control is None or self._control[0] != content:
+            self._control = content, await self.data.control_data(self.binaries)
+        return self._control[1]
 
     async def has_new_icu(self) -> bool:
         return await self.data.read_marker(ICU) not in ("", self.binaries.icu)

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from db_instance.engines.data_directory import output_of
-from db_instance.engines.engine import Prefetch, ReadPart
+from db_instance.engines.engine import Prefetch, ReadFile
 from db_instance.engines.mysql.files.file_names import page_bytes_of
 from db_instance.engines.mysql.files.redo_log import HEADER_BYTES, changed_pages, records_in, replay_start
 from runtime.logs import get_logger
@@ -47,7 +47,7 @@ class _Tablespace(NamedTuple):
     page_bytes: int
 
 
-async def prefetch_for_replay(volume: Path, read: ReadPart, prefetch: Prefetch) -> None:
+async def prefetch_for_replay(volume: Path, read: ReadFile, prefetch: Prefetch) -> None:
     listing = await output_of("find", volume / "data", "-type", "f", "-printf", r"%s %P\n") or ""
     tablespaces = await _largest_tablespaces(listing, read)
     await prefetch(
@@ -70,7 +70,7 @@ async def prefetch_for_replay(volume: Path, read: ReadPart, prefetch: Prefetch) 
     events.info("recovery.prefetched", blocks=len(found))
 
 
-async def _largest_tablespaces(listing: str, read: ReadPart) -> dict[int, _Tablespace]:
+async def _largest_tablespaces(listing: str, read: ReadFile) -> dict[int, _Tablespace]:
     """Return them by their IDs, which are in bytes 34 to 37 of each page."""
     by_size = sorted((int(size), f"data/{name}") for size, name in _TABLESPACE.findall(listing))
     paths = [path for _, path in by_size[-_TABLESPACES_MAX:]]
@@ -82,7 +82,7 @@ async def _largest_tablespaces(listing: str, read: ReadPart) -> dict[int, _Table
     }
 
 
-async def _records_since_checkpoint(listing: str, read: ReadPart) -> AsyncGenerator[bytes, None]:
+async def _records_since_checkpoint(listing: str, read: ReadFile) -> AsyncGenerator[bytes, None]:
     """Yield the log in portions. The newest file comes first, because files before the checkpoint may still exist."""
     for number in sorted(map(int, _REDO_FILE.findall(listing)), reverse=True):
         path = f"data/#innodb_redo/#ib_redo{number}"

@@ -5,6 +5,7 @@ itself before the start, and looks for it in the server's timeline history after
 """
 
 import asyncio
+import sys
 from collections.abc import Mapping
 from typing import Final
 
@@ -25,6 +26,8 @@ from db_instance.engines.postgres.files.wal_files import (
 _FAILURE: Final = "recovery-failure"
 """A marker file that says why the check has failed. A promotion deletes the skipped WAL, so a second check would pass."""
 
+_PAGE_ADDRESS: Final = range(PAGE_ADDRESS_OFFSET, PAGE_ADDRESS_OFFSET + 8)
+
 _END: Final = "SELECT pg_walfile_name(lsn), lsn::text FROM pg_current_wal_insert_lsn() AS lsn"
 
 
@@ -43,8 +46,9 @@ class RecoveryCheck:
         """Find the last WAL record, before any server runs on the copy. `histories_used` is `used` of `take_timelines`."""
         # A promotion that is interrupted before it reaches the control file leaves a timeline that no client has used.
         reachable = max(histories_used, await self._data.last_timeline(control))
-        names = (await self._output("ls", str(self._data.path / "pg_wal"))).split()
-        segments = segments_in(names, int(control["Bytes per WAL segment"]))
+        if (names := await output_of("ls", self._data.path / "pg_wal")) is None:
+            raise EngineError(f"find the end of the WAL: `ls` cannot read {self._data.path}/pg_wal")
+        segments = segments_in(names.split(), int(control["Bytes per WAL segment"]))
         for timeline in sorted({each.timeline for each in segments}, reverse=True):
             if histories_used and timeline > reachable:
                 continue
@@ -67,15 +71,9 @@ class RecoveryCheck:
         low, high = 0, len(files)
         while low < high:
             start, name = files[middle := (low + high) // 2]
-            path = str(self._data.path / "pg_wal" / name)
-            address = await self._output("od", "-An", "-tu8", f"-j{PAGE_ADDRESS_OFFSET}", "-N8", path)
-            low, high = (middle + 1, high) if address.strip() == str(start) else (low, middle)
+            address = await self._data.read(f"pg_wal/{name}", _PAGE_ADDRESS)
+            low, high = (middle + 1, high) if address == start.to_bytes(8, sys.byteorder) else (low, middle)
         return low
-
-    async def _output(self, *command: str) -> str:
-        if (output := await output_of(*command)) is None:
-            raise EngineError(f"find the end of the WAL: `{command[0]}` cannot read {command[-1]}")
-        return output
 
     async def confirm(self, connection: psycopg.AsyncConnection) -> None:
         """Check that recovery has replayed the record that `find_last_record` has found, if any. Call this after

@@ -22,7 +22,7 @@ async def _pending(history, binaries, note="", is_copy=False):
         "upgrade": note,
     }
 
-    async def read(path):
+    async def read(path, part=None):
         return files[path].encode()
 
     data = MysqlData(Path("data"), read)
