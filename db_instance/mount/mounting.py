@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from db_instance.mount.protocol import TRANSFER_BYTES_MAX
+from runtime.files.closing import close_later
 from runtime.system import linux
 
 _DEVICE: Final = Path("/dev/fuse")
@@ -96,6 +97,13 @@ def unmount(folder: Path) -> None:
     except OSError as error:
         if error.errno not in (errno.EINVAL, errno.ENOENT):  # no mount, or no directory
             raise
+
+
+def unmount_and_free_later(folder: Path) -> None:
+    """Like `unmount`, but neither this call nor the exit of the mount's last program waits until its cache is freed."""
+    with suppress(OSError):
+        close_later(os.open(folder, os.O_PATH))
+    unmount(folder)
 
 
 def _why_refused(error: OSError) -> str:

@@ -181,8 +181,10 @@ class Writer(InstanceRole):
             endpoint = "" if follows or self._has_gateway else config.endpoint
             engine = self.new_engine(served, filter(None, (config.sql, endpoint)))
             stack.push_async_callback(self._stop_engine, engine, volume, served)
+            served.mount.fills_cache = follows
             if not await self._try_start(engine, volume):
                 return
+            served.mount.fills_cache = True
             served.mount.refuses_growth = not follows  # an error would stop the replay
             await self.ask_activity(engine)
             self.start_pages.remember_first(volume.pages_in_memory())

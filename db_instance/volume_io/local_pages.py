@@ -8,6 +8,7 @@ from pathlib import Path
 
 from runtime.encryption.ciphers import AEAD_OVERHEAD_BYTES, AeadCipher, Key
 from runtime.fast_path import NO_PAGE_FILE, PageFile
+from runtime.files.closing import close_later
 from runtime.system.linux import punch_hole
 from volume.limits import PAGE_SIZE_BYTES
 
@@ -54,5 +55,5 @@ class LocalPages:
 
     def close(self) -> None:
         if self.file.fd >= 0:
-            os.close(self.file.fd)
+            close_later(self.file.fd)
             self.file = NO_PAGE_FILE

@@ -398,3 +398,30 @@ def test_a_cached_write_that_cannot_be_stored_aborts_the_mount(write_back: Mount
         (write_back.folder / "t3_16384").write_bytes(b"x" * BLOCK)
     wait_until(write_back.mount.write_back_failed.is_set, timeout_s=20, interval_s=0.01)
     write_back.crash()
+
+
+def test_the_kernel_frees_a_mount_some_time_after_its_unmount(mounted: MountedVolume) -> None:
+    device = mounted.folder.stat().st_dev
+    # The kernel removes this directory with the file system. Another mount may then get its name.
+    cache = os.open(f"/sys/class/bdi/{os.major(device)}:{os.minor(device)}", os.O_RDONLY)
+    try:
+        mounted.run(mounted.mount.close())
+        assert not os.path.ismount(mounted.folder)
+        wait_until(lambda: not os.listdir(cache))
+    finally:
+        os.close(cache)
+
+
+def test_a_log_is_fetched_ahead_only_when_more_than_its_header_is_read(mounted: MountedVolume) -> None:
+    (log := mounted.folder / "pg_wal" / "segment").parent.mkdir()
+    log.write_bytes(content := os.urandom(4 * MIB))
+    mounted.reopen()
+    with log.open("rb", buffering=0) as file:
+        assert file.read(512) == content[:512]
+        assert _fetched_bytes(mounted) < MIB // 2
+        assert os.pread(file.fileno(), 512, MIB) == content[MIB : MIB + 512]
+        wait_until(lambda: _fetched_bytes(mounted) >= 3 * MIB)
+
+
+def _fetched_bytes(mounted: MountedVolume) -> int:
+    return mounted.call(mounted.volume.traffic)[0] * 4096

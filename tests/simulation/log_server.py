@@ -71,6 +71,7 @@ class SimulatedMount:
     files: VolumeFiles
     device: int = -1
     refuses_growth: bool = False
+    fills_cache: bool = True
     write_back_failed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def abort(self) -> None: ...
