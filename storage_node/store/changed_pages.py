@@ -16,7 +16,7 @@ from volume.redo_record import split_records
 _ENTRIES_MAX: Final = 2_000_000
 """More index entries would take seconds to read, and their pages might not fit into one message."""
 
-_ENTRIES_PER_STEP: Final = 2000
+_INDEX_BLOCKS_PER_STEP: Final = 32
 _FRAMES_PER_STEP: Final = 50
 
 
@@ -49,11 +49,11 @@ async def _in_frames(frames: list[bytes]) -> set[PageNumber]:
 
 
 async def _in_delta(segment: SegmentStore, name: str, since: Lsn) -> set[PageNumber]:
-    found, entries = set[PageNumber](), None
+    found, blocks = set[PageNumber](), None
     while any(info.name == name for info in segment.layers.layers):
-        entries = entries or segment.layers.reader(name).entries()
-        if not (some := list(islice(entries, _ENTRIES_PER_STEP))):
+        blocks = blocks or segment.layers.reader(name).pages_changed_after(since)
+        if not (some := list(islice(blocks, _INDEX_BLOCKS_PER_STEP))):
             return found
-        found.update(entry.page for entry in some if entry.lsn > since)
+        found.update(*some)
         await asyncio.sleep(0)
     raise LsnCollected(f"find changes of {segment.id}: layer {name} was removed meanwhile")
