@@ -72,21 +72,23 @@ async def open_volume(control: VolumeControl, clock: Clock) -> OpenResult:
     commit_clock.note(layout.clock_s, asked_s)
     began_s = clock.monotonic()
     calls = SegmentCalls(control.transport, layout.volume, layout.epoch)
+    expiries_s = [began_s + layout.lease_left_s]
 
     async def promise(group: GroupId, member: Member) -> SegmentTail | None:
         return await calls.promise(member, group, layout.groups[group].epoch)
 
     async def install(group: GroupId, member: Member) -> TimelineInstalled:
-        return await calls.install_timeline(
+        reply = await calls.install_timeline(
             member, group, layout.groups[group].epoch, recovered.timeline, recovered.known_vdl
         )
+        expiries_s.append(clock.monotonic() + reply.lease_left_s)
+        return reply
 
     promised = await _ask_all_groups(layout, promise, READ_QUORUM, _PHASE_S, _STRAGGLERS_S)
     tails = [tail for found in promised.values() for tail in found.values() if tail is not None]
     recovered = recover(tails, list(layout.groups), layout.epoch)
     installed = await _ask_all_groups(layout, install, WRITE_QUORUM, _PHASE_S, _STRAGGLERS_S)
-    lease_left_s = max(each.lease_left_s for found in installed.values() for each in found.values())
-    leases_expiry_s = max(clock.monotonic() + lease_left_s, began_s + layout.lease_left_s)
+    leases_expiry_s = max(expiries_s)
     scl = {group: {node: each.scl for node, each in found.items()} for group, found in installed.items()}
     await _complete(layout, recovered, scl, install)
     now_s = clock.monotonic()
