@@ -14,6 +14,7 @@ from db_instance.metrics import registry_of
 from db_instance.mount.mounting import CannotMount, enter_own_namespace
 from db_instance.mount.server import Mount
 from db_instance.server import InstanceService
+from db_instance.tasks import until_first_ends
 from runtime import logs
 from runtime.clock import RealClock
 from runtime.encryption.master_key import load_data_key
@@ -64,7 +65,7 @@ async def serve(config: InstanceConfig, policy: OwnersOnly, stopping: asyncio.Ev
         server = await transport.serve(config.listen, InstanceService(instance).handlers(), policy)
         metrics = await serve_metrics(*host_and_port(config.metrics), registry_of(instance))
         try:
-            await instance.run(stopping)
+            await until_first_ends(instance.run(stopping), instance.prioritize_recovery())
         finally:
             metrics.close()
             await server.stop()

@@ -49,6 +49,7 @@ from runtime.loops import Signal
 from runtime.network.addresses import host_and_port
 from runtime.rpc.transport import Transport
 from runtime.system.cgroups import usable_cpus
+from runtime.system.priority import raised_priority
 from volume.errors import VolumeError
 from volume_client.local.cache import LocalCache
 from volume_client.local.files import CacheFiles
@@ -147,6 +148,20 @@ class DbInstance:
     async def until_changed(self, known_version: int, longest_s: float) -> None:
         """Return once `version` differs from `known_version`, at the latest after `longest_s`."""
         await self._changed.until(lambda: self.version != known_version, longest_s)
+
+    async def prioritize_recovery(self) -> None:
+        """Raise this process's CPU priority whenever it is a writer that does not serve yet.
+
+        On a busy machine, it would get the share of one backend. A serving writer is slower with the higher priority.
+        """
+
+        def recovers() -> bool:
+            return isinstance(self.current_role, Writer) and not self.current_role.serves
+
+        while True:
+            await self._changed.until(recovers)
+            with raised_priority():
+                await self._changed.until(lambda: not recovers())
 
     async def run(self, stopping: asyncio.Event) -> None:
         """Serve until `stopping` is set. Raises EngineError, CannotMount or OSError if this process cannot continue."""

@@ -35,6 +35,8 @@ KillMode=mixed
 # Sixfold restarts a process that the kernel kills for lack of memory.
 OOMPolicy=continue
 LimitNOFILE=65536:524288
+# A writer raises its priority during crash recovery.
+LimitNICE=-10
 # Capacity limits need a cgroup that the user can write.
 Delegate=yes
 

@@ -1,8 +1,10 @@
-"""What keeps crash recovery short: the prefetch of its blocks, and additional checkpoints."""
+"""What keeps crash recovery short: the prefetch of its blocks, CPU priority, and additional checkpoints."""
 
+import os
 import re
 import subprocess
 from collections.abc import Collection, Mapping
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -103,10 +105,7 @@ async def test_the_prefetch_names_the_pages_that_innodb_has_not_written(tmp_path
                 (path, at.start // len(at), len(at)) for path, each in offsets.items() for at in each
             )
 
-        async def read(path: str, part: range) -> bytes:
-            return (await host.place.read(path))[part.start : part.stop]
-
-        await mysql_prefetch.prefetch_for_replay(host.volume, read, prefetch)
+        await mysql_prefetch.prefetch_for_replay(host.volume, host.place.read, prefetch)
     sizes = {"main/plain": 16384, "main/packed": 8192}
     expected = {(f"data/{each['name']}.ibd", each["page"], sizes[each["name"]]) for each in dirty}
     assert {path for path, _, _ in expected} == {"data/main/plain.ibd", "data/main/packed.ibd"}
@@ -128,7 +127,8 @@ async def test_a_writer_with_much_wal_writes_a_checkpoint_before_postgres_would(
         assert await host.sql("SELECT num_timed, num_requested FROM pg_stat_checkpointer") == [(0, 1)]
 
 
-def test_a_clone_prefetches_for_its_replay_and_has_every_change(cluster: Cluster) -> None:
+def test_a_clone_prefetches_for_its_replay_and_has_every_change(reused: Cluster) -> None:
+    cluster = reused
     with cluster.connect() as session:
         session.execute("ALTER SYSTEM SET checkpoint_timeout = '1h'")
         session.execute("SELECT pg_reload_conf()")
@@ -144,3 +144,19 @@ def test_a_clone_prefetches_for_its_replay_and_has_every_change(cluster: Cluster
         lambda: re.search(r'"event": "recovery.prefetched".*"blocks": (\d+)', cluster.logs()[instance])
     )
     assert int(found[1]) >= 500
+
+
+def _may_raise_priority() -> bool:
+    return subprocess.run(["nice", "-n", "-10", "nice"], capture_output=True).stdout == b"-10\n"
+
+
+@pytest.mark.skipif(not _may_raise_priority(), reason="this user may not raise a priority")
+def test_a_writer_has_priority_only_until_it_serves(shared_cluster: Cluster) -> None:
+    instance = shared_cluster.pids()["db1"]
+    nice, engine = partial(os.getpriority, os.PRIO_PROCESS), shared_cluster.dialect.PROCESSES["postmaster"]
+    assert nice(instance) == 0
+    shared_cluster.kill_at_once(engine(instance))
+    wait_until(lambda: nice(instance) < 0, interval_s=0.005)
+    wait_until(lambda: nice(instance) == 0)
+    shared_cluster.until(shared_cluster.answers)
+    assert [nice(each) for each in engine(instance)] == [0]
