@@ -63,6 +63,10 @@ DEFAULTS: Final[Mapping[str, str]] = {
     "wal_recycle": "on",
     # The default is the size of one WAL file. Ours are small, so a COPY would often wait for a sync.
     "wal_buffers": "16MB",
+    # Group commit. A sync of the WAL wakes five processes, which costs as much CPU as a short transaction. With fewer
+    # open transactions than `commit_siblings`, no commit waits.
+    "commit_delay": "800",
+    "commit_siblings": "8",
     # Crash recovery replays the WAL since the last checkpoint.
     "max_wal_size": "256MB",
     "min_wal_size": "128MB",
