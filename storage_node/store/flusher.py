@@ -18,6 +18,11 @@ _SEGMENT_FLUSH_BYTES: Final = 16 * MIB
 _SEGMENT_FLUSH_RECORDS: Final = 32_768
 """All records may belong to one page. Reading that page then takes a tenth of a second."""
 
+_SUSTAINED_DELTAS: Final = 4
+_SUSTAINED_FACTOR: Final = 2
+"""While more deltas of small commits wait for an image, both limits grow by this factor. After random writes, a cold read
+searches every delta, and a step of compaction rewrites most of the segment however small its deltas are."""
+
 _FLUSH_SHARE_MIN: Final = 0.5
 """Each node flushes at its own random fraction of these limits. All six copies of a segment receive the same log, and
 if all of them flushed in the same second, commits would stall."""
@@ -114,14 +119,24 @@ class Flusher:
         due = [
             segment
             for segment in live
-            if segment.memory.size_bytes >= self._share * _SEGMENT_FLUSH_BYTES
-            or segment.memory.record_count >= self._share * _SEGMENT_FLUSH_RECORDS
+            if self._is_full(segment)
             or self._is_idle_with_much_log(segment)
             or (self._host.is_idle and segment.memory.record_count >= _IDLE_FLUSH_RECORDS)
         ]
         if not due and live and self.hot_bytes > _NODE_FLUSH_BYTES:
             due = [max(live, key=lambda segment: segment.memory.size_bytes)]
         return due
+
+    def _is_full(self, segment: SegmentStore) -> bool:
+        memory = segment.memory
+        filled = max(memory.size_bytes / _SEGMENT_FLUSH_BYTES, memory.record_count / _SEGMENT_FLUSH_RECORDS)
+        if filled < self._share:
+            return False
+        backlog = segment.layers.backlog
+        is_sustained = backlog.deltas - len(backlog.bulk) > _SUSTAINED_DELTAS
+        if is_sustained and not self._host.log.has_bulk_file(segment.key):
+            return filled >= _SUSTAINED_FACTOR * self._share
+        return True
 
     def _is_idle_with_much_log(self, segment: SegmentStore) -> bool:
         size, now_s = segment.memory.size_bytes, self._host.clock.monotonic()
