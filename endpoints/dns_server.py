@@ -21,7 +21,7 @@ import dns.rdataclass
 import dns.rdatatype
 import dns.rrset
 
-from cluster.routing.endpoint import DOMAIN, Target, domain_of
+from cluster.routing.endpoint import DOMAIN, Target, domain_of, label_of
 from endpoints.balancing import readers_or_writer
 from runtime.network.addresses import host_and_port
 
@@ -40,7 +40,7 @@ def addresses_of(name: str, targets: Sequence[Target]) -> list[str] | None:
         chosen = [each for each in writers if each.serves] or writers
     elif host == "reader":
         chosen = readers_or_writer(of_cluster)
-    elif not (chosen := [each for each in of_cluster if each.id.lower() == host]):
+    elif not (chosen := [each for each in of_cluster if label_of(each.id).lower() == host]):
         # NXDOMAIN for a cluster's domain would deny all names below it.
         return [] if any(domain_of(each.cluster) == name for each in targets) else None
     return [host_and_port(each.sql)[0] for each in chosen]

@@ -40,6 +40,15 @@ def domain_of(cluster: str) -> str:
     return f"{cluster}.{DOMAIN}" if re.fullmatch(r"[a-z0-9_-]+", cluster) else ""
 
 
+def label_of(instance: str) -> str:
+    """Return an instance's DNS label in its cluster's domain.
+
+    The endpoints have the labels `cluster` and `reader`. No RDS identifier has two hyphens in a row, so the
+    substitute is free.
+    """
+    return f"{instance}--instance" if instance.lower() in ("cluster", "reader") else instance
+
+
 class BalancingPolicy(StrEnum):
     """Which of an endpoint's instances get its connections."""
 

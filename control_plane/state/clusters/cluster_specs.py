@@ -10,7 +10,7 @@ from typing import Any, Final
 from cluster.assignment import Assignment
 from cluster.instance_names import check_not_reserved
 from cluster.phase import STOPPED_PHASES, Phase, Transition
-from cluster.routing.endpoint import BUILT_IN_ENDPOINTS, READER_ENDPOINT, domain_of
+from cluster.routing.endpoint import BUILT_IN_ENDPOINTS, READER_ENDPOINT, domain_of, label_of
 from cluster.settings.parameters import ClusterParameters, Sibling
 from control_plane.state.clusters.proxies import proxy_endpoints
 from control_plane.state.models.core import Instance
@@ -179,7 +179,9 @@ def assignment_of(state: State, name: str, writer: Instance, term: int) -> Assig
         endpoints += [f"127.0.0.1:{port}" for port in ports]
     # The DNS names of endpoints/dns_server.py.
     domain = domain_of(name)
-    hosts = [(host, each) for each in instances if domain for host in ("cluster", "reader", each.id)]
+    hosts = [
+        (host, each) for each in instances if domain for host in ("cluster", "reader", label_of(each.id))
+    ]
     named = sorted({f"{host}.{domain}:{each.sql.rpartition(':')[2]}" for host, each in hosts})
     named += [f"{host}.{domain}:{port}" for host in ("cluster", "reader") if domain for port in ports]
     return Assignment(

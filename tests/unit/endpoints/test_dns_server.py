@@ -16,6 +16,8 @@ _TARGETS = [
     Target("db3", "10.0.0.3:5440", writes=False, serves=False),
     Target("blog-db1", "10.0.0.4:5481", writes=True, serves=True, cluster="blog"),
     Target("Blog-db1", "10.0.0.5:5481", writes=True, serves=True, cluster="Blog"),
+    Target("cluster", "10.0.0.8:5481", writes=False, serves=True, cluster="shop"),
+    Target("reader", "10.0.0.9:5481", writes=True, serves=True, cluster="shop"),
     Target("a", "10.0.0.6:5481", writes=True, serves=True, cluster="group"),
     Target("b", "10.0.0.7:5481", writes=True, serves=False, cluster="group"),
 ]
@@ -37,6 +39,10 @@ _TARGETS = [
         ("blog.sixfold.", []),
         ("cluster.other.sixfold.", None),
         ("cluster.group.sixfold.", ["10.0.0.6"]),
+        ("cluster.shop.sixfold.", ["10.0.0.9"]),
+        ("reader.shop.sixfold.", ["10.0.0.8"]),
+        ("cluster--instance.shop.sixfold.", ["10.0.0.8"]),
+        ("reader--instance.shop.sixfold.", ["10.0.0.9"]),
     ],
 )
 def test_a_name_leads_to_instances(name: str, addresses: list[str] | None) -> None:

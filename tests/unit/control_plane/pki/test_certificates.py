@@ -184,10 +184,12 @@ async def test_the_control_plane_takes_the_key_and_repairs_its_own_certificate(c
         await cluster.start_control(Tls.load(cluster.folder / "other"))
 
 
-async def test_an_engine_gets_a_new_certificate_when_a_machine_joins(cluster, monkeypatch):
+@pytest.mark.parametrize(
+    ("name", "label"), [2 * ("reports-".ljust(63, "1"),), ("reader", "reader--instance")]
+)
+async def test_an_engine_gets_a_new_certificate_when_a_machine_joins(cluster, monkeypatch, name, label):
     monkeypatch.setattr(sql_certificate, "RELOAD_S", 0.01)
     tls, files, reloaded = await cluster.found(), {}, asyncio.Event()
-    name = "reports-".ljust(63, "1")
     identity = Identity(tls, name, "10.0.0.1")
 
     async def reload():
@@ -200,7 +202,7 @@ async def test_an_engine_gets_a_new_certificate_when_a_machine_joins(cluster, mo
     assert {"10.0.0.1", "10.0.0.2", "sixfold"} & _hosts(files["server.crt"].decode()) == {"10.0.0.1"}
     write_policy(tls.folder, Policy(hosts=("10.0.0.2",)))
     await reloaded.wait()
-    assert {"10.0.0.2", f"{name}.sixfold"} <= _hosts(files["server.crt"].decode())
+    assert {"10.0.0.2", f"{label}.sixfold"} <= _hosts(files["server.crt"].decode())
     for task in tasks:
         task.cancel()
 

@@ -125,6 +125,12 @@ def test_another_port_moves_endpoints_and_instances():
     }
 
 
+def test_an_instance_with_an_endpoints_name_is_reached_at_a_dns_name_of_its_own():
+    reader = replace(DEV.instance("dev-db1"), id="reader", sql="127.0.1.11:6000")
+    assignment = cluster_specs.assignment_of(replace(DEV, instances=(reader,)), "dev", reader, 1)
+    assert "reader--instance.dev.sixfold:6000" in assignment.reached_at
+
+
 @pytest.mark.parametrize(
     "name", ["dev-db1", "s7", "az4", "control", "run", "password", "1a", "a.b", "a/b", "a\n", "a" * 64]
 )
