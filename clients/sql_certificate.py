@@ -32,6 +32,15 @@ class SqlCertificate:
         self._name = name
         self._own_hosts = hosts
         self._renewed = Signal()
+        self._hosts_changed = Signal()
+
+    def set_own_hosts(self, hosts: Sequence[str]) -> None:
+        """Replace the constructor's `hosts`. `is_ready` is clear until the certificate names the added ones."""
+        if hosts != self._own_hosts:
+            if not set(hosts) <= set(self._own_hosts):
+                self.is_ready.clear()
+            self._own_hosts = hosts
+            self._hosts_changed.set()
 
     async def renew_loop(self, transport: Transport, control: str, clock: Clock) -> None:
         """Obtain and renew the certificate until cancelled.
@@ -48,10 +57,11 @@ class SqlCertificate:
                     request = library.make_request(key)
                     self.certificate = await certify_engine(transport, control, self._name, hosts, request)
                     self.key, named, authority, due_s = key, hosts, trusted, clock.now() + _RENEW_S
-                    self.is_ready.set()
                     self._renewed.set()
+            if self.certificate and set(self._own_hosts) <= set(named):
+                self.is_ready.set()
             confirm(self._tls.folder, self._name, authority)
-            await clock.sleep(until_tick(RELOAD_S) if self.certificate else _RETRY_S)
+            await self._hosts_changed.wait(until_tick(RELOAD_S) if self.certificate else _RETRY_S)
 
     def _hosts(self) -> list[str]:
         self._tls.refresh()

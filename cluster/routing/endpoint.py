@@ -40,6 +40,14 @@ def domain_of(cluster: str) -> str:
     return f"{cluster}.{DOMAIN}" if re.fullmatch(r"[a-z0-9_-]+", cluster) else ""
 
 
+def wildcard_of(cluster: str) -> str:
+    """Return the certificate name that matches all DNS names of a cluster.
+
+    It is empty if the cluster has none, and for `main`, because TLS clients reject `*.sixfold`.
+    """
+    return f"*.{domain}" if cluster != MAIN_VOLUME and (domain := domain_of(cluster)) else ""
+
+
 def label_of(instance: str) -> str:
     """Return an instance's DNS label in its cluster's domain.
 

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from clients.sql_certificate import SqlCertificate
-from cluster.routing.endpoint import domain_of, label_of
+from cluster.routing.endpoint import label_of, wildcard_of
 from db_instance.engines.paths import LOCAL
 from runtime.tls.directory import Tls
 from volume.ids import MAIN_VOLUME
@@ -21,8 +21,8 @@ class Identity(SqlCertificate):
 
     def __init__(self, tls: Tls, instance: str, host: str, cluster: str = MAIN_VOLUME) -> None:
         names = [f"{label_of(instance)}.sixfold"] if re.fullmatch(r"[A-Za-z0-9-]+", instance) else []
-        if cluster != MAIN_VOLUME and (domain := domain_of(cluster)):
-            names = [f"*.{domain}"]
+        if wildcard := wildcard_of(cluster):
+            names = [wildcard]
         super().__init__(tls, instance, [host, *names])
         self._written = ""
 

@@ -57,6 +57,7 @@ class Gateway:
     def take(self, routes: Routes) -> None:
         self.client_filter.update(routes.clusters)
         names = {each.cluster for each in routes.endpoints if each.gateway}
+        self._tls.set_clusters(names)
         for gone in self.proxies.keys() - names:
             self.proxies.pop(gone).take(ClusterRoute(gone, stopped=True), None)
         self._startup_handlers = {

@@ -4,18 +4,20 @@ import asyncio
 import hashlib
 import ssl
 import tempfile
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache, lru_cache
 from typing import Final
 
 from clients.sql_certificate import SqlCertificate
 from cluster.engine import EngineName, LoginRules
+from cluster.routing.endpoint import wildcard_of
 from runtime.clock import RealClock
 from runtime.rpc.transport import Transport
 from runtime.tls.directory import CERTIFICATE_FILE, KEY_FILE, Tls
 
 _CERTIFY_S: Final = 2.0
-"""How long the first clients wait for a certificate from the CA. After that they get the machine's."""
+"""How long clients wait for a certificate from the CA. After that they get the previous one, or the machine's."""
 
 _CIPHERS: Final = {
     EngineName.POSTGRES: "HIGH:MEDIUM:+3DES:!aNULL",
@@ -55,14 +57,24 @@ class GatewayTls:
         self._tls = tls
         self._signed: SqlCertificate | None = None
         self._waits_s = _CERTIFY_S
+        self._machine_hosts: list[str] = []
+        self._wildcards: list[str] = []
+
+    def set_clusters(self, clusters: Iterable[str]) -> None:
+        """Have the certificate cover the DNS names of these clusters."""
+        wildcards = sorted(filter(None, map(wildcard_of, clusters)))
+        if wildcards != self._wildcards:
+            self._wildcards, self._waits_s = wildcards, _CERTIFY_S
+            if self._signed is not None:
+                self._signed.set_own_hosts([*self._machine_hosts, *wildcards])
 
     async def renew_loop(self, transport: Transport, control: str) -> None:
         """Obtain and renew the certificate until cancelled, if the deployment has a CA."""
         if self._tls is not None:
             from runtime.tls.certificates import hosts_in  # a large import
 
-            hosts = hosts_in((self._tls.folder / CERTIFICATE_FILE).read_text())
-            self._signed = SqlCertificate(self._tls, "gateway", hosts)
+            self._machine_hosts = hosts_in((self._tls.folder / CERTIFICATE_FILE).read_text())
+            self._signed = SqlCertificate(self._tls, "gateway", [*self._machine_hosts, *self._wildcards])
             await self._signed.renew_loop(transport, control, RealClock())
 
     async def for_clients(self, engine: EngineName, rules: LoginRules | None) -> ServerContext:
@@ -74,11 +86,13 @@ class GatewayTls:
     async def _from_authority(self, tls: Tls) -> tuple[str, str]:
         """Return a private key and its certificate."""
         if (signed := self._signed) is not None:
-            with suppress(TimeoutError):
+            try:
                 async with asyncio.timeout(self._waits_s):
                     await signed.is_ready.wait()
+            except TimeoutError:
+                self._waits_s = 0.0
+            if signed.certificate:
                 return signed.key, signed.certificate
-            self._waits_s = 0.0
         return (tls.folder / KEY_FILE).read_text(), (tls.folder / CERTIFICATE_FILE).read_text()
 
     def for_engines(self, *, verifies: bool = True) -> ssl.SSLContext:

@@ -12,8 +12,10 @@ import pytest
 from cryptography import x509
 
 from clients import pki, sql_certificate
+from clients.control import Routes
 from clients.pki import CONTROL_FILE, TRUST, policy_from, with_tls_renewal
 from cluster.engine import EngineName
+from cluster.routing.endpoint import Endpoint
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.pki.certificate_authority import (
@@ -27,6 +29,7 @@ from control_plane.pki.rpc import PkiHandlers
 from control_plane.state.models.core import Node
 from control_plane.state.models.pki import RegionToken
 from db_instance.engines.identity import Identity
+from endpoints.gateway.gateways import Gateway
 from endpoints.gateway.tls import GatewayTls
 from proto import trust_pb2 as pb
 from runtime.clock import RealClock
@@ -227,6 +230,37 @@ async def test_a_gateway_shows_the_names_of_an_engine(cluster):
         with pytest.raises(ssl.SSLCertVerificationError):  # the key opens no port of a machine
             await asyncio.open_connection(*address, ssl=client, server_hostname="sixfold")
     certifying.cancel()
+
+
+async def test_a_gateway_shows_the_dns_names_of_a_cluster_to_its_first_client(cluster, monkeypatch):
+    monkeypatch.setattr(sql_certificate, "RELOAD_S", 10**9)
+    tls = await cluster.found()
+    gateway = Gateway(cluster.transport(tls), cluster.control, "local", tls)
+
+    def route(*clusters):
+        gateway.take(Routes(1, [Endpoint("e", "", cluster=it, gateway=True) for it in clusters], []))
+
+    async def verify(name):
+        context = await gateway._tls.for_clients(EngineName.POSTGRES, None)
+        client = ssl.create_default_context(cadata=tls.authority)
+        async with await asyncio.start_server(lambda _, it: it.close(), "127.0.0.1", ssl=context) as server:
+            address = server.sockets[0].getsockname()
+            (await asyncio.open_connection(*address, ssl=client, server_hostname=name))[1].close()
+
+    route("main", "blog")
+    certifying = asyncio.create_task(gateway._tls.renew_loop(cluster.transport(tls), cluster.control))
+    await asyncio.sleep(0)
+    await verify("cluster.blog.sixfold")
+    route("main", "shop", "No.Domain")
+    for name in ("cluster.shop.sixfold", "reader.shop.sixfold", "cluster.sixfold"):
+        await verify(name)
+    with pytest.raises(ssl.SSLCertVerificationError):
+        await verify("cluster.blog.sixfold")
+
+    certifying.cancel()  # like a control plane that does not respond
+    monkeypatch.setattr("endpoints.gateway.tls._CERTIFY_S", 0.01)
+    route("main", "shop", "late")
+    await verify("cluster.shop.sixfold")
 
 
 async def test_another_region_is_called_with_its_token(cluster):
