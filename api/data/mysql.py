@@ -15,7 +15,7 @@ from typing import Any, Final
 import aiomysql
 from pymysql.constants import CLIENT
 
-from api.data.mysql_types import column, literal
+from api.data.mysql_types import cast_of, column, literal
 from api.data.parameters import Parameter, Parameters
 from api.data.placeholders import for_mysql
 from api.data.results import MAX_MESSAGE_BYTES, Result, Rows, row_too_large
@@ -109,7 +109,8 @@ class MysqlSession:
         await self._execute("SET autocommit = 0", Rows())
 
     async def run(self, sql: str, parameters: Parameters, rows: Rows, *, describe: bool = False) -> Result:
-        text, names = for_mysql(sql, parameters)
+        casts = {name: kind for name, each in parameters.items() if (kind := cast_of(each))}
+        text, names = for_mysql(sql, parameters, casts)
         if not names:
             return await self._execute(sql, rows)
         variables = {name: f"@data_api_{number}" for number, name in enumerate(dict.fromkeys(names))}

@@ -79,6 +79,13 @@ def literal(parameter: Parameter) -> str:
             return f"_utf8mb4 X'{text.encode().hex()}'"
 
 
+def cast_of(parameter: Parameter) -> str:
+    """Return the type to cast a placeholder to, or "". MySQL would take JSON and binary data for text."""
+    if isinstance(parameter.value, bytes):
+        return "BINARY"
+    return "JSON" if parameter.hint == "JSON" else ""
+
+
 def _decimal(text: str) -> str:
     """Format a decimal without an exponent, which would make MySQL read it as a double."""
     digits = format(Decimal(text), "f")
@@ -99,7 +106,7 @@ def column(field: Any) -> Column:
     if kind.name == "DECIMAL":
         precision -= bool(field.scale) + (not unsigned)  # the length counts the point and the sign
     metadata = {
-        "name": field.name,
+        "name": field.org_name or field.name,
         "label": field.name,
         "typeName": kind.name + " UNSIGNED" * (is_number and unsigned),
         "type": kind.jdbc,

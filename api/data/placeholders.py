@@ -4,7 +4,7 @@ Values never enter the text, so a bug in this lexer cannot turn a value into SQL
 """
 
 import re
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from api.errors import bad_request
@@ -53,9 +53,11 @@ def for_postgres(sql: str, given: Container[str]) -> Statement:
     return Statement("".join(parts), list(numbers))
 
 
-def for_mysql(sql: str, given: Container[str]) -> Statement:
+def for_mysql(sql: str, given: Container[str], casts: Mapping[str, str] | None = None) -> Statement:
+    """`casts` has the SQL type of each parameter that needs a cast."""
     fragments = _fragments(_MYSQL, sql, given)
-    text = "".join("?" if name else text for text, name in fragments)
+    marks = {name: f"CAST(? AS {kind})" for name, kind in (casts or {}).items()}
+    text = "".join(marks.get(name, "?") if name else text for text, name in fragments)
     return Statement(text, [name for _, name in fragments if name])
 
 

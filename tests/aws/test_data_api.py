@@ -77,6 +77,7 @@ def test_values_come_back_as_they_were_sent(db, values):
     sent = [each[1] if isinstance(each, tuple) else each for each in values.values()]
     found = db.rows("SELECT * FROM kinds WHERE d = :d LIMIT :n", d=values["d"], n=1)
     assert found == [sent] and found[0][0] is True
+    assert db.rows("SELECT b FROM kinds WHERE e = :e", e=values["e"]) == [[values["b"]]]
 
 
 def test_an_empty_result_has_column_metadata(db, values):
@@ -90,6 +91,7 @@ def test_an_empty_result_has_column_metadata(db, values):
         6,
         2,
     )
+    assert f["name"] == ("price" if db.engine == "postgresql" else "f")
 
 
 def test_records_are_formatted_as_json(db, values):
@@ -114,6 +116,12 @@ def test_postgresqls_own_types(postgresql):
         db.rows("SELECT :a", a="cut\0off")
     with refused("BadRequestException", "no COPY"):
         db.rows("COPY (SELECT 1) TO STDOUT")
+
+
+def test_a_json_parameter_is_a_document_in_mysql(mysql):
+    sql = "SELECT JSON_OBJECT('x', 1) = :j, JSON_ARRAY(:j, :none, :text)"
+    found = mysql.rows(sql, j=("JSON", '{"x":1}'), none=("JSON", None), text="{}")
+    assert found == [[1, '[{"x": 1}, null, "{}"]']]
 
 
 def test_mysql_specific_behaviour(mysql):
