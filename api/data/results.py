@@ -120,11 +120,17 @@ def _chosen(value: Any, options: Mapping[str, str]) -> Any:
     if isinstance(value, Decimal):
         if options.get("decimalReturnType") != "DOUBLE_OR_LONG":
             return format(value, "f")
-        whole = value.as_tuple().exponent == 0 and abs(value) < 2**63
-        return int(value) if whole else float(value)
+        return _as_number(value)
     if type(value) is int and (options.get("longReturnType") == "STRING" or value >= 2**63):
         return str(value)
     return value
+
+
+def _as_number(value: Decimal) -> int | float | str:
+    """Convert to a long or a double. A number beyond the range of a double stays text, instead of infinity."""
+    if value.as_tuple().exponent == 0 and -(2**63) <= value < 2**63:
+        return int(value)
+    return format(value, "f") if value.is_finite() and math.isinf(value) else float(value)
 
 
 def _field(value: Any) -> dict[str, Any]:

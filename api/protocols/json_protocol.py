@@ -5,6 +5,7 @@ Messages name the field, never its value: that may be a secret.
 
 import base64
 import json
+import sys
 from functools import cache
 from typing import Any, Final
 
@@ -70,6 +71,9 @@ def _checked(shape: Shape, value: Any, name: str) -> Any:
         return [_checked(shape.member, each, f"each of {name}") for each in value]
     if isinstance(value, str):
         _check_text(shape, value, name)
+    elif kind == "double":  # JavaScript writes 1e20 with all its digits, which parse as an int
+        if abs(value) > sys.float_info.max:
+            raise _BadBody(f"{name} does not fit into a double")
     elif isinstance(value, int) and not -(2**63) <= value < 2**63:
         raise _BadBody(f"{name} does not fit into 64 bits")
     return value

@@ -77,6 +77,13 @@ def test_a_timestamp_with_an_offset_becomes_utc():
     assert read_parameters([given]) == {"a": Parameter("2024-12-31 23:30:00", "TIMESTAMP")}
 
 
+def test_a_large_double_may_be_written_without_an_exponent():
+    given = [{"name": "a", "value": {"doubleValue": 10**20}}]
+    body = json.dumps({"resourceArn": "r" * 11, "secretArn": "s" * 11, "sql": "", "parameters": given})
+    read = read_json("rds-data", "ExecuteStatement", body.encode(), "BadRequestException")
+    assert repr(read_parameters(read["parameters"])["a"].value) == "1e+20"
+
+
 def test_mysqls_values_hold_nothing_that_a_user_wrote():
     assert mysql_types.literal(Parameter("'\\é")) == "_utf8mb4 X'275cc3a9'"
     assert mysql_types.literal(Parameter("1.5e2", "DECIMAL")) == "150"
@@ -108,7 +115,18 @@ def test_values_become_fields(source, text, field):
     assert _answer(source, text)["records"] == [[field]]
 
 
-@pytest.mark.parametrize(("text", "field"), [(b"12", {"longValue": 12}), (b"12.0", {"doubleValue": 12.0})])
+@pytest.mark.parametrize(
+    ("text", "field"),
+    [
+        (b"12", {"longValue": 12}),
+        (b"12.0", {"doubleValue": 12.0}),
+        (b"-9223372036854775808", {"longValue": -(2**63)}),
+        (b"9223372036854775808", {"doubleValue": 2.0**63}),
+        pytest.param(b"9" * 400, {"stringValue": "9" * 400}, id="beyond a double"),
+        (b"-Infinity", {"doubleValue": "-Infinity"}),
+        (b"NaN", {"doubleValue": "NaN"}),
+    ],
+)
 def test_decimals_become_numbers_on_request(text, field):
     options = {"decimalReturnType": "DOUBLE_OR_LONG"}
     assert _answer(ColumnSource("numeric"), text, resultSetOptions=options)["records"] == [[field]]
@@ -141,6 +159,7 @@ def test_an_md5_password_is_checked():
         ({"formatRecordsAs": "XML"}, "one of NONE, JSON"),
         ({"parameters": [{"value": {"longValue": True}}]}, "whole number"),
         ({"parameters": [{"value": {"longValue": 2**63}}]}, "64 bits"),
+        ({"parameters": [{"value": {"doubleValue": 10**309}}]}, "fit into a double"),
         ({"parameters": [{"value": {"blobValue": "?"}}]}, "base64"),
     ],
 )
