@@ -26,6 +26,7 @@ from api.errors import ApiError, bad_request, database_error
 from cluster.engine import Login
 
 _CANCEL_S: Final = 2
+_BYTEA: Final = 17
 _CHANGES: Final = (b"INSERT", b"UPDATE", b"DELETE", b"MERGE")
 _COPIES: Final = (ExecStatus.COPY_IN, ExecStatus.COPY_OUT, ExecStatus.COPY_BOTH)
 _REFUSAL: Final = re.compile(
@@ -34,7 +35,7 @@ _REFUSAL: Final = re.compile(
 
 _SOURCES: Final = b"""
 SELECT t.typname, item.typname, n.nspname, c.relname, a.attnotnull,
-       a.attidentity <> '' OR pg_catalog.pg_get_expr(d.adbin, d.adrelid) LIKE 'nextval(%'
+       a.attidentity <> '' OR pg_catalog.pg_get_expr(d.adbin, d.adrelid) LIKE 'nextval(%', t.typdelim
 FROM ROWS FROM (pg_catalog.unnest($1::oid[]), pg_catalog.unnest($2::oid[]), pg_catalog.unnest($3::int2[]))
      WITH ORDINALITY AS asked (type, relation, number, place)
 LEFT JOIN pg_catalog.pg_type t ON t.oid = asked.type
@@ -76,7 +77,8 @@ async def _log_in(account: Account) -> psycopg.AsyncConnection:
             sslmode="allow" if account.host.startswith("127.") else "prefer",
             application_name="RDS Data API",
             client_encoding="UTF8",
-            options="-c TimeZone=UTC -c DateStyle=ISO -c bytea_output=hex -c standard_conforming_strings=on",
+            options="-c TimeZone=UTC -c DateStyle=ISO -c bytea_output=hex -c standard_conforming_strings=on"
+            " -c extra_float_digits=1",
         )
     except psycopg.Error as error:
         # libpq reports no SQLSTATE for a failed login.
@@ -166,9 +168,15 @@ class PostgresSession:
             await self._execute(_SOURCES, [PostgresValue(0, f"{{{each}}}".encode()) for each in lists], found)
             sources = [
                 ColumnSource(
-                    _text(name), _text(item), _text(schema), _text(table), not_null == b"t", counts == b"t"
+                    _text(name),
+                    _text(item),
+                    _text(schema),
+                    _text(table),
+                    not_null == b"t",
+                    counts == b"t",
+                    _text(delimiter),
                 )
-                for name, item, schema, table, not_null, counts in found.kept
+                for name, item, schema, table, not_null, counts, delimiter in found.kept
             ]
         return [column(_text(result.fname(place)), result.fmod(place), sources[place]) for place in places]
 
@@ -195,7 +203,9 @@ class PostgresSession:
 
     async def _read(self, rows: Rows) -> PGresult:
         while (result := await self._next_result()) and result.status == ExecStatus.SINGLE_TUPLE:
-            rows.add([result.get_value(0, place) for place in range(result.nfields)])
+            row = [result.get_value(0, place) for place in range(result.nfields)]
+            blobs = (text for place, text in enumerate(row) if text and result.ftype(place) == _BYTEA)
+            rows.add(row, sum(len(text) // 2 + 1 for text in blobs))  # \x, and two digits for each byte
             if rows.refusal and not self._in_transaction:
                 raise rows.refusal  # a transaction reads to the end instead: cancelling would abort it
         assert result is not None
@@ -222,7 +232,9 @@ class PostgresSession:
 def _built_in(oid: int) -> ColumnSource | None:
     if not (known := psycopg.postgres.types.get(oid)):
         return None
-    return ColumnSource(known.name) if known.oid == oid else ColumnSource(f"_{known.name}", known.name)
+    if known.oid == oid:
+        return ColumnSource(known.name)
+    return ColumnSource(f"_{known.name}", known.name, delimiter=known.delimiter)
 
 
 def _text(data: bytes | None) -> str:

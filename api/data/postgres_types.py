@@ -51,6 +51,8 @@ class ColumnSource(NamedTuple):
     table: str = ""
     not_null: bool = False
     is_auto_increment: bool = False
+    delimiter: str = ","
+    """What separates the elements of an array: `;` for boxes, and `:` for PostGIS's types."""
 
 
 def bound(parameter: Parameter) -> PostgresValue:
@@ -87,7 +89,8 @@ def column(label: str, modifier: int, source: ColumnSource) -> Column:
         "precision": precision,
         "scale": scale,
     }
-    read = partial(_array, item) if item else _READERS.get(name, str)
+    read_as = "bool" if (item or name, modifier) == ("bit", 1) else item or name
+    read = partial(_array, read_as, source.delimiter) if item else _READERS.get(read_as, str)
     return Column(metadata, lambda data: read(data.decode(errors="replace")))
 
 
@@ -119,18 +122,18 @@ def _bytes(text: str) -> bytes:
 
 _READERS: Final[dict[str, Callable[[str], Any]]] = {
     **_KINDS,
-    "bool": lambda text: text == "t",
+    "bool": lambda text: text in ("t", "1"),  # bit(1) is read as a boolean too
     "numeric": Decimal,
     "bytea": _bytes,
     "timestamptz": _in_utc,
 }
 
 
-def _array(item_type: str, text: str) -> Array:
+def _array(item_type: str, delimiter: str, text: str) -> Array:
     read = str if item_type in ("numeric", "bytea") else _READERS.get(item_type, str)
     inside = text[text.index("{") + 1 : -1]  # bounds such as [0:1]= may precede it
     items = []
-    for item in re.finditer(_ITEM % (";" if item_type == "box" else ","), inside, re.DOTALL):
+    for item in re.finditer(_ITEM % re.escape(delimiter), inside, re.DOTALL):
         quoted, bare, nested = item.groups()
         if nested:
             raise ApiError(

@@ -51,10 +51,11 @@ class Rows:
     size: int = 0
     refusal: ApiError | None = None
 
-    def add(self, row: Row) -> None:
+    def add(self, row: Row, encoding_bytes: int = 0) -> None:
+        """`encoding_bytes` is what the engine's text format adds to the row's binary values."""
         if self.refusal:
             return
-        size = sum(len(value) for value in row if value)
+        size = sum(len(value) for value in row if value) - encoding_bytes
         self.size += size + _LENGTH_BYTES * (len(row) + 1)
         self.kept.append(row)
         if size > MAX_ROW_BYTES:
@@ -63,6 +64,13 @@ class Rows:
             self.refusal = _result_too_large(self.max_bytes)
         if self.refusal:
             self.kept.clear()
+
+
+class DiscardedRows(Rows):
+    """The row buffer of a batch. A batch returns no rows, so no limit applies to them."""
+
+    def add(self, row: Row, encoding_bytes: int = 0) -> None:
+        pass
 
 
 class Result(NamedTuple):

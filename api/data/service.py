@@ -10,7 +10,7 @@ from api.control_client import ControlClient
 from api.data import results
 from api.data.connections import Connections, Limits
 from api.data.parameters import read_parameters
-from api.data.results import MAX_JSON_BYTES, MAX_RESULT_BYTES, Result, Rows
+from api.data.results import MAX_JSON_BYTES, MAX_RESULT_BYTES, DiscardedRows, Result, Rows
 from api.data.session import DataSession
 from api.data.target import CallTarget, find_target
 from api.errors import ApiError, bad_request
@@ -91,7 +91,7 @@ class DataApi:
         async def run_all(session: DataSession) -> list[Fields]:
             if not transaction_id:
                 await session.begin()
-            updates = [_update(await session.run(given["sql"], each, Rows())) for each in sets]
+            updates = [_update(await session.run(given["sql"], each, DiscardedRows())) for each in sets]
             if not transaction_id:
                 await session.commit()
             return updates

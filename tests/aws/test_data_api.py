@@ -118,6 +118,36 @@ def test_postgresqls_own_types(postgresql):
         db.rows("COPY (SELECT 1) TO STDOUT")
 
 
+def test_a_single_bit_is_a_boolean_in_postgresql(postgresql):
+    found = postgresql.rows("SELECT 1::bit(1), 0::bit(1), '{1,NULL,0}'::bit(1)[], 5::bit(3)")
+    assert found == [[True, False, {"booleanValues": [True, None, False]}, "101"]]
+
+
+def test_an_array_is_split_at_the_delimiter_of_its_type(postgresql):
+    postgresql.execute("CREATE DOMAIN frame AS box")
+    for kind in ("box", "frame"):
+        found = postgresql.rows(f"SELECT '{{(1,1),(0,0);(3,3),(2,2)}}'::{kind}[]")
+        assert found == [[{"stringValues": ["(1,1),(0,0)", "(3,3),(2,2)"]}]]
+
+
+def test_a_double_is_exact_whatever_the_database_sets(postgresql):
+    postgresql.execute("ALTER DATABASE shop SET extra_float_digits = 0")
+    assert postgresql.rows("SELECT :a", a=0.1 + 0.2) == [[0.1 + 0.2]]
+    postgresql.execute("ALTER DATABASE shop RESET extra_float_digits")
+
+
+def test_a_blob_counts_with_its_own_size(db):
+    blob = bytes(range(256)) * 256
+    assert db.rows("SELECT :a", a=blob) == [[blob]]
+    with refused("UnsupportedResultException", "64 KiB"):
+        db.rows("SELECT :a", a=blob + b"x")
+
+
+def test_a_batch_has_no_limit_on_the_rows_that_it_does_not_return(db):
+    done = db.client.batch_execute_statement(**db.arns, sql="SELECT repeat('x', 70000)", parameterSets=[[]])
+    assert done["updateResults"] == [{"generatedFields": []}]
+
+
 def test_a_json_parameter_is_a_document_in_mysql(mysql):
     sql = "SELECT JSON_OBJECT('x', 1) = :j, JSON_ARRAY(:j, :none, :text)"
     found = mysql.rows(sql, j=("JSON", '{"x":1}'), none=("JSON", None), text="{}")
