@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+from contextlib import suppress
 from urllib.request import urlopen
 
 import dns.message
@@ -75,6 +76,17 @@ def test_only_allowed_clients_connect_and_names_follow_the_writer(tmp_path):
         a.must("endpoints", "--allow", "all", "--cluster", "copy")
         wait_until(lambda: admitted({a.address: a, b.address: b}[address], port), "the copy's instance")
         psycopg.connect(url(a, port), host="cluster.copy.sixfold", hostaddr=address, **verified).close()
+
+        def has_gateway_session():
+            endpoint = url(b, copy["endpoint"].rpartition(":")[2])
+            with (
+                suppress(psycopg.OperationalError),
+                psycopg.connect(endpoint, host="cluster.copy.sixfold", hostaddr=b.address, **verified),
+            ):
+                return json.loads(a.must("status", "--json", "--cluster", "copy"))["gateway"]["sessions"]
+
+        a.must("clusters", "set", "copy", "--gateway")
+        wait_until(has_gateway_session, "a verified session at the copy's gateway")
 
         def names():
             return [_resolved(each, f"{name}.sixfold") for each in (a, b) for name in ("cluster", "reader")]
