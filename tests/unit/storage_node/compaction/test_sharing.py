@@ -153,7 +153,7 @@ def test_a_large_merge_stops_for_a_volume_with_a_writer(monkeypatch: pytest.Monk
 
 def test_a_crash_loses_only_the_unfinished_step() -> None:
     async def work(disk: SimDisk, source: Branch) -> None:
-        await source.write(40)
+        await source.write(72)
         await source.node.compactor.compact_all()
         source.node = node_on(disk.crash())
         await source.node.open()
