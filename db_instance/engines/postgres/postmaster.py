@@ -27,6 +27,7 @@ from db_instance.engines.postgres.monitoring.monitor import Monitor
 from db_instance.engines.postgres.replication.shipping import WalShipping
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import Sessions, has_rows
+from db_instance.engines.postgres.startup.two_phase import delete_unfinished_state_files
 from db_instance.engines.process import EngineProcess
 from runtime.clock import Clock
 
@@ -95,6 +96,7 @@ class Postmaster:
     async def start(self, fixed: Mapping[str, str], *, stops_subscriptions: bool = False) -> None:
         """Start the server. `fixed` are the settings of its role, which override all others."""
         env, folder = self.env, self.sandbox.folder
+        await delete_unfinished_state_files(self.data, self.binaries)
         await until_free(ip_addresses_of(env.addresses), env.port)
         if env.identity is not None:
             env.identity.write(folder.write)

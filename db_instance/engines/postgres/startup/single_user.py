@@ -10,6 +10,7 @@ from db_instance.engines.postgres.files.catalog_files import DATABASES
 from db_instance.engines.postgres.files.data import DataDirectory
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import in_connection_order
+from db_instance.engines.postgres.startup.two_phase import delete_unfinished_state_files
 
 
 async def run_single_user(
@@ -17,6 +18,7 @@ async def run_single_user(
 ) -> None:
     """Recover, run one line of SQL in any database, and shut down cleanly. Raises EngineError."""
     await data.prepare(standby=False)
+    await delete_unfinished_state_files(data, sandbox.binaries)
     fixed = {**WRITER, **own_session(sandbox.binaries.major), "exit_on_error": "on"}
     single = ["postgres", "--single", "-D", DATA, *sandbox.folder.write_settings((), 1, chosen, fixed), "--"]
     failure, tried = EngineError("the volume has no database"), set[str]()
