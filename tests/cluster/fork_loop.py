@@ -2,7 +2,8 @@
 
 A round notes all rows while no client writes, and takes a snapshot. Then clients write, and tables are changed and rebuilt.
 A clone of the noted moment, the restored snapshot, and the cluster after a backtrack must have exactly the noted rows
-and GTIDs. A clone of a moment under load must be what the clients had then. No GTID may name two transactions.
+and GTIDs. A clone of a moment under load must be what the clients had then, also before, during and after a failover.
+No GTID may name two transactions.
 """
 
 import argparse
@@ -10,6 +11,7 @@ import random
 import shutil
 import tempfile
 import time
+from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
@@ -64,6 +66,31 @@ class Forks:
         self._expect(MAIN_VOLUME, latest)  # what the copies wrote has stayed there
         self._backtrack(noted_s, noted)
         self._backtrack(latest_s, latest)
+        self._fork_around_failover()
+
+    def _fork_around_failover(self) -> None:
+        """Kill the writer under load. Clone moments before, during and after the failover, and backtrack to each."""
+        cluster, ledger, rng = self._cluster, self._ledger, self._rng
+        with under_load(ledger, rng):
+            began_s, writer = time.time(), cluster.pids()[cluster.status()["writer"]]
+            cluster.kill_at_once([writer])
+            killed_s = time.time()
+            until_acknowledged(ledger, 10)
+            served_s = time.time()
+            until_acknowledged(ledger, 200)
+        periods = pairwise((began_s, killed_s, served_s, time.time()))
+        moments = [rng.uniform(*each) for each in periods]
+        for moment_s in moments:
+            cluster.must("clone", _COPY, "--at", as_typed(moment_s))
+            self.compared += len(ledger.compare(cluster.writer_of(_COPY), moment_s))
+            self._check(_COPY)
+            cluster.must("delete", _COPY)
+        for moment_s in rng.sample(moments, len(moments)):
+            cluster.must("backtrack", as_typed(moment_s))
+            seen = ledger.compare(cluster.connect, moment_s)
+            self.compared += len(seen)
+            self._check(MAIN_VOLUME)
+        ledger.continue_from(seen)
 
     def _change_tables(self) -> None:
         rng = self._rng
@@ -137,7 +164,7 @@ def main() -> None:
     finally:
         cluster.down()
     print(
-        f"{2 * given.rounds} clones, {given.rounds} snapshots, {2 * given.rounds} backtracks: no row differs;"
+        f"{5 * given.rounds} clones, {given.rounds} snapshots, {5 * given.rounds} backtracks: no row differs;"
         f" readers equal; {cluster.dialect.CHECKER} clean"
     )
     shutil.rmtree(folder)

@@ -162,10 +162,11 @@ def _run_rounds(cluster: Cluster, rounds: int, kinds: list[str], rng: random.Ran
         unequal += _count("readers", cluster.unequal_readers())
         if cluster.dialect.CHECK_IS_QUICK or number % _ROUNDS_WITHOUT_CHECK == 0 or number == rounds:
             damaged += _count(cluster.dialect.CHECKER, cluster.damage())
+    logs = "".join(cluster.logs().values())
     print(
-        f"{rounds} rounds: acknowledged={len(ledger.acknowledged)} in doubt={ledger.doubts} indexes={builder.built}"
+        f"{rounds} rounds: failovers={logs.count('writer.appointed') - 1} acknowledged={len(ledger.acknowledged)} in doubt={ledger.doubts} indexes={builder.built}"
         f" lost={lost} half={half} ghosts={ghosts} damaged={damaged} unequal={unequal}"
-        f" rebases={sum(log.count('reader.rebased') for log in cluster.logs().values())} {time.monotonic() - started:.0f} s"
+        f" rebases={logs.count('reader.rebased')} {time.monotonic() - started:.0f} s"
     )
     return 1 if lost or half or ghosts or damaged or unequal else 0
 
