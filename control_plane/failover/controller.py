@@ -51,7 +51,12 @@ _FAST_POLL_S: Final = 0.05
 """The poll interval while clients wait for a writer."""
 
 _CHECKPOINT_S: Final = 15.0
-"""The timeout of the old writer's checkpoint before a switchover."""
+"""The timeout of all the old writer's checkpoints before a switchover."""
+
+_QUICK_CHECKPOINT_S: Final = 0.3
+_REPEATED_CHECKPOINTS_MAX: Final = 3
+"""A busy writer repeats its checkpoint until it is quick. Each one writes only what has changed during the previous one,
+and clients wait only for the last changes, which the shutdown writes."""
 
 _STEP_S: Final = 11.0
 """The timeout of the test of the new writer's settings, and then of the old writer's clean shutdown."""
@@ -222,22 +227,35 @@ class FailoverController:
         writer = history[0].writer if history else ""
         await self._successor(writer, to)  # rejects an invalid request before the checkpoint, not after it
         addresses = {each.id: each.address for each in await self._instances()}
+        began_s = self._clock.monotonic()
         files = (
             await self._ask_old_writer(writer, self._rpc_clients.checkpoint(addresses[writer], _CHECKPOINT_S))
             if writer in addresses
             else None
         )
+        is_busy = self._clock.monotonic() - began_s > _QUICK_CHECKPOINT_S
         successor = await self._successor(writer, to)  # the first choice may have died during the checkpoint
         if files and (problem := await self._rpc_clients.try_start(successor.address, files, _STEP_S)):
             raise InvalidRequest(
                 f"{writer} remains the writer, because {successor.id} could not be promoted. {problem}"
             )
+        if files and is_busy:
+            await self._repeat_checkpoint(writer, addresses[writer], began_s + _CHECKPOINT_S)
+            await self._successor(writer, successor.id)
         async with self.holding():
             if files:
                 await self._ask_old_writer(
                     writer, self._rpc_clients.step_down(addresses[writer], writer, history[0].term, _STEP_S)
                 )
             return await self.promote(Promote(successor.id, reason, planned=True), history)
+
+    async def _repeat_checkpoint(self, writer: str, address: str, deadline_s: float) -> None:
+        for _ in range(_REPEATED_CHECKPOINTS_MAX):
+            if (began_s := self._clock.monotonic()) >= deadline_s:
+                return
+            await self._ask_old_writer(writer, self._rpc_clients.checkpoint(address, deadline_s - began_s))
+            if self._clock.monotonic() - began_s <= _QUICK_CHECKPOINT_S:
+                return
 
     async def _successor(self, writer: str, to: str) -> Instance:
         """Return the target of a switchover: `to`, or the best candidate if `to` is empty."""

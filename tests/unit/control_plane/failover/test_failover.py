@@ -31,6 +31,8 @@ from volume.ids import MAIN_VOLUME, GroupId
 
 ATTEND = INSTANCE.method(instance_pb2.AttendRequest)
 CHECKPOINT = INSTANCE.method(instance_pb2.CheckpointRequest)
+TRY_START = INSTANCE.method(instance_pb2.TryStartRequest)
+STEP_DOWN = INSTANCE.method(instance_pb2.StepDownRequest)
 NODE_STATUS = STORAGE.method(storage_pb2.NodeStatusRequest)
 
 
@@ -76,6 +78,9 @@ class Network:
     def __init__(self) -> None:
         self.instances: dict[str, FakeInstance] = {}
         self.checkpoints: list[str] = []
+        self.checkpoints_s: list[float] = []
+        """How long the next checkpoints take."""
+        self.checkpoints_at_step_down = 0
         self.silent: set[str] = set()
         """The instances that the control plane cannot reach."""
         self.hearing: set[str] = set()
@@ -105,6 +110,13 @@ class Network:
         if instance.alive and method == CHECKPOINT:
             self.checkpoints.append(address)
             await self.checkpoints_end.wait()
+            if not self.checkpoints_s:
+                return b""
+            await asyncio.sleep(self.checkpoints_s.pop(0))
+            return instance_pb2.CheckpointReply(start_files={"PG_VERSION": b"17"}).SerializeToString()
+        if method == STEP_DOWN:
+            self.checkpoints_at_step_down = len(self.checkpoints)
+        if method in (TRY_START, STEP_DOWN):
             return b""
         assert method in (ATTEND, CHECKPOINT)
         answer = (
@@ -298,6 +310,14 @@ async def test_an_operator_chooses_the_next_writer(cluster: Cluster) -> None:
     await cluster.until(lambda: cluster.failover.instance_watch.seen["db2"].failure != "")
     with pytest.raises(VolumeBusy, match="db2 is not responding"):
         await cluster.failover.switch_over("db2")
+
+
+@pytest.mark.parametrize(("durations_s", "checkpoints"), [([0], 1), ([0.4, 0.4, 0], 3), ([0.4] * 9, 4)])
+async def test_a_busy_writer_repeats_its_checkpoint_before_it_steps_down(cluster, durations_s, checkpoints):
+    cluster.network.checkpoints_s = list(durations_s)
+    await cluster.failover.switch_over("db3")
+    await cluster.until_writes("db3")
+    assert cluster.network.checkpoints_at_step_down == checkpoints
 
 
 async def test_an_operators_choice_stands_although_the_old_writer_is_found_lost_meanwhile(
