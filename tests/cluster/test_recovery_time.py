@@ -125,7 +125,9 @@ async def test_a_writer_with_much_wal_writes_a_checkpoint_before_postgres_would(
         assert not await is_short()
         await wait_until_async(is_short)
         # PostgreSQL counts a checkpoint some time after it has moved the redo point.
-        await wait_until_async(partial(host.sql, "SELECT FROM pg_stat_checkpointer WHERE num_requested > 0"))
+        await wait_until_async(
+            partial(host.sql, "SELECT 1 FROM pg_stat_checkpointer WHERE num_requested > 0")
+        )
         assert await host.sql("SELECT num_timed, num_requested FROM pg_stat_checkpointer") == [(0, 1)]
 
 
