@@ -241,7 +241,7 @@ class FailoverController:
             )
         if files and is_busy:
             await self._repeat_checkpoint(writer, addresses[writer], began_s + _CHECKPOINT_S)
-            await self._successor(writer, successor.id)
+            await self._successor(writer, successor.id)  # raises if it has died meanwhile
         async with self.holding():
             if files:
                 await self._ask_old_writer(
