@@ -119,6 +119,12 @@ class Forks:
 
     def _backtrack(self, time_s: float, expected: Contents) -> None:
         self._cluster.must("backtrack", as_typed(time_s))
+        if expected.position:  # MySQL adds two purged GTIDs, to refuse the replicas of the old history
+            position = self._contents(MAIN_VOLUME).position
+            before, now = set(expected.position.split(",")), set(position.split(","))
+            assert before <= now, position
+            assert [each.partition(":")[2] for each in now - before] == ["1", "1"], position
+            expected = expected._replace(position=position)
         self._expect(MAIN_VOLUME, expected)
         self._check(MAIN_VOLUME)
 
