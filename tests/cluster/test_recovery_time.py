@@ -20,6 +20,7 @@ from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until, wait_until_async
 
 _ROWS = "SELECT g AS id, repeat('x', 400) AS body FROM generate_series(1, {}) AS g"
+_LAZY_FLUSHING = {"innodb_idle_flush_pct": "0", "innodb_max_dirty_pages_pct_lwm": "0"}
 _REFERENCE = re.compile(r"blkref #\d+: rel \d+/\d+/(\d+) fork main blk (\d+)( \(FPW)?")
 
 
@@ -72,13 +73,12 @@ async def test_the_prefetch_names_the_pages_that_innodb_has_not_written(tmp_path
     rows = (
         "WITH RECURSIVE n (id) AS (SELECT 1 UNION ALL SELECT id + 1 FROM n WHERE id < 600) SELECT id FROM n"
     )
-    lazily = {"innodb_idle_flush_pct": "0", "innodb_max_dirty_pages_pct_lwm": "0"}
     async with EngineHost(tmp_path) as host:
 
         async def restart(*statements: str) -> list[dict]:
             if not host.engine.ended.done():
                 await host.engine.stop(within_s=60)
-            host.engine = Mysql(host.place, find_binaries(None), lazily, RealClock())
+            host.engine = Mysql(host.place, find_binaries(None), _LAZY_FLUSHING, RealClock())
             await host.engine.initialise()
             await host.engine.start(nothing)
             await host.engine.ready()
@@ -129,6 +129,27 @@ async def test_a_writer_with_much_wal_writes_a_checkpoint_before_postgres_would(
             partial(host.sql, "SELECT 1 FROM pg_stat_checkpointer WHERE num_requested > 0")
         )
         assert await host.sql("SELECT num_timed, num_requested FROM pg_stat_checkpointer") == [(0, 1)]
+
+
+@pytest.mark.long
+async def test_a_checkpoint_of_mysql_leaves_no_earlier_change_to_replay(tmp_path: Path) -> None:
+    async with EngineHost(tmp_path) as host:
+        host.engine = engine = Mysql(host.place, find_binaries(None), _LAZY_FLUSHING, RealClock())
+        await engine.initialise()
+        await engine.start(nothing)
+        await engine.ready()
+        session = engine._server.session
+
+        async def lsn(name: str) -> int:
+            (row,) = await session.query(f"SHOW GLOBAL STATUS LIKE 'Innodb_redo_log_{name}_lsn'")
+            return int(row["Value"])
+
+        await session.query("CREATE TABLE main.t (id int PRIMARY KEY, body longblob)")
+        await session.query("INSERT INTO main.t VALUES (1, repeat(random_bytes(1000), 3000))")
+        inserted = await lsn("current")
+        assert await lsn("checkpoint") < inserted - 2_000_000
+        await engine.checkpoint()
+        assert await lsn("checkpoint") >= inserted
 
 
 def test_a_clone_prefetches_for_its_replay_and_has_every_change(reused: Cluster) -> None:

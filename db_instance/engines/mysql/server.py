@@ -65,19 +65,15 @@ from db_instance.engines.tokens import TokenCheck
 from runtime.clock import Clock
 from runtime.loops import ErrorLog
 from volume.errors import VolumeError
-from volume.limits import MIB, READER_STALL_S
+from volume.limits import READER_STALL_S
 
 _IDENTITY: Final = "identity"
 """A marker file with the numbers of the cluster and of its history for which the server's UUID was chosen."""
 
 _POLL_S: Final = 0.02
-_CHECKPOINT_S: Final = 3.0
-_SMALL_REDO_BYTES: Final = 4 * MIB
+_STOP_S: Final = 30.0
 READER_DELAY_S_MAX: Final = 60.0
 """A reader that takes longer to apply a received transaction restarts on a new read snapshot, which contains it."""
-
-_REDO: Final = """(SELECT variable_value FROM performance_schema.global_status
-  WHERE variable_name = 'Innodb_redo_log_logical_size')"""
 
 _CLIENTS: Final = f"FROM performance_schema.processlist WHERE {IS_CLIENT}"
 
@@ -85,7 +81,9 @@ _ALL_OTHERS: Final = """FROM performance_schema.processlist
   WHERE id <> connection_id() AND user NOT IN ('system user', 'event_scheduler')"""
 
 _ACTIVITY: Final = f"""
-SELECT (SELECT count(*) {_CLIENTS}) AS connections, {_REDO} AS redo,
+SELECT (SELECT count(*) {_CLIENTS}) AS connections,
+       (SELECT variable_value FROM performance_schema.global_status
+         WHERE variable_name = 'Innodb_redo_log_logical_size') AS redo,
        EXISTS (SELECT 1 {_CLIENTS} AND (command IN ('Query', 'Execute') OR time < {ACTIVE_S})) AS is_active,
        (SELECT count(*) FROM performance_schema.threads WHERE name = 'thread/sql/event_worker') AS events,
        (SELECT count_star FROM performance_schema.events_transactions_summary_global_by_event_name) AS transactions,
@@ -130,7 +128,6 @@ class Mysql:
         self._applier: ApplierWatch | None = None
         self._is_reader = self._has_new_history = self._refuses_replicas = False
         self._disabled: tuple[DisabledLink, ...] = ()
-        self._checkpointing = asyncio.Lock()
 
     @property
     def _of_user(self) -> dict[str, str]:
@@ -302,7 +299,7 @@ class Mysql:
             executed = await executed_by(server)
             if checks_tables:
                 await check_upgraded(server.session)
-            await server.stop(_CHECKPOINT_S * 10)
+            await server.stop(_STOP_S)
         except SqlError as error:
             raise EngineKilled(f"MySQL exited right after it started: {error}") from error
         finally:
@@ -403,28 +400,9 @@ class Mysql:
         return found
 
     async def checkpoint(self) -> None:
-        async with self._checkpointing:  # a concurrent call would restore the first one's temporary values
-            await self._write_changed_pages()
-
-    async def _write_changed_pages(self) -> None:
-        """Flush all dirty pages by allowing none for a while, because InnoDB has no statement for a checkpoint."""
-        session, deadline_s = root_session(self._sandbox.folder), self._clock.monotonic() + _CHECKPOINT_S
-        allow = "SET GLOBAL innodb_max_dirty_pages_pct = %s, GLOBAL innodb_max_dirty_pages_pct_lwm = %s"
-        with suppress(SqlError):  # the server has exited
-            if int(await session.value(_REDO)) > _SMALL_REDO_BYTES:
-                (before,) = await session.query(
-                    "SELECT @@innodb_max_dirty_pages_pct, @@innodb_max_dirty_pages_pct_lwm"
-                )
-                try:
-                    await session.query(allow, 0, 0)
-                    while (
-                        int(await session.value(_REDO)) > _SMALL_REDO_BYTES
-                        and self._clock.monotonic() < deadline_s
-                    ):
-                        await self._clock.sleep(_POLL_S)
-                finally:
-                    await session.query(allow, *before.values())
-        session.close()
+        # The call fails if the server has exited, or is version 8.0.30, which lacks the function.
+        with closing(root_session(self._sandbox.folder)) as session, suppress(SqlError):
+            await session.value("innodb_redo_log_sharp_checkpoint()")
 
     async def start_files(self) -> dict[str, bytes]:
         return {}
