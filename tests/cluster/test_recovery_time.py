@@ -20,7 +20,11 @@ from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until, wait_until_async
 
 _ROWS = "SELECT g AS id, repeat('x', 400) AS body FROM generate_series(1, {}) AS g"
-_LAZY_FLUSHING = {"innodb_idle_flush_pct": "0", "innodb_max_dirty_pages_pct_lwm": "0"}
+_LAZY_FLUSHING = {
+    "innodb_idle_flush_pct": "0",
+    "innodb_max_dirty_pages_pct_lwm": "0",
+    "innodb_adaptive_flushing": "OFF",
+}
 _REFERENCE = re.compile(r"blkref #\d+: rel \d+/\d+/(\d+) fork main blk (\d+)( \(FPW)?")
 
 
@@ -132,7 +136,7 @@ async def test_a_writer_with_much_wal_writes_a_checkpoint_before_postgres_would(
 
 
 @pytest.mark.long
-async def test_a_checkpoint_of_mysql_leaves_no_earlier_change_to_replay(tmp_path: Path) -> None:
+async def test_a_mysql_writer_writes_checkpoints_on_request_and_after_much_redo(tmp_path: Path) -> None:
     async with EngineHost(tmp_path) as host:
         host.engine = engine = Mysql(host.place, find_binaries(None), _LAZY_FLUSHING, RealClock())
         await engine.initialise()
@@ -144,12 +148,21 @@ async def test_a_checkpoint_of_mysql_leaves_no_earlier_change_to_replay(tmp_path
             (row,) = await session.query(f"SHOW GLOBAL STATUS LIKE 'Innodb_redo_log_{name}_lsn'")
             return int(row["Value"])
 
-        await session.query("CREATE TABLE main.t (id int PRIMARY KEY, body longblob)")
-        await session.query("INSERT INTO main.t VALUES (1, repeat(random_bytes(1000), 3000))")
-        inserted = await lsn("current")
-        assert await lsn("checkpoint") < inserted - 2_000_000
+        async def insert() -> int:
+            await session.query("INSERT INTO main.t VALUES (repeat(random_bytes(1000), 3000))")
+            assert await lsn("checkpoint") < (inserted := await lsn("current")) - 2_000_000
+            return inserted
+
+        async def has_checkpoint_after_activity() -> bool:
+            await engine.activity()
+            return await lsn("checkpoint") >= inserted
+
+        await session.query("CREATE TABLE main.t (body longblob)")
+        inserted = await insert()
         await engine.checkpoint()
         assert await lsn("checkpoint") >= inserted
+        inserted = await insert()
+        await wait_until_async(has_checkpoint_after_activity, timeout_s=60)
 
 
 def test_a_clone_prefetches_for_its_replay_and_has_every_change(reused: Cluster) -> None:

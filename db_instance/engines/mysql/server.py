@@ -61,6 +61,7 @@ from db_instance.engines.mysql.startup.replay_prefetch import prefetch_for_repla
 from db_instance.engines.mysql.startup.table_name_case import SETTING, TableNameCase
 from db_instance.engines.mysql.upgrade import upgrading
 from db_instance.engines.mysql.upgrade.obstacles import check_upgraded, upgrade_obstacles
+from db_instance.engines.recovery_time import RecoveryTimeTarget
 from db_instance.engines.tokens import TokenCheck
 from runtime.clock import Clock
 from runtime.loops import ErrorLog
@@ -72,6 +73,9 @@ _IDENTITY: Final = "identity"
 
 _POLL_S: Final = 0.02
 _STOP_S: Final = 30.0
+_CHECKPOINT_INTERVAL_S: Final = 2.0
+"""The least time between additional checkpoints."""
+
 READER_DELAY_S_MAX: Final = 60.0
 """A reader that takes longer to apply a received transaction restarts on a new read snapshot, which contains it."""
 
@@ -81,7 +85,7 @@ _ALL_OTHERS: Final = """FROM performance_schema.processlist
   WHERE id <> connection_id() AND user NOT IN ('system user', 'event_scheduler')"""
 
 _ACTIVITY: Final = f"""
-SELECT (SELECT count(*) {_CLIENTS}) AS connections,
+SELECT (SELECT count(*) {_CLIENTS}) AS connections, @@innodb_redo_log_capacity AS redo_max,
        (SELECT variable_value FROM performance_schema.global_status
          WHERE variable_name = 'Innodb_redo_log_logical_size') AS redo,
        EXISTS (SELECT 1 {_CLIENTS} AND (command IN ('Query', 'Execute') OR time < {ACTIVE_S})) AS is_active,
@@ -121,13 +125,20 @@ class Mysql:
         self.gateway_support: Final = MysqlGatewaySupport(
             root_session(self._sandbox.folder), self._data, TokenCheck(env.key_file, env.access_client)
         )
-        self.ended.add_done_callback(lambda _: self.gateway_support.close())
         self.follower: Final = MysqlFollower(self._sandbox.folder, binaries.version.series, clock)
         self._of_staging: Mapping[str, str] = {}
         self._replication: Replication | None = None
         self._applier: ApplierWatch | None = None
         self._is_reader = self._has_new_history = self._refuses_replicas = False
         self._disabled: tuple[DisabledLink, ...] = ()
+        self._checkpoints = root_session(self._sandbox.folder)
+        self._recovery_time = RecoveryTimeTarget(clock, self._checkpoint, SqlError)
+        self.ended.add_done_callback(self._on_ended)
+
+    def _on_ended(self, _: object) -> None:
+        self.gateway_support.close()
+        self._recovery_time.close()
+        self._checkpoints.close()
 
     @property
     def _of_user(self) -> dict[str, str]:
@@ -383,6 +394,10 @@ class Mysql:
             disabled=self._disabled,
             conflict_disconnects=self._applier.disconnected if self._applier else 0,
         )
+        if not self._is_reader:
+            self._recovery_time.start_if_due(
+                found.redo_bytes, log_bytes_max=row["redo_max"], interval_s=_CHECKPOINT_INTERVAL_S
+            )
         if self._replication is None:
             return found
         state = await self._replication.state()
@@ -400,9 +415,11 @@ class Mysql:
         return found
 
     async def checkpoint(self) -> None:
-        # The call fails if the server has exited, or is version 8.0.30, which lacks the function.
-        with closing(root_session(self._sandbox.folder)) as session, suppress(SqlError):
-            await session.value("innodb_redo_log_sharp_checkpoint()")
+        with suppress(SqlError):  # the server has exited, or is version 8.0.30, which lacks the function
+            await self._checkpoint()
+
+    async def _checkpoint(self) -> None:
+        await self._checkpoints.value("innodb_redo_log_sharp_checkpoint()")
 
     async def start_files(self) -> dict[str, bytes]:
         return {}

@@ -32,17 +32,20 @@ from db_instance.engines.postgres.replication.shipping import DELETE_SLOTS_OF_US
 from db_instance.engines.postgres.sessions import RESTORE_LOGIN, NoLoginAccepted, has_rows
 from db_instance.engines.postgres.startup.creating import create_database
 from db_instance.engines.postgres.startup.recovery_check import RecoveryCheck
-from db_instance.engines.postgres.startup.recovery_time import RecoveryTimeTarget
 from db_instance.engines.postgres.startup.replay_prefetch import prefetch_catalogs, prefetch_for_replay
 from db_instance.engines.postgres.startup.single_user import run_single_user
 from db_instance.engines.postgres.startup.takeover import Takeover
 from db_instance.engines.postgres.upgrade.upgrading import refuse_if_unfinished
+from db_instance.engines.recovery_time import RecoveryTimeTarget
 from runtime.loops import ErrorLog
 from volume.errors import VolumeError
 
 _POLL_S: Final = 0.02
 _COPY_CHECKPOINT_S: Final = 1.0
 """How long a new copy defers its first checkpoint after its takeover. The writes would slow down its first query."""
+
+_SHARE_OF_TIMEOUT: Final = 1 / 20
+"""3 s by default: the least time between additional checkpoints."""
 
 
 class Primary:
@@ -55,7 +58,8 @@ class Primary:
         self._takeover = takeover
         self._monitor = monitor
         self._recovery = RecoveryCheck(server.data)
-        self._recovery_time = RecoveryTimeTarget(server)
+        self._recovery_time = RecoveryTimeTarget(server.clock, self._checkpoint, psycopg.Error)
+        server.on_exit.callback(self._recovery_time.close)
         self._is_prepared = asyncio.Event()
         self._maintenance = Maintenance(server)
         self._is_locked_out = server.env.local / "doors-closed"
@@ -189,10 +193,20 @@ class Primary:
     async def activity(self) -> Activity:
         ask = self._monitor.of_writer
         activity = await (self._idleness.observe(ask) if self._idleness else ask())
-        self._recovery_time.observe(activity, self._monitor.checkpoints)
+        limits = self._monitor.checkpoints
+        self._recovery_time.note_checkpoint(activity.position - activity.redo_bytes)
+        self._recovery_time.start_if_due(
+            activity.redo_bytes,
+            log_bytes_max=limits.max_wal_bytes,
+            interval_s=_SHARE_OF_TIMEOUT * limits.timeout_s,
+        )
         return activity._replace(
             stale_indexes=self._maintenance.stale_indexes, disabled=self._takeover.disabled
         )
+
+    async def _checkpoint(self) -> None:
+        async with await self._server.sessions.connect() as session:
+            await session.execute("CHECKPOINT")
 
     def is_still_idle(self) -> bool:
         return self._idleness is not None and self._idleness.lasts()
