@@ -150,7 +150,8 @@ async def test_a_mysql_writer_writes_checkpoints_on_request_and_after_much_redo(
 
         async def insert() -> int:
             await session.query("INSERT INTO main.t VALUES (repeat(random_bytes(1000), 3000))")
-            assert await lsn("checkpoint") < (inserted := await lsn("current")) - 2_000_000
+            inserted = await lsn("current")
+            assert await lsn("checkpoint") < inserted - 2_000_000
             return inserted
 
         async def has_checkpoint_after_activity() -> bool:
