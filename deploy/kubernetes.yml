@@ -11,7 +11,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata: {name: "sixfold"}
 ---
-# The first pod puts a join token for each other pod into this Secret. Pods may do nothing else in Kubernetes.
+# The first pod puts a join token for each other pod into this Secret. Pods may also watch each other's addresses, and do nothing else in Kubernetes.
 apiVersion: v1
 kind: Secret
 metadata: {name: sixfold-invitations}
@@ -19,7 +19,9 @@ metadata: {name: sixfold-invitations}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {name: "sixfold"}
-rules: [{apiGroups: [""], resources: [secrets], resourceNames: [sixfold-invitations], verbs: [patch]}]
+rules:
+  - {apiGroups: [""], resources: [secrets], resourceNames: [sixfold-invitations], verbs: [patch]}
+  - {apiGroups: [""], resources: [pods], resourceNames: [sixfold-az1-0, sixfold-az2-0, sixfold-az3-0], verbs: [watch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

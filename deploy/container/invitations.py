@@ -6,19 +6,16 @@ a mounted Secret, which only the API server can change.
 
 import json
 import os
-import ssl
 import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
-from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
-from runtime.network.addresses import address_at
+from container.api_server import ApiServer
 from runtime.objects.opening import write_privately
 
 FOLDER: Final = Path("/invitations")
-_SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 _ANSWER_S: Final = 10.0
 
 
@@ -36,25 +33,16 @@ def invite(addresses: Sequence[str]) -> None:
         for each in addresses
     }
     if secret := os.environ.get("SIXFOLD_INVITATIONS_SECRET"):
-        server = address_at(os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"]))
-        add_to_secret(server, _SERVICE_ACCOUNT, secret, tokens)
+        add_to_secret(ApiServer.of_pod(), secret, tokens)
     else:
         for address, token in tokens.items():
             write_privately(FOLDER / address, token.encode())
     print(f"Invited {', '.join(addresses)}.", flush=True)
 
 
-def add_to_secret(server: str, account: Path, secret: str, values: Mapping[str, str]) -> None:
-    """Add values to a Kubernetes Secret. `account` is the directory of the pod's service account. Raises OSError."""
-    namespace, token = ((account / name).read_text().strip() for name in ("namespace", "token"))
-    request = Request(
-        f"https://{server}/api/v1/namespaces/{namespace}/secrets/{secret}",
-        json.dumps({"stringData": values}).encode(),
-        {"Authorization": f"Bearer {token}", "Content-Type": "application/merge-patch+json"},
-        method="PATCH",
-    )
-    https = HTTPSHandler(context=ssl.create_default_context(cafile=account / "ca.crt"))
-    build_opener(ProxyHandler({}), https).open(request, timeout=_ANSWER_S).close()
+def add_to_secret(server: ApiServer, secret: str, values: Mapping[str, str]) -> None:
+    """Add values to a Kubernetes Secret. Raises OSError."""
+    server.open(f"secrets/{secret}", _ANSWER_S, patch=json.dumps({"stringData": values}).encode()).close()
 
 
 def explain(error: OSError | subprocess.CalledProcessError) -> str:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from cluster.routing.ports import BASE_PORT, CONTROL_PORT
-from container import invitations, reporting
+from container import invitations, pod_addresses, reporting
 from launcher.data_directory import DataDirectory
 from runtime.loops import poll_until_blocking
 from runtime.objects.opening import write_privately
@@ -38,6 +38,8 @@ def main() -> NoReturn:
     place = [f"--{name.replace('_', '-')}={value}" for name, value in vars(given).items() if value]
     _until(lambda: _is_own(given.listen), f"{given.listen} to be an address of this container")
     if os.fork() == 0:
+        if "SIXFOLD_INVITATIONS_SECRET" in os.environ:  # in Kubernetes
+            pod_addresses.follow_in_threads([each for each in machines if each != given.listen])
         reporting.report(folder, _PASSWORD_FILE)
     if not folder.exists():
         if "--existing" in up_options or not invitations.may_found(

@@ -19,11 +19,13 @@ from pathlib import Path
 from urllib.error import HTTPError
 
 import pytest
+from container.api_server import ApiServer
+from container.invitations import add_to_secret
+from container.pod_addresses import addresses_of
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from db_instance.engines import programs
-from deploy.container.invitations import add_to_secret
 from tests.harness.waiting import wait_until
 
 _CHART = Path(__file__).parents[2] / "deploy" / "helm" / "sixfold"
@@ -239,20 +241,41 @@ def test_helm_refuses_a_misspelt_value_and_a_name_that_is_no_host_name(server: S
     assert "host names" in server.helm("template", "my.shop", str(_CHART), status=1)
 
 
-def test_a_pod_can_store_join_tokens_and_no_other_secret(server: Server, tmp_path: Path) -> None:
+@pytest.fixture
+def as_pod(server: Server, tmp_path: Path) -> ApiServer:
     server.must(*_apply(), stdin=_MANIFEST)
-    server.must("create", "secret", "generic", "sixfold-password", "--namespace=shop")
     (tmp_path / "token").write_text(server.must("create", "token", "sixfold", "--namespace=shop"))
     (tmp_path / "namespace").write_text("shop")
     (tmp_path / "ca.crt").symlink_to(server.authority)
+    return ApiServer(server.address, tmp_path)
+
+
+def test_a_pod_can_store_join_tokens_and_no_other_secret(server: Server, as_pod: ApiServer) -> None:
+    server.must("create", "secret", "generic", "sixfold-password", "--namespace=shop")
     names = [f"sixfold-az{zone}-0.sixfold-machines.shop.svc.cluster.local" for zone in (2, 3)]
     for name in names:
-        add_to_secret(server.address, tmp_path, "sixfold-invitations", {name: "token"})
+        add_to_secret(as_pod, "sixfold-invitations", {name: "token"})
     server.must(*_apply(), stdin=_MANIFEST)  # this must not empty the Secret
     secret = server.must("get", "secret", "sixfold-invitations", "--namespace=shop", "--output=json")
     assert json.loads(secret)["data"] == dict.fromkeys(names, base64.b64encode(b"token").decode())
     with pytest.raises(HTTPError, match="Forbidden"):
-        add_to_secret(server.address, tmp_path, "sixfold-password", {"password": "other"})
+        add_to_secret(as_pod, "sixfold-password", {"password": "other"})
+
+
+def test_a_pod_can_watch_the_addresses_of_its_release_and_no_others(
+    server: Server, as_pod: ApiServer
+) -> None:
+    pod = _accepted_pods(server, "shop")[1]
+    server.must(*_apply(), stdin=json.dumps(pod))
+    named = ("pod", "sixfold-az2-0", "--namespace=shop")
+    addresses = addresses_of(as_pod, "sixfold-az2-0")
+    assert next(addresses) == ""
+    server.must("patch", *named, "--subresource=status", '--patch={"status": {"podIP": "10.244.2.7"}}')
+    assert next(addresses) == "10.244.2.7"
+    server.must("delete", *named)
+    assert "" in addresses
+    with pytest.raises(HTTPError, match="Forbidden"):
+        next(addresses_of(as_pod, "other"))
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from deploy.container.invitations import may_found
+from container.invitations import may_found
 
 _MACHINES = ("a", "b", "c")
 

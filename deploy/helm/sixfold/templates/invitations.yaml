@@ -1,5 +1,5 @@
 {{- $name := .Release.Name -}}
-# The first pod puts a join token for each other pod into this Secret. Pods may do nothing else in Kubernetes.
+# The first pod puts a join token for each other pod into this Secret. Pods may also watch each other's addresses, and do nothing else in Kubernetes.
 apiVersion: v1
 kind: Secret
 metadata: {name: {{ $name }}-invitations}
@@ -11,7 +11,9 @@ metadata: {name: {{ quote $name }}}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {name: {{ quote $name }}}
-rules: [{apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}-invitations], verbs: [patch]}]
+rules:
+  - {apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}-invitations], verbs: [patch]}
+  - {apiGroups: [""], resources: [pods], resourceNames: [{{ $name }}-az1-0, {{ $name }}-az2-0, {{ $name }}-az3-0], verbs: [watch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
