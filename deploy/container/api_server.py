@@ -30,7 +30,7 @@ class ApiServer(NamedTuple):
             f"https://{self.address}/api/v1/namespaces/{namespace}/{resource}",
             patch,
             {"Authorization": f"Bearer {token}", "Content-Type": "application/merge-patch+json"},
-            method="PATCH" if patch else "GET",
+            method="PATCH" if patch else None,
         )
         https = HTTPSHandler(context=ssl.create_default_context(cafile=self.account / "ca.crt"))
         response: HTTPResponse = build_opener(ProxyHandler({}), https).open(request, timeout=timeout_s)
