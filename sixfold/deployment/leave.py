@@ -19,15 +19,8 @@ SILENCE_S_MAX: Final = 20.0
 """How long the control plane may be unreachable. The machine that leaves may host its leader."""
 
 _NEW_SECRETS: Final = (
-    "The removed machine still has the SQL password and the API's access key. If you do not trust it,"
-    " rotate both; this needs downtime.\n"
-    "On a remaining machine, in the parent of its data directory:\n"
-    "  sixfold down --all\n"
-    "  openssl rand -hex 16 > .sixfold/password\n"
-    "  rm .sixfold/api/credentials\n"
-    "  sixfold up --detach\n"
-    "Then copy both files to every other machine, and run `sixfold up --detach` there. See"
-    " docs/operate/security.md."
+    "Its disk still has the SQL password and the API's access key: if you do not trust it,"
+    " run `sixfold security rotate-ca` and `sixfold security rotate-passwords`."
 )
 
 

@@ -65,7 +65,7 @@ def region_notes(regions: GlobalStatus) -> list[Text]:
         notes.append(Text(f"{regions.own} cannot replicate: {regions.trouble}. {way_out}", style="red"))
     if any(each.holds_commits for each in regions.members):
         why = f"no secondary region is within {regions.max_lag_s:g} s of {regions.primary}"
-        line = f"Commits are blocked: {why}. Unblock them with `sixfold regions{option} --max-lag off`."
+        line = f"Commits are blocked: {why}. Unblock them with `sixfold regions set{option} --max-lag off`."
         notes.append(Text(line, style="red"))
     for name in regions.lost:
         how = f"open it with `sixfold restore {name} NEW`, or free its space with `sixfold snapshots delete {name}`"

@@ -136,7 +136,8 @@ def certificate_findings(tls_dir: Path, now_s: float) -> _Results:
     end_s = certificate.not_valid_after_utc.timestamp()
     end = format_time(end_s)
     if end_s <= now_s:
-        yield "error", f"It expired at {end}. If the clock is right, remove this machine and join it again."
+        fix = "If the clock is right, issue a new one: see `sixfold security certificate --help`."
+        yield "error", f"It expired at {end}. {fix}"
     elif end_s - now_s < _EXPIRES_SOON_S:
         yield "warning", f"It expires at {end}. Run this machine with the others, and it renews it."
     else:

@@ -89,7 +89,7 @@ def test_all_machines_stop_and_start_with_new_credentials_and_one_leaves() -> No
 
         assert "last machine of az3" in c.run("leave").stderr
         left = c.must("leave", "--stand-ins")
-        assert "Removed m3" in left and "rm .sixfold/api/credentials" in left
+        assert "Removed m3" in left and "sixfold security rotate-passwords" in left
         assert not c.pids() and "was removed" in c.run("up").stderr
         with connect([c, b], "new") as session:
             assert session.execute("SELECT word FROM t").fetchall() == [("kept",)]
