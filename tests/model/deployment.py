@@ -22,7 +22,8 @@ from tests.model.plan import Interrupt
 T = TypeVar("T")
 
 DEADLINE_S: Final = 120.0
-_COMMAND_S: Final = 240.0
+_COMMAND_S: Final = 900.0
+"""A command that takes longer hangs. On an overloaded machine, an upgrade of MySQL can take five minutes."""
 
 
 class NotYet(Exception):
