@@ -8,9 +8,17 @@ import pytest
 from hypothesis import HealthCheck, settings
 from xdist.scheduler import LoadFileScheduling
 
+pytest_plugins = ["tests.harness.shared_deployment"]
+
 _CLIENTS: Final = "tests/clients/"
 _AWS: Final = "tests/aws/"
-_SLOW_FIRST: Final = ("tests/testing/", "tests/cluster/", _CLIENTS, "tests/simulation/")
+_SLOW_FIRST: Final = ("tests/testing/", "tests/cluster/", "tests/simulation/")
+_WITH_FAULTS: Final = "clones corruption durability fencing file_sizes losing_nodes readers recovery_time"
+_TOGETHER: Final = (
+    (_CLIENTS, "tests/exact/test_postgres", "tests/cluster/test_commands", "tests/cluster/test_scripts"),
+    tuple(f"tests/cluster/test_{name}.py" for name in _WITH_FAULTS.split()),
+)
+"""One process runs the files of each group, so that their shared deployment starts only once."""
 
 # As in a service. Otherwise gRPC starts its threads again in each fork, and may crash it.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
@@ -24,7 +32,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Start slow folders first, and large files within them. Then short files fill the end, and no process idles."""
 
     def place(item: pytest.Item) -> tuple[list[bool], int]:
-        return [not item.nodeid.startswith(folder) for folder in _SLOW_FIRST], -item.path.stat().st_size
+        is_later = [not item.nodeid.startswith(each) for each in (*_TOGETHER, *_SLOW_FIRST)]
+        return is_later, -item.path.stat().st_size
 
     items.sort(key=place)
 
@@ -33,14 +42,15 @@ def pytest_collection_finish() -> None:
     gc.freeze()  # otherwise each full garbage collection walks through all modules and tests
 
 
-class _ClientsTogether(LoadFileScheduling):
-    """One process runs all tests of clients, so their shared cluster starts only once. So it is with tests/aws."""
+class _GroupScheduling(LoadFileScheduling):
+    """Gives a process whole files, or whole groups of files that share a deployment."""
 
     def _split_scope(self, nodeid: str) -> str:
         if nodeid.startswith(_AWS) and "terraform" not in nodeid.partition("::")[0]:
             return _AWS
-        return _CLIENTS if nodeid.startswith(_CLIENTS) else super()._split_scope(nodeid)
+        group = next((each for each in _TOGETHER if nodeid.startswith(each)), None)
+        return group[0] if group else super()._split_scope(nodeid)
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> LoadFileScheduling | None:
-    return _ClientsTogether(config, log) if config.getoption("dist") == "loadfile" else None
+    return _GroupScheduling(config, log) if config.getoption("dist") == "loadfile" else None

@@ -13,20 +13,15 @@ import pytest
 from tests.clients.mysql_database import MySqlDatabase
 from tests.harness.postgres_database import Database
 from tests.harness.real_cluster import Cluster
+from tests.harness.shared_deployment import reset
 
 _GATEWAY = ("--gateway",) if os.environ.get("SIXFOLD_TEST_GATEWAY") else ()
 
 
-@pytest.fixture(scope="session")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Database]:
+@pytest.fixture(scope="module")
+def server(shared_deployment: Cluster) -> Database:
     """The database `main` as a user gets it from `sixfold up`."""
-    cluster = Cluster(tmp_path_factory.mktemp("clients"))
-    cluster.configure()
-    try:
-        cluster.up(*_GATEWAY)
-        yield Database("127.0.0.1", cluster.port)
-    finally:
-        cluster.down()
+    return Database("127.0.0.1", reset(shared_deployment).port)
 
 
 @pytest.fixture

@@ -19,20 +19,9 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """For a file whose tests change more than `reused` restores."""
     with running(tmp_path_factory.mktemp("shared")) as made:
         yield made
-
-
-@pytest.fixture
-def reused(shared_cluster: Cluster) -> Cluster:
-    """The file's shared cluster, with all processes running and without a table `t`."""
-    for process in shared_cluster.status()["processes"]:
-        if process["state"] == "killed":
-            shared_cluster.start(process["id"])
-    shared_cluster.until(shared_cluster.answers)
-    with shared_cluster.connect() as connection:
-        connection.execute("DROP TABLE IF EXISTS t")
-    return shared_cluster
 
 
 @pytest.fixture(scope="session")

@@ -21,14 +21,6 @@ from volume.errors import InvalidRequest
 
 @pytest.fixture
 def cluster(reused: Cluster) -> Cluster:
-    """The shared cluster, without clones and with db1 as its only instance."""
-    if reused.status()["writer"] != "db1":
-        reused.must("failover", "--to", "db1")
-    for each in reused.spec().instances:
-        if each.cluster != "main":
-            reused.must("delete", each.cluster)
-        elif each.id != "db1":
-            reused.must("remove-reader", each.id)
     return reused
 
 
@@ -115,7 +107,7 @@ def _reads(dsn: str, expected: list[int]) -> bool:
 
 def test_a_snapshot_and_a_point_in_time_query_return_old_rows(cluster: Cluster) -> None:
     _change(cluster.dsn, "CREATE TABLE t AS SELECT 1 AS id")
-    cluster.must("snapshot", "monday")
+    cluster.must("snapshot", "sunday")
     before = _now()
     _change(cluster.dsn, "UPDATE t SET id = 2")
 
@@ -123,11 +115,11 @@ def test_a_snapshot_and_a_point_in_time_query_return_old_rows(cluster: Cluster) 
     refused = cluster.run("sql", "--at", before, "DELETE FROM t")
     assert refused.returncode == 1
     assert "read-only" in refused.stderr
-    cluster.must("restore", "monday", "again")
+    cluster.must("restore", "sunday", "again")
     assert "retains 2 hours" in cluster.must("window", "2 hours")
     assert _ids(_dsn(cluster, "again")) == [1]
     assert _ids(cluster.dsn) == [2]
-    assert "name=monday" in cluster.must("audit", "--json")
+    assert "name=sunday" in cluster.must("audit", "--json")
 
 
 @pytest.mark.long

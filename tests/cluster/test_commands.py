@@ -10,14 +10,15 @@ import pytest
 
 from sixfold.testing.commands import SIXFOLD
 from tests.harness.real_cluster import Cluster
+from tests.harness.shared_deployment import reset
 
 
 @pytest.fixture(scope="module")
-def cluster(shared_cluster: Cluster) -> Cluster:
+def cluster(shared_deployment: Cluster) -> Cluster:
     """The shared deployment, with the clone `orders` and the snapshot `monday`."""
-    shared_cluster.must("clone", "orders")
-    shared_cluster.must("snapshots", "create", "monday")
-    return shared_cluster
+    reset(shared_deployment).must("clone", "orders")
+    shared_deployment.must("snapshots", "create", "monday")
+    return shared_deployment
 
 
 def _json(cluster: Cluster, *words: str) -> Any:

@@ -9,8 +9,8 @@ _ROW_BYTES = 1_000
 """Enough for the first layer, which is written at 16 MiB."""
 
 
-def test_a_corrupt_layer_is_refetched_from_a_peer(cluster: Cluster) -> None:
-    rng = random.Random(1)
+def test_a_corrupt_layer_is_refetched_from_a_peer(reused: Cluster) -> None:
+    cluster, rng = reused, random.Random(1)
     folder = cluster.folder.data_dir("s1") / "segments"
     with cluster.connect() as connection:
         connection.execute("CREATE TABLE t (id bigint PRIMARY KEY, v text)")

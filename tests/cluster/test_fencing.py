@@ -6,6 +6,11 @@ import pytest
 from tests.harness.real_cluster import Cluster
 
 
+@pytest.fixture
+def cluster(reused: Cluster) -> Cluster:
+    return reused
+
+
 def test_a_frozen_writer_serves_no_stale_read_and_commits_nothing(cluster: Cluster) -> None:
     assert cluster.run("add-reader", "--az", "az2").returncode == 0
     with cluster.connect() as setup:

@@ -10,7 +10,8 @@ from tests.harness.waiting import wait_until
 
 
 @needs_fast_path
-def test_a_query_on_buffered_rows_does_not_ask_the_instance_for_sizes(cluster: Cluster) -> None:
+def test_a_query_on_buffered_rows_does_not_ask_the_instance_for_sizes(reused: Cluster) -> None:
+    cluster = reused
     pids = cluster.pids()
     instance, count = pids["db1"], "SELECT count(*) FROM grown WHERE id > {}"
     with cluster.connect() as session:

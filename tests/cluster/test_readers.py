@@ -6,6 +6,11 @@ import pytest
 from tests.harness.real_cluster import Cluster
 
 
+@pytest.fixture
+def cluster(reused: Cluster) -> Cluster:
+    return reused
+
+
 def _ask(cluster: Cluster, id: str, statement: str) -> list[tuple[object, ...]]:
     host, _, port = cluster.spec().process(id).sql.partition(":")
     with psycopg.connect(
@@ -51,6 +56,7 @@ def test_a_reader_follows_takes_over_and_is_behind_the_reader_endpoint(cluster: 
 
 
 def test_an_operator_chooses_the_writer(cluster: Cluster) -> None:
+    earlier = cluster.must("events").splitlines()
     cluster.must("add-reader", "--tier", "0")
     cluster.must("add-reader")
     cluster.must("failover", "--to", "db3")
@@ -59,7 +65,7 @@ def test_an_operator_chooses_the_writer(cluster: Cluster) -> None:
     cluster.must("failover")
     assert cluster.status()["writer"] == "db2"
     reasons = cluster.must("events").splitlines()
-    assert len(reasons) == 3
+    assert len(reasons) == max(1, len(earlier)) + 2
     assert "an operator asked for it" in reasons[-1]
     cluster.must("remove-reader", "db3")
     assert {each["id"] for each in cluster.status()["instances"]} == {"db1", "db2"}

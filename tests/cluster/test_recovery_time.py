@@ -190,12 +190,12 @@ def _may_raise_priority() -> bool:
 
 
 @pytest.mark.skipif(not _may_raise_priority(), reason="this user may not raise a priority")
-def test_a_writer_has_priority_only_until_it_serves(shared_cluster: Cluster) -> None:
-    instance = shared_cluster.pids()["db1"]
-    nice, engine = partial(os.getpriority, os.PRIO_PROCESS), shared_cluster.dialect.PROCESSES["postmaster"]
+def test_a_writer_has_priority_only_until_it_serves(reused: Cluster) -> None:
+    instance = reused.pids()["db1"]
+    nice, engine = partial(os.getpriority, os.PRIO_PROCESS), reused.dialect.PROCESSES["postmaster"]
     assert nice(instance) == 0
-    shared_cluster.kill_at_once(engine(instance))
+    reused.kill_at_once(engine(instance))
     wait_until(lambda: nice(instance) < 0, interval_s=0.005)
     wait_until(lambda: nice(instance) == 0)
-    shared_cluster.until(shared_cluster.answers)
+    reused.until(reused.answers)
     assert [nice(each) for each in engine(instance)] == [0]

@@ -3,7 +3,6 @@
 import shlex
 import subprocess
 import sys
-from collections.abc import Iterator
 
 import pytest
 
@@ -27,22 +26,9 @@ CREATE ROLE sixfold;
 """
 
 
-@pytest.fixture(scope="module")
-def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    made = Cluster(tmp_path_factory.mktemp("my scripts"))
-    try:
-        made.up()
-        yield made
-    finally:
-        made.down()
-
-
 @pytest.fixture
-def cluster(shared: Cluster) -> Cluster:
-    """The shared cluster, restarted if another test has stopped it."""
-    if not shared.answers():
-        shared.up()
-    return shared
+def cluster(reused: Cluster) -> Cluster:
+    return reused
 
 
 def test_the_printed_undo_command_of_a_backtrack_works(cluster: Cluster) -> None:

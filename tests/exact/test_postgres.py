@@ -5,14 +5,14 @@ import pytest
 
 from tests.exact import postgres_scenarios as scenarios
 from tests.exact import postgres_values as values
+from tests.harness.shared_deployment import reset
 
 pytestmark = pytest.mark.timeout(900)
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    with scenarios.deployment(tmp_path_factory.mktemp("exact")) as running:
-        yield running
+def cluster(shared_deployment):
+    return reset(shared_deployment)
 
 
 def test_the_generator_has_every_built_in_type(cluster):

@@ -3,15 +3,14 @@
 import pytest
 
 from tests.exact.postgres_import_seeds import import_seed
-from tests.exact.postgres_scenarios import deployment
+from tests.harness.shared_deployment import reset
 
 pytestmark = pytest.mark.timeout(900)
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    with deployment(tmp_path_factory.mktemp("exact")) as running:
-        yield running
+def cluster(shared_deployment):
+    return reset(shared_deployment)
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(each, marks=pytest.mark.long) for each in range(1, 9))])

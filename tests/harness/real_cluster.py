@@ -18,6 +18,7 @@ from runtime.network.addresses import host_and_port
 from sixfold.cluster_status import status_of
 from sixfold.display.status import status_object
 from sixfold.local.layout import cluster_spec
+from tests.harness.command_server import CommandServer
 from tests.harness.dialects import (
     DIALECTS,
     ERRORS,
@@ -41,6 +42,9 @@ _CONNECT_S: Final = 5
 _PORTS: Final = 42
 """All that `sixfold up` takes lie in so many ports (cluster/routing/ports.py)."""
 
+_servers: Final[list[CommandServer]] = []
+"""This process's command server, once a test has needed it."""
+
 
 class Cluster:
     """A deployment in its own data directory and port range, driven through the command line."""
@@ -63,12 +67,17 @@ class Cluster:
         """For PostgreSQL's drivers."""
 
     def run(self, *arguments: str, stdin: str | None = None) -> subprocess.CompletedProcess[str]:
+        """Under pytest, a command without input is a fork of the command server."""
         command = [sys.executable, "-m", "sixfold", *arguments]
         environment = {**os.environ, "PYTHONPATH": str(_ROOT), "SIXFOLD_CONTROL": ""}
-        if installed := os.environ.get(
-            "SIXFOLD_TEST_COMMAND"
-        ):  # the command of an installed wheel (.ci/test-wheel)
+        if installed := os.environ.get("SIXFOLD_TEST_COMMAND"):  # from a wheel (.ci/test-wheel)
             command, environment["PYTHONPATH"] = [installed, *arguments], ""
+        elif environment.pop("PYTEST_CURRENT_TEST", "") and stdin is None:
+            if not _servers:
+                _servers.append(CommandServer(environment))
+            if _servers[0].environment == environment:
+                words = [os.fspath(each) for each in arguments]
+                return _servers[0].run(words, self.folder.path.parent, self._deadline_s)
         return subprocess.run(
             command,
             cwd=self.folder.path.parent,

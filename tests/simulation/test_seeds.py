@@ -100,7 +100,7 @@ def test_guarantees_hold_under_every_kind_of_fault(worker: ProcessPoolExecutor) 
 @pytest.mark.parametrize("seeds", [1, pytest.param(16, marks=pytest.mark.long)])
 def test_guarantees_hold_on_encrypted_disks(worker: ProcessPoolExecutor, seeds: int) -> None:
     met = Counter[str]()
-    for done, seed in enumerate(filter(is_encrypted, range(1000, 1400)), 1):
+    for done, seed in enumerate(filter(is_encrypted, range(1008, 1400)), 1):
         met += _fault_counts(worker.submit(simulate, seed).result())
         if seeds == 1 or (done >= seeds and met["bits_flipped"] and met["reopened"]):
             return

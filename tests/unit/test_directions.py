@@ -208,7 +208,8 @@ def _imports(file: str) -> list[tuple[int, str]]:
 
 @cache
 def _claims_purity(file: Path) -> bool:
-    return bool(re.search(r"\bPure\b", ast.get_docstring(ast.parse(file.read_text())) or ""))
+    source = file.read_text()
+    return "Pure" in source and bool(re.search(r"\bPure\b", ast.get_docstring(ast.parse(source)) or ""))
 
 
 def _is_pure(file: str) -> bool:

@@ -12,6 +12,8 @@ import pytest
 from sixfold import __version__
 from tests.harness.wheel import ROOT, build_wheel
 
+pytestmark = pytest.mark.long  # `make test-wheel` runs them, too
+
 _USER_PROGRAM = """
 import importlib, pkgutil, sys
 from google.protobuf import descriptor_pb2, descriptor_pool
@@ -74,7 +76,6 @@ def test_the_c_functions_are_built_without_a_warning_and_used(wheel: Path, tmp_p
     assert subprocess.check_output([sys.executable, "-Ec", program], cwd=tmp_path) == b"True\n"
 
 
-@pytest.mark.long
 def test_the_wheel_needs_no_compiler(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("CC", "no-such-compiler")
     with ZipFile(build_wheel(tmp_path)) as files:

@@ -7,7 +7,6 @@ After adding a name, run `python -m tests.unit.test_wire_names`, which extends t
 """
 
 import re
-import tokenize
 from collections.abc import Iterator
 from dataclasses import fields, is_dataclass
 from enum import Enum
@@ -40,6 +39,8 @@ _OTHER_MEANINGS = {
     "db_instance/mount/mounting.py: profile",  # AppArmor's
     "launcher/etcd.py: seat",  # a field of log events
 }
+_STRING_OR_COMMENT = re.compile(r"""#[^\n]*|(\"\"\"|'''|["'])(?:\\.|[^\\])*?\1""", re.DOTALL)
+"""Python's tokenizer takes ten times as long."""
 _RECORDS = {
     "backup_index": BackupIndex,
     "base_backup": BaseBackup,
@@ -102,8 +103,7 @@ def _identifiers(path: Path) -> set[str]:
         return set(
             re.findall(r"(?:message )(\w+)", path.read_text()) + re.findall(r"(\w+) = \d", path.read_text())
         )
-    with path.open() as file:
-        return {each.string for each in tokenize.generate_tokens(file.readline) if each.type == tokenize.NAME}
+    return set(re.findall(r"\w+", _STRING_OR_COMMENT.sub(" ", path.read_text())))
 
 
 def test_the_code_does_not_use_the_stored_names() -> None:

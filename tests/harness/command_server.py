@@ -1,0 +1,112 @@
+"""Runs `sixfold` commands as forks of one process that has imported them all.
+
+Imports are most of a command's CPU time. A fork is still a process of its own, with its own exit status.
+"""
+
+import gc
+import json
+import os
+import runpy
+import select
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from importlib import import_module
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import Final
+
+_NETWORK: Final = "/proc/thread-self/ns/net"
+_MESSAGE_BYTES_MAX: Final = 1 << 17
+_CLONE_NEWNET: Final = 0x40000000
+
+
+class CommandServer:
+    """The test's handle on the server. The server exits with the test's process."""
+
+    def __init__(self, environment: Mapping[str, str]) -> None:
+        self.environment = environment
+        """Modules read it while they are imported, so all commands must have the same."""
+        self._socket, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with its, TemporaryFile() as no_terminal:
+            self._process = subprocess.Popen(
+                [sys.executable, "-P", "-m", __name__, str(its.fileno())],
+                env=environment,
+                stdin=subprocess.DEVNULL,
+                stdout=no_terminal,
+                pass_fds=[its.fileno()],
+            )
+
+    def run(self, arguments: Sequence[str], cwd: Path, timeout_s: float) -> subprocess.CompletedProcess[str]:
+        """Run a command in the caller's network, without input. After the timeout, the server kills it."""
+        words = ["sixfold", *arguments]
+        reply, its = socket.socketpair()
+        with reply, TemporaryFile("w+") as output, TemporaryFile("w+") as errors:
+            with its, open(_NETWORK) as network:
+                files = [each.fileno() for each in (its, network, output, errors)]
+                socket.send_fds(self._socket, [json.dumps([os.fspath(cwd), arguments]).encode()], files)
+            if not select.select([reply], [], [], timeout_s)[0]:
+                raise subprocess.TimeoutExpired(words, timeout_s)
+            status = int(reply.recv(_MESSAGE_BYTES_MAX))
+            output.seek(0)
+            errors.seek(0)
+            return subprocess.CompletedProcess(words, status, output.read(), errors.read())
+
+
+def _import_commands() -> None:
+    for entry in import_module("sixfold.cli.tree").ENTRIES.values():
+        import_module(f"sixfold.commands.{entry.module}")
+    import_module("psycopg")
+    import_module("pymysql")
+    gc.collect()
+    gc.freeze()  # otherwise the collector would copy all shared memory
+
+
+def _report_exit(pid: int, reply: int) -> None:
+    """Send the command's exit status. Kill the command first if the test no longer waits for it."""
+    if reply in select.select([reply, os.pidfd_open(pid)], [], [])[0]:
+        os.kill(pid, signal.SIGKILL)
+    status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    with suppress(BrokenPipeError):
+        os.write(reply, str(status).encode())
+
+
+def _become_command(request: bytes, network: int, output: int, errors: int) -> None:
+    if not os.path.sameopenfile(network, own := os.open(_NETWORK, os.O_RDONLY)):
+        assert import_module("ctypes").CDLL(None).setns(network, _CLONE_NEWNET) == 0
+    os.dup2(output, 1)
+    os.dup2(errors, 2)
+    for each in (own, network, output, errors):
+        os.close(each)
+    cwd, sys.argv[1:] = json.loads(request)
+    os.chdir(cwd)
+    runpy.run_module("sixfold", run_name="__main__", alter_sys=True)
+
+
+def main() -> None:
+    control = socket.socket(fileno=int(sys.argv[1]))
+    _import_commands()
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    while True:
+        request, files, _, _ = socket.recv_fds(control, _MESSAGE_BYTES_MAX, 4)
+        if not request:
+            return
+        if os.fork() == 0:
+            break
+        for each in files:
+            os.close(each)
+    control.close()
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    reply, *others = files
+    if pid := os.fork():
+        _report_exit(pid, reply)
+        os._exit(0)
+    os.close(reply)
+    _become_command(request, *others)
+
+
+if __name__ == "__main__":
+    main()

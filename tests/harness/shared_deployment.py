@@ -1,0 +1,72 @@
+"""The PostgreSQL deployment that test files share, because a start costs more than most tests.
+
+A test may change or kill anything that `reset` restores.
+"""
+
+import os
+from collections.abc import Iterator
+
+import pytest
+from psycopg import sql
+
+from sixfold.connections.control_client import ControlClient
+from tests.harness.real_cluster import Cluster
+from volume.ids import MAIN_VOLUME
+
+_OPTIONS = ("--gateway",) if os.environ.get("SIXFOLD_TEST_GATEWAY") else ()
+
+
+@pytest.fixture(scope="session")
+def shared_deployment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """Pass it through `reset` before use. The space in its path tests the quoting of printed commands."""
+    made = Cluster(tmp_path_factory.mktemp("shared deployment"))
+    try:
+        made.up(*_OPTIONS)
+        yield made
+    finally:
+        made.down()
+
+
+@pytest.fixture
+def reused(shared_deployment: Cluster) -> Cluster:
+    return reset(shared_deployment)
+
+
+def reset(cluster: Cluster) -> Cluster:
+    """Run all processes, and leave only the empty cluster `main`, with db1 as its only instance."""
+    _start_processes(cluster)
+    with ControlClient(cluster.spec().control.address) as control:
+        copies = [each.name for each in control.describe() if each.name != MAIN_VOLUME]
+    for name in copies:
+        if "protect" in cluster.run("delete", name).stderr:
+            cluster.must("clusters", "set", name, "--no-deletion-protection")
+            cluster.must("delete", name)
+    if cluster.status()["writer"] != "db1":
+        cluster.until(lambda: all(each["state"] == "ok" for each in cluster.status()["instances"]))
+        cluster.must("failover", "--to", "db1")
+    for reader in cluster.instances_of().keys() - {"db1"}:
+        cluster.must("remove-reader", reader)
+    _empty_database(cluster)
+    return cluster
+
+
+def _start_processes(cluster: Cluster) -> None:
+    if "control" not in cluster.pids():
+        cluster.up()
+    for process in cluster.status()["processes"]:
+        if process["state"] == "killed":
+            cluster.start(process["id"])
+    cluster.until(cluster.answers)
+
+
+def _empty_database(cluster: Cluster) -> None:
+    with cluster.connect() as session:
+        session.execute(
+            "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE NOT active"
+        )
+        session.execute("ALTER SYSTEM RESET ALL")
+        session.execute("SELECT pg_reload_conf()")
+        for (name,) in session.execute(
+            "SELECT tablename FROM pg_tables WHERE schemaname = 'public'"
+        ).fetchall():
+            session.execute(sql.SQL("DROP TABLE {} CASCADE").format(sql.Identifier(name)))
