@@ -17,6 +17,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial, wraps
 from itertools import count
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -112,11 +113,14 @@ class Cloner(threading.Thread):
         super().__init__(daemon=True)
         self._cluster = cluster
         self._ledger = ledger
-        self.has_clone = False
+        self._had_clone_s = -inf
         self._checked = self.interrupted = 0
         self._violations: list[str] = []
         self._stopping = threading.Event()
         self.start()
+
+    def had_clone_within(self, seconds: float) -> bool:
+        return self._had_clone_s >= time.monotonic() - seconds
 
     def end(self) -> Finding:
         if not self.is_alive() or not self._checked:
@@ -130,7 +134,7 @@ class Cloner(threading.Thread):
         for number in count(1):
             if self._stopping.wait(_CLONE_INTERVAL_S):
                 return
-            name, self.has_clone = f"clone{number}", True
+            name, self._had_clone_s = f"clone{number}", inf
             try:
                 self._check(name)
                 self._checked += 1
@@ -139,7 +143,7 @@ class Cloner(threading.Thread):
                 print(f"{name} was interrupted: {' '.join(str(error).split())[-300:]}", flush=True)
             if not becomes_true(partial(self._is_deleted, name), _DELETED_S_MAX, 2.0):
                 self._violations.append(f"{name} cannot be deleted")
-            self.has_clone = False
+            self._had_clone_s = time.monotonic()
 
     def _check(self, name: str) -> None:
         cluster, newest = self._cluster, sorted(self._ledger.known())[-_NEWEST_ROWS:]
@@ -217,8 +221,8 @@ def _soak(cluster: SoakCluster, options: argparse.Namespace, output: Path) -> Ru
     transfers.limit_to_half()
 
     cloner, injector = Cloner(cluster, ledger), FaultInjector(cluster, gate, ledger, rng)
-    # A clone's own processes and files would look like growth.
-    sampler = usage.Sampler(cluster.hosts, output / "usage.csv", transfers.recent, lambda: cloner.has_clone)
+    # A clone's own processes and files would look like growth, and its recovery has priority over the load.
+    sampler = usage.Sampler(cluster.hosts, output / "usage.csv", transfers.recent, cloner.had_clone_within)
     begin = time.monotonic()
     if options.no_faults:
         findings = [_run_without_faults(cluster, transfers, cloner, options.minutes)]

@@ -24,6 +24,8 @@ from volume.errors import VolumeBusy
 
 MEMORY, DESCRIPTORS, METADATA, DISK = "memory, MB", "file descriptors", "metadata, kB", "disk, MB"
 LATENCY: Final = "latency, ms"
+CPU, REFERENCE = "CPU, % of a core", "CPU of a fixed computation, ms"
+"""These are only plotted. They show whether latency follows a program's work, or the speed of the machine."""
 Series = dict[tuple[str, str, str], list[tuple[float, float]]]
 """Minutes and values, by measure, host and part."""
 
@@ -31,6 +33,7 @@ _INTERVAL_S: Final = 15.0
 _GROWTH_MAX: Final = 0.25
 _NOISE: Final = {MEMORY: 20, DESCRIPTORS: 10, METADATA: 5, DISK: 100, LATENCY: 10}
 """Growth that is no leak."""
+_PLOTTED: Final = (*_NOISE, CPU, REFERENCE)
 _CAPPED: Final = {"event": "events", "audit": "audit log"}
 """By key prefix, the metadata that grows to a fixed number of entries. A run may end before that is reached."""
 _PLOTTED_PARTS_MAX: Final = 7
@@ -42,14 +45,19 @@ class Sampler(threading.Thread):
     """A thread that appends the hosts' resource use and the clients' latency to a CSV file until `end`."""
 
     def __init__(
-        self, hosts: Sequence[Host], path: Path, recent: Callable[[float], Figures], skips: Callable[[], bool]
+        self,
+        hosts: Sequence[Host],
+        path: Path,
+        recent: Callable[[float], Figures],
+        skips: Callable[[float], bool],
     ) -> None:
-        """`recent` returns the clients' figures for the last seconds. No sample is taken while `skips` is true."""
+        """Both functions look at the last seconds: `recent` returns the clients' figures, and `skips` omits a sample."""
         super().__init__(daemon=True)
         self._hosts = hosts
         self._path = path
         self._recent = recent
         self._skips = skips
+        self._cpu = _CpuMeter(hosts)
         self._stopping = threading.Event()
         self.start()
 
@@ -61,20 +69,51 @@ class Sampler(threading.Thread):
         begin = time.monotonic()
         with self._path.open("w", buffering=1) as file:
             while not self._stopping.wait(_INTERVAL_S):
-                if not self._skips():
+                cpu = self._cpu.since_last_call()
+                if not self._skips(_INTERVAL_S):
                     minutes = round((time.monotonic() - begin) / 60, 2)
-                    csv.writer(file).writerows(
-                        (minutes, *key, round(value, 2)) for *key, value in self._sample()
-                    )
+                    rows = (*self._sample(), *((CPU, *key, value) for key, value in cpu.items()))
+                    csv.writer(file).writerows((minutes, *key, round(value, 2)) for *key, value in rows)
 
     def _sample(self) -> Iterable[tuple[str, str, str, float]]:
         # Latency is listed under the first host, whose gateway the clients try first.
         if (clients := self._recent(_INTERVAL_S)).ok:
             yield LATENCY, self._hosts[0].name, "p50", 1000 * clients.p50_s
             yield LATENCY, self._hosts[0].name, "p99", 1000 * clients.p99_s
+        yield REFERENCE, self._hosts[0].name, "median", statistics.median(_reference_ms() for _ in range(9))
         for host in self._hosts:
             for (measure, part), value in (_processes(host) + _files(host) + _metadata(host)).items():
                 yield measure, host.name, part, value
+
+
+class _CpuMeter:
+    """Measures the CPU time of each program on each host. The test's own is listed under the first host."""
+
+    def __init__(self, hosts: Sequence[Host]) -> None:
+        self._hosts = hosts
+        self._ticks: dict[int, int] = {}
+        self._at_s = 0.0
+        self.since_last_call()
+
+    def since_last_call(self) -> Counter:
+        before, self._ticks, found = self._ticks, {}, Counter()
+        began_s, self._at_s = self._at_s, time.monotonic()
+        ticks_per_percent = (self._at_s - began_s) * os.sysconf("SC_CLK_TCK") / 100
+        own = self._hosts[0].name, os.getpid()
+        for host, pid in (own, *((each.name, pid) for each in self._hosts for pid in each.pids())):
+            with suppress(OSError):  # the process has ended
+                process = Path(f"/proc/{pid}")
+                self._ticks[pid] = sum(
+                    map(int, (process / "stat").read_text().rpartition(")")[2].split()[11:13])
+                )
+                found[host, _program(process)] += (self._ticks[pid] - before.get(pid, 0)) / ticks_per_percent
+        return found
+
+
+def _reference_ms() -> float:
+    began_s = time.thread_time()
+    sorted(map(str, range(10_000)))
+    return 1000 * (time.thread_time() - began_s)
 
 
 def _processes(host: Host) -> Counter:
@@ -158,7 +197,7 @@ def growing(series: Series) -> list[str]:
         sums[measure, part].update(dict(points))
     found, checked = [], set()
     for (measure, host, part), points in sorted(series.items()):
-        if part not in _CAPPED.values() and (medians := _medians(points, end)):
+        if measure in _NOISE and part not in _CAPPED.values() and (medians := _medians(points, end)):
             checked.add(measure)
             before, after = medians
             sum_before, sum_after = _medians(list(sums[measure, part].items()), end)
@@ -182,9 +221,9 @@ def plot(series: Series, path: Path) -> None:
     pyplot: Any = import_module("matplotlib.pyplot")
     hosts = sorted({host for _, host, _ in series})
     figure, rows = pyplot.subplots(
-        len(_NOISE), len(hosts), sharex=True, sharey="row", figsize=(14, 12), layout="constrained"
+        len(_PLOTTED), len(hosts), sharex=True, sharey="row", figsize=(14, 16), layout="constrained"
     )
-    for measure, row in zip(_NOISE, rows, strict=True):
+    for measure, row in zip(_PLOTTED, rows, strict=True):
         peaks = Counter()
         for (each, _, part), points in series.items():
             if each == measure and len(points) > _PLOTTED_SAMPLES_MIN:
