@@ -16,6 +16,12 @@ from tests.harness.real_cluster import Cluster
 from tests.harness.shared_deployment import reset
 
 _GATEWAY = ("--gateway",) if os.environ.get("SIXFOLD_TEST_GATEWAY") else ()
+_MYSQL_SETTINGS = (
+    "max-connections=77",
+    "innodb-buffer-pool-size=64M",
+    "plugin_load_add=auth_socket.so",
+    "federated=ON",
+)
 
 
 @pytest.fixture(scope="module")
@@ -35,7 +41,14 @@ def database(server: Database) -> Iterator[Database]:
 def mysql_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MySqlDatabase]:
     cluster = Cluster(tmp_path_factory.mktemp("mysql-clients"), engine="mysql")
     try:
-        options = ("--engine", "MySQL", "--readers", "1", "--set", "max-connections=77", *_GATEWAY)
+        options = (
+            "--engine",
+            "MySQL",
+            "--readers",
+            "1",
+            *(f"--set={each}" for each in _MYSQL_SETTINGS),
+            *_GATEWAY,
+        )
         yield MySqlDatabase(
             cluster,
             cluster.must(
@@ -48,6 +61,13 @@ def mysql_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MySqlData
 
 @pytest.fixture
 def mysql(mysql_server: MySqlDatabase) -> Iterator[MySqlDatabase]:
+    """The shared cluster, once its writer and its reader serve."""
+    cluster = mysql_server.cluster
+
+    def roles() -> set[str]:
+        return {each.get("role") for each in cluster.status()["instances"] if each["state"] == "ok"}
+
+    cluster.until(lambda: roles() == {"writer", "reader"})
     [(_, create)] = mysql_server.ask("SHOW CREATE DATABASE main")  # the next test gets the same character set
     yield mysql_server
     with pymysql.connect(**mysql_server.where) as session:

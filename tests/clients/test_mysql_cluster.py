@@ -4,7 +4,6 @@ import json
 import os
 import signal
 import subprocess
-from contextlib import contextmanager
 from datetime import UTC, datetime
 
 import pymysql
@@ -20,40 +19,9 @@ pytestmark = pytest.mark.timeout(300)
 _DENIED = (1044, 1045, 1142, 1227, 1410, 3630, 3879)
 
 
-@contextmanager
-def _running(folder):
-    made = Cluster(folder, engine=EngineName.MYSQL)
-    try:
-        made.up(
-            "--readers",
-            "1",
-            "--set",
-            "innodb-buffer-pool-size=64M",
-            "--set",
-            "plugin_load_add=auth_socket.so",
-            "--set",
-            "federated=ON",
-        )
-        yield made
-    finally:
-        made.down()
-
-
-@pytest.fixture(scope="module")
-def shared(tmp_path_factory):
-    with _running(tmp_path_factory.mktemp("mysql")) as made:
-        yield made
-
-
 @pytest.fixture
-def mysql(shared):
-    """The shared cluster, once its writer and its reader serve."""
-
-    def roles():
-        return {each.get("role") for each in shared.status()["instances"] if each["state"] == "ok"}
-
-    shared.until(lambda: roles() == {"writer", "reader"})
-    return shared
+def mysql(mysql):
+    return mysql.cluster
 
 
 def _ask(connect, statement):
@@ -284,7 +252,9 @@ def test_clients_of_a_writer_that_is_cut_off_lose_their_connections(mysql) -> No
 
 @pytest.mark.long
 def test_a_cluster_starts_without_its_default_user_and_database(tmp_path) -> None:
-    with _running(tmp_path) as mysql:
+    mysql = Cluster(tmp_path, engine=EngineName.MYSQL)
+    try:
+        mysql.up("--readers", "1")
         mysql.must(
             "sql", "CREATE DATABASE shop; DROP DATABASE main; RENAME USER CURRENT_USER TO boss@'127.0.0.0/8'"
         )
@@ -292,3 +262,5 @@ def test_a_cluster_starts_without_its_default_user_and_database(tmp_path) -> Non
         mysql.up()
         found = mysql.must("sql", "SELECT current_user(), database()")
         assert "boss@" in found and "shop" in found
+    finally:
+        mysql.down()
