@@ -40,7 +40,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 def pytest_collection_finish() -> None:
     gc.freeze()  # otherwise each full garbage collection walks through all modules and tests
-    gc.set_threshold(20_000)
 
 
 class _GroupScheduling(LoadFileScheduling):
