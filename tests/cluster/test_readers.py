@@ -65,7 +65,7 @@ def test_an_operator_chooses_the_writer(cluster: Cluster) -> None:
     cluster.must("failover")
     assert cluster.status()["writer"] == "db2"
     reasons = cluster.must("events").splitlines()
-    assert len(reasons) == max(1, len(earlier)) + 2
+    assert len(reasons) == len(earlier) + 2
     assert "an operator asked for it" in reasons[-1]
     cluster.must("remove-reader", "db3")
     assert {each["id"] for each in cluster.status()["instances"]} == {"db1", "db2"}
