@@ -69,20 +69,20 @@ class UsageMeter:
         )
         self.metering = Metering((await self._metadata.state()).meter)
         try:
-            await run_loop(self._step, STEP_S)
+            await run_loop(self.step, STEP_S)
         finally:
             with suppress(VolumeError):
-                await self.update()
+                await self._update()
             await self._save()
 
-    async def _step(self) -> None:
-        await self.update()
+    async def step(self) -> None:
+        """Bring the usage up to date, and save it if a new leader could not recover it."""
+        await self._update()
         self.ready.set()
         if self._is_due((await self._metadata.state()).meter):
             await self._save()
 
-    async def update(self) -> None:
-        """Bring the usage up to date."""
+    async def _update(self) -> None:
         state, metering = await self._metadata.state(), self.metering
         seen = {
             id: each for id, each in self._node_poller.instance_reports().items() if each.ago_s < RESTART_S

@@ -19,7 +19,7 @@ class MeterHandlers:
 
     async def get_usage(self, request: pb.GetUsageRequest) -> pb.GetUsageReply:
         await self._meter.ready.wait()
-        await self._meter.update()
+        await self._meter.step()
         metering = self._meter.metering
         present = month_of(metering.at_s)
         reply = pb.GetUsageReply(
