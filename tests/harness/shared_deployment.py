@@ -38,7 +38,8 @@ def reset(cluster: Cluster) -> Cluster:
     with ControlClient(cluster.spec().control.address) as control:
         copies = [each.name for each in control.describe() if each.name != MAIN_VOLUME]
     for name in copies:
-        if "protect" in cluster.run("delete", name).stderr:
+        if (done := cluster.run("delete", name)).returncode:
+            assert "protect" in done.stderr, done.stderr
             cluster.must("clusters", "set", name, "--no-deletion-protection")
             cluster.must("delete", name)
     if cluster.status()["writer"] != "db1":
