@@ -25,6 +25,9 @@ _NOT_OUR_PROCESS: Final = (FileNotFoundError, ProcessLookupError, PermissionErro
 """Any other error, such as too many open files, is raised. It must not pass for proof that a writer has exited."""
 
 PROC: Final = Path("/proc")
+_READ_BYTES_MAX: Final = 64 * 1024
+"""`--id` and `--dir` come first on a command line, so a longer one may be cut."""
+
 STDERR_BYTES_MAX: Final = 1024 * 1024
 """A longer stderr file is emptied at the next start. It contains tracebacks; events go to the log."""
 
@@ -74,7 +77,7 @@ def search_all(folder: DataDirectory, ids: Iterable[str]) -> dict[str, LiveProce
     """
     found = {id: find(folder, id) for id in ids}
     missing = {id: _id_words(id) for id, alive in found.items() if alive is None}
-    for pid in [int(entry.name) for entry in PROC.glob("[0-9]*")] if missing else ():
+    for pid in [int(name) for name in os.listdir(PROC) if name.isdigit()] if missing else ():
         words = _command_line(pid)
         for id in [id for id, pair in missing.items() if pair in words]:
             if (alive := inspect(folder, id, pid)) is not None:
@@ -120,17 +123,23 @@ def has_exited(pid: int) -> bool:
 
 def _state(pid: int) -> str:
     """The system's letter for the state of a process; X if it is gone."""
+    # The state follows the program's name, which is in parentheses and may contain anything.
+    return _read(pid, "stat").rpartition(b") ")[2][:1].decode() or "X"
+
+
+def _read(pid: int, name: str) -> bytes:
+    """Return a file of a process in /proc, or nothing if the process is gone.
+
+    A search reads one for every process of the machine, and `Path.read_bytes` would make nine system calls.
+    """
     try:
-        # This runs for every process each second, and `Path.read_bytes` would make nine system calls.
-        file = os.open(f"{PROC}/{pid}/stat", os.O_RDONLY)
+        file = os.open(f"{PROC}/{pid}/{name}", os.O_RDONLY)
         try:
-            line = os.read(file, 4096)
+            return os.read(file, _READ_BYTES_MAX)
         finally:
             os.close(file)
-        # The state follows the program's name, which is in parentheses and may contain anything.
-        return chr(line.rpartition(b") ")[2][0])
-    except (*_NOT_OUR_PROCESS, IndexError):
-        return "X"
+    except _NOT_OUR_PROCESS:
+        return b""
 
 
 def _marks(folder: DataDirectory, id: str) -> set[tuple[bytes, bytes]]:
@@ -144,10 +153,7 @@ def _id_words(id: str) -> tuple[bytes, bytes]:
 
 def _command_line(pid: int) -> set[tuple[bytes, bytes]]:
     """All pairs of adjacent arguments in a process's command line."""
-    try:
-        return set(pairwise((PROC / str(pid) / "cmdline").read_bytes().split(b"\0")))
-    except _NOT_OUR_PROCESS:
-        return set()
+    return set(pairwise(_read(pid, "cmdline").rstrip(b"\0").split(b"\0")))
 
 
 def write_pid(folder: DataDirectory, id: str, pid: int) -> None:
