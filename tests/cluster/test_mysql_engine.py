@@ -1,6 +1,5 @@
 """MySQL on a plain folder: settings, and clients from beyond loopback."""
 
-import asyncio
 import ssl
 from dataclasses import replace
 
@@ -56,8 +55,7 @@ async def test_beyond_loopback_a_password_and_tls_are_needed(tmp_path) -> None:
             await engine.ready()
 
             async def log_in(**options) -> None:
-                pymysql.connect(host=OTHER_ADDRESS, port=host.port, user="sixfold", **options).close()
-                await asyncio.sleep(0)  # the lease is renewed
+                (await host.connect_to_mysql(OTHER_ADDRESS, **options)).close()
 
             await log_in(password=password, ssl=tls)
             for wrong in (

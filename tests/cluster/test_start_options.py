@@ -4,7 +4,6 @@ import os
 import re
 from pathlib import Path
 
-import pymysql
 import pytest
 
 from cluster.engine import EngineName
@@ -149,5 +148,5 @@ async def test_a_volume_of_an_earlier_release_learns_its_lower_case_table_names(
         with pytest.raises(EngineKilled, match="lower_case_table_names=1"):  # a writer then starts again
             await start()
         await start()
-        with pymysql.connect(host="127.0.0.1", port=host.port, user="sixfold") as connection:
+        with await host.connect_to_mysql() as connection:
             assert connection.cursor().execute("SELECT 1 FROM DUAL WHERE @@lower_case_table_names = 1") == 1

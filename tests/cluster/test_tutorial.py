@@ -17,9 +17,8 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
 def _run(script: str, cwd: Path) -> str:
     """Run a script in one shell, up to its first failure, and stop what it has left running. Returns its output."""
-    environment = {
-        name: value for name, value in os.environ.items() if not name.startswith(("SIXFOLD_", "PG"))
-    }
+    settings = ("SIXFOLD_", "PG", "MAKE", "ARGS")  # the last two come from `make test-long`
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(settings)}
     environment["PATH"] = f"{Path(sys.executable).parent}:{environment['PATH']}"
     environment["PYTHONPATH"] = str(ROOT)
     transcript = cwd / "transcript"

@@ -143,6 +143,7 @@ def commands(cluster, source, seed):
         assert done.returncode == 0, done.stdout + done.stderr
         with source.root() as old, session_in(cluster, name) as new:
             expected = judge.settings(old)
+            run(old, "SET sql_mode = ''")  # MySQL 5.7 cannot read its events with PAD_CHAR_TO_FULL_LENGTH
             for event in judge.query(old, f"SHOW EVENTS FROM {DATABASE}"):
                 still_runs = "ENABLED" in event and expected["event_scheduler"] == "ON"
                 assert (event[1] in done.stderr) == still_runs, done.stderr

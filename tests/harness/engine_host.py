@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Self
 
 import psycopg
+import pymysql
 
 from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import EngineEnvironment
@@ -95,6 +96,10 @@ class EngineHost:
         return await psycopg.AsyncConnection.connect(
             host=host, port=self.port, autocommit=True, **{"user": "sixfold", "dbname": "main", **options}
         )
+
+    async def connect_to_mysql(self, host: str = "127.0.0.1", **options: object) -> pymysql.Connection:
+        """Connect in a thread, because the engine asks this event loop whether to admit the client."""
+        return await asyncio.to_thread(pymysql.connect, host=host, port=self.port, user="sixfold", **options)
 
     async def sql(self, text: str, host: str = "127.0.0.1", **options: str) -> list[tuple]:
         async with await self.connect(host, **options) as connection:

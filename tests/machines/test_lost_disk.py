@@ -41,9 +41,9 @@ def test_the_first_of_three_machines_is_replaced_at_its_address():
         assert c.status()["foreign_hosts"] == [a.address]
         assert "already contains a deployment" in a.run("join", b.address, "--az", "az1").stderr
 
-        steps = b.must(*advised(r"To replace it, run `sixfold (leave .*?)`", b.must("status")))
+        steps = b.must(*advised(r"To replace it, run `sixfold (machines remove .*?)`", b.must("status")))
         shutil.rmtree(a.folder)
-        a.must(*advised(r"sixfold (join .*?) #", steps), stdin=b.must("invite"))
+        a.must(*advised(r"sixfold (machines join .*?) #", steps), stdin=b.must("invite"))
         wait_until(lambda: is_settled(b, 3), "the copies to move", interval_s=2.0)
         wait_until(
             lambda: len(b.status()["metadata"]["members"]) == 3, "three control planes", interval_s=2.0
