@@ -40,7 +40,7 @@ def description(server: Path) -> str:
         f"{os.cpu_count()} cores ({_processor()}), {gib:.0f} GiB, {platform.system()} {platform.release()}"
     )
     engine = " ".join(run([server, "--version"]).removeprefix(f"{server.parent}/").split())
-    return f"- Measured: {datetime.now().astimezone():%Y-%m-%d}, {_revision()}\n- Machine: {machine}; {_python()}; {engine}\n"
+    return f"- Measured: {datetime.now().astimezone():%Y-%m-%d}, {revision()}\n- Machine: {machine}; {_python()}; {engine}\n"
 
 
 def _python() -> str:
@@ -53,7 +53,7 @@ def _python() -> str:
     return f"Python {platform.python_version()} ({'' if optimised else 'not '}optimised), {c} the C functions"
 
 
-def _revision() -> str:
+def revision() -> str:
     try:
         commit = run(["git", "rev-parse", "--short", "HEAD"], cwd=REPOSITORY).strip()
         # Results that another script has just written to the page do not change the code.

@@ -15,7 +15,7 @@ import pymysql
 from bench.commands import catch_interrupts, work_folder
 from bench.errors import BenchFailed
 from bench.machine import check_idle, description, used_cores
-from bench.page import PAGE, command_of, with_section
+from bench.page import PAGE, command_of, with_section, without_padding
 from bench.side import PROGRAMS
 from bench.sixfold_side import BASE_PORT
 from bench.tables import TextTable
@@ -173,5 +173,5 @@ def _texts(about: str, sections: Mapping[str, Sequence[TextTable]]) -> dict[str,
 
 def _write(texts: Mapping[str, str]) -> None:
     for name, text in texts.items():
-        PAGE.write_text(with_section(PAGE.read_text(), name, text))
+        PAGE.write_text(with_section(PAGE.read_text(), name, without_padding(text)))
         say(f"wrote the section {name!r} of {PAGE}")

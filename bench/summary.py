@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Sequence
 from statistics import mean
 from typing import Final
 
-from bench.rounds import PERCENTILES, percentile, spread
+from bench.rounds import spread
 from bench.sample import INTERVAL_S, Interval, Sample
 
 WARM_UP_S: Final = 20
@@ -55,12 +55,9 @@ _Figure = Callable[[Sample, Sample], float | None]
 """Takes a side's sample, and the peer's of the same round."""
 
 _FIGURES: Final[Sequence[tuple[str, int, _Figure]]] = (
-    ("throughput, ratio to the peer", 2, lambda it, peer: it.value / peer.value),
-    ("latency p99, ms", 1, lambda it, _: it.latencies_ms[PERCENTILES.index(99)]),
     (f"worst {INTERVAL_S} s after the first {WARM_UP_S}, ratio to the peer's mean", 2, _worst_interval),
     ("first five minutes, ratio to the peer", 2, _first_to_peer),
     ("last five minutes, ratio to the first five", 2, _last_to_first),
     ("compaction backlog in the first five minutes, deltas", 0, lambda it, _: _mean_backlog(_windows(it)[0])),
     ("compaction backlog in the last five minutes, deltas", 0, lambda it, _: _mean_backlog(_windows(it)[1])),
-    ("reader lag p95, ms", 1, lambda it, _: percentile(it.lags_ms, 95) if it.lags_ms else None),
 )

@@ -14,7 +14,7 @@ from bench.comparison import Comparison
 from bench.errors import BenchFailed
 from bench.lag import lag_ms
 from bench.machine import check_idle
-from bench.page import PAGE, command_of, with_section
+from bench.page import PAGE, as_one_run, command_of, commands_to_run, with_section
 from bench.processes import CpuMeter, ProcessClass, cpu_seconds_by_class
 from bench.rounds import percentile, spread
 from bench.run import parse_settings, sections
@@ -191,19 +191,14 @@ def _summary(ours, theirs):
     sides = []
     for rates, has_nodes in ((theirs, False), (ours, True)):
         intervals = [Interval(10 * at, tps, at * 2 if has_nodes else None) for at, tps in enumerate(rates, 1)]
-        sides.append(
-            [Sample(mean(rates), latencies_ms=(1, 2, 3), lags_ms=range(1, 101), intervals=intervals)]
-        )
+        sides.append([Sample(mean(rates), intervals=intervals)])
     comparison.summarize(sides)
     return {title: (ours, theirs) for title, ours, _before, theirs in comparison.summary.rows}
 
 
 def test_the_summary_ignores_the_first_20_s_for_the_worst_interval():
     assert _summary([10, 20, 110, 460], [100, 100, 50, 150]) == {
-        "throughput, ratio to the peer": ("1.50", "1.00"),
-        "latency p99, ms": ("3.0", "3.0"),
         "worst 10 s after the first 20, ratio to the peer's mean": ("1.10", "0.50"),
-        "reader lag p95, ms": ("95.0", "95.0"),
     }
 
 
@@ -294,7 +289,7 @@ def test_write_replaces_only_the_scripts_section(run_script):
     assert page.startswith(
         'prose\n<!-- bench: idle -->\n\n- Command: `make bench NAME=idle ARGS="--rounds 2"`\n'
     )
-    assert page.endswith("| rest |   0.5 |\n\n<!-- end -->\n<!-- bench: idle-2 -->\nother\n<!-- end -->\n")
+    assert page.endswith("| rest | 0.5 |\n\n<!-- end -->\n<!-- bench: idle-2 -->\nother\n<!-- end -->\n")
     assert "\nold\n" not in page
 
 
@@ -306,6 +301,27 @@ def test_the_page_changes_only_after_a_complete_measurement_of_this_checkout(run
     assert run_script("--write", finish=fail) == (1, PAGE_TEXT)
     assert run_script("--write", "--before", "older", finish=pytest.fail) == (1, PAGE_TEXT)
     assert run_script("--write", section="unknown", finish=pytest.fail) == (1, PAGE_TEXT)
+
+
+def _page(*sections):
+    """Each section is a command, a commit and an engine."""
+    return "<!-- bench: run -->\n- Measured: 2020-01-01, commit b\n- Machine: old\n<!-- end -->\n" + "".join(
+        f"<!-- bench: s{at} -->\n- Command: `{command}`\n- Measured: 2026-01-0{at}, commit {commit}\n"
+        f"- Machine: 2 cores; {engine}\n\n| table |\n<!-- end -->\n"
+        for at, (command, commit, engine) in enumerate(sections, 1)
+    )
+
+
+def test_a_whole_run_continues_with_the_commands_of_other_commits():
+    page = _page(("one", "a", ""), ("two", "b", ""), ("one", "a", ""), ("three", "b with changes", ""))
+    assert commands_to_run(page, "commit b") == ["one", "three"]
+
+
+def test_a_whole_run_describes_its_commit_and_machine_once():
+    page = as_one_run(_page(("one", "b", "postgres"), ("two", "b", "mysqld"), ("three", "b", "postgres")))
+    assert "run -->\n\n- Measured: 2026-01-01, commit b\n- Machine: 2 cores; postgres; mysqld\n" in page
+    assert (page.count("- Measured"), page.count("- Machine"), page.count("| table |")) == (1, 1, 3)
+    assert commands_to_run(page, "commit b") == ["one", "two", "three"]
 
 
 def test_the_recorded_command_omits_the_paths_of_one_machine():
