@@ -12,13 +12,18 @@ pytest_plugins = ["tests.harness.shared_deployment"]
 
 _CLIENTS: Final = "tests/clients/"
 _AWS: Final = "tests/aws/"
-_SLOW_FIRST: Final = ("tests/testing/", "tests/cluster/", "tests/simulation/")
+_SLOW_FIRST: Final = tuple(
+    f"tests/{name}/" for name in ("testing", "cluster", "simulation", "exact", "machines")
+)
 _WITH_FAULTS: Final = "clones corruption durability fencing file_sizes losing_nodes readers recovery_time"
 _TOGETHER: Final = (
     (_CLIENTS, "tests/exact/test_postgres", "tests/cluster/test_commands", "tests/cluster/test_scripts"),
     tuple(f"tests/cluster/test_{name}.py" for name in _WITH_FAULTS.split()),
 )
 """One process runs the files of each group, so that their shared deployment starts only once."""
+
+_LONG_S_MAX: Final = 900
+"""A long test hangs only after this time, unless it allows more. Its neighbours may take most of the CPU."""
 
 # As in a service. Otherwise gRPC starts its threads again in each fork, and may crash it.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
@@ -36,6 +41,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         return is_later, -item.path.stat().st_size
 
     items.sort(key=place)
+    for item in items:
+        if item.get_closest_marker("long"):
+            own = item.get_closest_marker("timeout")
+            item.add_marker(pytest.mark.timeout(max(own.args[0] if own else 0, _LONG_S_MAX)), append=False)
 
 
 def pytest_collection_finish() -> None:

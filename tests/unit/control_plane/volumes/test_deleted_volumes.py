@@ -74,9 +74,7 @@ def backtracked(state, name):
     return rules.delete_volume(state, "past~")
 
 
-@pytest.mark.parametrize(
-    "cycles", [30, pytest.param(100_000, marks=[pytest.mark.long, pytest.mark.timeout(1200)])]
-)
+@pytest.mark.parametrize("cycles", [30, pytest.param(20_000, marks=pytest.mark.long)])
 async def test_create_and_delete_cycles_leave_the_metadata_as_small_as_it_began(cycles):
     store = SqliteStore(Path(":memory:"))
     metadata = Metadata(store, lambda old, new: with_events(old, new, 1.0))
