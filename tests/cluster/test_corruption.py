@@ -9,6 +9,16 @@ _ROW_BYTES = 1_000
 """Enough for the first layer, which is written at 16 MiB."""
 
 
+def _finished_layers(folder):
+    """The layers that a manifest names. Others are still being written, and a restart deletes them."""
+    return [
+        layer
+        for manifest in folder.glob("*/manifest")
+        for layer in manifest.parent.glob("*.layer")
+        if layer.name.encode() in manifest.read_bytes()
+    ]
+
+
 def test_a_corrupt_layer_is_refetched_from_a_peer(reused: Cluster) -> None:
     cluster, rng = reused, random.Random(1)
     folder = cluster.folder.data_dir("s1") / "segments"
@@ -17,9 +27,9 @@ def test_a_corrupt_layer_is_refetched_from_a_peer(reused: Cluster) -> None:
         with connection.cursor().copy("COPY t FROM STDIN") as copy:
             for number in range(_ROWS):
                 copy.write(f"{number}\t{rng.randbytes(_ROW_BYTES // 2).hex()}\n")
-        cluster.until(lambda: any(folder.glob("*/*.layer")))
+        cluster.until(lambda: _finished_layers(folder))
         cluster.kill("s1")
-        for layer in folder.glob("*/*.layer"):
+        for layer in _finished_layers(folder):
             content = bytearray(layer.read_bytes())
             content[-1] ^= 1
             layer.write_bytes(content)
