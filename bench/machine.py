@@ -54,6 +54,7 @@ def _python() -> str:
 
 
 def revision() -> str:
+    """Describe the checkout's commit."""
     try:
         commit = run(["git", "rev-parse", "--short", "HEAD"], cwd=REPOSITORY).strip()
         # Results that another script has just written to the page do not change the code.
