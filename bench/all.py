@@ -15,6 +15,7 @@ from bench.machine import BUSY_CORES, revision, used_cores
 from bench.page import PAGE, as_one_run, commands_to_run
 from bench.script import say
 from bench.sixfold_side import REPOSITORY
+from runtime.loops import poll_until_blocking
 
 _SETTLE_S_MAX: Final = 60.0
 
@@ -31,9 +32,7 @@ def _run(command: str) -> bool:
 
 def _settle() -> None:
     """Wait while the kernel frees the last benchmark's files, or the next one would refuse the busy machine."""
-    deadline_s = time.monotonic() + _SETTLE_S_MAX
-    while used_cores() > BUSY_CORES / 2 and time.monotonic() < deadline_s:
-        pass
+    poll_until_blocking(lambda: used_cores() <= BUSY_CORES / 2, 0.0, _SETTLE_S_MAX)
 
 
 def main() -> int:

@@ -23,7 +23,7 @@ _TOGETHER: Final = (
 """One process runs the files of each group, so that their shared deployment starts only once."""
 
 _LONG_S_MAX: Final = 900
-"""A long test hangs only after this time, unless it allows more. Its neighbours may take most of the CPU."""
+"""The time limit of a long test, unless it sets a higher one. Its neighbours may take most of the CPU."""
 
 # As in a service. Otherwise gRPC starts its threads again in each fork, and may crash it.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
