@@ -34,7 +34,8 @@ COLUMNS: Final = (
 CLONE, PAST_CLONE, BACKTRACK = "clone of the present", "clone of a past moment", "backtrack"
 RESTART, FAILOVER = "kill -9 without a reader", "kill -9 with a reader"
 SWITCHOVER = "planned failover through the gateway"
-OPERATIONS: Final = (CLONE, PAST_CLONE, BACKTRACK, RESTART, FAILOVER, SWITCHOVER)
+OPERATIONS: Final = (CLONE, PAST_CLONE, RESTART, FAILOVER, SWITCHOVER, BACKTRACK)
+"""The backtrack is last, because it empties the local caches and would slow down the others."""
 
 LIFETIME_S: Final = 11.0
 """An instance that exits sooner after its start counts as crashing, and its restarts back off."""

@@ -248,7 +248,6 @@ def test_options_override_the_defaults_of_a_mode(words, expected):
         ("", ["sustained"]),
         ("--only .", ["sustained", "read-heavy", "small-cache"]),
         ("--secure", ["sustained-secure"]),
-        ("--seconds 1800", ["sustained-long"]),
         ("--small --only TPC-B", ["commits"]),
     ],
 )
@@ -256,6 +255,10 @@ def test_each_workload_has_its_own_section_of_the_page(words, expected):
     assert sections(parse_settings(words.split())) == expected
     for name in expected:
         with_section(PAGE.read_text(), name, "")
+
+
+def test_a_long_run_does_not_replace_the_results_of_a_short_one():
+    assert sections(parse_settings(["--seconds", "1800"])) == ["sustained-long"]
 
 
 PAGE_TEXT = "prose\n<!-- bench: idle -->\nold\n<!-- end -->\n<!-- bench: idle-2 -->\nother\n<!-- end -->\n"
