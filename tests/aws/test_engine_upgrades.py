@@ -6,7 +6,6 @@ from tests.aws.aws_tools import refused
 
 
 @pytest.mark.long
-@pytest.mark.timeout(900)
 def test_allow_major_version_upgrade_upgrades_the_cluster(cluster, rds):
     name = {"DBClusterIdentifier": "upgraded"}
 

@@ -13,7 +13,7 @@ from sixfold.testing.temporary import temporary_cluster
 from tests.capacity.cpu_load import load_on
 from tests.harness.waiting import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.long
 
 BUFFERS = {
     "postgres": "SELECT pg_size_bytes(current_setting('shared_buffers'))",

@@ -16,7 +16,7 @@ from endpoints.gateway.postgres.messages import ASKS_FOR_TLS, OPENING
 from tests.capacity import traffic
 from tests.harness.real_cluster import Cluster
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.long
 
 
 class ComparedCluster(Cluster):

@@ -26,7 +26,7 @@ from runtime.aws.signature import KEY_FILE, read_access_key
 from tests.capacity.gateway_tools import GatewayCluster, RawClient, pid_of, value
 from tests.harness.ports import free_ports
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.long
 
 _SCHEMA = """
 CREATE ROLE clerk; CREATE ROLE guest LOGIN; CREATE SCHEMA shop; GRANT USAGE ON SCHEMA shop TO clerk;

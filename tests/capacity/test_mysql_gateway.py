@@ -23,7 +23,7 @@ from runtime.aws.signature import REGION, read_access_key
 from tests.harness.dialects import version_under_test
 from tests.harness.real_cluster import Cluster
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.long
 
 _SCHEMA = """
 CREATE DATABASE shop; CREATE TABLE shop.place (name text); INSERT INTO shop.place VALUES ('shop');

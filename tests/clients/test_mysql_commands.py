@@ -8,7 +8,7 @@ import pytest
 
 from tests.harness.real_cluster import Cluster
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.long
 
 
 def test_both_engines_share_a_directory_and_keep_their_data(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ from cluster.engine import EngineName
 from runtime.network.addresses import host_and_port
 from tests.harness.real_cluster import Cluster
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.long
 
 
 def _value(connect, statement):

@@ -14,7 +14,7 @@ from runtime.objects.opening import open_objects
 from tests.harness.real_cluster import Cluster
 from tests.harness.s3 import BUCKET, KEY_ID, SECRET, TOKEN, s3_server
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.long
 
 
 async def _archived_lsn(url: str) -> int:

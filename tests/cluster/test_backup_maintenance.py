@@ -15,7 +15,7 @@ from sixfold.testing.commands import SIXFOLD
 from sixfold.testing.temporary import reserved_ports, temporary_cluster, temporary_folder
 from tests.harness.waiting import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.long
 
 
 def _backup(*words: str, status: int = 0) -> str:

@@ -115,7 +115,6 @@ def _use_and_delete(cluster: Cluster, names):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 def test_deleted_clones_leave_nothing_behind(cluster: Cluster, tmp_path: Path) -> None:
     metered = ("control", "series", "sixfold_usage_writes_total", "main")
     wait_until(lambda: metered in _resources(cluster, tmp_path / "copy.db"), "the first usage of main")

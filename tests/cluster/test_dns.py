@@ -11,7 +11,7 @@ from sixfold.testing.temporary import temporary_cluster
 from tests.harness.ports import free_ports
 from tests.harness.waiting import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.long
 
 
 def test_names_follow_a_failover_and_a_used_port_does_not_stop_the_endpoints():

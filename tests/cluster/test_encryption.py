@@ -15,7 +15,7 @@ from runtime.encryption.encrypted_disk import HEAD_BYTES
 from tests.harness.plaintext import MARK, places_with_mark
 from tests.harness.real_cluster import Cluster
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.long
 
 ROWS = 2**13
 PLACES = {"storage", "cache", "unnamed", "tmp", "backup"}

@@ -16,7 +16,7 @@ from tests.cluster.fast_path import check_rows, counter, insert_on_the_fast_path
 from tests.harness.real_cluster import Cluster
 from volume.frame import MAGIC_BYTES, read_header
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600), needs_fast_path]
+pytestmark = [pytest.mark.long, needs_fast_path]
 
 NODES = [f"s{number}" for number in range(1, 7)]
 

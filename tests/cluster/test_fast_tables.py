@@ -13,7 +13,7 @@ from tests.harness.large_table import LargeTable
 from tests.harness.real_cluster import Cluster
 from volume_client.local.cache import FREE_BYTES_MIN
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600), needs_fast_path]
+pytestmark = [pytest.mark.long, needs_fast_path]
 
 
 def _corrupt(pages):

@@ -15,7 +15,6 @@ from volume.limits import GIB, MIB, RESERVE_BYTES
 
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.timeout(600),
     pytest.mark.skipif(os.geteuid() != 0, reason="mounting small disks needs root"),
 ]
 

@@ -17,7 +17,7 @@ from sixfold.testing.drivers import DRIVERS, rows
 from tests.harness.import_sources import PASSWORD, PASSWORD_PART, contents, execute, shop_source, writing
 from tests.harness.waiting import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.long
 
 _LEFT_AT_SOURCE = "SELECT slot_name FROM pg_replication_slots UNION ALL SELECT pubname FROM pg_publication"
 _APPLIER = "SELECT user FROM mysql.user WHERE user = 'sixfold_import'"

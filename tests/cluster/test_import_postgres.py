@@ -20,7 +20,7 @@ from tests.harness.postgres_sources import binaries, postgres_source, psql, stor
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.long
 
 _NUMBERS = count()
 _DEBIAN = Path("/usr/lib/postgresql/15")

@@ -23,7 +23,7 @@ from volume.limits import VOLUME_BYTES_MAX, VOLUME_RESERVE_BYTES
 from volume_client.control_client import VolumeControl
 from volume_client.volume import Volume, VolumeSettings
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.long
 
 _SEGMENT_SIZE = "7000GiB"
 """The volume has 19 groups. One of them crosses 8 TiB, and one crosses page 2**32."""

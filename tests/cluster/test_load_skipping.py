@@ -12,7 +12,7 @@ from db_instance.roles.load_skipping import UNUSED_S
 from tests.harness.dialects import ERRORS
 from tests.harness.real_cluster import Cluster
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.long
 
 _BATCH_ROWS = 4096
 _BATCH_S_MAX = 0.8

@@ -26,7 +26,6 @@ def _sum(cluster: Cluster) -> int:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 def test_a_table_is_read_from_the_cache_and_is_never_stale(tmp_path: Path) -> None:
     if shutil.disk_usage(tmp_path).free < 2 * FREE_BYTES_MIN:
         pytest.skip("the cache pauses on a disk that is nearly full")

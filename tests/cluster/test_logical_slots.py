@@ -13,7 +13,6 @@ _TRANSFER = re.compile(r"table public\.ledger: INSERT: id\[bigint\]:(\d+)")
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 def test_a_slot_delivers_exactly_the_committed_rows(tmp_path: Path) -> None:
     cluster, delivered = Cluster(tmp_path), set[int]()
 

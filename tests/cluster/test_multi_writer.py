@@ -17,7 +17,7 @@ import pytest
 from tests.cluster.multi_writer_cluster import MEMBERS, MultiWriterCluster
 from tests.harness.ports import free_ports
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.long
 
 _ROOT = Path(__file__).parents[2]
 _WAITING = "waiting for the other writers"

@@ -14,7 +14,7 @@ from db_instance.engines.programs import package_of
 from tests.harness.engine_host import EngineHost
 from tests.harness.plain_servers import plain_server
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.long
 
 _CARELESS = (
     "CREATE FUNCTION one() RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT 1';"

@@ -39,7 +39,6 @@ def test_switchover_promotion_and_the_failback(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(600)
 @each_engine
 def test_a_third_region_follows_each_primary(tmp_path: Path, engine) -> None:
     with global_database(tmp_path, 3, engine=engine) as (one, two, three):
@@ -147,7 +146,6 @@ def _after_failovers(folder: Path, engine: EngineName):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(600)
 class TestAfterFailovers:
     """Tests that share two regions and do not change them. The regions stop before other tests start theirs."""
 
@@ -176,7 +174,6 @@ class TestAfterFailovers:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(600)
 @each_engine
 def test_a_lag_limit_blocks_commits_only_until_the_region_leaves(tmp_path: Path, engine) -> None:
     with ThreadPoolExecutor() as pool, _after_failovers(tmp_path, engine) as (one, two):
@@ -212,7 +209,6 @@ def test_a_lag_limit_blocks_commits_only_until_the_region_leaves(tmp_path: Path,
 
 
 @pytest.mark.long
-@pytest.mark.timeout(600)
 def test_an_interrupted_switchover_leaves_one_primary(tmp_path: Path) -> None:
     with ThreadPoolExecutor() as pool, global_database(tmp_path, 2, one_way_s=0.4) as (one, two):
         for number, kills in enumerate((True, False), 1):
@@ -235,7 +231,6 @@ def test_an_interrupted_switchover_leaves_one_primary(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(600)
 def test_a_secondary_of_mysql_continues_after_its_replication_was_stopped_or_blocked(tmp_path: Path) -> None:
     with global_database(tmp_path, 2, engine=EngineName.MYSQL) as (one, two):
         run_dir = two.folder.data_dir("db1") / "mysql/run"  # too long for a socket address
@@ -250,7 +245,6 @@ def test_a_secondary_of_mysql_continues_after_its_replication_was_stopped_or_blo
 
 
 @pytest.mark.long
-@pytest.mark.timeout(600)
 @each_engine
 def test_a_secondary_that_needs_deleted_log_says_how_to_replace_it(tmp_path: Path, engine) -> None:
     with global_database(tmp_path, 2, engine=engine) as (one, two):

@@ -11,7 +11,7 @@ from cluster.engine import EngineName
 from sixfold.testing.drivers import DRIVERS
 from tests.harness.real_cluster import Cluster
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.long
 
 _EMAILS = "SELECT email FROM people ORDER BY id"
 

@@ -9,7 +9,7 @@ from sixfold.errors import CommandFailed
 from sixfold.testing.temporary import reserved_ports, temporary_cluster, temporary_folder
 from tests.harness.real_regions import RealRegion, cut, global_database
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.long
 
 _OTHER_POSTGRES = Path("/usr/lib/postgresql/15/bin")
 

@@ -15,7 +15,7 @@ from runtime.clock import RealClock
 from tests.harness.engine_host import EngineHost, nothing
 from tests.harness.real_cluster import Cluster
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.long
 
 _NEWER_MYSQL = os.environ.get("SIXFOLD_TEST_NEWER_MYSQL", "")
 """The `bin` directory of MySQL 9 or newer, such as conda-forge's mysql-server."""

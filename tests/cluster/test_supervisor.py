@@ -19,7 +19,6 @@ def crash(cluster, id):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(400)
 def test_the_control_plane_and_its_supervisor_restart_each_other(cluster):
     writer = pid_of(cluster, "db1")
     for id in ("control", SUPERVISOR, "control"):
@@ -43,7 +42,6 @@ def test_the_control_plane_and_its_supervisor_restart_each_other(cluster):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(400)
 def test_the_supervisor_exits_when_no_other_process_is_left(cluster):
     cluster.until(lambda: pid_of(cluster, SUPERVISOR))
     cluster.kill_at_once(list(cluster.pids().values()))

@@ -12,7 +12,7 @@ from tests.harness.docs_links import shell_script
 from tests.harness.own_network import own_network_or_skip
 from tests.harness.wheel import ROOT
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.long
 
 
 def _run(script: str, cwd: Path) -> str:

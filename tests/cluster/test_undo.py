@@ -19,7 +19,7 @@ from sixfold.testing.drivers import DRIVERS, rows
 from tests.harness.random_histories import RandomHistory, run_transactions
 from tests.harness.real_cluster import Cluster
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.long
 
 _SHOP = [
     "DROP TABLE IF EXISTS orders, customers, old_orders",

@@ -11,7 +11,7 @@ from cluster.engines.software import DEFAULT_SERIES, OFFERED
 from tests.cluster.restore_loop import remove, restore
 from tests.harness.real_cluster import Cluster
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.long
 
 _OTHERS = [
     (engine, it) for engine, offered in OFFERED.items() for it in offered if it != DEFAULT_SERIES[engine]

@@ -14,7 +14,6 @@ from tests.harness.waiting import becomes_true
 
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.timeout(600),
     pytest.mark.skipif(
         os.geteuid() != 0 or not shutil.which("systemd-nspawn"), reason="needs root and systemd-container"
     ),

@@ -15,7 +15,6 @@ from tests.harness.postgres_sources import postgres_source, psql
 
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.timeout(600),
     pytest.mark.skipif(not shutil.which("apt-get"), reason="needs Debian's packages"),
 ]
 

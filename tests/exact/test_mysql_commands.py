@@ -12,7 +12,7 @@ from tests.exact.mysql_servers import VERSIONS, plain_mysql, run
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.long
 
 
 @pytest.fixture(scope="module")

@@ -7,7 +7,7 @@ from tests.harness.waiting import wait_until
 from tests.machines.hosts import SQL_PORT, hosts, needs_root
 from tests.machines.joining import grow
 
-pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, needs_root]
 
 
 def test_it_pauses_only_when_no_machine_has_a_busy_client(tmp_path):

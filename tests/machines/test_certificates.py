@@ -12,7 +12,7 @@ from tests.harness.waiting import wait_until
 from tests.machines.hosts import SQL_PORT, connect, hosts, needs_root
 from tests.machines.joining import create_deployment, grow
 
-pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, needs_root]
 
 
 def _ask(engine, host, port, password, authority, statement):

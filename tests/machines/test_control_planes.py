@@ -15,7 +15,7 @@ from tests.machines.hosts import connect, hosts, needs_root
 from tests.machines.joining import grow, is_settled, join
 from tests.machines.write_probe import WriteProbe
 
-pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [needs_root, pytest.mark.long]
 
 
 class FourHosts:

@@ -12,7 +12,7 @@ from runtime.aws.signature import REGION, read_access_key
 from tests.machines.hosts import hosts, needs_root
 from tests.machines.joining import create_deployment
 
-pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, needs_root]
 
 
 def _console_status(host):

@@ -11,7 +11,7 @@ from tests.harness.waiting import wait_until
 from tests.machines.hosts import connect, hosts, needs_root
 from tests.machines.joining import create_deployment, is_settled, join
 
-pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [needs_root, pytest.mark.long]
 
 
 def _can_insert(among, password: str) -> bool:

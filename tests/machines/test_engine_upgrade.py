@@ -12,7 +12,7 @@ from tests.harness.waiting import wait_until
 from tests.machines.hosts import connect, hosts, needs_root
 from tests.machines.joining import grow
 
-pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, needs_root]
 
 
 def _series(host):

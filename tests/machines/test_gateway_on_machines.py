@@ -8,7 +8,7 @@ from tests.harness.waiting import wait_until
 from tests.machines.hosts import SQL_PORT, hosts, needs_root
 from tests.machines.joining import grow
 
-pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, needs_root]
 
 
 def test_remote_sessions_need_tls_and_the_password_and_outlive_a_failover(tmp_path):

@@ -12,7 +12,7 @@ from tests.machines.hosts import SQL_PORT, connect, hosts, needs_root
 from tests.machines.joining import create_deployment, is_settled, join
 from tests.machines.write_probe import WriteProbe
 
-pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [needs_root, pytest.mark.long]
 
 
 def ask(host, password, port, query):

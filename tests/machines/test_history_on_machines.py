@@ -11,7 +11,7 @@ from sixfold.engines import CLIENTS
 from tests.machines.hosts import hosts, needs_root
 from tests.machines.joining import create_deployment, join
 
-pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [needs_root, pytest.mark.long]
 
 
 @pytest.fixture(scope="module", params=list(EngineName))

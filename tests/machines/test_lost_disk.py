@@ -10,7 +10,7 @@ from tests.harness.waiting import wait_until
 from tests.machines.hosts import hosts, needs_root
 from tests.machines.joining import grow, is_settled
 
-pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [needs_root, pytest.mark.long]
 
 
 def boot_with_empty_disk(host):

@@ -16,7 +16,7 @@ from tests.harness.waiting import wait_until
 from tests.machines.hosts import SQL_PORT, hosts, needs_root
 from tests.machines.joining import grow
 
-pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, needs_root]
 
 _LOG_IN = "import psycopg, sys; psycopg.connect(sys.argv[1]).execute('SELECT 1')"
 

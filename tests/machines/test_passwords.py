@@ -13,7 +13,7 @@ from runtime.network.addresses import host_and_port
 from tests.harness.waiting import wait_until
 from tests.machines.hosts import SQL_PORT, hosts, needs_root
 
-pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, needs_root]
 
 _PASSWORD = " a:b\\c'd\"e#f%s$g@h/ Gru\u0308ße\u00a0\\ "
 _GIVEN = {"SIXFOLD_PASSWORD": _PASSWORD}

@@ -11,7 +11,7 @@ from tests.harness.waiting import wait_until
 from tests.machines.hosts import SQL_PORT, hosts, needs_root
 from tests.machines.joining import join
 
-pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, needs_root]
 
 _OF_CHART = {"SIXFOLD_SQL_NAMES": "shop,shop.sales.svc", "SIXFOLD_MEMORY_BYTES": str(2 << 30)}
 

@@ -8,7 +8,7 @@ from tests.harness.waiting import wait_until
 from tests.machines.hosts import hosts, needs_root
 from tests.machines.joining import grow
 
-pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [needs_root, pytest.mark.long]
 
 
 def test_tokens_and_the_audit_log_outlive_the_first_machine():

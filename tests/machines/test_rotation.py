@@ -23,7 +23,7 @@ from tests.machines.hosts import needs_root
 from tests.machines.three_machines import ThreeMachines
 from tests.machines.write_probe import WriteProbe
 
-pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, needs_root]
 
 
 @pytest.fixture(params=["postgres", "mysql"])

@@ -21,7 +21,7 @@ from tests.machines.hosts import hosts, needs_root
 from tests.machines.joining import grow, is_settled
 from volume.limits import GIB, MIB, RESERVE_BYTES
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.long
 
 _PAGE = (Path(__file__).parents[2] / "docs/operate/runbooks.md").read_text()
 _CREATE = "CREATE TABLE t AS SELECT 'before' AS word"

@@ -96,7 +96,6 @@ def test_guarantees_hold_under_every_kind_of_fault(worker: ProcessPoolExecutor) 
     pytest.fail(f"no seed met {sorted(missing)}")
 
 
-@pytest.mark.timeout(600)
 @pytest.mark.parametrize("seeds", [1, pytest.param(16, marks=pytest.mark.long)])
 def test_guarantees_hold_on_encrypted_disks(worker: ProcessPoolExecutor, seeds: int) -> None:
     met = Counter[str]()

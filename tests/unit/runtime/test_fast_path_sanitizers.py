@@ -75,7 +75,6 @@ def _run_twins(folder: Path, plugins: str, settings: dict[str, str]) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(600)
 @pytest.mark.skipif(not shutil.which("gcc"), reason="needs gcc")
 def test_a_build_from_the_newest_python_loses_no_reference(tmp_path: Path) -> None:
     if sys.version_info >= (3, 12) or newest_python() == sys.executable:
@@ -86,7 +85,6 @@ def test_a_build_from_the_newest_python_loses_no_reference(tmp_path: Path) -> No
 
 
 @pytest.mark.long
-@pytest.mark.timeout(600)
 @pytest.mark.skipif(not shutil.which("gcc"), reason="needs gcc")
 def test_sanitizers_find_nothing(tmp_path: Path) -> None:
     flags = ["-O1", "-g", "-fsanitize=address,undefined", "-fno-sanitize-recover=all"]

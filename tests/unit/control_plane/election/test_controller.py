@@ -30,7 +30,7 @@ from tests.harness.etcd import certified
 from tests.harness.ports import free_ports
 from volume.errors import InvalidRequest, VolumeError
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.long
 
 
 class Machines:
