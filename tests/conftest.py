@@ -2,6 +2,7 @@
 
 import gc
 import os
+from collections.abc import Generator
 from typing import Any, Final
 
 import pytest
@@ -28,9 +29,23 @@ _LONG_S_MAX: Final = 900
 # As in a service. Otherwise gRPC starts its threads again in each fork, and may crash it.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
+# An engine initialises all its buffers at each start, and would size them by the machine.
+os.environ.setdefault("SIXFOLD_MEMORY_BYTES", str(2 << 30))
+
 # On a busy machine any example may be slow, and that is no failure.
 settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("untimed")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Modules and tests stay until the end, so no garbage collection needs to walk through them."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -45,10 +60,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if item.get_closest_marker("long"):
             own = item.get_closest_marker("timeout")
             item.add_marker(pytest.mark.timeout(max(own.args[0] if own else 0, _LONG_S_MAX)), append=False)
-
-
-def pytest_collection_finish() -> None:
-    gc.freeze()  # otherwise each full garbage collection walks through all modules and tests
 
 
 class _GroupScheduling(LoadFileScheduling):

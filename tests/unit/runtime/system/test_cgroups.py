@@ -47,7 +47,10 @@ def test_v1_has_a_hierarchy_for_each_controller(tmp_path):
     assert usable_bytes(proc) == 4096
 
 
-def test_without_a_lower_limit_the_machine_counts(tmp_path):
+def test_without_a_lower_limit_the_machine_counts(tmp_path, monkeypatch):
+    monkeypatch.setenv("SIXFOLD_MEMORY_BYTES", "4096")
+    assert usable_bytes(tmp_path) == 4096
+    monkeypatch.delenv("SIXFOLD_MEMORY_BYTES")
     machine = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"), 16
     assert (usable_bytes(tmp_path), usable_cpus(tmp_path)) == machine
     files = {"c/memory.max": 2**62, "c/cpu.max": "6400000 100000"}
