@@ -7,6 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from tests.cluster.layers import fill_first_layer, finished_layers
 from tests.harness.ledger import Ledger, run_clients
 from tests.harness.real_cluster import Cluster, running
 
@@ -14,21 +15,12 @@ _CLIENTS = 3
 _REST_S = 0.03
 """The clients only have to detect faults, so they need not saturate the machine."""
 
-_ROWS = 20_000
-_ROW_BYTES = 1_000
-"""Enough for a layer, which is written at 16 MiB."""
-
 
 @pytest.fixture
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Its volume is large enough to have layers."""
-    rng = random.Random(1)
     with running(tmp_path_factory.mktemp("nodes"), control=("--replace-after", "4")) as made:
-        with made.connect() as connection:
-            connection.execute("CREATE TABLE t (id bigint PRIMARY KEY, v text)")
-            with connection.cursor().copy("COPY t FROM STDIN") as copy:
-                for number in range(_ROWS):
-                    copy.write(f"{number}\t{rng.randbytes(_ROW_BYTES // 2).hex()}\n")
+        fill_first_layer(made)
         yield made
 
 
@@ -93,9 +85,7 @@ def test_a_node_is_drained_and_removed(cluster: Cluster, ledger: Ledger) -> None
 
 def _corrupt_and_scrub(cluster: Cluster, ledger: Ledger, node: str) -> None:
     with _under_load(cluster, ledger):
-        (manifest, *_) = sorted(cluster.folder.data_dir(node).glob("segments/*/manifest"))
-        finished = manifest.read_bytes()  # a layer that is still being written is not scrubbed
-        layer = min(each for each in manifest.parent.glob("*.layer") if each.name.encode() in finished)
+        layer, *_ = finished_layers(cluster, node)
         with layer.open("r+b") as file:
             file.seek(5_000)
             (byte,) = file.read(1)
