@@ -208,7 +208,7 @@ def _check_usage(sampler: usage.Sampler, minutes: float, output: Path) -> Findin
     usage.plot(series, output / "usage.png")
     if minutes < _LEVELS_OFF_MINUTES:
         return Finding("usage is sampled", problems, "the run is too short for the check of growth")
-    return Finding("usage and latency level off", problems + usage.growing(series))
+    return Finding("usage and latency level off", problems + usage.growing(series), usage.steal_time(series))
 
 
 def _soak(cluster: SoakCluster, options: argparse.Namespace, output: Path) -> Run:

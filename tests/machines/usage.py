@@ -26,6 +26,8 @@ MEMORY, DESCRIPTORS, METADATA, DISK = "memory, MB", "file descriptors", "metadat
 LATENCY: Final = "latency, ms"
 CPU, REFERENCE = "CPU, % of a core", "CPU of a fixed computation, ms"
 """These are only plotted. They show whether latency follows a program's work, or the speed of the machine."""
+STEAL: Final = "steal time"
+"""The part of CPU that the hypervisor has given to other guests."""
 Series = dict[tuple[str, str, str], list[tuple[float, float]]]
 """Minutes and values, by measure, host and part."""
 
@@ -87,11 +89,12 @@ class Sampler(threading.Thread):
 
 
 class _CpuMeter:
-    """Measures the CPU time of each program on each host. The test's own is listed under the first host."""
+    """Measures the CPU time of each program on each host. The test's own and steal time are listed under the first."""
 
     def __init__(self, hosts: Sequence[Host]) -> None:
         self._hosts = hosts
         self._ticks: dict[int, int] = {}
+        self._steal_ticks = 0
         self._at_s = 0.0
         self.since_last_call()
 
@@ -99,6 +102,8 @@ class _CpuMeter:
         before, self._ticks, found = self._ticks, {}, Counter()
         began_s, self._at_s = self._at_s, time.monotonic()
         ticks_per_percent = (self._at_s - began_s) * os.sysconf("SC_CLK_TCK") / 100
+        steal_before, self._steal_ticks = self._steal_ticks, int(Path("/proc/stat").read_text().split()[8])
+        found[self._hosts[0].name, STEAL] = (self._steal_ticks - steal_before) / ticks_per_percent
         own = self._hosts[0].name, os.getpid()
         for host, pid in (own, *((each.name, pid) for each in self._hosts for pid in each.pids())):
             with suppress(OSError):  # the process has ended
@@ -211,6 +216,12 @@ def _medians(points: Sequence[tuple[float, float]], end: float) -> tuple[float, 
     early = [value for minutes, value in points if end / 4 <= minutes < end / 2]
     late = [value for minutes, value in points if minutes >= end * 3 / 4]
     return (statistics.median(early), statistics.median(late)) if early and late else None
+
+
+def steal_time(series: Series) -> str:
+    """Describe the steal time, because it lowers the throughput and raises the latency."""
+    values = [value for (*_, part), points in series.items() if part == STEAL for _, value in points]
+    return f"steal time: median {statistics.median(values or [0]):.0f} % of a core"
 
 
 def plot(series: Series, path: Path) -> None:
