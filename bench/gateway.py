@@ -90,7 +90,11 @@ def _proxies(bench: Bench) -> Iterator[dict[str, Proxy]]:
         yield gateway
         return
     port, file = bench.settings.base_port + _BOUNCER_PORT, bench.side.folder.path.parent / "pgbouncer.ini"
-    file.write_text(_bouncer_settings(bench.writer().sql, port))
+    # PgBouncer refuses to run as root, and only the deployment's owner logs in without a password.
+    bench.side.command("security", "rotate-passwords")
+    password = bench.side.folder.password_file.read_text().strip()
+    file.touch(0o600)
+    file.write_text(_bouncer_settings(bench.writer().sql, port, password))
     with start([program, "--quiet", file], output=subprocess.DEVNULL) as bouncer:
         try:
             _until(lambda: is_taken(f"{HOST}:{port}"))
@@ -99,10 +103,10 @@ def _proxies(bench: Bench) -> Iterator[dict[str, Proxy]]:
             bouncer.terminate()
 
 
-def _bouncer_settings(writer: str, port: int) -> str:
+def _bouncer_settings(writer: str, port: int, password: str) -> str:
     host, writer_port = host_and_port(writer)
     return (
-        f"[databases]\n* = host={host} port={writer_port} user={Login().user}\n"
+        f"[databases]\n* = host={host} port={writer_port} user={Login().user} password='{password}'\n"
         f"[pgbouncer]\nlisten_addr = {HOST}\nlisten_port = {port}\nunix_socket_dir =\n"
         "auth_type = any\npool_mode = session\n" + "user = nobody\n" * (os.geteuid() == 0)
     )
