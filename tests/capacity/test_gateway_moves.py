@@ -234,8 +234,10 @@ def test_a_switchover_under_load_costs_no_error(cluster):
 @pytest.mark.skipif(not shutil.which("pgbouncer"), reason="needs pgbouncer")
 def test_pgbouncer_with_the_documented_settings(cluster, tmp_path):
     page, port = (Path(__file__).parents[2] / "docs/guides/gateway.md").read_text(), free_ports(1)
+    cluster.must("security", "rotate-passwords")
+    password = cluster.folder.password_file.read_text().strip()
     settings = re.search(r"```ini\n(.*?)```", page, re.DOTALL)[1].replace(
-        "5440", f"{cluster.gateway_port} user=sixfold"
+        "5440", f"{cluster.gateway_port} user=sixfold password='{password}'"
     )
     settings += f"listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n"
     (file := tmp_path / "pgbouncer.ini").write_text(settings + "user = nobody\n" * (os.geteuid() == 0))
