@@ -3,6 +3,7 @@
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
 from typing import Final
@@ -94,7 +95,9 @@ class RegionHandlers:
         regions = self._regions
         stays = f"{regions.region_state.own} remains the primary"
         behind = f"{stays}, because {to.name} is not catching up"
-        await RpcClients(self._transport).checkpoint((await regions.writer()).address, _STEP_S)
+        writer = await regions.writer()
+        with suppress(VolumeError):  # the checkpoint only shortens the shutdown
+            await RpcClients(self._transport).checkpoint(writer.address, _STEP_S)
         own = await self._until(regions.survey, lambda it: it.serves, stays)
         await self._until(
             partial(regions.meet, to, own.position), lambda it: it.reached and not it.problem, behind

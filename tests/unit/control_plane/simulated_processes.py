@@ -92,6 +92,7 @@ class SimInstance:
         self.serves = False
         self.engine: SimEngine | None = None
         self.busy_with = ""
+        self.checkpoint_s = 0.0
         self.last_row = ""
         """A row that a client commits just before the engine shuts down."""
         self.direct_sessions = 0
@@ -234,6 +235,7 @@ class SimInstance:
         return self._status(self.direct_sessions)
 
     async def _checkpoint(self, _: instance_pb2.CheckpointRequest) -> instance_pb2.CheckpointReply:
+        await asyncio.sleep(self.checkpoint_s)
         return instance_pb2.CheckpointReply()
 
     async def _read_point(self, _: instance_pb2.GetReadPointRequest) -> instance_pb2.ReadPoint:

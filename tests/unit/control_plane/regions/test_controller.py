@@ -94,6 +94,15 @@ async def test_a_switchover_waits_for_the_secondary_and_loses_no_commit(world):
 
 
 @simulated
+async def test_a_slow_checkpoint_does_not_prevent_a_switchover(world):
+    east, west = await global_database(world)
+    forbid_two_primaries(world)
+    east.writer().checkpoint_s = 3600
+    await west.ask(SwitchoverRequest())
+    await until_replicating(west, east)
+
+
+@simulated
 async def test_a_switchover_to_a_secondary_that_becomes_unreachable_is_rolled_back(world):
     east, west = await global_database(world)
     forbid_two_primaries(world)
