@@ -1,5 +1,6 @@
 """Ports for the programs that tests start."""
 
+import itertools
 import os
 import random
 import socket
@@ -11,16 +12,21 @@ _FIRST, _END = 20_000, 31_000
 _TEST_PROCESSES: Final = 8
 """So many test processes at once take ports from different parts of the range."""
 
+_PART_SIZE: Final = (_END - _FIRST) // _TEST_PROCESSES
+_offsets: Final = itertools.count(random.randrange(_PART_SIZE))
+
 
 def free_ports(count: int) -> int:
-    """The first of `count` ports in a row on which nobody listens."""
+    """The first of `count` ports in a row on which nobody listens.
+
+    Calls take consecutive ports, because a program may listen only after the next call.
+    """
     part = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % _TEST_PROCESSES
-    size = (_END - _FIRST) // _TEST_PROCESSES
-    begin = _FIRST + part * size
+    begin = _FIRST + part * _PART_SIZE
     while True:
-        base = random.randrange(begin, begin + size - count)
-        if all(_is_free(port) for port in range(base, base + count)):
-            return base
+        ports = [begin + next(_offsets) % _PART_SIZE for _ in range(count)]
+        if ports[-1] - ports[0] == count - 1 and all(map(_is_free, ports)):
+            return ports[0]
 
 
 def _is_free(port: int) -> bool:
