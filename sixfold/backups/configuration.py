@@ -6,18 +6,20 @@ from typing import Annotated, Final
 
 import typer
 
+from control_plane.state.volumes.fork_points import ANY_LSN
 from proto import archive_pb2 as pb
+from proto.control_pb2 import FindPointReply, FindPointRequest, Moment
 from runtime.objects.access import access_from_environment
 from sixfold.backups.schedules import ScheduleOptions, changed_schedules
 from sixfold.backups.takeover import take_over_backup
 from sixfold.clusters.catch_up import catch_up
-from sixfold.connections.control_client import ControlClient
+from sixfold.connections.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.backup_status import backup_line
 from sixfold.display.output import print_progress
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import parse_size
 from sixfold.parsing.times import parse_duration
-from volume.errors import no_such_cluster
+from volume.errors import LsnCollected, QuorumLost, VolumeBusy, no_such_cluster
 from volume.limits import MIB
 
 _POLL_S: Final = 0.25
@@ -106,11 +108,21 @@ def configure_backup(
     if has_schedules:
         client.change(changed_schedules(client, cluster, schedules))  # a job may have run meanwhile
     if wait:
-        _wait_until_uploaded(client, cluster, before.vdl)
+        _wait_until_uploaded(client, cluster)
     return before.backup, client.status(cluster).backup
 
 
-def _wait_until_uploaded(client: ControlClient, cluster: str, vdl: int) -> None:
+def _last_commit_lsn(client: ControlClient, cluster: str) -> int:
+    """Ask the segments, because the VDL in the status is from the writer's last report and may lack commits."""
+    request = FindPointRequest(volume=cluster, at=Moment(lsn=ANY_LSN))
+    try:
+        return client.ask(request, FindPointReply, SLOW_S_MAX).landed.lsn
+    except (LsnCollected, QuorumLost, VolumeBusy):  # the volume is empty, or cannot commit
+        return client.status(cluster).vdl
+
+
+def _wait_until_uploaded(client: ControlClient, cluster: str) -> None:
+    vdl = _last_commit_lsn(client, cluster)
     started_s = printed_s = progress_s = time.monotonic()
     while (found := client.status(cluster).backup).url:
         now_s = time.monotonic()
@@ -121,6 +133,10 @@ def _wait_until_uploaded(client: ControlClient, cluster: str, vdl: int) -> None:
             progress_s = now_s
         if now_s - progress_s > _STALL_TIMEOUT_S:
             raise CommandFailed(f"the backup is stalled, and keeps retrying: {found.held_by}")
+        if 0 < found.lsn < vdl and now_s - found.behind_s - started_s > _STALL_TIMEOUT_S:
+            raise CommandFailed(
+                f"the backup gets the last commits only when {cluster} has a writer again: see `sixfold status`"
+            )
         if now_s - printed_s >= _PROGRESS_INTERVAL_S:
             print_progress(backup_line(found).plain)
             printed_s = now_s

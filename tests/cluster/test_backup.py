@@ -69,6 +69,26 @@ def test_a_backup_survives_store_errors_and_a_kill_and_leaks_no_key(cluster: Clu
         assert [path.name for path, data in files.items() if secret.encode() in data] == ["object-keys.json"]
 
 
+def test_wait_includes_a_commit_made_just_before(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.must("backup", backup := str(tmp_path / "backup"), "--wait")
+    for rounds in range(1, 4):
+        cluster.must("backup", "--wait")
+        _write(cluster)
+        cluster.must("backup", "--wait")
+        cluster.must("restore", "--from", backup, "copy")
+        with cluster.writer_of("copy")() as copy:
+            assert copy.execute("SELECT count(*) FROM t").fetchone() == (1000 * rounds,)
+        cluster.must("delete", "copy")
+
+
+def test_wait_needs_no_write_quorum(cluster: Cluster, tmp_path: Path) -> None:
+    _write(cluster)
+    cluster.must("backup", str(tmp_path / "backup"), "--wait")
+    for node in ("s1", "s3", "s5"):
+        cluster.kill(node)
+    assert json.loads(cluster.must("backup", "--wait", "--json"))["restorable"]
+
+
 def test_each_cluster_needs_its_own_backup_location(cluster: Cluster, tmp_path: Path) -> None:
     assert "No backup is configured" in cluster.must("status")
     cluster.must("backup", "./first")
