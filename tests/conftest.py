@@ -1,5 +1,6 @@
 """How the suite runs: the order of files, their spread over processes, and the settings of Hypothesis."""
 
+import fcntl
 import gc
 import os
 from collections.abc import Generator
@@ -46,6 +47,16 @@ def pytest_collection() -> Generator[None, object, object]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, object, object]:
+    """One process at a time imports a file, so that the others find it compiled."""
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with collector.path.open() as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

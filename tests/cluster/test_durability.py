@@ -15,17 +15,6 @@ def cluster(reused: Cluster) -> Cluster:
     return reused
 
 
-def test_a_row_survives_a_crash_of_all_processes(cluster: Cluster) -> None:
-    with cluster.connect() as connection:
-        connection.execute("CREATE TABLE t (id bigint PRIMARY KEY, v text)")
-        connection.execute("INSERT INTO t VALUES (1, 'one'), (2, NULL)")
-    cluster.kill_everything()
-    cluster.up()
-    with cluster.connect() as connection:
-        rows = connection.execute("SELECT id, v FROM t ORDER BY id").fetchall()
-    assert rows == [(1, "one"), (2, None)]
-
-
 @needs_fast_path
 def test_commits_on_the_fast_path_survive_a_crash_of_all_processes(cluster: Cluster) -> None:
     pids = cluster.pids()
@@ -43,7 +32,12 @@ def test_acknowledged_commits_survive_a_crash_of_all_processes_under_load(cluste
     rng = random.Random(seed)
     ledger = Ledger(cluster.connect)
     ledger.set_up()
+    with cluster.connect() as connection:
+        connection.execute("CREATE TABLE t (id bigint PRIMARY KEY, v text)")
+        connection.execute("INSERT INTO t VALUES (1, 'one'), (2, NULL)")
     for _ in range(2):
         verdict = run_round(cluster, ledger, rng)
         assert verdict, f"seed {seed}: {verdict}"
         assert verdict.rows >= len(ledger.acknowledged) > 0
+    with cluster.connect() as connection:
+        assert connection.execute("SELECT id, v FROM t ORDER BY id").fetchall() == [(1, "one"), (2, None)]

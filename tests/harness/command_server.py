@@ -3,6 +3,7 @@
 Imports are most of a command's CPU time. A fork is still a process of its own, with its own exit status.
 """
 
+import atexit
 import gc
 import json
 import os
@@ -83,7 +84,21 @@ def _become_command(request: bytes, network: int, output: int, errors: int) -> N
         os.close(each)
     cwd, sys.argv[1:] = json.loads(request)
     os.chdir(cwd)
-    runpy.run_module("sixfold", run_name="__main__", alter_sys=True)
+    status = 1
+
+    @atexit.register  # it runs after the command's threads and exit handlers
+    def exit_without_freeing_memory() -> None:
+        """Freeing the server's objects would copy all shared pages, which costs as much as most commands."""
+        sys.stdout.flush()
+        sys.stderr.flush()
+        os._exit(status)
+
+    try:
+        runpy.run_module("sixfold", run_name="__main__", alter_sys=True)
+        status = 0
+    except SystemExit as ended:
+        status = ended.code if isinstance(ended.code, int) else int(ended.code is not None)
+        raise
 
 
 def main() -> None:

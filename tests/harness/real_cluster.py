@@ -66,7 +66,9 @@ class Cluster:
         self.dsn = f"host=127.0.0.1 port={self.port} user=sixfold dbname=main connect_timeout=5"
         """For PostgreSQL's drivers."""
 
-    def run(self, *arguments: str, stdin: str | None = None) -> subprocess.CompletedProcess[str]:
+    def run(
+        self, *arguments: str, stdin: str | None = None, timeout_s: float = 0.0
+    ) -> subprocess.CompletedProcess[str]:
         """Under pytest, a command without input is a fork of the command server."""
         command = [sys.executable, "-m", "sixfold", *arguments]
         environment = {**os.environ, "PYTHONPATH": str(_ROOT), "SIXFOLD_CONTROL": ""}
@@ -77,15 +79,15 @@ class Cluster:
                 _servers.append(CommandServer(environment))
             if _servers[0].environment == environment:
                 words = [os.fspath(each) for each in arguments]
-                return _servers[0].run(words, self.folder.path.parent, self._deadline_s)
+                return _servers[0].run(words, self.folder.path.parent, timeout_s or self._deadline_s)
         return subprocess.run(
             command,
             cwd=self.folder.path.parent,
             env=environment,
-            input=stdin,
+            input=stdin or "",
             capture_output=True,
             text=True,
-            timeout=self._deadline_s,
+            timeout=timeout_s or self._deadline_s,
         )
 
     def must(self, *arguments: str, stdin: str | None = None) -> str:

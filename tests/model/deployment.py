@@ -6,7 +6,7 @@ import shlex
 import signal
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -88,6 +88,23 @@ class Deployment(Cluster):
     ) -> subprocess.CompletedProcess[str]:
         """Run a command. A command that finishes before its interrupt is not interrupted."""
         self._log(f"  {self.name}$ sixfold {shlex.join(arguments)}")
+        try:
+            if interrupt:
+                status, printed = self._run_interrupted(arguments, interrupt, after_s)
+            else:
+                done = self.run(*arguments, timeout_s=_COMMAND_S)
+                status, printed = done.returncode, done.stdout + done.stderr
+        except subprocess.TimeoutExpired:
+            raise Violation(f"{arguments[0]} hangs", f"for {_COMMAND_S:g} s") from None
+        if status:
+            self._log(f"    exit status {status}: {printed.strip()[-600:]}")
+        if "Traceback" in printed and "KeyboardInterrupt" not in printed:
+            raise Violation(f"{arguments[0]} crashes", printed)
+        return subprocess.CompletedProcess(arguments, status, printed)
+
+    def _run_interrupted(
+        self, arguments: Sequence[str], interrupt: Interrupt, after_s: float
+    ) -> tuple[int, str]:
         with subprocess.Popen(
             [sys.executable, "-m", "sixfold", *arguments],
             cwd=self.folder.path.parent,
@@ -100,22 +117,15 @@ class Deployment(Cluster):
             preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # background jobs ignore it
         ) as command:
             try:
-                if interrupt:
-                    _wait_for_first_socket(command)
-                    with suppress(subprocess.TimeoutExpired):
-                        command.communicate(timeout=after_s)
-                    if command.poll() is None:
-                        self._interrupt(command, interrupt)
+                _wait_for_first_socket(command)
+                with suppress(subprocess.TimeoutExpired):
+                    command.communicate(timeout=after_s)
+                if command.poll() is None:
+                    self._interrupt(command, interrupt)
                 printed, _ = command.communicate(timeout=_COMMAND_S)
-            except subprocess.TimeoutExpired:
-                raise Violation(f"{arguments[0]} hangs", f"for {_COMMAND_S:g} s") from None
             finally:
                 command.kill()
-        if command.returncode:
-            self._log(f"    exit status {command.returncode}: {printed.strip()[-600:]}")
-        if "Traceback" in printed and "KeyboardInterrupt" not in printed:
-            raise Violation(f"{arguments[0]} crashes", printed)
-        return subprocess.CompletedProcess(arguments, command.returncode, printed)
+        return command.returncode, printed
 
     def _interrupt(self, command: subprocess.Popen[str], interrupt: Interrupt) -> None:
         self._log(f"    interrupted: {interrupt}")

@@ -194,16 +194,26 @@ def _files() -> list[str]:
 
 
 @cache
-def _imports(file: str) -> list[tuple[int, str]]:
-    """Yield the line and the full name of every import in the file, at any depth."""
-    found: list[tuple[int, str]] = []
-    for node in ast.walk(ast.parse((_ROOT / file).read_text())):
+def _parse(file: str) -> tuple[list[tuple[int, str]], list[str]]:
+    """Return the file's imports and its classes without a docstring, at any depth."""
+    imports: list[tuple[int, str]] = []
+    undocumented: list[str] = []
+    nodes: list[ast.AST] = [ast.parse((_ROOT / file).read_text())]
+    for node in nodes:
+        nodes += (each for each in ast.iter_child_nodes(node) if not isinstance(each, ast.expr))
         if isinstance(node, ast.Import):
-            found += ((node.lineno, alias.name) for alias in node.names)
+            imports += ((node.lineno, alias.name) for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
             assert node.level == 0, f"{file}:{node.lineno}: name the package, not the dots"
-            found += ((node.lineno, f"{node.module}.{alias.name}") for alias in node.names)
-    return found
+            imports += ((node.lineno, f"{node.module}.{alias.name}") for alias in node.names)
+        elif isinstance(node, ast.ClassDef) and not ast.get_docstring(node):
+            undocumented.append(f"{file}:{node.lineno} {node.name}")
+    return imports, undocumented
+
+
+def _imports(file: str) -> list[tuple[int, str]]:
+    """Return the line and the full name of every import in the file."""
+    return _parse(file)[0]
 
 
 @cache
@@ -218,28 +228,27 @@ def _is_pure(file: str) -> bool:
 
 
 _FILES: Final = _files()
-_PURE: Final = [file for file in _FILES if _is_pure(file)]
 
 
-@pytest.mark.parametrize("file", _PURE)
-def test_pure_code_performs_no_io(file: str) -> None:
-    for line, name in _imports(file):
-        assert name.split(".")[0] not in IO_MODULES or name.startswith(_PARSERS), (
-            f"{file}:{line} imports {name}: pure code is told what happened and answers what to do; "
-            "do the I/O in the file that calls it, or pass a value in"
-        )
-    for node in ast.walk(ast.parse((_ROOT / file).read_text())):
-        assert not isinstance(node, ast.AsyncFunctionDef | ast.Await), (
-            f"{file}:{node.lineno} is async: let the caller wait, and tell this code what came of it"
-        )
-        assert not (
-            isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "open"
-        ), f"{file}:{node.lineno} opens a file: pass its content in"
+def test_pure_code_performs_no_io() -> None:
+    for file in filter(_is_pure, _FILES):
+        for line, name in _imports(file):
+            assert name.split(".")[0] not in IO_MODULES or name.startswith(_PARSERS), (
+                f"{file}:{line} imports {name}: pure code is told what happened and answers what to do; "
+                "do the I/O in the file that calls it, or pass a value in"
+            )
+        for node in ast.walk(ast.parse((_ROOT / file).read_text())):
+            assert not isinstance(node, ast.AsyncFunctionDef | ast.Await), (
+                f"{file}:{node.lineno} is async: let the caller wait, and tell this code what came of it"
+            )
+            assert not (
+                isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "open"
+            ), f"{file}:{node.lineno} opens a file: pass its content in"
 
 
 def test_claims_of_modules_and_of_packages_are_found() -> None:
-    assert {"volume_client/page_cache.py", "volume/ids.py"} <= set(_PURE)
-    assert "runtime/files/disk.py" not in _PURE
+    assert _is_pure("volume_client/page_cache.py") and _is_pure("volume/ids.py")
+    assert not _is_pure("runtime/files/disk.py")
 
 
 def test_every_listed_rpc_module_uses_generated_code() -> None:
@@ -249,30 +258,30 @@ def test_every_listed_rpc_module_uses_generated_code() -> None:
         )
 
 
-@pytest.mark.parametrize("file", _FILES)
-def test_services_meet_only_in_proto(file: str) -> None:
-    package = file.split("/")[0]
-    for line, name in _imports(file):
-        other = name.split(".")[0]
-        if other == package or other not in {*_PACKAGES, "proto"}:
+def test_services_meet_only_in_proto() -> None:
+    for file in _FILES:
+        package = file.split("/")[0]
+        for line, name in _imports(file):
+            other = name.split(".")[0]
+            if other == package or other not in {*_PACKAGES, "proto"}:
+                continue
+            if package in ("sixfold", "api", "launcher") and name.startswith("db_instance.engines.programs"):
+                continue  # this file stands alone, and says where psql is
+            assert other in MAY_IMPORT[package], (
+                f"{file}:{line} imports {name}: {package} may import {sorted(MAY_IMPORT[package]) or 'nothing of ours'}; "
+                "share types in volume/ or cluster/, messages in proto/"
+            )
+
+
+def test_generated_code_is_touched_only_at_the_edges() -> None:
+    for file in _FILES:
+        if file in PROTO_EDGES or file.startswith(("clients/", "sixfold/", "api/")):
             continue
-        if package in ("sixfold", "api", "launcher") and name.startswith("db_instance.engines.programs"):
-            continue  # this file stands alone, and says where psql is
-        assert other in MAY_IMPORT[package], (
-            f"{file}:{line} imports {name}: {package} may import {sorted(MAY_IMPORT[package]) or 'nothing of ours'}; "
-            "share types in volume/ or cluster/, messages in proto/"
-        )
-
-
-@pytest.mark.parametrize("file", _FILES)
-def test_generated_code_is_touched_only_at_the_edges(file: str) -> None:
-    if file in PROTO_EDGES or file.startswith(("clients/", "sixfold/", "api/")):
-        return
-    for line, name in _imports(file):
-        assert name.split(".")[0] != "proto", (
-            f"{file}:{line} imports {name}: translate at the edge ({', '.join(sorted(PROTO_EDGES))}) "
-            "and pass values of our own further in"
-        )
+        for line, name in _imports(file):
+            assert name.split(".")[0] != "proto", (
+                f"{file}:{line} imports {name}: translate at the edge ({', '.join(sorted(PROTO_EDGES))}) "
+                "and pass values of our own further in"
+            )
 
 
 def _part(module: str) -> str | None:
@@ -282,18 +291,18 @@ def _part(module: str) -> str | None:
     return max(fitting, key=len, default=None)
 
 
-@pytest.mark.parametrize("file", [file for file in _FILES if file.split("/")[0] in DOWNWARD])
-def test_imports_go_downward(file: str) -> None:
-    package = file.split("/")[0]
-    order, part = DOWNWARD[package], _part(file.removesuffix(".py").replace("/", "."))
-    for line, name in _imports(file):
-        other = _part(name) if name.startswith(f"{package}.") else None
-        if part is None or other is None:
-            continue
-        assert order.index(other) <= order.index(part), (
-            f"{file}:{line} imports {name}, which stands above it: pass in what it needs, "
-            f"or move what both need further down ({' < '.join(order)})"
-        )
+def test_imports_go_downward() -> None:
+    for file in (file for file in _FILES if file.split("/")[0] in DOWNWARD):
+        package = file.split("/")[0]
+        order, part = DOWNWARD[package], _part(file.removesuffix(".py").replace("/", "."))
+        for line, name in _imports(file):
+            other = _part(name) if name.startswith(f"{package}.") else None
+            if part is None or other is None:
+                continue
+            assert order.index(other) <= order.index(part), (
+                f"{file}:{line} imports {name}, which stands above it: pass in what it needs, "
+                f"or move what both need further down ({' < '.join(order)})"
+            )
 
 
 def test_every_part_of_the_control_plane_has_a_place_in_the_order() -> None:
@@ -370,10 +379,5 @@ def test_test_folders_share_code_only_through_the_harness() -> None:
 
 
 def test_every_class_has_a_docstring() -> None:
-    missing = [
-        f"{file}:{node.lineno} {node.name}"
-        for file in _FILES
-        for node in ast.walk(ast.parse((_ROOT / file).read_text()))
-        if isinstance(node, ast.ClassDef) and not ast.get_docstring(node)
-    ]
+    missing = [each for file in _FILES for each in _parse(file)[1]]
     assert not missing, "say in a docstring what each of these classes is:\n" + "\n".join(missing)
