@@ -17,10 +17,12 @@ _AWS: Final = "tests/aws/"
 _SLOW_FIRST: Final = tuple(
     f"tests/{name}/" for name in ("testing", "cluster", "simulation", "exact", "machines")
 )
-_WITH_FAULTS: Final = "clones corruption durability fencing file_sizes losing_nodes readers recovery_time"
+_WITH_FAULTS: Final = (
+    "cancelling clones corruption durability fencing file_sizes losing_nodes readers recovery_time"
+)
 _TOGETHER: Final = (
     (_CLIENTS, "tests/exact/test_postgres", "tests/cluster/test_commands", "tests/cluster/test_scripts"),
-    tuple(f"tests/cluster/test_{name}.py" for name in _WITH_FAULTS.split()),
+    (*(f"tests/cluster/test_{name}.py" for name in _WITH_FAULTS.split()), "tests/capacity/test_gateway.py"),
 )
 """One process runs the files of each group, so that their shared deployment starts only once."""
 

@@ -5,16 +5,15 @@ import pytest
 
 from endpoints.gateway.postgres.messages import HEAD, OPENING, message
 from tests.capacity.gateway_tools import GatewayCluster, RawClient, pid_of, value
+from tests.harness.shared_deployment import reset
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    cluster = GatewayCluster(tmp_path_factory.mktemp("gateway"))
-    try:
-        cluster.up()
-        yield cluster
-    finally:
-        cluster.down()
+def cluster(shared_deployment):
+    cluster = GatewayCluster(reset(shared_deployment).folder.path.parent)
+    cluster.port, cluster.dsn = shared_deployment.port, shared_deployment.dsn
+    yield cluster
+    cluster.direct("DROP ROLE IF EXISTS clerk")
 
 
 def test_only_a_session_with_captured_state_survives_a_writer_crash(cluster):

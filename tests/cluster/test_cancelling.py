@@ -3,6 +3,7 @@
 import asyncio
 import signal
 from collections.abc import Iterator
+from contextlib import ExitStack
 
 import asyncpg
 import psycopg
@@ -11,31 +12,41 @@ import pytest
 from db_instance.engines.postgres.binaries import find_binaries
 from endpoints.cancel_routing import SLOW_S
 from tests.harness.real_cluster import Cluster
+from tests.harness.shared_deployment import reset
 
 _QUERY = "SELECT pg_sleep(600)"
 
-pytestmark = pytest.mark.parametrize("sslmode", ["disable", pytest.param("require", marks=pytest.mark.long)])
+
+@pytest.fixture(scope="module", params=["disable", pytest.param("require", marks=pytest.mark.long)])
+def sslmode(request: pytest.FixtureRequest) -> str:
+    return request.param
 
 
 def _url(cluster: Cluster, sslmode: str) -> str:
     return f"postgresql://sixfold@127.0.0.1:{cluster.port + 1}/main?sslmode={sslmode}"
 
 
-def _both_readers_answer(cluster: Cluster) -> bool:
-    url, where = _url(cluster, "require"), "SELECT inet_server_addr() WHERE pg_is_in_recovery()"
+def _both_readers_answer(cluster: Cluster, sslmode: str) -> bool:
+    url, where = _url(cluster, sslmode), "SELECT inet_server_addr() WHERE pg_is_in_recovery()"
     with psycopg.connect(url) as one, psycopg.connect(url) as other:
         return len({*one.execute(where), *other.execute(where)}) == 2
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    made = Cluster(tmp_path_factory.mktemp("cancelling"))
-    try:
-        made.must("up", "--detach", "--base-port", str(made.port), "--readers", "2", "--set", "ssl=on")
-        made.until(lambda: _both_readers_answer(made))
+def cluster(
+    sslmode: str, request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Cluster]:
+    with ExitStack() as stack:
+        if sslmode == "disable":
+            made = reset(request.getfixturevalue("shared_deployment"))
+        else:
+            made = Cluster(tmp_path_factory.mktemp("cancelling"))
+            stack.callback(made.down)
+            made.up("--set", "ssl=on")
+        for _ in range(2):
+            made.must("add-reader")
+        made.until(lambda: _both_readers_answer(made, sslmode))
         yield made
-    finally:
-        made.down()
 
 
 async def _until_running(cluster: Cluster, queries: int) -> None:
