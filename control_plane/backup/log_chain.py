@@ -5,6 +5,7 @@ position is read from the backup.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -27,7 +28,15 @@ from control_plane.state.volumes.backups import (
 from runtime.clock import Clock
 from runtime.logs import get_logger
 from volume.commit_stamps import wall_us
-from volume.errors import CorruptRecord, InvalidRequest, LsnCollected, NotRestorable, ObjectExists, VolumeBusy
+from volume.errors import (
+    CorruptRecord,
+    InvalidRequest,
+    LsnCollected,
+    NotRestorable,
+    ObjectExists,
+    QuorumLost,
+    VolumeBusy,
+)
 from volume.ids import Lsn, VolumeId
 from volume.timeline import Timeline
 
@@ -151,7 +160,12 @@ class LogChain:
 
     async def _target(self, span: Span, end: ChainEnd, exactly: bool) -> tuple[Lsn, Timeline]:
         if not exactly:
-            return await known_end(self._context.nodes, span.volume, end.mark)
+            vdl, scl, timeline = await known_end(self._context.nodes, span.volume, end.mark)
+            # A writer that has stopped never reports its last commit as durable.
+            if vdl <= end.mark.lsn < scl:
+                with suppress(QuorumLost, VolumeBusy):
+                    return await self._target(span, end, exactly=True)
+            return vdl, timeline
         newest = await self._context.marks.newest(span.volume)
         return newest.lsn, newest.timeline
 

@@ -9,11 +9,15 @@ from volume.limits import GOSSIP_REPLY_BYTES_MAX
 from volume.timeline import Timeline
 
 
-async def known_end(nodes: BackupNodes, volume: VolumeId, start: LogPosition) -> tuple[Lsn, Timeline]:
-    """The highest VDL that a segment knows, and the newest timeline. Log above the VDL may still be annulled."""
+async def known_end(nodes: BackupNodes, volume: VolumeId, start: LogPosition) -> tuple[Lsn, Lsn, Timeline]:
+    """The highest VDL that a segment knows, the highest SCL, and the newest timeline.
+
+    Log above the VDL may still be annulled.
+    """
     found = [each for group in await nodes.source_segments(volume) for each in group]
     timeline = max([start.timeline, *(each.timeline for each in found)], key=lambda each: each.epoch)
-    return max((each.known_vdl for each in found), default=LSN_ZERO), timeline
+    vdl = max((each.known_vdl for each in found), default=LSN_ZERO)
+    return vdl, max((each.scl for each in found), default=LSN_ZERO), timeline
 
 
 async def is_collected(nodes: BackupNodes, volume: VolumeId, mark: LogPosition) -> bool:

@@ -135,7 +135,7 @@ def _wait_until_uploaded(client: ControlClient, cluster: str) -> None:
             raise CommandFailed(f"the backup is stalled, and keeps retrying: {found.held_by}")
         if 0 < found.lsn < vdl and now_s - found.behind_s - started_s > _STALL_TIMEOUT_S:
             raise CommandFailed(
-                f"the backup gets the last commits only when {cluster} has a writer again: see `sixfold status`"
+                f"the backup cannot get the last commits of {cluster} from the storage nodes: see `sixfold status`"
             )
         if now_s - printed_s >= _PROGRESS_INTERVAL_S:
             print_progress(backup_line(found).plain)

@@ -57,8 +57,8 @@ def log_above_the_vdl_counts_as_backed_up() -> None:
     known_end = log_chain.known_end
 
     async def eager(nodes: Any, volume: Any, start: Any) -> Any:
-        _, timeline = await known_end(nodes, volume, start)
-        return max(each.scl for group in await nodes.source_segments(volume) for each in group), timeline
+        _, scl, timeline = await known_end(nodes, volume, start)
+        return scl, scl, timeline
 
     log_chain.known_end = eager
 

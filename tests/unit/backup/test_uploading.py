@@ -71,6 +71,16 @@ async def test_old_base_backups_stay_while_the_newest_one_lacks_a_layer(it: Back
 
 
 @backed_up
+async def test_the_last_commit_of_a_lost_writer_is_backed_up(it: BackedUpDeployment) -> None:
+    await it.enable()
+    await it.write(3)
+    await it.volume.durable(it.volume.commit({1: page("last")}))
+    it.world.cut("w1", *"abcdef")  # before it tells the segments that the commit is durable
+    it.pages = it.pages | {1: page("last")}
+    await it.check()
+
+
+@backed_up
 async def test_log_that_a_new_writer_annuls_is_never_backed_up(it: BackedUpDeployment) -> None:
     await it.enable()
     await it.write(3)
