@@ -89,6 +89,27 @@ def test_wait_needs_no_write_quorum(cluster: Cluster, tmp_path: Path) -> None:
     assert json.loads(cluster.must("backup", "--wait", "--json"))["restorable"]
 
 
+def test_wait_fails_while_no_storage_node_can_send_the_last_commits(cluster: Cluster, tmp_path: Path) -> None:
+    nodes = [f"s{number}" for number in range(1, 7)]
+    cluster.must("backup", backup := str(tmp_path / "backup"), "--wait")
+    cluster.pause("control")  # so that it uploads nothing
+    _write(cluster)
+    for node in nodes:
+        cluster.kill(node)
+    cluster.resume("control")
+    cluster.until(lambda: (status := cluster.status())["vdl"] > status["backup"]["lsn"])
+
+    failed = cluster.run("backup", "--wait", timeout_s=180)
+    assert failed.returncode == 1 and "segments of pg0" in failed.stderr.splitlines()[-1]
+
+    for node in nodes:
+        cluster.start(node)
+    cluster.must("backup", "--wait")
+    cluster.must("restore", "--from", backup, "copy")
+    with cluster.writer_of("copy")() as copy:
+        assert copy.execute("SELECT count(*) FROM t").fetchone() == (1000,)
+
+
 def test_each_cluster_needs_its_own_backup_location(cluster: Cluster, tmp_path: Path) -> None:
     assert "No backup is configured" in cluster.must("status")
     cluster.must("backup", "./first")
