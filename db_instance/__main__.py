@@ -65,7 +65,8 @@ async def serve(config: InstanceConfig, policy: OwnersOnly, stopping: asyncio.Ev
         server = await transport.serve(config.listen, InstanceService(instance).handlers(), policy)
         metrics = await serve_metrics(*host_and_port(config.metrics), registry_of(instance))
         try:
-            await until_first_ends(instance.run(stopping), instance.prioritize_recovery())
+            background = instance.prioritize_recovery(), instance.free_ended_roles()
+            await until_first_ends(instance.run(stopping), *background)
         finally:
             metrics.close()
             await server.stop()

@@ -12,11 +12,12 @@ same process.
 """
 
 import asyncio
+import gc
 import random
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from cluster.assignment import Assignment
 from cluster.engine import UpgradeCheck
@@ -54,6 +55,9 @@ from volume.errors import VolumeError
 from volume_client.local.cache import LocalCache
 from volume_client.local.files import CacheFiles
 
+_FREE_AFTER_S: Final = 3.0
+"""The delay between the end of a role and the garbage collection, so that it does not prolong a failover."""
+
 
 class DbInstance:
     """Holds the latest assignment, and runs the role that it names."""
@@ -79,6 +83,7 @@ class DbInstance:
         self.assignment = Assignment()
         """The latest assignment."""
         self.current_role: InstanceRole | None = None
+        self._has_ended_role = False
         self.version = 1
         """Increases whenever the role, the phase or the applied parameters change."""
         self._failure_file = config.dir / "failure"
@@ -163,6 +168,17 @@ class DbInstance:
             with raised_priority():
                 await self._changed.until(lambda: not recovers())
 
+    async def free_ended_roles(self) -> None:
+        """Collect the garbage after each role.
+
+        A role's caches are in reference cycles. Python counts objects, not bytes, so it would keep those of several roles.
+        """
+        while True:
+            await self._changed.until(lambda: self._has_ended_role)
+            self._has_ended_role = False
+            await self._context.clock.sleep(_FREE_AFTER_S)
+            gc.collect()
+
     async def run(self, stopping: asyncio.Event) -> None:
         """Serve until `stopping` is set. Raises EngineError, CannotMount or OSError if this process cannot continue."""
         context, identity = self._context, self._context.identity
@@ -225,6 +241,7 @@ class DbInstance:
                 events.warning(
                     "instance.life_over", role=role.role, reason=f"{type(error).__name__}: {error}"
                 )
+            self._has_ended_role = True
 
     def _role_in(self, assignment: Assignment) -> type[Writer | Reader]:
         if assignment.group is not None:
