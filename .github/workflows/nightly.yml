@@ -32,6 +32,9 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
+      # Without it, the test of PgBouncer is skipped.
+      - if: matrix.target == 'test-long'
+        run: sudo apt-get update -qq && sudo apt-get install -y -qq pgbouncer
       # As root: the tests mount file systems and make namespaces.
       - run: sudo make $TARGET "PYTHON=$(command -v python)"
         env:
