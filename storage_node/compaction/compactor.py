@@ -50,6 +50,9 @@ _LOOKUPS_PER_PAGE_MAX: Final = 4
 _SURVEY_S: Final = 1.0
 """The backlogs are counted at most this often, because a node may have thousands of segments."""
 
+_COLLECT_S: Final = 10.0
+"""Under load an image takes minutes. Meanwhile the garbage of the other segments is collected this often."""
+
 _OPENING_S: Final = 10.0
 """A new writer may still be starting for this long after it has requested a promise."""
 
@@ -67,6 +70,12 @@ def backlog_of(segment: SegmentStore) -> int:
     """Return the number of deltas that wait for an image. Those of a load count less, because they slow reads less."""
     backlog = segment.layers.backlog
     return backlog.deltas - len(backlog.bulk) + len(backlog.bulk) // BULK_PER_DELTA
+
+
+def _frees_expired_history(segment: SegmentStore, wanted: Plan) -> bool:
+    """Return whether the step would replace a layer of the segment's own history that has expired."""
+    inherited_end, since = segment.layers.inherited_end, segment.retention.kept.since
+    return wanted.kind != "drop" and any(inherited_end < info.lsn_to <= since for info in wanted.inputs)
 
 
 class Compactor:
@@ -91,6 +100,9 @@ class Compactor:
         self._backlogs: dict[VolumeId, int] = {}
         """While there is work: the largest backlog of each volume that still receives deltas."""
         self._surveyed_s = -inf
+        self._collected_s = -inf
+        self._is_overdue = False
+        """True if expired history waited for a step at the last garbage collection."""
 
     def excess_deltas(self, volume: VolumeId) -> int:
         """Return by how many deltas the volume's backlog exceeds the one at which compaction works at full speed."""
@@ -132,6 +144,7 @@ class Compactor:
 
     async def compress(self) -> bool:
         """Run one step of compression. Return False if there was nothing to do."""
+        self._is_overdue = False
         self._begin_slice()
         if has_worked := await self._compressor.step():
             self._sharing.on_files_replaced()
@@ -233,6 +246,8 @@ class Compactor:
         self._begin_slice()
         for count, _ in enumerate(write_image(writer, segment.layers, wanted, segment.chain.timeline)):
             await (self._pace() if count else self._sleep())
+            if self._clock.monotonic() >= self._collected_s + _COLLECT_S:
+                await self._collect_garbage(busy=segment)
             if writer.file.size - synced >= _SYNC_BYTES:
                 synced = writer.file.size
                 await writer.file.sync()
@@ -245,6 +260,28 @@ class Compactor:
                 if not segment.layers.holds(wanted.inputs):
                     return False
         return True
+
+    async def _collect_garbage(self, busy: SegmentStore) -> None:
+        """Drop the unneeded layers of all segments but the one that is getting an image, and note if a step is overdue.
+
+        A segment that still has to offer images keeps its layers: linking one now could change the busy segment.
+        """
+
+        async def collect(segment: SegmentStore) -> None:
+            segment.retention.expire_pins(self._clock.monotonic())
+            if (wanted := self._due(segment)) is None:
+                return
+            if _frees_expired_history(segment, wanted):
+                self._is_overdue = True
+            elif wanted.kind == "drop" and segment is not busy and not self._sharing.has_offers(segment):
+                await layer_changes.finish(segment, wanted, None)
+
+        self._is_overdue = False
+        for segment in list(self._host.segments.values()):
+            await self._host.guard(segment, collect(segment))
+            if self._worked_s > PAUSE_S:
+                await self._sleep()
+        self._collected_s = self._clock.monotonic()
 
     @property
     def _worked_s(self) -> float:
@@ -265,6 +302,7 @@ class Compactor:
             log_came=self._gives_way_to_log,
             pages_read=self._pages_read - pages_before,
             backlog=max(self._backlogs.values(), default=0),
+            is_overdue=self._is_overdue,
         )
         await asyncio.sleep(max(sleep_s, self._opening_until_s - self._clock.monotonic()))
         self._begin_slice()

@@ -18,6 +18,9 @@ OVERLOAD_DELTAS: Final = 192
 
 assert _STEADY_SHARE * 2 ** ((OVERLOAD_DELTAS - STEADY_DELTAS) / _DOUBLING_DELTAS) >= 1
 
+_OVERDUE_SHARE: Final = 0.04
+"""The least share of a core while expired history waits for a step, because only an image lets it be removed."""
+
 SLICE_S: Final = 0.001
 _SLICES_MAX: Final = 5
 """Compaction works for one slice at a time. A step that takes longer counts as up to this many."""
@@ -36,12 +39,16 @@ _MANY_PAGES: Final = 32
 """If more pages than this were read since the last slice, a client is waiting for a scan or for a recovery."""
 
 
-def sleep_after(worked_s: float, *, log_came: bool, pages_read: int, backlog: int) -> float:
+def sleep_after(
+    worked_s: float, *, log_came: bool, pages_read: int, backlog: int, is_overdue: bool = False
+) -> float:
     """Return how long compaction sleeps after working for `worked_s`, given what the node has served meanwhile.
 
     `backlog` is the largest number of waiting deltas of a segment that still receives more.
     """
     sleep_s = _giving_way_s(worked_s, log_came, pages_read)
+    if is_overdue and pages_read <= _MANY_PAGES:
+        sleep_s = min(sleep_s, worked_s / _OVERDUE_SHARE - worked_s)
     if backlog < STEADY_DELTAS:
         return sleep_s
     share = _STEADY_SHARE * 2 ** ((min(backlog, OVERLOAD_DELTAS) - STEADY_DELTAS) / _DOUBLING_DELTAS)

@@ -51,6 +51,10 @@ class LayerSharing:
                 fits = partial(self._can_link, owner, recipient, image)
                 await self._host.guard(recipient, layer_changes.link_image(recipient, owner, image, fits))
 
+    def has_offers(self, owner: SegmentStore) -> bool:
+        """Return whether another segment has yet to link one of this segment's images. Raises CorruptPage."""
+        return _can_share(owner) and bool(self._shared_by(owner).offers)
+
     def on_files_replaced(self) -> None:
         """Invalidate the cache, because segments may now share files although their own layers have not changed."""
         self._shared.clear()

@@ -97,6 +97,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "_IDLE_TICK_S": 0.1,
         "_OPENING_S": 0.3,
         "_CALM_S": 0.1,
+        "_COLLECT_S": 0.05,
     },
     storage_node.compaction.compressor: {"_PLAN_EVERY_S": 0.3, "_SYNC_BYTES": 4_000},
     storage_node.compaction.cold_chunks: {"_SAMPLE_PAGES": 4, "_PAGES_PER_STEP": 8},

@@ -77,12 +77,14 @@ class GroupLog:
         return (max(own), self._content[max(own)]) if own else (LSN_ZERO, ZERO_PAGE)
 
 
-def frame_of(records: Sequence[RedoRecord], epoch: int = 1, vdl: int = 0) -> bytes:
-    return encode_frame(VOLUME, GROUP, Epoch(epoch), [encode_record(record) for record in records], Lsn(vdl))
+def frame_of(records: Sequence[RedoRecord], epoch: int = 1, vdl: int = 0, volume: int = VOLUME) -> bytes:
+    return encode_frame(volume, GROUP, Epoch(epoch), [encode_record(record) for record in records], Lsn(vdl))
 
 
-def framed(records: Sequence[RedoRecord], epoch: int = 1, vdl: int = 0) -> tuple[FrameHeader, bytes]:
-    frame = frame_of(records, epoch, vdl)
+def framed(
+    records: Sequence[RedoRecord], epoch: int = 1, vdl: int = 0, volume: int = VOLUME
+) -> tuple[FrameHeader, bytes]:
+    frame = frame_of(records, epoch, vdl, volume)
     return read_header(frame), frame
 
 

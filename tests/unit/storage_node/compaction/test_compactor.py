@@ -6,12 +6,15 @@ import pytest
 
 from proto import storage_pb2 as pb
 from storage_node.compaction.pace import sleep_after
+from storage_node.layers.coverage import NEWEST
 from storage_node.node import StorageNode
 from storage_node.rpc.server import StorageService
 from tests.simulation.sim_disk import SimDisk
-from tests.unit.storage_node.log_model import GroupLog
+from tests.unit.storage_node.log_model import VOLUME, GroupLog, framed
 from tests.unit.storage_node.reading import read
-from tests.unit.storage_node.single_node import append_pages, with_node
+from tests.unit.storage_node.single_node import EPOCH_ONE, MEMBERSHIP, append_pages, check_pages, with_node
+from volume.ids import SegmentId
+from volume.limits import PIN_S
 
 
 @pytest.mark.parametrize(
@@ -106,3 +109,56 @@ def test_images_do_not_wait_once_they_would_have_saved_readers_much() -> None:
         assert "image" in {info.kind for info in segment.layers.layers}
 
     with_node(work)
+
+
+async def _with_four_deltas(node, volume, window_from):
+    """Return a segment of a new volume, and its log. An image is due."""
+    log, group = GroupLog(), 0
+    await node.create_segment(volume, SegmentId(group, 0), MEMBERSHIP)
+    segment = node.host.segment(volume, group)
+    await segment.promise(EPOCH_ONE)
+    await segment.install(log.timeline, 0)
+    for page in range(1, 5):
+        frames = [framed([log.write(page)], log.timeline.epoch, volume=volume)]
+        await node.host.sync_segments(await node.append(volume, log.timeline.epoch, frames, page, page))
+        await segment.flush()
+    segment.retention.set_window(window_from)
+    await node.host.clock.sleep(PIN_S)
+    return segment, log
+
+
+def _kinds(segment):
+    return {info.kind for info in segment.layers.layers}
+
+
+@pytest.mark.parametrize(("window_from", "kept"), [(NEWEST, {"image"}), (1, {"image", "delta"})])
+def test_expired_history_does_not_wait_for_the_image_of_another_segment(window_from, kept):
+    async def work(disk, log, node):
+        old, old_log = await _with_four_deltas(node, VOLUME + 1, window_from)
+        await node.compactor.compact(old)
+        assert _kinds(old) == {"image", "delta"}
+        busy, _ = await _with_four_deltas(node, VOLUME + 2, 0)
+        await node.compactor.compact(busy)
+        assert _kinds(old) == kept
+        check_pages(old, old_log, min(window_from, 4))
+
+    with_node(work)
+
+
+@pytest.mark.parametrize(("window_from", "is_overdue"), [(0, False), (2, True)])
+def test_an_image_is_overdue_once_its_deltas_have_expired(window_from, is_overdue):
+    async def work(disk, log, node):
+        segment, _ = await _with_four_deltas(node, VOLUME + 1, window_from)
+        await node.compactor.compact(segment)
+        assert "image" in _kinds(segment)
+        assert node.compactor._is_overdue == is_overdue
+
+    with_node(work)
+
+
+@pytest.mark.parametrize(
+    ("pages_read", "backlog", "rest_ms"), [(0, 0, 24), (0, 32, 24), (0, 192, 0), (256, 0, 50)]
+)
+def test_an_overdue_step_gets_more_time_except_during_a_scan(pages_read, backlog, rest_ms):
+    rest_s = sleep_after(0.001, log_came=True, pages_read=pages_read, backlog=backlog, is_overdue=True)
+    assert rest_s == pytest.approx(rest_ms / 1000)
