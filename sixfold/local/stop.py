@@ -4,7 +4,7 @@ process.
 
 import os
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from signal import SIGKILL
 from typing import Final
@@ -33,7 +33,8 @@ def running(folder: DataDirectory, spec: DeploymentSpec) -> list[str]:
 def stop(folder: DataDirectory, spec: DeploymentSpec) -> None:
     """Stop all processes, and wait until they have exited. Raises CommandFailed if one does not exit."""
     kill_moved(folder, spec)
-    control = pids.search(folder, spec.ids[0])
+    alive = pids.search_all(folder, [SUPERVISOR, *spec.ids])
+    control = alive.get(spec.ids[0])
     if control is not None and not control.paused and not spec.machine:
         try:
             with connect(folder.path) as client:
@@ -51,6 +52,7 @@ def stop(folder: DataDirectory, spec: DeploymentSpec) -> None:
     spec = folder.load() if spec.machine else spec
     _terminate(folder, [process.id for process in spec.instances])
     _terminate(folder, [process.id for process in spec.processes])
+    _wait_for_exit(alive.values())
     left = running(folder, spec)
     if left:
         raise CommandFailed(f"still running after SIGKILL: {', '.join(left)}")
@@ -72,10 +74,15 @@ def kill_moved(folder: DataDirectory, spec: DeploymentSpec) -> None:
     shut down cleanly.
     """
     alive = pids.search_all(folder, [SUPERVISOR, *spec.ids])
-    moved = [id for id, each in alive.items() if pids.has_moved(folder, id, each.pid)]
-    for id in moved:
-        pids.send(alive[id].pid, SIGKILL)
-    _alive_after(KILL_S_MAX, folder, moved)
+    moved = [each for id, each in alive.items() if pids.has_moved(folder, id, each.pid)]
+    for each in moved:
+        pids.send(each.pid, SIGKILL)
+    _wait_for_exit(moved)
+
+
+def _wait_for_exit(processes: Collection[pids.LiveProcess]) -> None:
+    """Wait by pid: an exiting process loses its command line before it releases its ports and locks."""
+    poll_until_blocking(lambda: all(pids.has_exited(each.pid) for each in processes), POLL_S, KILL_S_MAX)
 
 
 def _unmount(instance: Path) -> None:
