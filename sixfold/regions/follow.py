@@ -86,8 +86,9 @@ def follow_primary(
         if not data_dir.exists():
             file.unlink(missing_ok=True)
         undo = command("regions remove", region_state.own, dir=dir, control=primary.control, cluster=cluster)
+        reason = str(error).removesuffix(".")
         raise CommandFailed(
-            f"{error}. The primary retains log for {region_state.own} until you run `{undo}`"
+            f"{reason}. The primary retains log for {region_state.own} until you run `{undo}`"
         ) from error
     console.out(
         f"Created the secondary region {region_state.own} of {primary.sql} in {time.monotonic() - started_s:.1f} s."
