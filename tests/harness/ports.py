@@ -1,18 +1,18 @@
 """Ports for the programs that tests start."""
 
+import functools
 import itertools
-import os
 import random
 import socket
+from contextlib import suppress
 from typing import Final
 
 _FIRST, _END = 20_000, 31_000
 """Below the range that the system gives to clients."""
 
-_TEST_PROCESSES: Final = 8
-"""So many test processes at once take ports from different parts of the range."""
+_PART_SIZE: Final = 1000
+"""Each test process of the machine has its own part of the range, because a killed program needs its ports again."""
 
-_PART_SIZE: Final = (_END - _FIRST) // _TEST_PROCESSES
 _offsets: Final = itertools.count(random.randrange(_PART_SIZE))
 
 
@@ -21,12 +21,24 @@ def free_ports(count: int) -> int:
 
     Calls take consecutive ports, because a program may listen only after the next call.
     """
-    part = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % _TEST_PROCESSES
-    begin = _FIRST + part * _PART_SIZE
+    begin, _ = _own_part()
     while True:
         ports = [begin + next(_offsets) % _PART_SIZE for _ in range(count)]
         if ports[-1] - ports[0] == count - 1 and all(map(_is_free, ports)):
             return ports[0]
+
+
+@functools.cache
+def _own_part() -> tuple[int, socket.socket | None]:
+    """Its first port, and an abstract socket that locks it until the process exits. If all are locked, any part."""
+    parts = range(_FIRST, _END, _PART_SIZE)
+    lock = socket.socket(socket.AF_UNIX)
+    for begin in parts:
+        with suppress(OSError):
+            lock.bind(f"\0sixfold-test-ports-{begin}")
+            return begin, lock
+    lock.close()
+    return random.choice(parts), None
 
 
 def _is_free(port: int) -> bool:
