@@ -21,3 +21,13 @@ def main() -> None:
     except (UnknownSpelling, *REPORTED_ERRORS) as error:
         print(f"sixfold: {' '.join(str(error).split())}", file=sys.stderr)
         raise SystemExit(2 if isinstance(error, UnknownSpelling) else 1) from None
+    finally:
+        if _follows_interrupt(sys.exception()):
+            # Ctrl-C may leave an object half closed, such as an event loop. Its finalizer would print a traceback.
+            sys.unraisablehook = lambda _: None
+
+
+def _follows_interrupt(error: BaseException | None) -> bool:
+    while error is not None and not isinstance(error, KeyboardInterrupt):
+        error = error.__context__
+    return error is not None

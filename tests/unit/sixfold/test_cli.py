@@ -166,6 +166,26 @@ def test_a_command_imports_only_its_own_module(tmp_path: Path) -> None:
         assert done.stdout.splitlines()[-1] == str(modules)
 
 
+_INTERRUPTED_WHILE_CLOSING = """
+import signal, sys
+from sixfold.cli import main
+
+def interrupt(frame, event, _):
+    if (event, frame.f_code.co_name) == ("return", "close") and frame.f_back.f_code.co_name == "_close_self_pipe":
+        signal.raise_signal(signal.SIGINT)
+
+signal.signal(signal.SIGINT, signal.default_int_handler)
+sys.setprofile(interrupt)
+main()
+"""
+
+
+def test_ctrl_c_while_an_event_loop_closes_prints_no_traceback(tmp_path: Path) -> None:
+    words = [sys.executable, "-c", _INTERRUPTED_WHILE_CLOSING, "backups", "verify", str(tmp_path)]
+    ended = subprocess.run(words, capture_output=True, text=True, check=False)
+    assert (ended.returncode, ended.stderr) == (130, "")
+
+
 def test_a_mistyped_verb_gets_a_suggestion(sixfold: Run) -> None:
     assert "Did you mean 'status'" in sixfold("statsu").err
     assert "Did you mean 'snapshots'" in sixfold("backups", "snapshot").err
