@@ -9,7 +9,7 @@ from sixfold.cluster_status import ask_instances, status_of
 from sixfold.display.region_status import is_secondary
 from sixfold.engines import login_of
 from sixfold.errors import CommandFailed, OlderCluster
-from sixfold.local.readiness import resume_and_wait
+from sixfold.local.readiness import is_paused_or_resuming, resume_and_wait
 from sixfold.local.settings import is_taken
 from sixfold.options import connect
 from volume.ids import MAIN_VOLUME
@@ -134,7 +134,7 @@ def _status_after_resume(
     status = status_of(data_dir, cluster, control)
     if status.idle:
         raise CommandFailed(status.trouble)
-    if not status.paused:
+    if not is_paused_or_resuming(status, with_readers=with_readers):
         return status
     with connect(data_dir.path, control) as client:
         return resume_and_wait(client, cluster, "`sixfold sql`", with_readers=with_readers)

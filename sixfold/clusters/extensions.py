@@ -15,7 +15,7 @@ from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.engines import use_password
 from sixfold.errors import CommandFailed
-from sixfold.local.readiness import resume_and_wait
+from sixfold.local.readiness import is_paused_or_resuming, resume_and_wait
 from sixfold.options import connect
 from sixfold.postgres.adding_extensions import ExtensionInstaller
 
@@ -42,7 +42,7 @@ def _status_and_writer(client: ControlClient, cluster: str) -> tuple[ClusterStat
         raise CommandFailed(
             "extensions apply only to PostgreSQL: load a plugin of MySQL with `--set plugin_load_add=FILE`"
         )
-    if status.paused:
+    if is_paused_or_resuming(status, with_readers=True):
         status = resume_and_wait(client, cluster, "`sixfold extensions`", with_readers=True)
     for each in status.instances:
         if each.report.role == "writer" and each.report.serves:

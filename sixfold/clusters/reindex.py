@@ -12,7 +12,7 @@ from runtime.network.addresses import host_and_port
 from sixfold.display.output import console
 from sixfold.engines import use_password
 from sixfold.errors import CommandFailed
-from sixfold.local.readiness import resume_and_wait
+from sixfold.local.readiness import is_paused_or_resuming, resume_and_wait
 from sixfold.options import connect
 
 
@@ -20,7 +20,7 @@ def rebuild_stale_indexes(dir: Path, control: str | None, cluster: str) -> list[
     """Rebuild the indexes, and return them. Raises CommandFailed if one of them fails."""
     with connect(dir, control) as client:
         found = client.status(cluster)
-        if found.paused and found.engine != EngineName.MYSQL:
+        if is_paused_or_resuming(found) and found.engine != EngineName.MYSQL:
             found = resume_and_wait(client, cluster, "`sixfold extensions reindex`")
     if found.engine == EngineName.MYSQL:
         raise CommandFailed("reindex applies only to PostgreSQL: MySQL's collations never change")

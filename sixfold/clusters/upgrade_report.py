@@ -14,7 +14,12 @@ from sixfold.connections.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
 from sixfold.display.upgrade_status import is_running
-from sixfold.local.readiness import resume_and_wait, status_with_retry, wait_until_ready
+from sixfold.local.readiness import (
+    is_paused_or_resuming,
+    resume_and_wait,
+    status_with_retry,
+    wait_until_ready,
+)
 from sixfold.parsing.times import format_duration
 
 
@@ -22,7 +27,7 @@ def upgrade_cluster(
     client: ControlClient, cluster: str, typed: str | None, dir: Path, control: str | None, *, dry_run: bool
 ) -> Upgrade:
     status = client.status(cluster)
-    if status.paused:
+    if is_paused_or_resuming(status, with_readers=True):
         status = resume_and_wait(client, cluster, "`sixfold upgrade`", with_readers=True)
     engine = parse_engine_name(status.engine)
     if is_running(status.upgrade):  # the control plane accepts only a repetition of that upgrade

@@ -137,6 +137,17 @@ def _instances(control: ControlClient, cluster: str) -> Sequence[pb.Instance]:
         return []
 
 
+def is_paused_or_resuming(status: pb.ClusterStatus, *, with_readers: bool = False) -> bool:
+    """Return whether a command must `resume_and_wait`. Another client may have resumed the cluster just now."""
+    is_recent = time.time() - status.capacity.woken_s < OTHERS_S_MAX
+    return status.paused or (is_recent and not _all_serve(status, with_readers=with_readers))
+
+
+def _all_serve(status: pb.ClusterStatus, *, with_readers: bool) -> bool:
+    needed = (each.report for each in status.instances if with_readers or each.id == status.writer)
+    return all(each.serves or each.stands_by for each in needed)
+
+
 def resume_and_wait(
     control: ControlClient, cluster: str, who: str, *, with_readers: bool = False
 ) -> pb.ClusterStatus:
@@ -145,10 +156,8 @@ def resume_and_wait(
     while True:
         control.change(WakeRequest(cluster=cluster, who=who))
         found = status_with_retry(control, cluster)
-        serving = {each.id for each in found.instances if each.report.serves or each.report.stands_by}
-        needed = {each.id for each in found.instances if with_readers or each.id == found.writer}
         deadline.watch(found.instances)
-        if needed <= serving or deadline.has_passed:
+        if _all_serve(found, with_readers=with_readers) or deadline.has_passed:
             return found
         control.wait_for_change()
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -13,9 +14,13 @@ import pytest
 from launcher.data_directory import DataDirectory
 from proto.capacity_pb2 import WakeRequest
 from proto.clusters_pb2 import ChangeInstanceRequest, DropInstanceRequest
+from sixfold.clusters.extensions import open_writer
+from sixfold.clusters.reindex import rebuild_stale_indexes
+from sixfold.clusters.upgrade_report import upgrade_cluster
 from sixfold.connections.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import control_address
+from sixfold.sql_target import status_and_address
 from sixfold.testing.drivers import DRIVERS, rows
 from sixfold.testing.temporary import temporary_cluster
 from tests.capacity.auto_pause import SOON, instance_pids, until_paused
@@ -102,6 +107,39 @@ def test_a_failover_waits_for_the_readers_of_a_cluster_that_a_client_has_just_wo
     with ControlClient(control_address(cluster.folder)) as client:
         client.change(WakeRequest(cluster="main", who="a client"))
         assert client.fail_over("", "main")[0] != before
+
+
+@contextmanager
+def resuming(cluster):
+    """A client resumes the cluster. The block must call functions, because a command would start too late."""
+    until_paused(cluster)
+    with ControlClient(control_address(cluster.folder)) as client, ThreadPoolExecutor(1) as pool:
+        answer = pool.submit(ask, cluster, "SELECT 1")
+        wait_until(lambda: not client.status().paused, "the resume", interval_s=0.01)
+        yield client
+        assert answer.result() == [(1,)]
+
+
+def test_upgrade_waits_for_a_cluster_that_is_resuming(cluster):
+    release = re.match(r"\D*([\d.]+)", ask(cluster, "SELECT version()")[0][0])[1]
+    with resuming(cluster) as client:
+        result = upgrade_cluster(client, "main", release, cluster.folder, None, dry_run=True)
+    assert result.from_version == release
+
+
+def test_sql_waits_for_a_reader_that_is_resuming(cluster):
+    with resuming(cluster):
+        status, address = status_and_address(DataDirectory(cluster.folder), None, "main", None, reader=True)
+    assert [each.report.role for each in status.instances if each.report.sql_address == address] == ["reader"]
+
+
+def test_extensions_wait_for_a_cluster_that_is_resuming(cluster):
+    if cluster.engine == "mysql":
+        pytest.skip("MySQL has no extensions")
+    with resuming(cluster), open_writer(cluster.folder, None, "main") as (_, status, writer):
+        assert writer.instance == status.writer
+    with resuming(cluster):
+        assert rebuild_stale_indexes(cluster.folder, None, "main") == []
 
 
 def test_a_paused_cluster_can_be_backtracked_and_stopped(cluster):
