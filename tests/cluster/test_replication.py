@@ -12,6 +12,7 @@ import pytest
 
 from tests.harness.engine_processes import backends
 from tests.harness.real_cluster import Cluster
+from volume.limits import READER_STALL_S
 
 
 @pytest.fixture(scope="module")
@@ -120,6 +121,17 @@ def test_a_long_query_is_lag_and_no_fault(cluster: Cluster) -> None:
         _sql(cluster, "TRUNCATE marks")
         cluster.until(lambda: _instance(cluster, "reader").get("lag_ms", 0) > 8000)
         assert long.execute("SELECT count(*) > 0 FROM marks").fetchall() == [(True,)]
+
+
+@pytest.mark.long
+def test_a_reader_of_an_idle_writer_survives_frequent_reloads(cluster: Cluster) -> None:
+    """Each reload postpones the WAL receiver's request for a keepalive."""
+    silence = (
+        "SELECT extract(epoch FROM now() - last_msg_receipt_time), pg_reload_conf() FROM pg_stat_wal_receiver"
+    )
+    with cluster.instances_of()[_instance(cluster, "reader")["id"]]() as session:
+        cluster.until(lambda: session.execute(silence).fetchone()[0] > 3 * READER_STALL_S)
+        assert session.execute("SELECT status FROM pg_stat_wal_receiver").fetchall() == [("streaming",)]
 
 
 def test_a_switchover_tries_the_settings_first_and_keeps_the_statistics(cluster: Cluster) -> None:

@@ -60,7 +60,10 @@ SELECT {_COMMON},
        greatest(0, extract(epoch FROM now() - pg_last_xact_replay_timestamp()))::float8 AS commit_age_s,
        CASE status WHEN 'streaming' THEN pid ELSE 0 END AS receiver,
        -- A receiver that the writer refuses starts again and again, and notes each start as a message.
-       (SELECT extract(epoch FROM now() - last_msg_receipt_time)::float8 FROM pg_stat_activity
+       -- A reload postpones the receiver's request for a keepalive, so an idle writer stays silent after it.
+       (SELECT extract(epoch FROM now() - greatest(
+                 last_msg_receipt_time, CASE status WHEN 'streaming' THEN pg_conf_load_time() END))::float8
+          FROM pg_stat_activity
          WHERE pid = receiver.pid AND backend_start < now() - interval '1 s') AS message_age_s,
        CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS paused,
        EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'startup' AND (
