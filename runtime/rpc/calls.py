@@ -131,14 +131,7 @@ class Calls:
         failure: VolumeError = PeerUnavailable("call: the other end has closed the stream")
         try:
             while (data := await self._stream.receive()) is not None:
-                number, kind = _HEAD.unpack_from(data)
-                answer = self._waiting.get(number)
-                if answer is None or answer.done():
-                    continue
-                if kind == _ANSWER:
-                    answer.set_result(data[_HEAD.size :])
-                else:
-                    answer.set_exception(error_from_text(data[_HEAD.size :].decode("utf-8", "replace")))
+                self._deliver(data)
         except VolumeError as error:
             failure = error
         except struct.error:
@@ -148,6 +141,17 @@ class Calls:
             for answer in self._waiting.values():
                 if not answer.done():
                     answer.set_exception(type(failure)(str(failure)))
+
+    def _deliver(self, data: bytes) -> None:
+        """Pass a response to its caller. No variable of `_receive` may keep it: an error refers to the caller's frames."""
+        number, kind = _HEAD.unpack_from(data)
+        answer = self._waiting.get(number)
+        if answer is None or answer.done():
+            return
+        if kind == _ANSWER:
+            answer.set_result(data[_HEAD.size :])
+        else:
+            answer.set_exception(error_from_text(data[_HEAD.size :].decode("utf-8", "replace")))
 
     async def close(self) -> None:
         self._receiving.cancel()

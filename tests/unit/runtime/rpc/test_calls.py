@@ -1,6 +1,8 @@
 """Calls over a stream: each gets its own response, and none waits for ever."""
 
 import asyncio
+import gc
+import weakref
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
@@ -117,3 +119,18 @@ async def test_a_stream_ends_when_it_is_unused_but_not_during_a_call() -> None:
         await wait_until_async(lambda: calls.is_closed)
         with pytest.raises(PeerUnavailable):
             await calls.call("echo", b"", _LIMIT_S)
+
+
+async def test_an_idle_stream_does_not_keep_the_caller_of_a_refused_call_alive() -> None:
+    """The error's traceback refers to the caller's variables, which may be a role with all its caches."""
+
+    async def refused(calls: Calls) -> weakref.ref:
+        variable = asyncio.Event()
+        with pytest.raises(StaleEpoch):
+            await calls.call("refuse", b"", _LIMIT_S)
+        return weakref.ref(variable)
+
+    async with _called() as (calls, _, _):
+        variable = await asyncio.create_task(refused(calls))
+        gc.collect()
+        assert variable() is None
