@@ -50,6 +50,7 @@ from runtime.loops import Signal
 from runtime.network.addresses import host_and_port
 from runtime.rpc.transport import Transport
 from runtime.system.cgroups import usable_cpus
+from runtime.system.memory import release_free_memory
 from runtime.system.priority import raised_priority
 from volume.errors import VolumeError
 from volume_client.local.cache import LocalCache
@@ -169,7 +170,7 @@ class DbInstance:
                 await self._changed.until(lambda: not recovers())
 
     async def free_ended_roles(self) -> None:
-        """Collect the garbage after each role.
+        """Collect the garbage after each role, and return its memory to the kernel even if the next role is busy.
 
         A role's caches are in reference cycles. Python counts objects, not bytes, so it would keep those of several roles.
         """
@@ -178,6 +179,7 @@ class DbInstance:
             self._has_ended_role = False
             await self._context.clock.sleep(_FREE_AFTER_S)
             gc.collect()
+            release_free_memory()
 
     async def run(self, stopping: asyncio.Event) -> None:
         """Serve until `stopping` is set. Raises EngineError, CannotMount or OSError if this process cannot continue."""

@@ -1,5 +1,6 @@
 """Keeps an instance's usage counts monotonic, although each volume, read snapshot and engine run counts separately."""
 
+import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -28,7 +29,8 @@ class UsageCounters:
         self._closed = (0, 0, 0)
         """The totals of the volumes and read snapshots that are closed."""
         self._open: _Read | None = None
-        self._engine: object = None
+        self._engine: Callable[[], object] = lambda: None
+        """A weak reference, because an engine refers to the caches of its role."""
         self._activity = Activity(0, 0)
         self._measured_s = 0.0
         self._is_idle = False
@@ -50,8 +52,8 @@ class UsageCounters:
     def take(self, engine: object, activity: Activity, *, follows: bool, acus: float = 0.0) -> None:
         """Update `counts`. An engine may keep statistics from its previous run, so its first `activity` is only the
         baseline."""
-        before, old = self._activity if engine is self._engine else activity, self.counts
-        self._engine, self._activity = engine, activity
+        before, old = self._activity if engine is self._engine() else activity, self.counts
+        self._engine, self._activity = weakref.ref(engine), activity
         age_s = self._clock.monotonic() - self._started_s
         self.counts = UsageCounts(
             old.started_s,

@@ -1,4 +1,4 @@
-"""Buffers for large messages and scans, and the return of an idle process's free memory to the kernel."""
+"""Buffers for large messages and scans, and the return of free memory to the kernel."""
 
 import asyncio
 import ctypes
@@ -40,6 +40,12 @@ def unfilled_bytes(size: int) -> tuple[bytes, memoryview]:
     return data, _view_of(data, size, _PYBUF_WRITE)
 
 
+def release_free_memory() -> None:
+    """Return the free pages of the heap and the free scan buffers to the kernel."""
+    linux.release_free_memory()
+    scan_buffers.release_free_memory()
+
+
 async def release_when_idle() -> None:
     """Return free memory to the kernel after each period of activity. A busy process would need it again immediately."""
     linux.keep_freed_memory(_PIECE_BYTES, _KEPT_BYTES)
@@ -49,6 +55,5 @@ async def release_when_idle() -> None:
         await asyncio.sleep(until_tick(_POLL_S))
         cpu_s = time.process_time()
         if cpu_s - before_s < _IDLE_CPU_S < cpu_s - released_at_cpu_s:
-            linux.release_free_memory()
-            scan_buffers.release_free_memory()
+            release_free_memory()
             released_at_cpu_s = cpu_s
