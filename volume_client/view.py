@@ -137,5 +137,6 @@ class ReadSnapshot:
 
     async def close(self) -> None:
         await self._lifetime.stop()
+        self._cache.close()  # a snapshot is in reference cycles, and Python collects those rarely
         await self._pin.release()
         await self._chooser.close()

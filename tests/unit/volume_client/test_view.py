@@ -46,6 +46,25 @@ def test_a_read_snapshot_does_not_change_when_the_volume_does() -> None:
     in_world(scenario)
 
 
+def test_a_closed_read_snapshot_frees_its_cache_while_it_is_still_referenced() -> None:
+    async def scenario(world: World) -> None:
+        volume = await world.open("w")
+        await volume.grow(5000)
+        pages = [PageNumber(number) for number in range(1, 301)]
+        await volume.durable(volume.commit({number: page(str(number)) for number in pages}))
+        seen = await view(world, volume.read_point())
+        await seen.read(pages[:100])
+        scanned = asyncio.Event()
+        seen.runs.prefetch([range(101, 301)], keep=False, then=scanned.set)
+        await scanned.wait()
+        assert sorted(seen.pages_in_memory()) == pages
+        await seen.close()
+        assert seen.pages_in_memory() == []
+        await volume.close()
+
+    in_world(scenario)
+
+
 async def _until_collected(world: World, volume: Volume, until: Callable[[], bool]) -> None:
     """Commit until storage has collected all history that it may."""
     while not until():
