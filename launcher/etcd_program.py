@@ -68,17 +68,22 @@ async def find_etcd_programs(folder: EtcdFiles | None = None) -> list[EtcdProgra
         except InvalidRequest as error:
             problems.append(str(error))
     if not found:
+        why = "its download failed" if _can_download() else f"conda-forge has none for {platform.machine()}"
         raise InvalidRequest(
             "; ".join(problems)
-            or f"etcd is not in PATH, and conda-forge has none for {platform.machine()}: install {_SUPPORTED}"
+            or f"etcd is not in PATH, and {why}: install {_SUPPORTED}"
             " on this machine, such as the package etcd-server of Debian or Ubuntu"
         )
     return found
 
 
+def _can_download() -> bool:
+    return platform.machine() == "x86_64"  # conda-forge has no other build
+
+
 async def _default_paths() -> list[Path]:
     folder = programs.ETCD.installed
-    if not programs.ETCD.is_in(folder) and platform.machine() == "x86_64":  # conda-forge has no other build
+    if not programs.ETCD.is_in(folder) and _can_download():
         words = ["-P", programs.__file__, "--engine", "etcd", str(folder)]
         await (await asyncio.create_subprocess_exec(sys.executable, *words)).wait()
     fetched = [folder / "bin" / "etcd"] if programs.ETCD.is_in(folder) else []

@@ -33,6 +33,13 @@ async def test_arm64_uses_the_etcd_of_the_system(tmp_path, on_arm64):
     assert "ETCD_UNSUPPORTED_ARCH" in EtcdProgram(path, 4).environment
 
 
+async def test_a_failed_download_is_reported(tmp_path, on_arm64, monkeypatch):
+    monkeypatch.setattr("platform.machine", lambda: "x86_64")
+    programs.ETCD.shared.parent.write_text("a file instead of the download's directory")
+    with pytest.raises(InvalidRequest, match=r"its download failed: install etcd 3.4 to 3.7"):
+        await find_etcd_programs()
+
+
 @pytest.mark.parametrize("version", ["3.3.25", "3.8.0", "4.5.0", None])
 async def test_the_operators_link_is_never_replaced_by_a_default(tmp_path, on_arm64, version):
     etcd_at(tmp_path / "etcd", "3.5.16")
