@@ -14,7 +14,9 @@ _OF_SERVER: Final = (b"pg_", b"PG_VERSION")
 _TEMPORARY: Final = re.compile(rb"t\d+_\d+(_(fsm|vm|init))?(\.\d+)?")
 """Matches the files of temporary relations, as in t3_16384.1: session 3, relation 16384, second gigabyte."""
 
-_RELATION: Final = re.compile(rb"data/(global|base/\d+|pg_tblspc/\d+/[^/]+/\d+)/\d+(_(fsm|vm|init))?(\.\d+)?")
+_REPLAYED: Final = re.compile(rb"data/(global|base/\d+|pg_tblspc/\d+/[^/]+/\d+)/\d+(_init)?(\.\d+)?")
+"""Matches the forks that replay reproduces. A standby's visibility map and free space map differ from the writer's,
+and replay dirties their pages only if its own version changes (docs/internals/failover.md#what-a-rebase-shares)."""
 
 FILE_NAMES: Final = FileNames(
     block_bytes=8192,
@@ -22,5 +24,5 @@ FILE_NAMES: Final = FileNames(
     is_temporary=lambda name: _TEMPORARY.fullmatch(name) is not None,
     recycled_in=(b"data", b"pg_wal"),
     is_recycled=is_recycled,
-    is_shared=_RELATION.fullmatch,
+    is_shared=_REPLAYED.fullmatch,
 )
