@@ -15,7 +15,7 @@ pytest_plugins = ["tests.harness.shared_deployment"]
 _CLIENTS: Final = "tests/clients/"
 _AWS: Final = "tests/aws/"
 _SLOW_FIRST: Final = tuple(
-    f"tests/{name}/" for name in ("testing", "cluster", "simulation", "exact", "machines")
+    f"tests/{name}/" for name in ("testing", "readers", "cluster", "simulation", "exact", "machines")
 )
 _WITH_FAULTS: Final = (
     "cancelling clones corruption durability fencing file_sizes losing_nodes readers recovery_time"
