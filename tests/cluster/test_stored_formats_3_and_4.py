@@ -1,4 +1,4 @@
-"""The data directory and the backup that commit e43732c stored open whole, as their README describes.
+"""The data directories and backups that commits e43732c and 20b907d stored open whole, as their README describes.
 
 Every process was killed after the last commit, so the first start recovers the hot logs and PostgreSQL's WAL.
 """
@@ -31,10 +31,15 @@ pytestmark = [
 ]
 
 
+@pytest.fixture(scope="module", params=["e43732c", "20b907d"])
+def commit(request: pytest.FixtureRequest) -> str:
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def unpacked(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    folder = tmp_path_factory.mktemp("format3")
-    unpack(_STORED / "e43732c.tar.xz", folder)
+def unpacked(commit: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    folder = tmp_path_factory.mktemp(commit)
+    unpack(_STORED / f"{commit}.tar.xz", folder)
     yield folder
     shutil.rmtree(folder, ignore_errors=True)
 
@@ -54,8 +59,8 @@ def _ask(cluster: Cluster, name: str, script: str) -> str:
     return Database(*host_and_port(cluster.spec().endpoint_of(name))).psql(script)
 
 
-def test_main_has_its_data_and_its_last_commits(stored: Cluster) -> None:
-    check, expected = ((_STORED / name).read_text() for name in ("check.sql", "e43732c-main.txt"))
+def test_main_has_its_data_and_its_last_commits(stored: Cluster, commit: str) -> None:
+    check, expected = ((_STORED / name).read_text() for name in ("check.sql", f"{commit}-main.txt"))
     assert _ask(stored, "main", check) == expected
     assert _ask(stored, "main", "SELECT count(*) FROM last_commits") == "200\n"
 
@@ -79,11 +84,15 @@ def test_the_prepared_clone_is_masked_before_and_after_a_reset(stored: Cluster) 
     assert _ask(stored, "masked", "SELECT DISTINCT name FROM item") == "masked\n"
 
 
-def test_the_upgraded_cluster_is_stopped_and_starts_with_the_new_version(stored: Cluster) -> None:
+def test_the_upgraded_cluster_is_stopped_and_starts_with_the_new_version(stored: Cluster, commit: str) -> None:
     (old,) = (each for each in json.loads(stored.must("clusters", "--json")) if each["name"] == "old")
     assert old["stopped"]
     stored.must("start-cluster", "old")
     assert _ask(stored, "old", _MAJOR_AND_TABLE) == "17|v\n"
+    if commit == "20b907d":
+        assert _ask(stored, "old", "SHOW lock_timeout") == "77s\n"
+        refused = stored.run("clusters", "delete", "old", "--yes")
+        assert refused.returncode and "deletion protection" in refused.stderr
 
 
 def test_the_snapshot_before_the_upgrade_runs_the_old_version(stored: Cluster) -> None:
