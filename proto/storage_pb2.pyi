@@ -615,6 +615,9 @@ class PinReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     GROUP_FIELD_NUMBER: _builtins.int
+    IS_OVERDUE_FIELD_NUMBER: _builtins.int
+    is_overdue: _builtins.bool
+    """garbage collection has passed the LSN, so only pins keep its layers"""
     @_builtins.property
     def group(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """the segments in which the LSN can be read"""
@@ -623,10 +626,11 @@ class PinReply(_message.Message):
         self,
         *,
         group: _abc.Iterable[_builtins.int] | None = ...,
+        is_overdue: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "is_overdue", b"is_overdue"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -9,6 +9,7 @@ writer. `lost` completes if too few segments have renewed the pin for too long; 
 """
 
 import asyncio
+import math
 from contextlib import suppress
 from typing import Final
 
@@ -19,6 +20,9 @@ from volume.limits import PIN_S
 from volume.quorum import WRITE_QUORUM
 from volume_client.control_client import VolumeControl, VolumeLayout
 from volume_client.segment_calls import SegmentCalls
+
+LIFETIME_S_MIN: Final = 600.0
+"""A younger pin is never overdue, however short the retention window is. Replacing a pin costs a reader its caches."""
 
 _RENEW_S: Final = PIN_S / 4
 _RETRY_S: Final = PIN_S / 20
@@ -54,6 +58,13 @@ class Pin:
         self._holder = holder
         self._calls = SegmentCalls(control.transport, layout.volume)
         self._renewing: asyncio.Task[None] | None = None
+        self._taken_s = clock.monotonic()
+        self._due_s = math.inf
+
+    @property
+    def overdue_s(self) -> float:
+        """For how long this pin has kept layers that storage would otherwise have deleted; 0 if it keeps none."""
+        return max(0.0, self._clock.monotonic() - max(self._due_s, self._taken_s + LIFETIME_S_MIN))
 
     async def hear(self) -> None:
         """Return as soon as one storage node renews the pin. Raises PeerUnavailable if none does."""
@@ -110,9 +121,12 @@ class Pin:
 
     async def _pin(self, address: str) -> frozenset[GroupId]:
         try:
-            return await self._calls.pin(address, self._holder, self.lsn)
+            groups, is_overdue = await self._calls.pin(address, self._holder, self.lsn)
         except VolumeError:
             return frozenset()
+        if is_overdue:
+            self._due_s = min(self._due_s, self._clock.monotonic())
+        return groups
 
     def _addresses(self) -> dict[str, str]:
         """Return the address of each node that hosts a segment of the volume."""

@@ -85,11 +85,12 @@ class SegmentCalls:
         reply = await self._node(address).ask(request, pb.ChangedPagesReply)
         return list(map(PageNumber, reply.page))
 
-    async def pin(self, address: str, holder: str, lsn: Lsn) -> frozenset[GroupId]:
-        """Keep the LSN readable for PIN_S. Return the groups that the node can read at this LSN."""
+    async def pin(self, address: str, holder: str, lsn: Lsn) -> tuple[frozenset[GroupId], bool]:
+        """Keep the LSN readable for PIN_S. Return the groups that the node can read at this LSN, and whether its
+        garbage collection has passed it."""
         request = pb.PinRequest(volume=self._volume, holder=holder, lsn=lsn)
         reply = await self._node(address).ask(request, pb.PinReply)
-        return frozenset(map(GroupId, reply.group))
+        return frozenset(map(GroupId, reply.group)), reply.is_overdue
 
     async def unpin(self, address: str, holder: str) -> None:
         request = pb.PinRequest(volume=self._volume, holder=holder, release=True)

@@ -78,6 +78,11 @@ class ReadSnapshot:
         """Completes when storage may have garbage-collected the read point. The reader then needs a new snapshot."""
         return self._lifetime.ended
 
+    @property
+    def overdue_s(self) -> float:
+        """For how long storage has kept history only for this snapshot; 0 while it costs no disk space."""
+        return self._pin.overdue_s
+
     def traffic(self) -> tuple[int, int, int]:
         """Return the usage counters of cluster/usage.py: pages read, writes, and bytes of log."""
         return self._chooser.pages_read, 0, 0

@@ -27,6 +27,9 @@ _GROWTH_BYTES_MIN: Final = 16 * MIB
 _GROWTH_PER_CACHE: Final = 4
 """An instance that may use little disk for its local cache also keeps its overlay small."""
 
+IN_USE_OVERDUE_S_MAX: Final = 7 * 24 * 3600.0
+"""How long storage keeps expired history for a reader that is in use and cannot rebase. A restart closes its sessions."""
+
 _POLL_S: Final = 1.0
 _RETRY_S: Final = 10.0
 _CHECKPOINT_WAIT_S: Final = 150.0
@@ -47,7 +50,7 @@ class Replica(Protocol):
 
 
 class Rebasing:
-    """Keeps the overlay of one run of a reader's engine bounded."""
+    """Keeps the overlay of one run of a reader's engine bounded, and also the history that its snapshot pins."""
 
     def __init__(
         self, context: InstanceContext, replica: Replica, overlay: LocalOverlay, served: ServedFiles
@@ -62,6 +65,12 @@ class Rebasing:
     def works(self) -> bool:
         """False if the engine's readers cannot move, or if the last attempt has failed."""
         return self._served.files.tree.file_names.is_shared is not None and not self._errors.reason
+
+    def needs_restart(self, *, is_in_use: bool) -> bool:
+        """Return True if the snapshot has pinned expired history for too long, and no rebase can release it."""
+        return not self.works and self._overlay.snapshot.overdue_s > (
+            IN_USE_OVERDUE_S_MAX if is_in_use else 0
+        )
 
     async def run(self) -> None:
         """Rebase whenever that is due, until cancelled."""
@@ -80,7 +89,7 @@ class Rebasing:
     def _is_due(self, grown_bytes: int) -> bool:
         config = self._context.config
         by_cache = max(_GROWTH_BYTES_MIN, _GROWTH_PER_CACHE * config.local_cache_bytes or GROWTH_BYTES)
-        if grown_bytes > min(GROWTH_BYTES, by_cache):
+        if grown_bytes > min(GROWTH_BYTES, by_cache) or self._overlay.snapshot.overdue_s:
             return True
         return grown_bytes > GROWTH_BYTES // 8 and shutil.disk_usage(config.dir).free < FREE_BYTES_MIN
 

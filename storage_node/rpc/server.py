@@ -217,8 +217,8 @@ class StorageService:
         if request.release:
             self._node.retention.unpin(volume, request.holder)
             return pb.PinReply()
-        pinned = self._node.retention.pin(volume, request.holder, Lsn(request.lsn))
-        return pb.PinReply(group=pinned)
+        pinned = self._node.retention.pin(volume, request.holder, lsn := Lsn(request.lsn))
+        return pb.PinReply(group=pinned, is_overdue=self._node.retention.has_passed(volume, lsn))
 
     async def set_window(self, request: pb.SetWindowRequest) -> pb.SetWindowReply:
         self._node.retention.set_window(VolumeId(request.volume), Lsn(request.window_from))

@@ -35,6 +35,10 @@ class VolumeRetention:
             if segment.failed is None and not segment.group_slot.filling and segment.layers.retains(lsn)
         ]
 
+    def has_passed(self, volume: VolumeId, lsn: Lsn) -> bool:
+        """Return True if garbage collection has passed this LSN in some segment, so that a pin costs disk space."""
+        return any(lsn in segment.layers.kept_points for segment in self._host.segments_of(volume))
+
     def unpin(self, volume: VolumeId, holder: str) -> None:
         for segment in self._host.segments_of(volume):
             segment.retention.unpin(holder)

@@ -45,9 +45,6 @@ _CLIENTS: Final = (BankClient, BankClient, LedgerReader, ChurnClient)
 _WINDOW_MINUTES: Final = 10
 _WINDOW: Final = f"{_WINDOW_MINUTES} minutes"
 """The retention window, and the backup's retention period. Disk use can level off only after it."""
-_LOCAL_CACHE: Final = "64MiB"
-"""Smaller than the table, as on a large database. PostgreSQL's readers then rebase about once per window.
-With the default, a reader's snapshot pins its layers for over an hour, and disk use follows the readers' restarts."""
 _LEVELS_OFF_MINUTES: Final = 60
 """A shorter run does not check that resource use levels off."""
 _CLONE_INTERVAL_S: Final = 45.0
@@ -259,7 +256,7 @@ def main() -> int:
     output = options.output or Path("build/soak")
     output.mkdir(parents=True, exist_ok=True)
     print(f"seed {options.seed}", flush=True)
-    up = ("--segment-size", "128MiB", "--local-cache", _LOCAL_CACHE)
+    up = ("--segment-size", "128MiB")
     up += ("--set", soak_load.buffers_setting(options.engine, options.scale))
     if options.engine is EngineName.MYSQL:
         up += ("--set", f"binlog_expire_logs_seconds={60 * _WINDOW_MINUTES}")

@@ -13,7 +13,7 @@ from volume.errors import LsnCollected, VolumeError
 from volume.ids import Lsn
 from volume.limits import CALL_TIMEOUT_S, PIN_S
 from volume.read_point import ReadPoint
-from volume_client.pins import Pin
+from volume_client.pins import LIFETIME_S_MIN, Pin
 from volume_client.volume import Volume
 
 
@@ -76,6 +76,24 @@ def test_a_pinned_read_point_survives_new_writers_and_node_restarts() -> None:
         with pytest.raises(LsnCollected):
             await _pin(world, "r1", point.lsn)
         await second.close()
+
+    in_world(scene)
+
+
+def test_a_pin_is_overdue_only_if_it_is_old_and_keeps_layers() -> None:
+    async def scene(world: World) -> None:
+        await asyncio.sleep(PIN_S)
+        volume = await world.open("w")
+        await world.commit(volume)
+        old = await _pin(world, "r1", volume.vdl)
+        await _write(world, volume)
+        current = await _pin(world, "r2", volume.vdl)
+        await volume.close()
+        await asyncio.sleep(PIN_S)
+        assert not old.overdue_s
+        await asyncio.sleep(LIFETIME_S_MIN)
+        assert old.overdue_s and not current.overdue_s
+        await asyncio.gather(old.release(), current.release())
 
     in_world(scene)
 
