@@ -84,7 +84,9 @@ def test_the_prepared_clone_is_masked_before_and_after_a_reset(stored: Cluster) 
     assert _ask(stored, "masked", "SELECT DISTINCT name FROM item") == "masked\n"
 
 
-def test_the_upgraded_cluster_is_stopped_and_starts_with_the_new_version(stored: Cluster, commit: str) -> None:
+def test_the_upgraded_cluster_is_stopped_and_starts_with_the_new_version(
+    stored: Cluster, commit: str
+) -> None:
     (old,) = (each for each in json.loads(stored.must("clusters", "--json")) if each["name"] == "old")
     assert old["stopped"]
     stored.must("start-cluster", "old")
