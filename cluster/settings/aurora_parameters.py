@@ -114,6 +114,8 @@ def why_no_effect(engine: EngineName, name: str, value: str) -> str:
         return f"Sixfold always uses {fixed.own}"
     if engine is EngineName.POSTGRES and name == "ssl" and _canonical(value) == "ON":
         return "a cluster with a master user always offers TLS"
+    if engine is EngineName.MYSQL and (reason := mysql_settings.why_ignored(name, value)):
+        return reason
     return next((why for names, why in _NOT_APPLIED[engine].items() if re.fullmatch(names, name)), "")
 
 

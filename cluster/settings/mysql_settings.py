@@ -50,12 +50,33 @@ _UNSAFE: Final = re.compile(
 )
 _PREFIX: Final = re.compile(r"(loose|maximum|skip|disable|enable)_")
 """MySQL also accepts `skip_log_bin` or `loose_sync_binlog` for the setting without the prefix."""
+_PREFIXES: Final = re.compile(rf"({_PREFIX.pattern}|plugin_)*")
+"""A plugin's options have a second name, such as `plugin_mysqlx`."""
+_LISTENER: Final = re.compile(r"mysqlx\w*|admin_(address|port)|daemon_memcached\w*")
+_PLUGIN_LISTS: Final = ("load_add", "early_plugin_load")
 
 
 def normal(name: str) -> str:
     """Return a setting's canonical name, as used on the server's command line."""
     found = name.strip().lstrip("-").lower().replace("-", "_")
     return "default_time_zone" if found == "time_zone" else found
+
+
+def why_ignored(name: str, value: str) -> str:
+    """Return why a setting never reaches the server; empty if it does. `name` must come from `normal`.
+
+    Earlier releases have stored such settings, so they must not prevent a start.
+    """
+    if name.removeprefix("loose_") == "mysqlx" and value.upper() in ("0", "OFF"):
+        return ""
+    option = _PREFIXES.sub("", name, count=1)
+    if _LISTENER.fullmatch(option) or (option in _PLUGIN_LISTS and "memcached" in value):
+        return "an instance listens only on its SQL port, where Sixfold checks each client"
+    return "" if refused(name, value) else refused(option, value) or ""
+
+
+def without_ignored(settings: Mapping[str, str]) -> dict[str, str]:
+    return {name: value for name, value in settings.items() if not why_ignored(name, value)}
 
 
 def refused(name: str, value: str) -> str | None:

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from contextlib import closing
 from typing import Final
 
+from cluster.settings.mysql_settings import why_ignored
 from cluster.settings.parameters import Admin
 from db_instance.engines.engine import AppliedParameters, DesiredParameters, NotYet
 from db_instance.engines.local_directory import LocalDirectory
@@ -37,6 +38,11 @@ class MysqlParameters:
         self._folder = folder
         self._series = series
         self._chosen = frozenset(chosen)
+        self._without_effect = tuple(
+            f"--set {name} has no effect: {reason}"
+            for name, value in chosen.items()
+            if (reason := why_ignored(name, value))
+        )
 
     def prepare(self, desired: DesiredParameters) -> None:
         self.in_effect = {
@@ -65,7 +71,9 @@ class MysqlParameters:
                 await _ensure_admin(
                     session, parameters.admin, self._series, desired, aurora_defaults=aurora_defaults
                 )
-        return AppliedParameters(parameters.version, tuple(waiting), "; ".join(problems))
+        return AppliedParameters(
+            parameters.version, tuple(waiting), "; ".join(problems), self._without_effect
+        )
 
     async def _change(self, session: SqlSession, name: str, value: str | None, default: str | None) -> None:
         if value == self.in_effect.get(name):

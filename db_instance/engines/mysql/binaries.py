@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from cluster.settings.mysql_settings import normal, refused
+from cluster.settings.mysql_settings import normal, refused, without_ignored
 from db_instance.config import setting_of
 from db_instance.engines.engine import EngineError
 from db_instance.engines.mysql.configuration.accounts import PASSWORD_FILE
@@ -114,7 +114,7 @@ def check_settings(binaries: MysqlBinaries, settings: Mapping[str, str]) -> None
     """Raise EngineError if MySQL does not know a setting, or refuses its value."""
     if not settings:
         return
-    chosen = {normal(name): value for name, value in settings.items()}
+    chosen = without_ignored({normal(name): value for name, value in settings.items()})
     for name, value in chosen.items():
         if (reason := refused(name, value)) is not None:
             raise EngineError(f"--set {name}: {reason}")
