@@ -2,6 +2,7 @@
 
 The engine loads a library (db_instance/_admission.c), which sends the accepted socket here and waits for the answer.
 Without an answer it resets the connection. Afterwards the client talks to the engine directly.
+An engine that has not loaded the library cannot start (`require_library`).
 """
 
 import asyncio
@@ -9,6 +10,7 @@ import os
 import socket
 from collections.abc import Iterable
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from cluster.routing.networks import contains
@@ -25,6 +27,24 @@ _IP_MINTTL: Final = 21
 
 _QUESTION_S: Final = 5.0
 _RETRY_S: Final = 0.1
+
+
+def require_library(server_socket: Path) -> None:
+    """Put a placeholder, an empty directory, at the path of the server's Unix socket.
+
+    Only the library's `bind` removes it. Without its socket, each engine exits before it accepts a client.
+    """
+    server_socket.unlink(missing_ok=True)
+    server_socket.mkdir()
+
+
+def remove_placeholders(sockets: Path) -> bool:
+    """Undo `require_library` while no server is starting. Return whether there was a placeholder."""
+    found = [each for each in sockets.glob("*") if each.is_dir()]
+    for each in found:
+        with suppress(OSError):
+            each.rmdir()
+    return bool(found)
 
 
 class ClientAdmission:

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import ClassVar, Final
 
-from db_instance.engines.admission import ClientAdmission
+from db_instance.engines.admission import ClientAdmission, remove_placeholders, require_library
 from db_instance.engines.engine import EngineError, EngineExit, EngineKilled
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.local_directory import LocalDirectory
@@ -25,6 +25,8 @@ _LOG_CHECK_S: Final = 60.0
 _LOG_BYTES_MAX: Final = 32 * MIB
 _LINES_SHOWN: Final = 40
 _LINE_BYTES_MAX: Final = 1000
+_SOCKET_FAILED: Final = re.compile(r"bind (on )?unix", re.IGNORECASE)
+"""Matches each engine's message that it cannot create its Unix socket."""
 
 
 class EngineLog:
@@ -67,6 +69,8 @@ class Sandbox:
     """
 
     name: ClassVar[str]
+    server: ClassVar[str]
+    """The file name of the server's program."""
     errors: ClassVar[re.Pattern[str]]
     """Matches a log line that states the cause of a failure."""
 
@@ -88,6 +92,8 @@ class Sandbox:
         self._owner = owner
         self._lease = lease
         self._device = device
+        self._sockets = folder / "run"
+        self._left_placeholder = False
 
     async def run(self, script: str, more_folders: Mapping[str, Path] | None = None) -> None:
         """Run a shell script and wait for it to exit. Raises EngineError."""
@@ -107,19 +113,39 @@ class Sandbox:
         more_folders: Mapping[str, Path],
         admission: ClientAdmission,
         folder: LocalDirectory,
+        socket: str,
     ) -> EngineProcess:
-        """Launch a program that accepts clients, each of whom `admission` checks first."""
+        """Launch a program that accepts clients, each of whom `admission` checks first.
+
+        `socket` is the file name of its Unix socket.
+        """
+
+        def on_ended(ended: asyncio.Future[int]) -> None:
+            checking.cancel()
+            if not ended.cancelled():  # else the server may still be starting
+                self._left_placeholder = remove_placeholders(self._sockets)
+
+        remove_placeholders(self._sockets)  # of an instance that was killed
+        if library := admission_library():
+            require_library(self._sockets / socket)
         with folder.sockets() as sockets:
             checking = admission.serve(sockets, self._owner.uid)
         try:
-            process = await self.launch(script, more_folders, admission_library())
+            process = await self._launch(script, more_folders, library)
         except BaseException:
             checking.cancel()
             raise
-        process.ended.add_done_callback(lambda _: checking.cancel())
+        process.ended.add_done_callback(on_ended)
         return process
 
-    async def launch(self, script: str, more_folders: Mapping[str, Path], preload: str = "") -> EngineProcess:
+    async def launch(self, script: str, more_folders: Mapping[str, Path]) -> EngineProcess:
+        """Launch a program that accepts no clients. No server may be starting meanwhile."""
+        remove_placeholders(self._sockets)
+        return await self._launch(script, more_folders)
+
+    async def _launch(
+        self, script: str, more_folders: Mapping[str, Path], preload: str = ""
+    ) -> EngineProcess:
         launch = Launch(
             command=("/bin/sh", "-c", script),
             environment={"PATH": f"{self._programs}:{os.defpath}", "HOME": LOCAL, "LC_ALL": "C"},
@@ -132,6 +158,7 @@ class Sandbox:
             device=self._device,
             parent=os.getpid(),
             preload=preload,
+            server=str(self._programs / self.server),
         )
         self.log.mark()
         return await EngineProcess.start(launch, self.log.path)
@@ -149,6 +176,12 @@ class Sandbox:
 
     def exit_reason(self) -> str:
         """Return the log line that best explains why the most recent program has exited."""
+        if self._left_placeholder and any(map(_SOCKET_FAILED.search, self.log.last_lines())):
+            return (
+                f"{self._programs / self.server} has not loaded Sixfold's admission library, so every local user"
+                " could log in without a password. Use a dynamically linked build that honours LD_PRELOAD:"
+                " see docs/operate/security.md"
+            )
         return self.last_error() or " ".join(self.log.last_lines()[-2:])
 
     def describe_exit(self, status: int) -> EngineExit:

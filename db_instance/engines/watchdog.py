@@ -62,6 +62,8 @@ class Launch(NamedTuple):
     """Process id of the instance."""
     preload: str = ""
     """A shared library that the command loads."""
+    server: str = ""
+    """The server's program. It runs without its file's privileges, with which the loader would ignore `preload`."""
 
     def arguments(self) -> list[str]:
         return [sys.executable, "-P", "-S", "-m", __name__, json.dumps(self._asdict())]
@@ -191,6 +193,16 @@ def _make_root(launch: Launch) -> None:
         pass  # in a container that hides parts of /proc, only root may mount it. PostgreSQL does not need it.
     os.chroot(launch.root)
     os.chdir("/")
+    if _has_privileges(launch.server):
+        linux.ignore_privileges_of(launch.server)
+
+
+def _has_privileges(program: str) -> bool:
+    try:
+        has_set_id = os.stat(program).st_mode & (stat.S_ISUID | stat.S_ISGID)
+        return bool(has_set_id) or "security.capability" in os.listxattr(program)
+    except OSError:
+        return False
 
 
 def _make_reachable(launch: Launch, target: str) -> None:

@@ -28,6 +28,7 @@ NEW_PIDS: Final = 0x20000000
 NO_SET_ID: Final = 2
 NO_DEVICES: Final = 4
 NO_ACCESS_TIMES: Final = 1024
+_REMOUNT: Final = 32
 _BIND: Final = 4096
 _RECURSIVE: Final = 16384
 _SLAVE: Final = 1 << 19
@@ -125,6 +126,14 @@ def follow_mounts_of_host() -> None:
 
 def bind(source: str, target: str) -> None:
     mount("", target, flags=_BIND | _RECURSIVE, source=source)
+
+
+def ignore_privileges_of(program: str) -> None:
+    """Make this mount namespace ignore a program's file capabilities and set-ID bits."""
+    # A user namespace may not clear these flags. statvfs(3) and mount(2) use the same numbers for them.
+    kept = os.statvfs(program).f_flag & (os.ST_RDONLY | os.ST_NODEV | os.ST_NOEXEC)
+    bind(program, program)
+    mount("", program, flags=_REMOUNT | _BIND | NO_SET_ID | kept, source=program)
 
 
 def mount(kind: str, target: str, options: str = "", flags: int = 0, source: str = "") -> None:

@@ -13,6 +13,7 @@ class MysqlSandbox(Sandbox):
     """Runs MySQL's programs, and recognises their errors in the log."""
 
     name = "MySQL"
+    server = "mysqld"
     # The last lines of a failed start report only effects, not the cause.
     errors = re.compile(
         r"\[ERROR\] \[MY-\d+\] \[\w+\] (?!Aborting|Failed to initialize|Data Dictionary init|Plugin init|Do you already)(.*)"

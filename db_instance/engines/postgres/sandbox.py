@@ -15,6 +15,7 @@ class PostgresSandbox(Sandbox):
     """Runs PostgreSQL's programs, and recognises their errors in the log."""
 
     name = "PostgreSQL"
+    server = "postgres"
     # Messages about refused or disconnected clients are effects, not causes.
     errors = re.compile(
         r"(?:FATAL|PANIC|error): ++(?!the database system is|terminating |configuration file).*"

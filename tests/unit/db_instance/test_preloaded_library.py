@@ -1,0 +1,56 @@
+"""The admission library's own decisions fail closed. These tests load it into Python instead of an engine."""
+
+import os
+import shutil
+import socket
+import subprocess
+import sys
+
+import pytest
+
+from cluster.routing.networks import OTHER_USER_HOST
+from runtime.network.other_users import admission_library
+
+pytestmark = pytest.mark.skipif(not admission_library(), reason="needs the C library")
+
+_PRINT_PEER = """
+import socket
+listener, client = socket.create_server(("127.0.0.1", 0)), socket.socket()
+client.connect(listener.getsockname())
+print(client.getpeername()[0])
+"""
+
+_ACCEPT_TWICE = """
+import socket, sys
+listener = socket.socket(fileno=int(sys.argv[1]))
+socket.socket(socket.AF_UNIX).connect(listener.getsockname())
+for _ in range(2):
+    try:
+        print(listener.accept()[0].getpeername() or "admitted")
+    except ConnectionAbortedError:
+        print("refused")
+"""
+
+
+def _output(*words, preload="", **options):
+    environment = {**os.environ, "LD_PRELOAD": f"{preload} {admission_library()}"}
+    return subprocess.check_output(words, env=environment, text=True, **options).split()
+
+
+@pytest.mark.skipif(not shutil.which("cc"), reason="needs a C compiler")
+def test_a_client_whose_mark_cannot_be_read_is_another_user(tmp_path):
+    failing, source = tmp_path / "failing.so", b"int getsockopt(void) { return -1; }"
+    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", failing], input=source, check=True)
+    assert _output(sys.executable, "-Sc", _PRINT_PEER) == ["127.0.0.1"]
+    assert _output(sys.executable, "-Sc", _PRINT_PEER, preload=failing) == [OTHER_USER_HOST]
+
+
+@pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("unshare"), reason="needs root and unshare")
+def test_another_unix_socket_admits_only_the_engines_own_processes():
+    with socket.socket(socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as outsider:
+        listener.bind("")
+        listener.listen()
+        outsider.connect(listener.getsockname())
+        server = (sys.executable, "-Sc", _ACCEPT_TWICE, str(listener.fileno()))
+        answers = _output("unshare", "--pid", "--fork", *server, pass_fds=[listener.fileno()])
+    assert answers == ["refused", "admitted"]
