@@ -11,6 +11,7 @@ from cluster.engine import EngineName
 from cluster.engines.software import DEFAULT_SERIES, DEFAULT_SOFTWARE, Software, parse_version, series_of
 from cluster.processes import DesiredState
 from cluster.routing.ports import BASE_PORTS
+from cluster.settings.mysql_settings import normal, why_ignored
 from cluster.settings.postgres_settings import REQUIRE_PASSWORDS
 from db_instance.engines.programs import package_of
 from launcher.data_directory import AURORA_DEFAULTS, ENGINE_VERSION, DataDirectory, DeploymentSpec
@@ -137,6 +138,8 @@ def check_engines(folder: DataDirectory, settings: Settings) -> None:
     check_writers(saved_or_new_spec(folder, settings), settings.writers, settings.readers)
     if settings.locale is not None and first is EngineName.MYSQL:
         raise CommandFailed(CLIENTS[first].OTHER_LOCALE)
+    if first is EngineName.MYSQL:
+        _refuse_ignored(settings.engine_settings, folder.load().settings if folder.exists() else ())
     software = software_of_main(folder, settings)
     for engine in EngineName:
         named = settings.bindir(engine)
@@ -150,6 +153,13 @@ def check_engines(folder: DataDirectory, settings: Settings) -> None:
         values = _merged(engine, saved, settings.engine_settings) if engine is first else ()
         if named or values:
             _check_programs(engine, bindir, values)
+
+
+def _refuse_ignored(given: Iterable[str], saved: Collection[str]) -> None:
+    """Raise CommandFailed for a new setting that MySQL would never get. A repeated `up` keeps working."""
+    for name, _, value in (each.partition("=") for each in given if each not in saved):
+        if value and (reason := why_ignored(normal(name), value)):
+            raise CommandFailed(f"--set {name}: {reason}")
 
 
 def _check_programs(engine: EngineName, bindir: str, values: Iterable[str]) -> str:

@@ -10,11 +10,11 @@ from collections.abc import Coroutine, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from cluster.settings.mysql_settings import FILES, FIXED
+from cluster.settings.mysql_settings import FILES, FIXED, without_ignored
 from db_instance.engines.engine import EngineEnvironment, EngineError, EngineExit, buffer_mib
 from db_instance.engines.identity import AUTHORITY
 from db_instance.engines.listening import ip_addresses_of, until_free
-from db_instance.engines.mysql.configuration.settings import INIT_FIFO, PATHS, options, with_defaults
+from db_instance.engines.mysql.configuration.settings import INIT_FIFO, PATHS, SOCKET, options, with_defaults
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import TOO_MANY_CONNECTIONS, SqlError, root_session
 from db_instance.engines.paths import LOCAL
@@ -89,7 +89,7 @@ class Mysqld:
             **(_CERTIFICATE if identity else {}),
             **{
                 name: folder.copy(name, value) if name in FILES else value
-                for name, value in with_defaults(chosen).items()
+                for name, value in with_defaults(without_ignored(chosen)).items()
             },
             **self._sandbox.binaries.settings,
             **FIXED,
@@ -107,7 +107,7 @@ class Mysqld:
             f"rm -rf {LOCAL}/tmp/* {LOCAL}/run/*.lock && exec {shlex.join(['mysqld', *options(settings)])}"
         )
         self._process = await self._sandbox.launch_server(
-            script, {f"{LOCAL}/tmp": env.scratch} if env.scratch else {}, env.admission, folder
+            script, {f"{LOCAL}/tmp": env.scratch} if env.scratch else {}, env.admission, folder, SOCKET
         )
         self.run_in_background(self._sandbox.limit_log(self._clock))
         if identity is not None:

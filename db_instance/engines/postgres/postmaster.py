@@ -113,7 +113,9 @@ class Postmaster:
         }
         if stops_subscriptions:
             folders |= self._hold_back_subscriptions()
-        self._process = await self.sandbox.launch_server(f"exec {server}", folders, env.admission, folder)
+        self._process = await self.sandbox.launch_server(
+            f"exec {server}", folders, env.admission, folder, f".s.PGSQL.{env.port}"
+        )
         self.shipping.server_runs = True
         self._process.ended.add_done_callback(self._on_ended)
         self.run_in_background(self.sandbox.limit_log(self.clock))
