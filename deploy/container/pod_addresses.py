@@ -5,10 +5,11 @@ change at once. While it does not answer, the file has no entry, and DNS applies
 """
 
 import json
+import random
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from http.client import HTTPException
+from contextlib import suppress
 from pathlib import Path
 from threading import Lock, Thread
 from typing import Final
@@ -17,10 +18,10 @@ from container.api_server import ApiServer
 
 _HOSTS: Final = Path("/etc/hosts")
 _MARK: Final = " # a pod of this deployment"
-_WATCH_S: Final = 60
+_WATCH_S: Final = 10
 """The server ends a watch after this time. So a longer silence means that the connection is lost."""
 
-_ANSWER_S: Final = 10.0
+_ANSWER_S: Final = 5.0
 _RETRY_S: Final = 5.0
 
 
@@ -46,24 +47,33 @@ class HostsFile:
 def addresses_of(server: ApiServer, pod: str) -> Iterator[str]:
     """Yield a pod's address now and after each change; empty while it has none. Raises OSError or HTTPException."""
     watch = f"pods?watch=true&fieldSelector=metadata.name={pod}&timeoutSeconds={_WATCH_S}"
+    event = None
     with server.open(watch, _WATCH_S + _ANSWER_S) as events:
         for event in map(json.loads, events):
             if event["type"] == "ERROR":
                 raise OSError(event["object"].get("message"))
             yield "" if event["type"] == "DELETED" else event["object"].get("status", {}).get("podIP", "")
+    if event is None:  # the pod was deleted before this watch began
+        yield ""
 
 
 def _follow(server: ApiServer, hosts: HostsFile, name: str) -> None:
     complaint = ""
     while True:
+        next_watch_s = time.monotonic() + _RETRY_S * random.uniform(0.5, 1.0)
         try:
             for address in addresses_of(server, name.partition(".")[0]):
                 hosts.set(name, address)
-        except (OSError, HTTPException, ValueError) as error:
+            complaint = ""
+        except Exception as error:  # without this thread, the entry would never change again
+            with suppress(OSError, ValueError):
+                hosts.set(name, "")
             if complaint != (complaint := str(error)):
-                print(f"sixfold: {name} is left to DNS: watch its pod: {error}", file=sys.stderr, flush=True)
-            hosts.set(name, "")
-            time.sleep(_RETRY_S)
+                with suppress(OSError):
+                    print(
+                        f"sixfold: {name} is left to DNS: watch its pod: {error}", file=sys.stderr, flush=True
+                    )
+        time.sleep(max(0.0, next_watch_s - time.monotonic()))
 
 
 def follow_in_threads(names: Sequence[str]) -> None:
