@@ -290,6 +290,11 @@ class SocketStream(asyncio.BufferedProtocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self.fail(PeerUnavailable(f"{self._doing}: {error or 'the connection was closed'}"))
+        self._free_buffers()
+
+    def _free_buffers(self) -> None:
+        """A failed stream is in a reference cycle with its error, so it may stay in memory for hours."""
+        self._buffer, self._large, self._large_message = memoryview(b""), None, b""
 
     # Shared by both interfaces
 
@@ -331,6 +336,8 @@ class SocketStream(asyncio.BufferedProtocol):
             due.discard(self)
         if self._socket is not None:
             self._socket.abort()
+        else:
+            self._free_buffers()
         self._wake()
         self.resume_writing()
 

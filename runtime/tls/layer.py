@@ -85,6 +85,8 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
             self._incoming, self._outgoing, is_server, None if is_server else SHARED_NAME
         )
         self._on_ready: Callable[[TlsLayer], None] | None = on_ready
+        self._context = context
+        self._peer_certificate: Any = None
         self._buffer = _shared.buffer
         self._failure: ssl.SSLError | None = None
         self.set_protocol(above)
@@ -92,7 +94,7 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
     @property
     def peer_name(self) -> str:
         """The common name in the peer's certificate. Empty if there is no certificate, or if it was not verified."""
-        subject: Any = (self._tls.getpeercert() or {}).get("subject", ())
+        subject: Any = (self._peer_certificate or {}).get("subject", ())
         return next((str(value) for part in subject for key, value in part if key == "commonName"), "")
 
     # For the socket below
@@ -127,6 +129,7 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
         except ssl.SSLWantReadError:
             self._flush()
             return False
+        self._peer_certificate = self._tls.getpeercert()
         on_ready, self._on_ready = self._on_ready, None
         assert on_ready is not None
         on_ready(self)
@@ -164,7 +167,12 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
         self._above.resume_writing()
 
     def connection_lost(self, error: Exception | None) -> None:
+        """Also free OpenSSL's state and the buffers.
+
+        A connection is in reference cycles, and the garbage collector may ignore old objects for hours.
+        """
         self._above.connection_lost(self._failure or error)
+        del self._tls, self._incoming, self._outgoing, self._reader
 
     # For a fast path, which reads and writes the socket itself
 
@@ -235,8 +243,8 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         if name == "peercert":
-            return self._tls.getpeercert()
-        return self._tls.context if name == "sslcontext" else self._socket.get_extra_info(name, default)
+            return self._peer_certificate
+        return self._context if name == "sslcontext" else self._socket.get_extra_info(name, default)
 
     def pause_reading(self) -> None:
         self._socket.pause_reading()
@@ -248,7 +256,7 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
         return self._socket.is_closing()
 
     def close(self) -> None:
-        if self._on_ready is None and self._failure is None:
+        if self._on_ready is None and not self._socket.is_closing():
             with suppress(ssl.SSLError):  # do not wait for the peer's close_notify
                 self._tls.unwrap()
             self._flush()
