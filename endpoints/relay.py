@@ -10,10 +10,11 @@ from typing import Any, Final
 
 from cluster.routing.endpoint import Target
 from endpoints.cancel_routing import Session, StartupParser, prefer_awaited
-from endpoints.sockets import client_of, connect_for, enable_fast_keepalive, host_of, may_connect
+from endpoints.sockets import client_of, connect_for, host_of, may_connect
 from runtime.logs import get_logger
 from runtime.loops import cancel_and_wait, poll_until
 from runtime.network.addresses import host_and_port, is_loopback
+from runtime.network.keepalive import enable_fast_keepalive
 from runtime.network.other_users import RELAYED_USER_HOST
 from runtime.rpc.pipe import PipeEnd
 from volume.limits import CALL_TIMEOUT_S
@@ -192,6 +193,8 @@ class Relay:
     def _assign(self, client: _ClientConnection, target: Target | None) -> None:
         if client.target is not None:
             self.connections[client.target.id] -= 1
+            if not self.connections[client.target.id]:
+                del self.connections[client.target.id]
         if target is not None:
             self.connections[target.id] += 1
         client.target = target

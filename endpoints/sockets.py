@@ -1,4 +1,4 @@
-"""Connections to engines, and the addresses and options of a transport.
+"""Connections to engines, and the addresses of a transport.
 
 A peer may disconnect at any time, so no function that takes a transport raises.
 """
@@ -15,7 +15,6 @@ from runtime.network.other_users import RELAYED_USER_HOST, client_host
 
 P = TypeVar("P", bound=asyncio.Protocol)
 
-_PROBES: Final = {socket.TCP_KEEPIDLE: 5, socket.TCP_KEEPINTVL: 2, socket.TCP_KEEPCNT: 5}
 _IP_BIND_ADDRESS_NO_PORT: Final = 24
 """Without this option, each connection from a chosen address would block a local port for a minute after it is closed."""
 
@@ -60,23 +59,3 @@ def host_of(transport: asyncio.BaseTransport, end: Literal["peername", "sockname
         if address := transport.get_extra_info(end):
             return str(address[0])
     return ""
-
-
-def enable_keepalive(transport: asyncio.BaseTransport) -> None:
-    """Enable TCP keepalive with the system's default intervals."""
-    _set(transport, socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-
-
-def enable_fast_keepalive(transport: asyncio.BaseTransport) -> None:
-    """Enable TCP keepalive that detects the loss of an instance's machine within seconds. A client's own
-    probes reach only this process.
-    """
-    enable_keepalive(transport)
-    for option, value in _PROBES.items():
-        _set(transport, socket.IPPROTO_TCP, option, value)
-
-
-def _set(transport: asyncio.BaseTransport, level: int, option: int, value: int) -> None:
-    with suppress(OSError):
-        if not transport.is_closing() and (connection := transport.get_extra_info("socket")):
-            connection.setsockopt(level, option, value)

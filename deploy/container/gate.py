@@ -16,7 +16,7 @@ from clients.control import endpoints_after
 from clients.service import service_of
 from cluster.routing.ports import CONTROL_PORT
 from container.settings import INNER_PORT
-from endpoints.sockets import connect_for, enable_keepalive
+from endpoints.sockets import connect_for
 from proto.clusters_pb2 import DescribeReply, DescribeRequest
 from runtime import lifecycle
 from runtime.network.addresses import host_and_port
@@ -48,7 +48,6 @@ class _Client(PipeEnd):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        enable_keepalive(transport)
         self._joining = asyncio.create_task(self._join_server())
 
     async def _join_server(self) -> None:

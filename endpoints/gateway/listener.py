@@ -6,8 +6,8 @@ from typing import Final
 
 from endpoints.gateway.cluster_proxy import ClusterProxy, StartupHandler
 from endpoints.gateway.connection import Connection
-from endpoints.sockets import enable_keepalive
 from runtime.network.addresses import host_and_port
+from runtime.network.keepalive import enable_keepalive
 
 _BACKLOG: Final = 4096
 
@@ -48,7 +48,7 @@ class GatewayListener:
 
     async def _serve(self, client: Connection) -> None:
         try:
-            enable_keepalive(client.transport)  # as the engines do
+            enable_keepalive(client.transport)
             await self._startup_handler.serve(client)
         except OSError:  # includes timeouts
             client.close()

@@ -3,6 +3,8 @@
 import asyncio
 from typing import cast
 
+from runtime.network.keepalive import enable_keepalive
+
 
 class PipeEnd(asyncio.Protocol):
     """One of the two connections of a relay. `early` holds the bytes that were already read from it."""
@@ -25,6 +27,7 @@ class PipeEnd(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
+        enable_keepalive(transport)
 
     def data_received(self, data: bytes) -> None:
         if self._other is None:

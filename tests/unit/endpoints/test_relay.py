@@ -9,7 +9,8 @@ import uvloop
 
 from cluster.routing.endpoint import Target
 from endpoints.relay import RegionRelay, Relay, _ClientConnection
-from endpoints.sockets import enable_fast_keepalive, host_of
+from endpoints.sockets import host_of
+from runtime.network.keepalive import enable_fast_keepalive
 from tests.harness.waiting import wait_until_async
 
 _RELAY = "127.0.0.1:23456"
