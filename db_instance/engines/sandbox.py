@@ -179,8 +179,8 @@ class Sandbox:
         if self._left_placeholder and any(map(_SOCKET_FAILED.search, self.log.last_lines())):
             return (
                 f"{self._programs / self.server} has not loaded Sixfold's admission library, so every local user"
-                " could log in without a password. Use a dynamically linked build that honours LD_PRELOAD:"
-                " see docs/operate/security.md"
+                " could log in without a password. Use a dynamically linked build that honours LD_PRELOAD."
+                " If you have updated a clone of Sixfold, rebuild the library with `make up`"
             )
         return self.last_error() or " ".join(self.log.last_lines()[-2:])
 

@@ -42,7 +42,7 @@ def folder(kind, request):
 def _own_server(kind, host):
     """Make an installation of links, except for a copy of the server. Return that copy."""
     installed, own = _installed(kind, host).folder, host.local.parent / "programs"
-    subprocess.run(["cp", "-rs", installed.parent.resolve(), own], check=True)
+    subprocess.run(["cp", "-rs", installed.parent.resolve(), own], check=True, umask=0o022)
     server = own / "bin" / _SERVERS[kind]
     server.unlink()
     return shutil.copy(installed / server.name, server)
@@ -57,7 +57,7 @@ async def _start(kind, host, server=None, **settings):
     if kind is EngineName.POSTGRES:
         host.new_engine(binaries, **settings)
     else:
-        check_settings(binaries, settings)
+        await asyncio.to_thread(check_settings, binaries, settings)
         host.engine = Mysql(host.place, binaries, settings, RealClock())
     await host.engine.initialise()
     await host.engine.start(nothing)
@@ -71,7 +71,7 @@ async def _admits_other_users(kind, host):
 async def test_a_server_without_the_library_does_not_start(kind, folder):
     """The wrapper loads the library, which must not count for the server."""
     async with EngineHost(folder) as host:
-        wrapper = _own_server(kind, host)
+        wrapper = await asyncio.to_thread(_own_server, kind, host)
         real = wrapper.rename(wrapper.with_name("real"))
         wrapper.write_text(f'#!/bin/sh\nunset LD_PRELOAD\nexec {real} "$@"\n')
         wrapper.chmod(0o755)
@@ -79,6 +79,8 @@ async def test_a_server_without_the_library_does_not_start(kind, folder):
             await _start(kind, host, wrapper)
         assert not [each for each in host.local.glob("*/run/*") if each.is_dir()]
 
+        name = f".s.PGSQL.{host.port}" if kind is EngineName.POSTGRES else "mysql.sock"
+        (host.local / kind / "run" / name).mkdir()  # as after an instance that was killed during a start
         wrapper.write_text(f'#!/bin/sh\nexec {real} "$@"\n')
         await _start(kind, host, wrapper)
         assert not await _admits_other_users(kind, host)
@@ -87,7 +89,7 @@ async def test_a_server_without_the_library_does_not_start(kind, folder):
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can set file capabilities")
 async def test_a_server_with_file_capabilities_loads_the_library(kind, folder):
     async with EngineHost(folder) as host:
-        server = _own_server(kind, host)
+        server = await asyncio.to_thread(_own_server, kind, host)
         try:
             os.setxattr(server, "security.capability", _CAP_SYS_NICE_EP)
         except OSError as error:
