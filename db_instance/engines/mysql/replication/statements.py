@@ -1,0 +1,248 @@
+"""Decides whether a replica that runs a statement of the binary log gets the same result as its source. Pure.
+
+The log has rows for DML, but only the text of a schema change, with a part of its session's state: the time, the time
+zone, sql_mode, the character sets, lc_time_names, foreign_key_checks and explicit_defaults_for_timestamp. Statements,
+clauses and functions that need no more than that are listed here. Everything else is a hazard.
+
+A statement that fails on the replica is no hazard, because replication then stops by itself.
+"""
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from enum import Enum
+from itertools import pairwise
+from typing import Final
+
+from db_instance.engines.mysql.replication.sql_tokens import (
+    GROUP,
+    Token,
+    Tokens,
+    first_keys,
+    keys,
+    readings,
+    split,
+)
+
+
+class Hazard(Enum):
+    """Why a statement may have another result on a replica. The value completes "a statement that"."""
+
+    ROW_NUMBERS = "numbers existing rows"
+    FULL_TEXT = "may build a full-text index with its session's stopwords"
+    EXPRESSION = "computes values that may depend on its session"
+    EVENT = "defines an event, which replication disables"
+    REWRITTEN = "the binary log may not record exactly"
+    STORAGE_ENGINE = "uses a storage engine other than InnoDB"
+    UNKNOWN = "replication is not known to reproduce"
+
+
+_HEAD_TOKENS: Final = 24
+_DEFINING: Final = (
+    r"(CREATE|ALTER) (OR REPLACE )?(ALGORITHM = \w+ )?(DEFINER = \S+ (@ \S+ |\( \) )?)?(SQL SECURITY \w+ )?"
+)
+_EVENT: Final = re.compile(rf"{_DEFINING}EVENT ")
+_REPRODUCED: Final = re.compile(
+    r"(BEGIN|COMMIT|ROLLBACK|SAVEPOINT|XA|GRANT|REVOKE|FLUSH|ANALYZE|RENAME|SET (PASSWORD|DEFAULT ROLE)"
+    r"|DROP (TABLES?|TEMPORARY|VIEW|TRIGGER|PROCEDURE|FUNCTION|EVENT)"
+    r"|(CREATE|ALTER|DROP) (DATABASE|SCHEMA|USER|ROLE|TABLESPACE)"
+    rf"|{_DEFINING}(VIEW|TRIGGER|PROCEDURE|FUNCTION)) "
+)
+
+_CREATE_TABLE: Final = re.compile(r"CREATE TABLE (IF NOT EXISTS )?")
+_ALTER_TABLE: Final = re.compile(r"ALTER TABLE ")
+_INDEX: Final = re.compile(r"(CREATE|DROP) (UNIQUE |SPATIAL |FULLTEXT )?INDEX \S+ ((USING|TYPE) \w+ )?ON ")
+_REBUILD: Final = re.compile(r"TRUNCATE (TABLE )?|(OPTIMIZE|REPAIR) TABLES? ")
+
+_KEY: Final = re.compile(r"(CONSTRAINT|PRIMARY|UNIQUE|INDEX|KEY|SPATIAL|FOREIGN|CHECK) ")
+_COLUMN_CHANGE: Final = re.compile(r"(ADD|MODIFY|CHANGE) (COLUMN )?")
+_PLAIN_CHANGE: Final = re.compile(
+    r"(DROP|RENAME|ALTER|ALGORITHM|LOCK|FORCE|CONVERT|DEFAULT|CHARACTER|CHAR|CHARSET|COLLATE|COMMENT|ENGINE"
+    r"|AUTO_INCREMENT|ROW_FORMAT|KEY_BLOCK_SIZE|COMPRESSION|STATS_\w+|M(AX|IN)_ROWS|AVG_ROW_LENGTH|TABLESPACE"
+    r"|(ENABLE|DISABLE) KEYS|WITH(OUT)? VALIDATION|PARTITION BY|REMOVE PARTITIONING"
+    r"|(ADD|TRUNCATE|COALESCE|REORGANIZE|EXCHANGE|ANALYZE|OPTIMIZE|REBUILD) PARTITION) "
+    r"|(\S+ (INTO \(\) )?)?$"  # the rest of a list of partitions
+)
+
+_FUNCTIONS: Final = re.compile(
+    r"AND|OR|XOR|NOT|IN|OF|LIKE|BETWEEN|CASE|WHEN|THEN|ELSE|INTERVAL|IF|IFNULL|NULLIF|ISNULL|COALESCE|GREATEST|LEAST"
+    r"|CAST|CONVERT|CHAR|BINARY|DECIMAL|DATETIME|ABS|SIGN|MOD|ROUND|FLOOR|CEIL|CEILING|TRUNCATE"
+    r"|CONCAT|CONCAT_WS|LOWER|UPPER|LCASE|UCASE|[LR]?TRIM|[LR]PAD|LEFT|RIGHT|SUBSTR|SUBSTRING|SUBSTRING_INDEX|REPLACE"
+    r"|REVERSE|LENGTH|CHAR_LENGTH|LOCATE|INSTR|HEX|UNHEX|MD5|SHA[12]?|CRC32|UUID_TO_BIN|BIN_TO_UUID|INET6?_ATON"
+    r"|JSON_(EXTRACT|UNQUOTE|VALUE|ARRAY|OBJECT|LENGTH|TYPE|VALID|CONTAINS|KEYS)|POINT|ST_(X|Y|SRID|GEOMFROMTEXT)"
+    r"|NOW|CURRENT_TIMESTAMP|CURDATE|CURRENT_DATE|DATE|TIME|YEAR|QUARTER|MONTH|DAY|DAYOF(WEEK|MONTH|YEAR)|WEEKDAY"
+    r"|HOUR|MINUTE|SECOND|TO_DAYS|TO_SECONDS|UNIX_TIMESTAMP|DATEDIFF|DATE_ADD|DATE_SUB"
+    r"|[-+*%=<>,&|^~!]"
+)
+"""What may precede a parenthesis in an expression. WEEK, EXTRACT and AES_ENCRYPT, for example, read settings."""
+
+_OF_SESSION: Final = frozenset(("/", "DIV", "@", "CURRENT_USER"))
+"""A division reads div_precision_increment."""
+
+_PRINTED: Final = re.compile(r'CREATE TABLE [^\n]* \(\n  [`"\w].*\n\)', re.S)
+_PRINTED_WITH_LOSS: Final = re.compile(
+    r"^  \S.* (enum|set)\(.*\?|^  \S.* DEFAULT '[^']*\?"  # characters outside utf8mb3
+    r"|^  \S.* float( \w+)* DEFAULT '(?!0')"  # digits after the sixth
+    r'|^  "',  # with sql_mode ANSI, the table's options
+    re.M,
+)
+_WAS_REWRITTEN: Final = re.compile(r"START TRANSACTION$|\n  .?my_row_id.? bigint unsigned ")
+
+
+def tables_of(statement: str, database: str) -> list[tuple[str, str]]:
+    """Return the database and name of each table whose definition `hazard_of` needs. `database` is the default."""
+    if _REPRODUCED.match(first_keys(statement, _HEAD_TOKENS)):
+        return []
+    names = (_name_and_rest(each)[0] for tokens in readings(statement) for each in _existing_tables(tokens))
+    return sorted({(name[0].text if len(name) > 1 else database, name[-1].text) for name in names if name})
+
+
+def hazard_of(statement: str, definitions: Sequence[str]) -> Hazard | None:
+    """Return why a replica may get another result from this statement; None if it gets the same.
+
+    `definitions` has SHOW CREATE TABLE for `tables_of`, from before the statement. Bytes that are not UTF-8 must have
+    become U+FFFD.
+    """
+    head = first_keys(statement, _HEAD_TOKENS)
+    if _REPRODUCED.match(head):
+        return None
+    if _EVENT.match(head):
+        return Hazard.EVENT
+    # In some character sets, the second byte of a character can look like a backslash or a backtick.
+    if re.search("\ufffd[\\\\`]", statement) or not (found := readings(statement)):
+        return Hazard.UNKNOWN
+    numbered = {name for each in definitions for name in _auto_increment_columns(each)}
+    return (
+        _first(hazard for tokens in found for hazard in _of_statement(tokens, numbered))
+        or _first(map(hazard_of_table, definitions))
+        or _of_rewriting(statement)
+    )
+
+
+def hazard_of_table(definition: str) -> Hazard | None:
+    """Return why rebuilding the table with this SHOW CREATE TABLE may have another result on a replica."""
+    for tokens in readings(definition)[:1]:
+        return _first(_of_table(tokens, evaluated=("AS",)))
+    return Hazard.UNKNOWN
+
+
+def _first(hazards: Iterable[Hazard | None]) -> Hazard | None:
+    return next(filter(None, hazards), None)
+
+
+def _after(head: re.Pattern[str], tokens: Tokens) -> Tokens:
+    """Return the tokens after this beginning; none if they begin otherwise."""
+    found = head.match(keys(tokens[:_HEAD_TOKENS]))
+    return tokens[found[0].count(" ") :] if found else ()
+
+
+def _name_and_rest(tokens: Tokens) -> tuple[Tokens, Tokens]:
+    length = 3 if keys(tokens[1:2]) == ". " else 1
+    return tokens[:length], tokens[length:]
+
+
+def _first_list(tokens: Tokens) -> list[Tokens]:
+    return next((split(each.inner) for each in tokens if each.key == GROUP), [])
+
+
+def _existing_tables(tokens: Tokens) -> list[Tokens]:
+    """Return the tokens from the name of each table that the statement may rebuild or copy."""
+    if rest := _after(_CREATE_TABLE, tokens):
+        rest = _name_and_rest(rest)[1]
+        return [each[1:] for each in (rest, *_first_list(rest)) if keys(each[:1]) == "LIKE "]
+    if rest := _after(_ALTER_TABLE, tokens):
+        does_nothing = keys(_name_and_rest(rest)[1]) in ("DISABLE KEYS ", "ENABLE KEYS ")  # in every dump
+        return [] if does_nothing else [rest]
+    return [_after(_INDEX, tokens), *split(_after(_REBUILD, tokens))]
+
+
+def _auto_increment_columns(definition: str) -> list[str]:
+    elements = (each for tokens in readings(definition)[:1] for each in _first_list(tokens))
+    return [each[0].text.lower() for each in elements if _has(each[1:], "AUTO_INCREMENT")]
+
+
+def _has(tokens: Tokens, *words: str) -> bool:
+    return any(each.key in words for each in tokens)
+
+
+def _of_statement(tokens: Tokens, numbered: set[str]) -> Iterator[Hazard]:
+    if _after(_CREATE_TABLE, tokens):
+        yield from _of_table(tokens, evaluated=())
+    elif rest := _after(_ALTER_TABLE, tokens):
+        for clause in split(_name_and_rest(rest)[1]):
+            yield from _of_change(clause, numbered)
+    elif _after(_INDEX, tokens):
+        yield from _of_element(tokens[1:], evaluated=())
+    elif not _after(_REBUILD, tokens):
+        yield Hazard.UNKNOWN
+
+
+def _of_table(tokens: Tokens, evaluated: tuple[str, ...]) -> Iterator[Hazard]:
+    options = _name_and_rest(_after(_CREATE_TABLE, tokens))[1]
+    elements = _first_list(options)
+    if not options or any(_has(each, "SELECT", "TABLE", "VALUES") for each in (options, *elements)):
+        yield Hazard.UNKNOWN
+    for element in elements:
+        yield from _of_element(element, evaluated)
+    yield from _of_engine(options)
+    yield from _of_partitioning(options)
+
+
+def _of_change(clause: Tokens, numbered: set[str]) -> Iterator[Hazard]:
+    """Judge one clause of ALTER TABLE. `numbered` has the column that is AUTO_INCREMENT already."""
+    if _PLAIN_CHANGE.match(keys(clause)) and keys(clause) != "ADD () ":
+        if not _has(clause[:1], "DROP", "RENAME", "ALTER"):
+            yield from _of_engine(clause)
+    elif rest := _after(_COLUMN_CHANGE, clause):
+        for element in split(rest[0].inner) if rest[0].key == GROUP else [rest]:
+            keeps_numbers = clause[0].key != "ADD" and rest[0].text.lower() in numbered
+            if _has(element[1:], "AUTO_INCREMENT", "SERIAL") and not keeps_numbers:
+                yield Hazard.ROW_NUMBERS
+            yield from _of_element(element, evaluated=("AS", "DEFAULT"))
+    else:
+        yield Hazard.UNKNOWN
+    yield from _of_partitioning(clause)
+
+
+def _of_element(element: Tokens, evaluated: tuple[str, ...]) -> Iterator[Hazard]:
+    """Judge a column or a key. The server computes the column's expressions that follow the words in `evaluated`."""
+    if _has(element, "FULLTEXT"):
+        yield Hazard.FULL_TEXT
+    elif not _KEY.match(keys(element)):
+        for before, token in pairwise(element):
+            if before.key in evaluated:
+                yield from _of_expression(token)
+    elif not _has(element, "CHECK"):
+        # Even in an empty table, the expression of a key determines the type of a hidden column.
+        for part in filter(None, _first_list(element)):
+            yield from _of_expression(part[0])
+
+
+def _of_engine(options: Tokens) -> Iterator[Hazard]:
+    for name, value in pairwise(each for each in options if each.key != "="):
+        if (name.key == "ENGINE" and value.text.lower() != "innodb") or name.key == "CONNECTION":
+            yield Hazard.STORAGE_ENGINE
+
+
+def _of_partitioning(tokens: Tokens) -> Iterator[Hazard]:
+    for before, token in pairwise(tokens):
+        if before.key in ("HASH", "RANGE", "LIST", "THAN", "IN"):
+            yield from _of_expression(token)
+        elif _has(token.inner[:1], "PARTITION"):
+            yield from _of_partitioning(token.inner)
+            yield from _of_engine(token.inner)
+
+
+def _of_expression(group: Token) -> Iterator[Hazard]:
+    for before, token in pairwise((Token(","), *group.inner)):
+        if token.key in _OF_SESSION or (token.key == GROUP and not _FUNCTIONS.fullmatch(before.key)):
+            yield Hazard.EXPRESSION
+        yield from _of_expression(token)
+
+
+def _of_rewriting(statement: str) -> Hazard | None:
+    """Judge a definition that the source has printed in place of the client's statement.
+
+    It does so for CREATE TABLE ... SELECT, and for a generated invisible primary key.
+    """
+    is_rewritten = _PRINTED.match(statement) and _WAS_REWRITTEN.search(statement)
+    return Hazard.REWRITTEN if is_rewritten and _PRINTED_WITH_LOSS.search(statement) else None
