@@ -109,6 +109,10 @@ class Activity(NamedTuple):
     """A writer's commits may wait for a reader, or a reader's replay is delayed on purpose. See load_skipping.py."""
     is_active: bool = False
     """True if a session runs a statement, or did so lately. Only then is the database load sampled."""
+    needs_snapshot: str = ""
+    """Reader only: why it must take the writer's pages instead of replaying the next change."""
+    blocked_by: str = ""
+    """Reader only: what its replication waits for. It keeps its clients meanwhile, but must get no new ones."""
 
 
 class Upstream(NamedTuple):

@@ -67,6 +67,7 @@ def mysql(mysql_server: MySqlDatabase) -> Iterator[MySqlDatabase]:
     def roles() -> set[str]:
         return {each.get("role") for each in cluster.status()["instances"] if each["state"] == "ok"}
 
+    mysql_server.until_reader_is_current()  # a schema change of an earlier test may still restart it
     cluster.until(lambda: roles() == {"writer", "reader"})
     [(_, create)] = mysql_server.ask("SHOW CREATE DATABASE main")  # the next test gets the same character set
     yield mysql_server

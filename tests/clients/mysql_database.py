@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from contextlib import suppress
 from dataclasses import dataclass
 
 import pymysql
@@ -35,11 +36,25 @@ class MySqlDatabase:
 
     def ask_reader(self, query):
         """The answer of the reader, once it has all commits."""
-        [(gtids,)] = self.ask("SELECT @@gtid_executed")
-        with pymysql.connect(**self.where | {"port": self.cluster.port + 1}, autocommit=True) as session:
-            waited = rows(session, f"SELECT @@read_only, WAIT_FOR_EXECUTED_GTID_SET('{gtids}', 60)")
-            assert waited == [(1, 0)]
+        self.until_reader_is_current()
+        with self._at_reader_endpoint() as session:
+            assert rows(session, "SELECT @@read_only") == [(1,)]
             return rows(session, query)
+
+    def until_reader_is_current(self):
+        """Wait until the reader endpoint leads to a reader with all commits. A schema change may restart it."""
+        [(gtids,)] = self.ask("SELECT @@gtid_executed")
+
+        def is_current():
+            with suppress(pymysql.OperationalError), self._at_reader_endpoint() as session:
+                return rows(session, f"SELECT @@read_only, wait_for_executed_gtid_set('{gtids}', 1)") == [
+                    (1, 0)
+                ]
+
+        self.cluster.until(is_current)
+
+    def _at_reader_endpoint(self):
+        return pymysql.connect(**self.where | {"port": self.cluster.port + 1}, autocommit=True)
 
     def run(self, program, *arguments, stdin=b""):
         where = ["--no-defaults", "-h", "127.0.0.1", "-P", str(self.cluster.port), "-u", "sixfold"]

@@ -47,12 +47,17 @@ from db_instance.engines.mysql.load import MysqlLoad
 from db_instance.engines.mysql.passwords import set_replica_password
 from db_instance.engines.mysql.process import Mysqld, of_machine, of_reader
 from db_instance.engines.mysql.replication.binlog_keeper import BinlogKeeper
-from db_instance.engines.mysql.replication.conflicts import ApplierWatch
+from db_instance.engines.mysql.replication.conflicts import (
+    READER_DELAY_S_MAX,
+    ApplierWatch,
+    ReaderApplierWatch,
+)
 from db_instance.engines.mysql.replication.group_requirements import incompatible_tables
 from db_instance.engines.mysql.replication.import_applier import DROP_APPLIER
 from db_instance.engines.mysql.replication.importing import MysqlFollower
 from db_instance.engines.mysql.replication.replica import FORGET_SOURCE, Replication
 from db_instance.engines.mysql.replication.shipping import SEMISYNC_REPLICA, BinlogShipping, executed_by
+from db_instance.engines.mysql.replication.statement_gate import RESTRICT_APPLIER, StatementGate
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import IS_CLIENT, SqlError, root_session
 from db_instance.engines.mysql.startup import copies
@@ -75,9 +80,6 @@ _POLL_S: Final = 0.02
 _STOP_S: Final = 30.0
 _CHECKPOINT_INTERVAL_S: Final = 2.0
 """The least time between additional checkpoints."""
-
-READER_DELAY_S_MAX: Final = 60.0
-"""A reader that takes longer to apply a received transaction restarts on a new read snapshot, which contains it."""
 
 _CLIENTS: Final = f"FROM performance_schema.processlist WHERE {IS_CLIENT}"
 
@@ -129,6 +131,7 @@ class Mysql:
         self._of_staging: Mapping[str, str] = {}
         self._replication: Replication | None = None
         self._applier: ApplierWatch | None = None
+        self._gate = StatementGate(root_session(self._sandbox.folder))
         self._is_reader = self._has_new_history = self._refuses_replicas = False
         self._disabled: tuple[DisabledLink, ...] = ()
         self._checkpoints = root_session(self._sandbox.folder)
@@ -290,11 +293,13 @@ class Mysql:
         self._replication = Replication(
             self._server.session, self._clock, source.address, password, authority
         )
-        self._applier = ApplierWatch(self._server.session, self._clock)
+        watch = ReaderApplierWatch if self._is_reader else ApplierWatch
+        self._applier = watch(self._server.session, self._clock)
         statements = self._replication.first_statements
         if self._is_reader:
             await self._data.exhaust_binary_log_numbers()
-            statements = [DISABLE_REDO_LOG, *statements, CLOSE_BINARY_LOG]
+            *configure, start = statements
+            statements = [DISABLE_REDO_LOG, *configure, *RESTRICT_APPLIER, start, CLOSE_BINARY_LOG]
         self._server.run_in_background(self._prefetch())
         await self._server.start(self._settings, role)
         await self._server.open(statements)
@@ -343,6 +348,7 @@ class Mysql:
     async def ready(self) -> None:
         if self._is_reader:
             await self._server.until_answers()
+            self._server.run_in_background(self._gate.run())
         else:
             await self._name_case.learn_from_start(self._server)
             await upgrading.forget_upgrade(self._data)
@@ -362,7 +368,7 @@ class Mysql:
                 state = await self._replication.state()
             except SqlError as error:
                 raise NotYet(f"MySQL is not responding to its instance: {error}") from error
-            if state.has_stopped or state.silent_s > READER_STALL_S:
+            if state.receiver_has_stopped or state.silent_s > READER_STALL_S:
                 raise NotYet(f"it gets no binary log from the writer: {state.error}")
             if state.is_connected:
                 return
@@ -404,15 +410,18 @@ class Mysql:
         found = found._replace(
             lag_s=max(state.lag_s, delay_s), silent_s=state.silent_s, silence_reason=state.error
         )
-        if not self._is_reader:
+        if not isinstance(self._applier, ReaderApplierWatch):
             # A secondary region cannot restart on a newer snapshot. It keeps serving reads, and `progress` reports
             # the error.
             return found
-        if state.has_stopped:
-            return found._replace(trouble=f"its replication has stopped: {state.error or 'without an error'}")
+        if self._gate.hazard:
+            return found._replace(needs_snapshot=f"the writer ran a statement that {self._gate.hazard.value}")
+        if self._gate.error or state.receiver_has_stopped:
+            reason = self._gate.error or state.error or "without an error"
+            return found._replace(trouble=f"its replication has stopped: {reason}")
         if delay_s > READER_DELAY_S_MAX:
             return found._replace(trouble=f"it has not applied what it received {delay_s:.0f} s ago")
-        return found
+        return found._replace(blocked_by=self._applier.waits_for)
 
     async def checkpoint(self) -> None:
         with suppress(SqlError):  # the server has exited, or is version 8.0.30, which lacks the function

@@ -74,6 +74,8 @@ READER: Final[Mapping[str, str]] = {
     "sync_binlog": "0",
     "innodb_flush_log_at_trx_commit": "0",
     "log_replica_updates": "OFF",
+    # The applier outlasts a client's row locks and deadlocks; replication/conflicts.py bounds its wait.
+    "replica_transaction_retries": str(2**32 - 1),
     # With this, CLOSE_BINARY_LOG does not stop the server.
     "binlog_error_action": "IGNORE_ERROR",
 }

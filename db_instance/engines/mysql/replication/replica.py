@@ -43,6 +43,7 @@ class ReplicaState(NamedTuple):
     lag_s: float
     applied_s: float
     """When the source committed the newest transaction that was applied here; 0 if there was none."""
+    receiver_has_stopped: bool = True
 
 
 class Replication:
@@ -122,4 +123,5 @@ class Replication:
             now_s - self._heard_s,
             max(0.0, float(row["lag_s"])),
             float(row["applied_s"]),
+            row["receiver"] == "OFF",
         )

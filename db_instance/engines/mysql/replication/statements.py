@@ -41,11 +41,12 @@ _DEFINING: Final = (
     r"(CREATE|ALTER) (OR REPLACE )?(ALGORITHM = \w+ )?(DEFINER = \S+ (@ \S+ |\( \) )?)?(SQL SECURITY \w+ )?"
 )
 _EVENT: Final = re.compile(rf"{_DEFINING}EVENT ")
+_VIEW: Final = re.compile(rf"{_DEFINING}VIEW ")
 _REPRODUCED: Final = re.compile(
     r"(BEGIN|COMMIT|ROLLBACK|SAVEPOINT|XA|GRANT|REVOKE|FLUSH|ANALYZE|RENAME|SET (PASSWORD|DEFAULT ROLE)"
     r"|DROP (TABLES?|TEMPORARY|VIEW|TRIGGER|PROCEDURE|FUNCTION|EVENT)"
     r"|(CREATE|ALTER|DROP) (DATABASE|SCHEMA|USER|ROLE|TABLESPACE)"
-    rf"|{_DEFINING}(VIEW|TRIGGER|PROCEDURE|FUNCTION)) "
+    rf"|{_DEFINING}(TRIGGER|PROCEDURE|FUNCTION)) "
 )
 
 _CREATE_TABLE: Final = re.compile(r"CREATE TABLE (IF NOT EXISTS )?")
@@ -82,10 +83,15 @@ _PRINTED: Final = re.compile(r'CREATE TABLE [^\n]* \(\n  [`"\w].*\n\)', re.S)
 _PRINTED_WITH_LOSS: Final = re.compile(
     r"^  \S.* (enum|set)\(.*\?|^  \S.* DEFAULT '[^']*\?"  # characters outside utf8mb3
     r"|^  \S.* float( \w+)* DEFAULT '(?!0')"  # digits after the sixth
+    r"|^\).* ROW_FORMAT="  # show_create_table_verbosity adds it
     r'|^  "',  # with sql_mode ANSI, the table's options
     re.M,
 )
 _WAS_REWRITTEN: Final = re.compile(r"START TRANSACTION$|\n  .?my_row_id.? bigint unsigned ")
+_LIKE_TEMPORARY: Final = re.compile(
+    r"CREATE TABLE .*` \(\n(  (`.*` [a-z]|(\w+ )?KEY |CONSTRAINT ).*\n)++\) ENGINE=InnoDB(?!.*(CHARSET|COLLATE)).*"
+)
+"""How the source prints a copy of a temporary table, without its character set."""
 
 
 def tables_of(statement: str, database: str) -> list[tuple[str, str]]:
@@ -96,11 +102,12 @@ def tables_of(statement: str, database: str) -> list[tuple[str, str]]:
     return sorted({(name[0].text if len(name) > 1 else database, name[-1].text) for name in names if name})
 
 
-def hazard_of(statement: str, definitions: Sequence[str]) -> Hazard | None:
+def hazard_of(statement: str, definitions: Sequence[str], *, is_atomic: bool = True) -> Hazard | None:
     """Return why a replica may get another result from this statement; None if it gets the same.
 
-    `definitions` has SHOW CREATE TABLE for `tables_of`, from before the statement. Bytes that are not UTF-8 must have
-    become U+FFFD.
+    `definitions` has SHOW CREATE TABLE for those of `tables_of` that exist before the statement. Bytes that are not
+    UTF-8 must have become U+FFFD. `is_atomic` says whether the source has logged the statement as a transaction, which
+    it does only for InnoDB.
     """
     head = first_keys(statement, _HEAD_TOKENS)
     if _REPRODUCED.match(head):
@@ -110,15 +117,19 @@ def hazard_of(statement: str, definitions: Sequence[str]) -> Hazard | None:
     # In some character sets, the second byte of a character can look like a backslash or a backtick.
     if re.search("\ufffd[\\\\`]", statement) or not (found := readings(statement)):
         return Hazard.UNKNOWN
+    if definitions and all(map(_is_conditional, found)):
+        return None  # the table exists, so the statement does nothing
+    if not (is_atomic or definitions) and _CREATE_TABLE.match(head):
+        return Hazard.STORAGE_ENGINE  # the session's default_storage_engine
     numbered = {name for each in definitions for name in _auto_increment_columns(each)}
     return (
         _first(hazard for tokens in found for hazard in _of_statement(tokens, numbered))
-        or _first(map(hazard_of_table, definitions))
+        or _first(map(_of_rebuild, definitions))
         or _of_rewriting(statement)
     )
 
 
-def hazard_of_table(definition: str) -> Hazard | None:
+def _of_rebuild(definition: str) -> Hazard | None:
     """Return why rebuilding the table with this SHOW CREATE TABLE may have another result on a replica."""
     for tokens in readings(definition)[:1]:
         return _first(_of_table(tokens, evaluated=("AS",)))
@@ -147,12 +158,20 @@ def _first_list(tokens: Tokens) -> list[Tokens]:
 def _existing_tables(tokens: Tokens) -> list[Tokens]:
     """Return the tokens from the name of each table that the statement may rebuild or copy."""
     if rest := _after(_CREATE_TABLE, tokens):
-        rest = _name_and_rest(rest)[1]
-        return [each[1:] for each in (rest, *_first_list(rest)) if keys(each[:1]) == "LIKE "]
+        return [rest] if _is_conditional(tokens) else _copied_tables(tokens)
     if rest := _after(_ALTER_TABLE, tokens):
         does_nothing = keys(_name_and_rest(rest)[1]) in ("DISABLE KEYS ", "ENABLE KEYS ")  # in every dump
         return [] if does_nothing else [rest]
     return [_after(_INDEX, tokens), *split(_after(_REBUILD, tokens))]
+
+
+def _copied_tables(tokens: Tokens) -> list[Tokens]:
+    rest = _name_and_rest(_after(_CREATE_TABLE, tokens))[1]
+    return [each[1:] for each in (rest, *_first_list(rest)) if keys(each[:1]) == "LIKE "]
+
+
+def _is_conditional(tokens: Tokens) -> bool:
+    return keys(tokens[:3]) == "CREATE TABLE IF " and not _copied_tables(tokens)
 
 
 def _auto_increment_columns(definition: str) -> list[str]:
@@ -165,6 +184,7 @@ def _has(tokens: Tokens, *words: str) -> bool:
 
 
 def _of_statement(tokens: Tokens, numbered: set[str]) -> Iterator[Hazard]:
+    yield from _of_week_format(tokens)
     if _after(_CREATE_TABLE, tokens):
         yield from _of_table(tokens, evaluated=())
     elif rest := _after(_ALTER_TABLE, tokens):
@@ -172,7 +192,7 @@ def _of_statement(tokens: Tokens, numbered: set[str]) -> Iterator[Hazard]:
             yield from _of_change(clause, numbered)
     elif _after(_INDEX, tokens):
         yield from _of_element(tokens[1:], evaluated=())
-    elif not _after(_REBUILD, tokens):
+    elif not (_after(_REBUILD, tokens) or _after(_VIEW, tokens)):
         yield Hazard.UNKNOWN
 
 
@@ -239,10 +259,20 @@ def _of_expression(group: Token) -> Iterator[Hazard]:
         yield from _of_expression(token)
 
 
+def _of_week_format(tokens: Tokens) -> Iterator[Hazard]:
+    """The parser completes WEEK(date) with default_week_format, and the definition keeps that value."""
+    for before, token in pairwise((Token(","), *tokens)):
+        if before.key == "WEEK" and token.key == GROUP and not _has(token.inner, ","):
+            yield Hazard.EXPRESSION
+        yield from _of_week_format(token.inner)
+
+
 def _of_rewriting(statement: str) -> Hazard | None:
     """Judge a definition that the source has printed in place of the client's statement.
 
-    It does so for CREATE TABLE ... SELECT, and for a generated invisible primary key.
+    It does so for CREATE TABLE ... SELECT, for a generated invisible primary key, and for a copy of a temporary table.
     """
+    if _LIKE_TEMPORARY.fullmatch(statement):
+        return Hazard.REWRITTEN
     is_rewritten = _PRINTED.match(statement) and _WAS_REWRITTEN.search(statement)
     return Hazard.REWRITTEN if is_rewritten and _PRINTED_WITH_LOSS.search(statement) else None

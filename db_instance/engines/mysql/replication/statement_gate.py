@@ -1,0 +1,154 @@
+"""Lets a reader's applier run only the schema changes that have the same result as on the writer.
+
+The applier may change rows and accounts, and lacks all other privileges. So MySQL stops it before each schema change,
+whether or not the instance is watching. If replay reproduces the statement (statements.py), the applier runs that one
+transaction with all privileges. Otherwise it stays stopped, and the reader needs a new read snapshot.
+"""
+
+import re
+from collections.abc import AsyncIterator
+from contextlib import closing
+from typing import Final, NamedTuple
+
+from db_instance.engines.mysql.replication import gtids
+from db_instance.engines.mysql.replication.statements import Hazard, hazard_of, tables_of
+from db_instance.engines.mysql.sessions import Row, SqlError, SqlSession
+
+_ACCOUNT: Final = "'mysql.session'@localhost"
+"""Every server has this locked account, and no user can change it."""
+
+_RESTRICT: Final = f"CHANGE REPLICATION SOURCE TO PRIVILEGE_CHECKS_USER = {_ACCOUNT}"
+
+RESTRICT_APPLIER: Final = (
+    "SET sql_log_bin = 0",
+    # SELECT would allow OPTIMIZE TABLE, and DROP would allow TRUNCATE. Both build indexes.
+    f"GRANT REPLICATION_APPLIER, INSERT, UPDATE, DELETE, CREATE USER ON *.* TO {_ACCOUNT}",
+    _RESTRICT,
+)
+"""Statements for a reader's init file, before its replication starts."""
+
+_UNTIL_STOPPED: Final = f"DO source_pos_wait('binlog.{2**31 - 1}', 4, 5, '')"
+"""No log reaches this position, but the function returns as soon as the applier stops."""
+
+_ERRORS_OF_WORKERS: Final = """SELECT last_error_message AS error
+  FROM performance_schema.replication_applier_status_by_worker WHERE last_error_message <> ''"""
+
+_EVENTS_PER_QUERY: Final = 50
+_QUERY: Final = re.compile(r"(?:use (`(?:[^`]|``)*`|\S+); )?(.*?)( /\* xid=\d+ \*/)?", re.S)
+_NO_SUCH_TABLE: Final = 1146
+
+
+class _Transaction(NamedTuple):
+    """A transaction in the relay log, with its schema change if it has one."""
+
+    gtid: str
+    statement: str = "BEGIN"
+    database: str = ""
+    is_atomic: bool = True
+
+
+class StatementGate:
+    """Continues the applier after each statement that it may run. `session` is for this class alone."""
+
+    def __init__(self, session: SqlSession) -> None:
+        self.hazard: Hazard | None = None
+        """Why the applier must not run its next statement."""
+        self.error = ""
+        """Why else the applier has stopped permanently."""
+        self._session = session
+
+    async def run(self) -> None:
+        """Return when the applier cannot continue."""
+        with closing(self._session):
+            try:
+                while not (self.hazard or self.error):
+                    await self._handle_stop(await self._until_stopped())
+            except SqlError as error:
+                self.error = str(error)
+
+    async def _handle_stop(self, status: Row) -> None:
+        if not status["Last_SQL_Errno"]:
+            self.error = "without an error"
+            return
+        transaction = await self._next_transaction(status)
+        self.hazard = await self._judge(transaction)
+        if self.hazard:
+            return
+        await self._session.query(
+            "CHANGE REPLICATION SOURCE TO PRIVILEGE_CHECKS_USER = NULL;"
+            " START REPLICA SQL_THREAD UNTIL SQL_AFTER_GTIDS = %s",
+            transaction.gtid,
+        )
+        if error := (await self._until_stopped())["Last_SQL_Error"]:
+            of_workers = await self._show(_ERRORS_OF_WORKERS)
+            self.error = of_workers[0]["error"] if of_workers else error
+        else:
+            await self._session.query(f"{_RESTRICT}; START REPLICA SQL_THREAD")
+
+    async def _until_stopped(self) -> Row:
+        while True:
+            await self._session.query(_UNTIL_STOPPED)
+            rows = await self._show("SHOW REPLICA STATUS FOR CHANNEL ''")
+            if not rows:
+                raise SqlError(0, "it was not set up")
+            if rows[0]["Replica_SQL_Running"] == "No":
+                return rows[0]
+
+    async def _judge(self, transaction: _Transaction) -> Hazard | None:
+        definitions = []
+        for table in tables_of(transaction.statement, transaction.database):
+            name = ".".join(f"`{part.replace('`', '``')}`" for part in table)
+            try:
+                (row,) = await self._show(f"SHOW CREATE TABLE {name}")
+                definitions.append(row.get("Create Table", ""))
+            except SqlError as error:
+                # A name outside ASCII may be in the client's character set.
+                if error.number != _NO_SUCH_TABLE or not name.isascii():
+                    return Hazard.UNKNOWN
+        return hazard_of(transaction.statement, definitions, is_atomic=transaction.is_atomic)
+
+    async def _next_transaction(self, status: Row) -> _Transaction:
+        """Return the first transaction that is not applied. With several workers, the position may be earlier."""
+        executed, gtid, has_begun = gtids.text_of(status["Executed_Gtid_Set"]), "", False
+        events = self._events(status["Relay_Log_File"], status["Relay_Log_Pos"])
+        while True:
+            kind, info = await anext(events)
+            if kind.startswith("Gtid"):
+                found = info.split("'")[1]
+                gtid = "" if gtids.is_within(found, executed) else found
+            elif not gtid:
+                continue
+            elif info == "BEGIN":
+                has_begun = True
+            elif kind == "Query" and (query := _QUERY.fullmatch(info)):
+                database = query[1] or ""
+                unquoted = database[1:-1].replace("``", "`") if database.startswith("`") else database
+                return _Transaction(gtid, query[2], unquoted, is_atomic=bool(query[3]) or has_begun)
+            elif kind in ("Table_map", "Xid"):
+                return _Transaction(gtid)
+
+    async def _events(self, file: str, position: int) -> AsyncIterator[tuple[str, str]]:
+        """Yield the type and text of each event. Raises SqlError after the last file."""
+        skipped = 0
+        while True:
+            rows = await self._show(
+                "SHOW RELAYLOG EVENTS IN %s FROM %s LIMIT %s, %s FOR CHANNEL ''",
+                *(file, position, skipped, limit := max(skipped, _EVENTS_PER_QUERY)),
+            )
+            for row in rows:
+                yield row["Event_type"], row["Info"]
+            skipped += len(rows)
+            if len(rows) < limit:
+                name, _, number = file.rpartition(".")
+                file, position, skipped = f"{name}.{int(number) + 1:06}", 0, 0
+
+    async def _show(self, statement: str, *values: object) -> list[Row]:
+        """Return rows that may contain a client's text, which need not be UTF-8."""
+        await self._session.query("SET character_set_results = binary")
+        return [
+            {
+                name: each.decode(errors="replace") if isinstance(each, bytes) else each
+                for name, each in row.items()
+            }
+            for row in await self._session.query(statement, *values)
+        ]
