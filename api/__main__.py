@@ -18,6 +18,7 @@ from runtime.lifecycle import run
 from runtime.network.addresses import address_argument, host_and_port
 from runtime.rpc.leader_discovery import control_argument
 from runtime.rpc.socket_transport import SocketTransport
+from runtime.sql.environment import drop_libpq_variables
 from runtime.tls.directory import Tls, add_tls_option
 
 
@@ -73,6 +74,7 @@ def main() -> int:
     add_tls_option(parser)
     add_deployment_option(parser)
     found = parser.parse_args()
+    drop_libpq_variables()
     logs.configure(found.dir / "log" / f"{found.id}.log")
     try:
         ensure_access_key(found.dir / KEY_FILE)

@@ -27,7 +27,14 @@ _runs: Final = asyncio.Semaphore(RUNS_MAX)
 async def run_sql(
     control: ControlClient, *, cluster: str, sql: str, instance: str = "", database: str = ""
 ) -> dict[str, Any]:
-    """Run a script.
+    """Run the user's script, with the user's settings."""
+    return await run_script(control, cluster, sql, instance, database, is_own=False)
+
+
+async def run_script(
+    control: ControlClient, cluster: str, sql: str, instance: str, database: str, *, is_own: bool
+) -> dict[str, Any]:
+    """Run a script. With `is_own`, it runs in one of Sixfold's own sessions.
 
     A statement's error is part of the response, because earlier statements may have results.
     """
@@ -45,7 +52,7 @@ async def run_sql(
         output, began_s = SqlOutput(), time.monotonic()
         try:
             async with asyncio.timeout(RUN_S_MAX):
-                await run(chosen.report.sql_address, login, _password(control), sql, output)
+                await run(chosen.report.sql_address, login, _password(control), sql, output, is_own=is_own)
         except TimeoutError:
             output.error = f"Cancelled after {RUN_S_MAX} s. `sixfold sql` has no such limit."
     return {

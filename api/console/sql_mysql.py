@@ -12,14 +12,17 @@ from api.console.sql_output import ROLLED_BACK, SqlOutput
 from api.mysql_tls import with_tls_if_required
 from cluster.engine import Login
 from runtime.network.addresses import host_and_port
+from runtime.sql.mysql import connect_async
 
 _CANCEL_S_MAX: Final = 2.0
 _ROWS_PER_TURN: Final = 200
 
 
-async def run_on_mysql(address: str, login: Login, password: str, script: str, output: SqlOutput) -> None:
+async def run_on_mysql(
+    address: str, login: Login, password: str, script: str, output: SqlOutput, *, is_own: bool
+) -> None:
     try:
-        connection = await _connect(address, login, password)
+        connection = await _connect(address, login, password, is_own=is_own)
         try:
             await _run(connection, script, output)
         except asyncio.CancelledError:
@@ -31,22 +34,25 @@ async def run_on_mysql(address: str, login: Login, password: str, script: str, o
         output.error = "ERROR " + ": ".join(map(str, error.args))
 
 
-async def _connect(address: str, login: Login, password: str) -> Any:
-    return await with_tls_if_required(partial(_connect_with, address, login, password), always=bool(password))
+async def _connect(address: str, login: Login, password: str, *, is_own: bool) -> Any:
+    log_in = partial(_connect_with, address, login, password, is_own=is_own)
+    return await with_tls_if_required(log_in, always=bool(password))
 
 
-async def _connect_with(address: str, login: Login, password: str, tls: SSLContext | None) -> Any:
+async def _connect_with(
+    address: str, login: Login, password: str, tls: SSLContext | None, *, is_own: bool
+) -> Any:
     """Connect without type conversions, so that every value arrives as bytes."""
     host, port = host_and_port(address)
-    return await aiomysql.connect(
-        host,
-        login.user,
-        password.encode().decode("latin1"),  # the driver encodes it as Latin-1
+    connect = connect_async if is_own else partial(aiomysql.connect, autocommit=True)
+    return await connect(
+        host=host,
+        user=login.user,
+        password=password.encode().decode("latin1"),  # the driver encodes it as Latin-1
         ssl=tls,
         port=port,
         db=login.database or None,
         charset="utf8mb4",
-        autocommit=True,
         conv={},
         use_unicode=False,
     )
@@ -77,7 +83,7 @@ async def _kill(address: str, login: Login, password: str, thread: int) -> None:
     """Kill the session, because MySQL keeps running a statement after its client has disconnected."""
     with suppress(aiomysql.MySQLError, OSError):
         async with asyncio.timeout(_CANCEL_S_MAX):
-            with closing(await _connect(address, login, password)) as other:
+            with closing(await _connect(address, login, password, is_own=True)) as other:
                 await other.query(f"KILL {thread:d}")
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 import psycopg
@@ -11,25 +12,29 @@ from psycopg.pq.abc import PGresult
 
 from api.console.sql_output import ROLLED_BACK, RUN_S_MAX, SqlOutput, StatementResult
 from cluster.engine import Login
+from cluster.settings.postgres_sessions import as_options
 from runtime.network.addresses import host_and_port
+from runtime.sql.postgres import FOR_REQUEST, SessionKind, connect_async
 
 _CANCEL_S_MAX: Final = 2.0
 _ROWS_PER_TURN: Final = 200
+_TIMEOUT: Final = {"statement_timeout": f"{RUN_S_MAX + 5}s"}  # in case this process dies
+_OWN: Final = SessionKind({**FOR_REQUEST.startup, **_TIMEOUT})
 
 
-async def run_on_postgres(address: str, login: Login, password: str, script: str, output: SqlOutput) -> None:
+async def run_on_postgres(
+    address: str, login: Login, password: str, script: str, output: SqlOutput, *, is_own: bool
+) -> None:
+    connect = partial(connect_async, _OWN) if is_own else _connect_as_user
     host, port = host_and_port(address)
     try:
-        connection = await psycopg.AsyncConnection.connect(
+        connection = await connect(
             host=host,
             port=port,
             user=login.user,
             password=password or None,
             dbname=login.database,
-            autocommit=True,
-            client_encoding="UTF8",
             application_name="sixfold console",
-            options=f"-c statement_timeout={RUN_S_MAX + 5}s",  # in case this process dies
         )
         try:
             await _run(connection, script, output)
@@ -37,6 +42,12 @@ async def run_on_postgres(address: str, login: Login, password: str, script: str
             await _close(connection)
     except psycopg.Error as error:
         output.error = output.error or str(error)
+
+
+async def _connect_as_user(**parameters: Any) -> psycopg.AsyncConnection[Any]:
+    return await psycopg.AsyncConnection.connect(
+        autocommit=True, client_encoding="UTF8", options=as_options(_TIMEOUT), **parameters
+    )
 
 
 async def _run(connection: psycopg.AsyncConnection[Any], script: str, output: SqlOutput) -> None:

@@ -6,7 +6,7 @@ their owner's functions.
 
 from typing import Any, Final, NamedTuple
 
-from api.console.sql import run_sql
+from api.console.sql import run_script
 from api.control_client import ControlClient
 from api.errors import invalid
 from cluster.engine import EngineName
@@ -33,7 +33,7 @@ class _Dialect(NamedTuple):
 _POSTGRES: Final = _Dialect(
     '"',
     "convert_from(decode('{}', 'hex'), 'UTF8')",
-    "SET search_path = pg_catalog, pg_temp; SET lock_timeout = '5s'",
+    "SET lock_timeout = '5s'",
     "SELECT datname, (datname = current_database())::int FROM pg_database"
     " WHERE datallowconn AND NOT datistemplate ORDER BY 1",
     """SELECT nspname, relname, nullif(reltuples, -1)::bigint, nullif(relpages, 0) * 8192::bigint
@@ -115,7 +115,7 @@ async def _dialect_of(control: ControlClient, cluster: str) -> _Dialect:
 
 
 async def _results(control: ControlClient, cluster: str, database: str, script: str) -> list[dict[str, Any]]:
-    answer = await run_sql(control, cluster=cluster, sql=script, database=database)
+    answer = await run_script(control, cluster, script, "", database, is_own=True)
     if answer["error"]:
         raise invalid(answer["error"])
     return list(answer["results"])

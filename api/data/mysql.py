@@ -22,6 +22,7 @@ from api.data.results import MAX_MESSAGE_BYTES, Result, Rows, row_too_large
 from api.data.session import Account, connection_lost, unavailable, without_password
 from api.errors import database_error
 from api.mysql_tls import with_tls_if_required
+from cluster.settings.mysql_sessions import own_session
 
 _CANCEL_S: Final = 2
 _ROWS_AT_ONCE: Final = 200
@@ -147,7 +148,7 @@ class MysqlSession:
         The connection is found by its lock, because the endpoint may now route to another server, where the
         same connection ID belongs to another client.
         """
-        async with await _log_in(self._account) as other:
+        async with await _log_in(self._account, own_session()) as other:
             await other.query(f"SELECT IS_USED_LOCK('{self._lock}')")
             if holder := other._result.rows[0][0]:
                 await other.query(f"KILL {int(holder)}")

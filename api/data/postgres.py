@@ -6,10 +6,11 @@ an empty result and the count of changed rows.
 
 import asyncio
 import re
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final
+from functools import partial
+from typing import Any, Final
 
 import psycopg
 from psycopg.pq import DiagnosticField, ExecStatus, TransactionStatus
@@ -24,6 +25,7 @@ from api.data.results import MAX_MESSAGE_BYTES, Column, Result, Rows, row_too_la
 from api.data.session import Account, connection_lost, unavailable, without_password
 from api.errors import ApiError, bad_request, database_error
 from cluster.engine import Login
+from runtime.sql.postgres import FOR_REQUEST, connect_async
 
 _CANCEL_S: Final = 2
 _BYTEA: Final = 17
@@ -53,7 +55,7 @@ WHERE rolname = :name::name AND rolpassword IS NOT NULL"""
 
 async def connect(account: Account) -> "PostgresSession":
     """Log in. On loopback, PostgreSQL requires no password for most roles, so it is then checked here."""
-    connection = await _log_in(account)
+    connection = await _log_in(account, _connect_as_user)
     session = PostgresSession(connection)
     try:
         if not connection.pgconn.used_password:
@@ -64,9 +66,20 @@ async def connect(account: Account) -> "PostgresSession":
     return session
 
 
-async def _log_in(account: Account) -> psycopg.AsyncConnection:
+async def _connect_as_user(**parameters: Any) -> psycopg.AsyncConnection:
+    return await psycopg.AsyncConnection.connect(
+        client_encoding="UTF8",
+        options="-c TimeZone=UTC -c DateStyle=ISO -c bytea_output=hex -c standard_conforming_strings=on"
+        " -c extra_float_digits=1",
+        **parameters,
+    )
+
+
+async def _log_in(
+    account: Account, driver: Callable[..., Awaitable[psycopg.AsyncConnection]]
+) -> psycopg.AsyncConnection:
     try:
-        return await psycopg.AsyncConnection.connect(
+        return await driver(
             host=account.host,
             port=account.port,
             dbname=account.database,
@@ -76,9 +89,6 @@ async def _log_in(account: Account) -> psycopg.AsyncConnection:
             # A TLS handshake for each call is slow.
             sslmode="allow" if account.host.startswith("127.") else "prefer",
             application_name="RDS Data API",
-            client_encoding="UTF8",
-            options="-c TimeZone=UTC -c DateStyle=ISO -c bytea_output=hex -c standard_conforming_strings=on"
-            " -c extra_float_digits=1",
         )
     except psycopg.Error as error:
         # libpq reports no SQLSTATE for a failed login.
@@ -91,7 +101,8 @@ async def _log_in(account: Account) -> psycopg.AsyncConnection:
 
 
 async def _check_password(account: Account) -> None:
-    superuser = PostgresSession(await _log_in(replace(account, user=Login().user, password="")))
+    own = replace(account, user=Login().user, password="")
+    superuser = PostgresSession(await _log_in(own, partial(connect_async, FOR_REQUEST)))
     try:
         found = await superuser.run(_PASSWORD, {"name": Parameter(account.user)}, Rows())
     except ApiError as error:

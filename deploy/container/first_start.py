@@ -22,6 +22,7 @@ from container.settings import INNER_PORT, Account, CannotStart, accounts_of, cl
 from launcher.data_directory import DataDirectory
 from runtime.files.user_files import UserFile, chunks_of, read_text
 from runtime.loops import poll_until_blocking
+from runtime.sql.postgres import connect
 from sixfold.connections.client_programs import decoded_script
 from sixfold.errors import CommandFailed
 from volume.errors import InvalidRequest
@@ -50,9 +51,7 @@ def _run_scripts(engine: EngineName, environment: Mapping[str, str]) -> None:
 
 
 def _initialise_postgres(account: Account) -> None:
-    with psycopg.connect(
-        host="127.0.0.1", port=INNER_PORT, user="sixfold", dbname="postgres", autocommit=True
-    ) as connection:
+    with connect(host="127.0.0.1", port=INNER_PORT, user="sixfold", dbname="postgres") as connection:
         _create(connection, account)
         _run_scripts(EngineName.POSTGRES, _environment(account))
         connection.execute("CHECKPOINT")  # commits may have been asynchronous

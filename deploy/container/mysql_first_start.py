@@ -4,18 +4,18 @@ import os
 from collections.abc import Mapping
 from contextlib import closing
 
-import pymysql
 from pymysql.cursors import Cursor
 
 from cluster.engine import EngineName, Login
 from cluster.security.passwords import SALT_BYTES, verifier_of
 from container.settings import INNER_PORT, Account
 from db_instance.engines.listening import proxy_host
+from runtime.sql.mysql import connect
 
 
 def create_accounts(accounts: list[Account]) -> None:
     """Create administrators that log in from outside the container. Raises pymysql.Error and InvalidRequest."""
-    connection = pymysql.connect(host="127.0.0.1", port=INNER_PORT, user=Login().user, autocommit=True)
+    connection = connect(host="127.0.0.1", port=INNER_PORT, user=Login().user)
     with closing(connection), connection.cursor() as cursor:
         database = accounts[0].database.replace("`", "``")
         cursor.execute(f"CREATE DATABASE IF NOT EXISTS `{database}`")

@@ -1,21 +1,36 @@
 """Connects PyMySQL to a server."""
 
 import os
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pymysql
 from pymysql.constants import CLIENT, ER
 
 from runtime.network.addresses import host_and_port, is_loopback
+from runtime.sql import mysql
 from runtime.tls.unverified import unverified_tls
 from sixfold.history.engine import Server
 
+_Driver = Callable[..., "pymysql.Connection[Any]"]
+
 
 def connect(server: Server) -> "pymysql.Connection[Any]":
+    """Open one of Sixfold's own sessions."""
+    return _log_in(mysql.connect, server)
+
+
+def connect_as_user(server: Server) -> "pymysql.Connection[Any]":
+    """Open a session for the user's SQL."""
+    return _log_in(partial(pymysql.connect, autocommit=True), server)
+
+
+def _log_in(driver: _Driver, server: Server) -> "pymysql.Connection[Any]":
     """Connect without selecting a database, because the default one may not exist."""
     password = os.environ.get("MYSQL_PWD", "")
     try:
-        return _connect(server, password)
+        return _connect(driver, server, password)
     except pymysql.OperationalError as error:
         # A secondary region stores its primary's password, which its own loopback account rejects.
         if (
@@ -23,19 +38,18 @@ def connect(server: Server) -> "pymysql.Connection[Any]":
             and error.args[0] == ER.ACCESS_DENIED_ERROR
             and is_loopback(host_and_port(server.address)[0])
         ):
-            return _connect(server, "")
+            return _connect(driver, server, "")
         raise
 
 
-def _connect(server: Server, password: str) -> "pymysql.Connection[Any]":
+def _connect(driver: _Driver, server: Server, password: str) -> "pymysql.Connection[Any]":
     host, port = host_and_port(server.address)
-    return pymysql.connect(
+    return driver(
         host=host,
         port=port,
         user=server.login.user,
         password=password.encode(),
         ssl=unverified_tls() if password else None,
-        autocommit=True,
         connect_timeout=30,
         client_flag=CLIENT.MULTI_STATEMENTS,
     )

@@ -1,43 +1,56 @@
 """Connects psycopg and PostgreSQL's client programs to a server."""
 
-from collections.abc import Iterable
 from typing import Any
 
 import psycopg
 from psycopg.adapt import AdaptersMap
 from psycopg.conninfo import make_conninfo
 
+from cluster.settings.postgres_sessions import RESULTS, TIMEOUTS, as_options, known_to, startup_settings
 from db_instance.engines.programs import POSTGRES
 from runtime.network.addresses import host_and_port
+from runtime.sql import postgres
 from sixfold.connections.client_programs import client_program
 from sixfold.history.engine import Server
 
 
-def _conninfo(server: Server, settings: Iterable[str] = ()) -> str:
-    """Return the connection string. Its empty values override variables that are meant for another server."""
+def _conninfo(server: Server) -> str:
     host, port = host_and_port(server.address)
-    options = (each.replace(" ", "").replace("'", "") for each in settings)
     return make_conninfo(
         host=host,
-        hostaddr="",
         port=port,
         user=server.login.user,
         dbname=server.login.database,
-        options=" ".join(f"--{each}" for each in options),
         client_encoding="UTF8",
         application_name="sixfold",
         connect_timeout=30,
     )
 
 
-def connect(server: Server, adapters: AdaptersMap | None = None) -> psycopg.Connection[Any]:
-    return psycopg.connect(_conninfo(server), autocommit=True, prepare_threshold=None, context=adapters)
+def connect(server: Server) -> psycopg.Connection[Any]:
+    """Open one of Sixfold's own sessions."""
+    return postgres.connect(_conninfo(server), prepare_threshold=None)
 
 
-def program_words(name: str, server: Server, settings: Iterable[str] = ()) -> list[str]:
-    """Return the start of a command for psql or pg_dump. Each setting has the form `name = value`."""
+def connect_as_user(server: Server, adapters: AdaptersMap) -> psycopg.Connection[Any]:
+    """Open a session for the user's SQL. The empty values override variables that are meant for another server."""
+    return psycopg.connect(
+        _conninfo(server), hostaddr="", options="", autocommit=True, prepare_threshold=None, context=adapters
+    )
+
+
+def lift_timeouts(session: psycopg.Connection[Any]) -> None:
+    """Let the user's query finish in a clone of the past, whose settings the user cannot change any more."""
+    for name, value in known_to(postgres.major_of(session), TIMEOUTS).items():
+        session.execute(f"SET {name} = {value}")
+
+
+def program_words(name: str, server: Server) -> list[str]:
+    """Return the start of a command for psql or pg_dump, which must run in `program_environment()`."""
     program = client_program(POSTGRES, name, server.bindir)
-    return [program, "--no-password", f"--dbname={_conninfo(server, settings)}"]
+    with connect(server) as session:
+        options = as_options({**startup_settings(postgres.major_of(session)), **RESULTS, "TimeZone": "UTC"})
+    return [program, "--no-password", f"--dbname={make_conninfo(_conninfo(server), options=options)}"]
 
 
 def error_text(error: Exception) -> str:

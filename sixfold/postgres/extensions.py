@@ -7,6 +7,7 @@ import psycopg
 from psycopg.sql import SQL, Identifier, Literal
 
 from runtime.network.addresses import host_and_port
+from runtime.sql.postgres import WITH_USERS_RESULTS, connect
 from sixfold.errors import CommandFailed
 
 Session = psycopg.Connection[Any]
@@ -33,7 +34,6 @@ PRELOADED: Final = frozenset(
 
 _PRELOAD: Final = "shared_preload_libraries"
 _CONNECT_S: Final = 10
-_OPTIONS: Final = "-c default_transaction_read_only=off -c statement_timeout=0"
 
 
 class Extension(NamedTuple):
@@ -49,14 +49,13 @@ class Extension(NamedTuple):
 
 def open_session(address: str, user: str, database: str) -> Session:
     host, port = host_and_port(address)
-    return psycopg.connect(
+    return connect(
+        kind=WITH_USERS_RESULTS,
         host=host,
         port=port,
         user=user,
         dbname=database,
-        options=_OPTIONS,
         connect_timeout=_CONNECT_S,
-        autocommit=True,
     )
 
 

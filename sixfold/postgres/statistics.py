@@ -9,9 +9,6 @@ from sixfold.history.engine import Server
 from sixfold.postgres.connections import connect
 
 _DATABASES: Final = "SELECT datname FROM pg_catalog.pg_database WHERE datallowconn AND datconnlimit <> -2"
-_SESSION: Final = (
-    "SET search_path = pg_catalog; SET statement_timeout = 0; SET default_transaction_read_only = off"
-)
 _FORGET: Final = "DELETE FROM pg_statistic; DELETE FROM pg_statistic_ext_data"
 """ANALYZE alone keeps the statistics of a table that is now empty. Catalogs such as pg_largeobject hold user data too."""
 _TABLES: Final = """SELECT oid::regclass::text FROM pg_class
@@ -23,7 +20,6 @@ def renew_statistics(server: Server) -> None:
         with connect(server) as first:
             for (name,) in first.execute(_DATABASES):
                 with connect(server._replace(login=server.login._replace(database=name))) as session:
-                    session.execute(_SESSION)
                     session.execute(_FORGET)
                     for (table,) in session.execute(_TABLES):
                         session.execute(f"ANALYZE {table}")

@@ -6,19 +6,18 @@ from typing import Any, Final
 
 import aiomysql
 
+from cluster.settings.mysql_sessions import OF_ROOT
 from db_instance.engines.engine import EngineError
 from db_instance.engines.local_directory import LocalDirectory
 from db_instance.engines.mysql.configuration.accounts import REPLICA, ROOT
 from db_instance.engines.mysql.configuration.settings import SOCKET
+from runtime.sql.mysql import connect_async
 
 Row = dict[str, Any]
 
 TOO_MANY_CONNECTIONS: Final = 1040
 
-OWN_SESSION: Final = (
-    "SET time_zone = '+00:00', sql_mode = '', max_execution_time = 0, wait_timeout = 31536000"
-)
-"""The settings of the instance's sessions. They override those of --set."""
+IN_UTC: Final = {"time_zone": "'+00:00'"}
 
 IS_CLIENT: Final = (
     f"user NOT IN ('{REPLICA}', 'system user', 'event_scheduler') AND (user, host) <> ('{ROOT}', 'localhost')"
@@ -72,8 +71,8 @@ def root_session(folder: LocalDirectory) -> SqlSession:
 
     async def connect() -> Any:
         with folder.sockets() as sockets:
-            return await aiomysql.connect(
-                unix_socket=f"{sockets}/{SOCKET}", user=ROOT, autocommit=True, init_command=OWN_SESSION
+            return await connect_async(
+                unix_socket=f"{sockets}/{SOCKET}", user=ROOT, settings={**OF_ROOT, **IN_UTC}
             )
 
     return SqlSession(connect)

@@ -16,6 +16,7 @@ from db_instance.engines.postgres.configuration.local_files import PostgresLocal
 from db_instance.engines.postgres.configuration.settings import own_session
 from db_instance.engines.postgres.files.catalog_files import DATABASES, SUPERUSERS
 from db_instance.engines.postgres.files.data import DataDirectory
+from runtime.sql.postgres import SessionKind, connect_async
 
 APPLICATION: Final = "sixfold instance"
 MAINTENANCE: Final = "postgres"
@@ -50,8 +51,7 @@ class Sessions:
         self._folder = folder
         self._data = data
         self._port = port
-        settings = {**own_session(major), "role": "none"}
-        self._options = " ".join(f"--{name}={value}".replace(" ", "\\ ") for name, value in settings.items())
+        self._kind = SessionKind(own_session(major))
 
     async def connect(self) -> psycopg.AsyncConnection:
         """Connect to any database as a superuser. Raises psycopg.OperationalError."""
@@ -89,14 +89,13 @@ class Sessions:
 
     async def _connect_as(self, login: Login) -> psycopg.AsyncConnection:
         with self._folder.sockets() as folder:
-            return await psycopg.AsyncConnection.connect(
+            return await connect_async(
+                self._kind,
                 host=folder,
                 port=self._port,
                 user=login.user,
                 dbname=login.database,
                 application_name=APPLICATION,
-                options=self._options,
-                autocommit=True,
             )
 
 

@@ -9,6 +9,7 @@ from typing import Final
 import psycopg
 from psycopg.conninfo import make_conninfo
 
+from cluster.settings.postgres_sessions import OF_WAL_SENDER, as_options, known_to
 from db_instance.engines.engine import (
     Activity,
     EngineError,
@@ -92,7 +93,7 @@ class Standby:
         escaped = self._server.env.password.replace("\\", "\\\\").replace(":", "\\:")
         self._server.sandbox.folder.write("passfile", f"*:*:*:*:{escaped}\n".encode())
         slot = slot_of(region)
-        connection = _connection(primary, slot, passfile=f"{LOCAL}/passfile")
+        connection = self._connection(primary, slot, passfile=f"{LOCAL}/passfile")
         source = {"primary_conninfo": connection, "primary_slot_name": slot}
         await self._server.start({**SECONDARY, **self._like_writer(control), **source})
 
@@ -102,7 +103,22 @@ class Standby:
         identity, chosen = self._server.env.identity, {each.lower() for each in self._server.settings}
         verifies = identity and identity.peers_have_one and not chosen & {"ssl_cert_file", "ssl"}
         checks = {"sslmode": "verify-ca", "sslrootcert": AUTHORITY} if verifies else {}
-        return _connection(writer, name, password=self._server.env.password or None, **checks)
+        return self._connection(writer, name, password=self._server.env.password or None, **checks)
+
+    def _connection(self, writer: Upstream, name: str, **secret: str | None) -> str:
+        """Return a standby's `primary_conninfo` for this writer, which has the same major version."""
+        host, port = host_and_port(writer.address)
+        options = as_options(known_to(self._server.sandbox.binaries.major, OF_WAL_SENDER))
+        return make_conninfo(
+            "",
+            host=host,
+            port=port,
+            user=writer.login.user,
+            application_name=name,
+            options=options,
+            connect_timeout=2,
+            **secret,
+        )
 
     def _like_writer(self, control: Mapping[str, str]) -> dict[str, str]:
         return like_writer(control, {**self._server.parameters.at_start, **self._server.settings})
@@ -156,11 +172,3 @@ class Standby:
         if activity.silent_s > READER_STALL_S:
             return activity._replace(silence_reason=self._server.sandbox.last_error())
         return activity
-
-
-def _connection(writer: Upstream, name: str, **secret: str | None) -> str:
-    """Return a standby's `primary_conninfo` for this writer."""
-    host, port = host_and_port(writer.address)
-    return make_conninfo(
-        "", host=host, port=port, user=writer.login.user, application_name=name, connect_timeout=2, **secret
-    )

@@ -16,6 +16,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from cluster.settings.parameters import ClusterParameters
+from cluster.settings.postgres_sessions import RESULTS, startup_settings
 from cluster.settings.postgres_settings import FIXED, REQUIRE_PASSWORDS
 
 WRITER: Final[Mapping[str, str]] = {
@@ -114,21 +115,12 @@ def alters_ssl(altered: str) -> bool:
 def own_session(major: int) -> dict[str, str]:
     """Return the settings of the instance's sessions. They override those of the server, a database or a role."""
     return {
+        **startup_settings(major),
+        **RESULTS,
         "client_encoding": "UTF8",
-        "default_transaction_isolation": "read committed",
-        "default_transaction_read_only": "off",
-        "idle_in_transaction_session_timeout": "0",
-        "idle_session_timeout": "0",
-        "jit": "off",
-        "local_preload_libraries": "",
-        "lock_timeout": "0",
         "pg_stat_statements.track": "none",
-        "search_path": "pg_catalog",
-        # Only a superuser may set this, so other roles are refused.
-        "session_preload_libraries": "",
-        "statement_timeout": "0",
+        "row_security": "on",  # an upgrade tries views as their owners
         "synchronous_commit": "local",
-        **({"event_triggers": "off", "transaction_timeout": "0"} if major >= 17 else {}),
     }
 
 

@@ -15,6 +15,7 @@ from db_instance.engines.postgres.replication.import_truncates import TruncateRe
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import APPLICATION, Sessions
 from runtime.clock import Clock
+from runtime.sql.postgres import AT_SOURCE, connect_async
 
 _SAMPLES_MAX: Final = 3600
 _WORKER_ERROR: Final = re.compile(
@@ -40,7 +41,7 @@ _ADVICE: Final = {
 }
 """What to do about the apply worker's errors, by a pattern of their text."""
 
-_AT_SOURCE: Final = """
+_SOURCE_POSITION: Final = """
 SELECT (now - '0/0')::bigint, coalesce((SELECT now - restart_lsn FROM pg_replication_slots WHERE slot_name = %s), 0)::bigint
   FROM (SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END) AS wal(now)
 """
@@ -133,7 +134,8 @@ class PostgresFollower:
 
     async def _ask_source(self, desired: Import) -> tuple[int, int]:
         source = desired.source
-        self._source = self._source or await psycopg.AsyncConnection.connect(
+        self._source = self._source or await connect_async(
+            AT_SOURCE,
             host=source.host,
             port=source.port,
             user=source.user,
@@ -144,9 +146,10 @@ class PostgresFollower:
             sslrootcert=str(self._sandbox.folder.path / IMPORT_AUTHORITY) if source.authority else None,
             application_name=APPLICATION,
             connect_timeout=5,
-            autocommit=True,
         )
-        ((end, retained_bytes),) = await (await self._source.execute(_AT_SOURCE, [desired.id])).fetchall()
+        ((end, retained_bytes),) = await (
+            await self._source.execute(_SOURCE_POSITION, [desired.id])
+        ).fetchall()
         return end, retained_bytes
 
     def _lag_s(self, end: int, received: int) -> float:

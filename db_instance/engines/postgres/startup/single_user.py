@@ -20,6 +20,7 @@ async def run_single_user(
     await data.prepare(standby=False)
     await delete_unfinished_state_files(data, sandbox.binaries)
     fixed = {**WRITER, **own_session(sandbox.binaries.major), "exit_on_error": "on"}
+    del fixed["role"]  # it is no option of a server
     single = ["postgres", "--single", "-D", DATA, *sandbox.folder.write_settings((), 1, chosen, fixed), "--"]
     failure, tried = EngineError("the volume has no database"), set[str]()
     # An attempt with an outdated name still runs recovery. Afterwards the files have the current names.

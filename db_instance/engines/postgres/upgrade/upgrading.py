@@ -14,6 +14,7 @@ from typing import Final
 import psycopg
 
 from cluster.engine import Login
+from cluster.settings.postgres_sessions import RESULTS, as_options, startup_settings
 from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import EngineEnvironment, EngineError, EngineKilled
 from db_instance.engines.paths import DATA, LOCAL, VOLUME
@@ -21,7 +22,7 @@ from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.clients.topology import EDITION, INSTALL, INSTALLED
 from db_instance.engines.postgres.configuration import aurora
 from db_instance.engines.postgres.configuration.extensions import without_missing_libraries
-from db_instance.engines.postgres.configuration.settings import configuration, options
+from db_instance.engines.postgres.configuration.settings import configuration
 from db_instance.engines.postgres.files.data import DataDirectory
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import Sessions
@@ -57,15 +58,6 @@ _OF_BOTH_SERVERS: Final = {
     "jit": "off",
 }
 """The settings of the servers that `pg_upgrade` starts. Only the finished upgrade has to be durable."""
-
-_OF_SESSIONS: Final = {
-    "default_transaction_read_only": "off",
-    "idle_in_transaction_session_timeout": "0",
-    "idle_session_timeout": "0",
-    "lock_timeout": "0",
-    "statement_timeout": "0",
-}
-"""These override the settings of roles and databases."""
 
 
 async def refuse_if_unfinished(data: DataDirectory) -> None:
@@ -190,10 +182,12 @@ class PgUpgrade:
         command = ["pg_upgrade", "-b", str(old.folder), "-d", DATA, "-D", _NEW, "-U", superuser]
         command += ["-s", f"{LOCAL}/run", "-o", _CONFIGURED, "-O", _CONFIGURED, "--no-sync"]
         command += ["--swap" if major >= 18 else "--link", f"--jobs={min(usable_cpus(), _JOBS_MAX)}"]
+        # With SQL_ASCII, the text of each database stays in its own encoding.
+        of_sessions = as_options({**startup_settings(old.major), **RESULTS, "client_encoding": "SQL_ASCII"})
         logs = f"{_NEW}/pg_upgrade_output.d/*"
         script = (
             f"cd {LOCAL}"
-            f" && PGOPTIONS={shlex.quote(' '.join(options(_OF_SESSIONS)))} {shlex.join(command)} >{_OUTPUT} 2>&1"
+            f" && PGOPTIONS={shlex.quote(of_sessions)} {shlex.join(command)} >{_OUTPUT} 2>&1"
             f" || {{ head -qn 20 {logs}/*.txt; grep -hE '{_ERRORS}' {logs}/log/*.log"
             f" | grep -v terminating | head -n 3; exit 1; }} >>{_OUTPUT} 2>/dev/null"
         )
