@@ -26,6 +26,7 @@ from runtime.network.other_users import add_owners_of
 from runtime.network.socket_owner import keep_user_namespace
 from runtime.rpc.local_users import OwnersOnly
 from runtime.rpc.socket_transport import SocketTransport
+from runtime.sql.environment import drop_libpq_variables
 from runtime.system.processor_time import process_tree_cpu_s
 from volume.errors import VolumeError
 from volume_client.local.encrypted_files import EncryptedCacheFiles
@@ -81,6 +82,7 @@ async def serve(config: InstanceConfig, policy: OwnersOnly, stopping: asyncio.Ev
 
 def main() -> int:
     config = parse_arguments()
+    drop_libpq_variables()
     logs.configure(config.dir / "log" / f"{config.id}.log")
     policy = OwnersOnly(
         config.listen, config.dir

@@ -10,6 +10,7 @@ from collections.abc import Coroutine, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
+from cluster.settings.mysql_sessions import OF_CHANNELS, OF_ROOT, own_session
 from cluster.settings.mysql_settings import FILES, FIXED, without_ignored
 from db_instance.engines.engine import EngineEnvironment, EngineError, EngineExit, buffer_mib
 from db_instance.engines.identity import AUTHORITY
@@ -93,6 +94,7 @@ class Mysqld:
             },
             **self._sandbox.binaries.settings,
             **FIXED,
+            **OF_CHANNELS,
             **PATHS,
             "bind_address": ",".join(ip_addresses_of(env.addresses)),
             "report_host": env.addresses[0],
@@ -142,7 +144,7 @@ class Mysqld:
                 await self._clock.sleep(_POLL_S)
                 continue
             with open(fifo, "w") as pipe:  # noqa: ASYNC230 (a few lines fit into a pipe)
-                pipe.write("".join(f"{each};\n" for each in statements))
+                pipe.write("".join(f"{each};\n" for each in (own_session(OF_ROOT), *statements)))
             self.is_open = True
             return
 

@@ -65,7 +65,12 @@ PATHS: Final[Mapping[str, str]] = {
     "slow_query_log_file": f"{LOCAL}/slow.log",
 }
 
-SECONDARY: Final[Mapping[str, str]] = {"super_read_only": "ON", "event_scheduler": "OFF"}
+SECONDARY: Final[Mapping[str, str]] = {
+    "super_read_only": "ON",
+    "event_scheduler": "OFF",
+    # Replication threads would inherit it, and fail to store their positions.
+    "transaction_read_only": "OFF",
+}
 """The fixed settings of the writer in a secondary region."""
 
 READER: Final[Mapping[str, str]] = {

@@ -12,17 +12,16 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-import aiomysql
-
 from cluster.regions import Progress, receives_nothing
 from db_instance.engines.mysql.configuration.accounts import REPLICA
 from db_instance.engines.mysql.files.data import MysqlData
 from db_instance.engines.mysql.process import Mysqld
 from db_instance.engines.mysql.replication import gtids
 from db_instance.engines.mysql.replication.replica import Replication
-from db_instance.engines.mysql.sessions import OWN_SESSION, SqlError, SqlSession
+from db_instance.engines.mysql.sessions import IN_UTC, SqlError, SqlSession
 from runtime.clock import Clock, until_tick
 from runtime.network.addresses import host_and_port
+from runtime.sql.mysql import connect_async
 
 _MARK: Final = "region"
 _FINAL: Final = "final"
@@ -165,8 +164,8 @@ def _session_with(source: Replication) -> SqlSession:
     tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
 
     async def connect() -> Any:
-        return await aiomysql.connect(
-            host, REPLICA, source.password, port=port, ssl=tls, autocommit=True, init_command=OWN_SESSION
+        return await connect_async(
+            host=host, user=REPLICA, password=source.password, port=port, ssl=tls, settings=IN_UTC
         )
 
     return SqlSession(connect)
