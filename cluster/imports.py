@@ -8,14 +8,13 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from cluster.settings.postgres_sessions import OF_APPLY_WORKER
+
 ID_PREFIX: Final = "sixfold_import_"
 
 PASSFILE: Final = "/sixfold/local/import-passfile"
 AUTHORITY_FILE: Final = "/sixfold/local/import-ca.crt"
 """Where the writer's engine finds the source's password and CA certificates. A subscription stores these paths."""
-
-INPUT_SETTINGS: Final = {"array_nulls": "on", "xmloption": "content"}
-"""PostgreSQL only: the settings without which a subscription would misread values."""
 
 RESUME_TRIGGERS: Final = "UPDATE pg_class SET relhastriggers = true WHERE NOT relhastriggers AND oid IN (SELECT tgrelid FROM pg_trigger)"
 """PostgreSQL only: reverses what the writer does to apply a TRUNCATE (import_truncates.py)."""
@@ -25,13 +24,14 @@ DO $$ DECLARE function regprocedure; name text; BEGIN
   FOR function IN SELECT oid FROM pg_proc, unnest(proconfig) AS setting WHERE setting ~ '^search_path=.*{ID_PREFIX}' LOOP
     EXECUTE format('ALTER FUNCTION %s RESET search_path', function);
   END LOOP;
-  FOREACH name IN ARRAY ARRAY{list(INPUT_SETTINGS)} LOOP
+  FOREACH name IN ARRAY ARRAY{list(OF_APPLY_WORKER)} LOOP
+    CONTINUE WHEN current_setting(name, true) IS NULL;
     EXECUTE format('ALTER ROLE CURRENT_USER IN DATABASE %I RESET %I', current_database(), name);
   END LOOP;
   {RESUME_TRIGGERS};
 END $$
 """
-"""PostgreSQL only: removes the search_path that an import has given to functions, and the INPUT_SETTINGS of the
+"""PostgreSQL only: removes the search_path that an import has given to functions, and OF_APPLY_WORKER from the
 subscription's owner, and resumes suspended triggers. The import's end and each clone run it."""
 
 

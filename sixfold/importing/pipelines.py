@@ -1,6 +1,5 @@
 """Runs the engines' dump and restore programs. Passwords reach them only through the environment."""
 
-import os
 import subprocess
 import tempfile
 import time
@@ -9,6 +8,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO, Final, NamedTuple
 
+from runtime.sql.environment import program_environment
 from sixfold.errors import CommandFailed
 
 _ERROR_CHARS_MAX: Final = 1000
@@ -51,7 +51,11 @@ def started(
     """Start a program, and kill it if it still runs when the block exits."""
     with tempfile.NamedTemporaryFile() as errors:
         process = subprocess.Popen(
-            program.args, env={**os.environ, **program.variables}, stdin=stdin, stdout=stdout, stderr=errors
+            program.args,
+            env={**program_environment(), **program.variables},
+            stdin=stdin,
+            stdout=stdout,
+            stderr=errors,
         )
         try:
             yield Running(process, errors, Path(program.args[0]).name)

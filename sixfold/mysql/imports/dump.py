@@ -6,16 +6,24 @@ from contextlib import contextmanager, suppress
 from tempfile import TemporaryFile
 from typing import IO, Final, NamedTuple
 
+from cluster.engine import EngineName
 from cluster.imports import ImportSource
+from cluster.settings.mysql_sessions import own_session
 from db_instance.engines.programs import MYSQL
 from runtime.files.user_files import chunks_of
 from runtime.network.addresses import host_and_port
 from sixfold.connections.client_programs import client_program, print_notice
+from sixfold.engines import fetch
 from sixfold.history.engine import Server
-from sixfold.importing.pipelines import Program, authority_file, started
+from sixfold.importing.pipelines import Program, authority_file, outputs_of, started
 from sixfold.mysql.client import NO_LOGIN_FILE
 from sixfold.mysql.dumps import adapted
 from sixfold.mysql.imports.events import with_disabled_events
+
+IS_LIMITED: Final = (
+    "@@sql_select_limit < 1e9 OR NOT @@sql_big_selects /*!50708 OR @@max_execution_time BETWEEN 1 AND 9999 */"
+)
+"""Whether a session's limits could shorten or stop mysqldump's queries."""
 
 _MODES: Final = {
     "disable": "DISABLED",
@@ -39,7 +47,7 @@ _AFTER_ROWS: Final = ("--no-create-db", "--no-create-info", "--triggers", "--eve
 _LOAD: Final = (
     *("--binary-mode", "--comments"),
     # The source has accepted these definitions, perhaps in a session with other settings.
-    "--init-command=SET explicit_defaults_for_timestamp = 1",
+    f"--init-command={own_session({'explicit_defaults_for_timestamp': '1'})}",
 )
 
 
@@ -50,12 +58,23 @@ class SchemaDump(NamedTuple):
     after_rows: IO[bytes]
 
 
+def _mysqldump(bindir: str, *, is_limited: bool) -> list[str]:
+    """Return the start of the command. MySQL 8.0's mysqldump cannot lift limits, so a newer one then replaces it."""
+    program = client_program(MYSQL, "mysqldump", bindir)
+    if b"--init-command" not in outputs_of([Program([program, "--no-defaults", "--help"], NO_LOGIN_FILE)])[0]:
+        if not is_limited:
+            return [program, *_CLIENT]
+        fetch(EngineName.MYSQL)
+        program = client_program(MYSQL, "mysqldump", str(MYSQL.installed / "bin"))
+    return [program, *_CLIENT, f"--init-command={own_session()}"]
+
+
 @contextmanager
-def schema_dump(source: ImportSource, bindir: str) -> Iterator[SchemaDump]:
+def schema_dump(source: ImportSource, bindir: str, *, is_limited: bool) -> Iterator[SchemaDump]:
+    """`is_limited` is the value of IS_LIMITED in a new session of the source."""
     with TemporaryFile() as before, TemporaryFile() as after, authority_file(source.authority) as authority:
         args = [
-            client_program(MYSQL, "mysqldump", bindir),
-            *_CLIENT,
+            *_mysqldump(bindir, is_limited=is_limited),
             *_DUMP,
             f"--ssl-mode={_MODES[source.sslmode]}",
         ]

@@ -17,6 +17,7 @@ import pymysql
 from cluster.engine import Login
 from cluster.engines.mysql_definers import create_placeholder
 from cluster.imports import Import, ImportSource
+from runtime.sql import mysql
 from sixfold.comparison.compare import compare
 from sixfold.comparison.tables import Table, TableName
 from sixfold.connections.client_programs import print_notice
@@ -45,11 +46,11 @@ _ACCESS_DENIED: Final = 1045
 _LOCK_TIMEOUT: Final = 1205
 _LOCK_ATTEMPTS: Final = 10
 
-_SESSION: Final = (
-    "SET lock_wait_timeout = 1, wait_timeout = 31536000, sql_mode = '', sql_select_limit = 18446744073709551615,"
-    " sql_big_selects = 1 /*!50708 , max_execution_time = 0 */ /*!80000 , information_schema_stats_expiry = 0 */"
-    " /*!80030 , show_gipk_in_create_table_and_information_schema = 1 */"
-)
+_SESSION: Final = {
+    "lock_wait_timeout": "1",
+    "information_schema_stats_expiry": "0",
+    "@is_limited": import_dump.IS_LIMITED,  # SET computes all values before it assigns one
+}
 _TABLES: Final = (
     "FROM information_schema.tables WHERE table_schema = database() AND table_type = 'BASE TABLE'"
 )
@@ -85,9 +86,7 @@ def _connect_to_source(source: ImportSource) -> "pymysql.Connection[Any]":
     def connect(tls: dict[str, Any]) -> "pymysql.Connection[Any]":
         where: dict[str, Any] = {"host": source.host, "port": source.port, "database": source.database, **tls}
         password = source.password.encode()
-        return pymysql.connect(
-            user=source.user, password=password, autocommit=True, init_command=_SESSION, **where
-        )
+        return mysql.connect(user=source.user, password=password, settings=_SESSION, **where)
 
     try:
         return connect(_tls_of(source))
@@ -99,7 +98,7 @@ def _connect_to_source(source: ImportSource) -> "pymysql.Connection[Any]":
 
 def _connect_to_target(target: Server) -> "pymysql.Connection[Any]":
     connection = connections.connect(target)
-    rows_of(connection, "SET information_schema_stats_expiry = 0, sql_mode = ''")
+    rows_of(connection, "SET information_schema_stats_expiry = 0")
     return connection
 
 
@@ -141,7 +140,8 @@ class MysqlImporter:
         with _connect_to_source(self._source) as reading:
             rows_of(reading, "SET lock_wait_timeout = 3600")
             before = definitions(reading, database)
-            with import_dump.schema_dump(self._source, target.bindir) as dump:
+            [(is_limited,)] = rows_of(reading, "SELECT @is_limited")
+            with import_dump.schema_dump(self._source, target.bindir, is_limited=is_limited) as dump:
                 with self._writes_paused() if job.follows else nullcontext():
                     position = self.position() if job.follows else ""
                     snapshot = MysqlReader(reading, [database], json_types=lists_json_types(reading))

@@ -5,7 +5,8 @@ from typing import Final
 
 from psycopg.sql import SQL, Identifier, Literal
 
-from cluster.imports import INPUT_SETTINGS
+from cluster.settings.postgres_sessions import OF_APPLY_WORKER, known_to
+from runtime.sql.postgres import major_of
 from sixfold.display.output import some_of
 from sixfold.importing.findings import Handling, Item
 from sixfold.postgres.extensions import Session
@@ -99,12 +100,11 @@ def pin_search_paths(source: Session, target: Session, id: str, settings: Settin
         target.execute(SQL("ALTER FUNCTION {} SET search_path = {}").format(SQL(function), path))
 
 
-def pin_input_settings(target: Session, of_target: Settings) -> None:
+def pin_worker_settings(target: Session) -> None:
     """Override the defaults that the subscription would otherwise get from the source's database."""
-    for name, value in INPUT_SETTINGS.items():
-        if of_target[name].value != value:
-            alter = SQL("ALTER ROLE CURRENT_USER IN DATABASE {} SET {} = {}")
-            target.execute(alter.format(Identifier(target.info.dbname), Identifier(name), value))
+    alter = SQL("ALTER ROLE CURRENT_USER IN DATABASE {} SET {} = {}")
+    for name, value in known_to(major_of(target), OF_APPLY_WORKER).items():
+        target.execute(alter.format(Identifier(target.info.dbname), Identifier(name), value))
 
 
 def restricted_functions(source: Session, target: Session) -> Iterator[Item]:

@@ -7,6 +7,7 @@ then does the import get a permanent slot at the same position, and a subscripti
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import cached_property
 from typing import Final
 
 import psycopg
@@ -25,6 +26,7 @@ from cluster.imports import (
 )
 from db_instance.engines.programs import POSTGRES
 from runtime.network.addresses import host_and_port
+from runtime.sql.postgres import connect
 from sixfold.connections.client_programs import client_program
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
@@ -45,6 +47,13 @@ from sixfold.postgres.imports.relations import inexact_columns, relations_of
 from sixfold.postgres.imports.roles import copy_roles
 from sixfold.postgres.imports.rows import RowCopy, common_relations, sequence_states
 from sixfold.postgres.imports.schemas import Definitions
+from sixfold.postgres.imports.sessions import (
+    OF_SOURCE,
+    OF_TARGET,
+    source_options,
+    target_options,
+    wal_sender_options,
+)
 from sixfold.postgres.imports.settings import (
     Settings,
     copy_settings,
@@ -57,19 +66,7 @@ ERRORS: Final = psycopg.Error
 WHILE_FOLLOWING: Final[Mapping[str, str]] = {}
 
 _APPLICATION: Final = "sixfold import"
-_NO_TIMEOUTS: Final = """SELECT pg_catalog.set_config(name, '0', false) FROM pg_catalog.pg_settings
- WHERE name ~ '^(statement|lock|transaction|idle_session|idle_in_transaction_session)_timeout$'"""
-_SESSION: Final = f"""SET search_path = pg_catalog, pg_temp; SET default_transaction_read_only = off;
-SET default_transaction_isolation = 'read committed'; SET synchronous_commit = local; SET row_security = off; SET jit = off;
-SET standard_conforming_strings = on; SET quote_all_identifiers = off; SET DateStyle = 'ISO, YMD'; SET IntervalStyle = postgres;
-SET extra_float_digits = 3; SET bytea_output = hex; SET lc_monetary = 'C'; SET xmloption = content; SET array_nulls = on;
-{_NO_TIMEOUTS}"""
-"""With these settings, each value has the same text on both sides. Only the comparison sets the time zone, because
-constraints may depend on it."""
 _PSQL: Final = ("--no-psqlrc", "--quiet", "--set=ON_ERROR_STOP=1")
-_AS_SUPERUSER: Final = "-c role=none -c session_replication_role=replica -c default_transaction_read_only=off"
-"""With these settings, none of the user's triggers fires in the target."""
-_LOADING: Final = f"{_AS_SUPERUSER} -c maintenance_work_mem=256MB -c lc_monetary=C -c array_nulls=on"
 _LOCK_S_MAX: Final = 30
 _TRANSACTION_S_MAX: Final = 300
 _SLOT_S_MAX: Final = 30.0
@@ -94,21 +91,14 @@ SELECT unnest(string_to_array(obj_description(oid, 'pg_subscription'), ' ')) FRO
 """The subscription's comment stores the result of `import_schemas.spellings`."""
 
 
-def _open(conninfo: str, **more: str) -> Session:
-    return psycopg.connect(make_conninfo(conninfo, **more), autocommit=True, client_encoding="UTF8")
-
-
 def _target_session(target: Server, database: str) -> Session:
-    session = _open(_conninfo_of(target, database), options=_AS_SUPERUSER)
-    session.execute(_SESSION)
-    return session
+    return connect(_conninfo_of(target, database), OF_TARGET)
 
 
 def _conninfo_of(target: Server, database: str) -> str:
     host, port = host_and_port(target.address)
     return make_conninfo(
         host=host,
-        hostaddr="",
         port=port,
         user=target.login.user,
         dbname=database,
@@ -119,7 +109,6 @@ def _conninfo_of(target: Server, database: str) -> str:
 def _source_conninfo(source: ImportSource, authority: str) -> str:
     return make_conninfo(
         host=source.host,
-        hostaddr="",  # overrides PGHOSTADDR
         port=source.port,
         user=source.user,
         dbname=source.database,
@@ -155,7 +144,7 @@ class PostgresImporter:
             kind = LoginRefused if "password" in str(error) else CommandFailed
             raise kind(f"cannot connect to the source: {error}") from None
         self._settings = settings_of(self._session)
-        self._session.execute(f"{_SESSION}; SET lock_timeout = '{_LOCK_S_MAX}s'")
+        self._session.execute(f"SET lock_timeout = '{_LOCK_S_MAX}s'")
         self._target_session: Session | None = None
         self._rows: RowCopy | None = None
         self._target_dumps: Sequence[bytes] = ()
@@ -164,7 +153,13 @@ class PostgresImporter:
         self._uncopied: list[Item] = []
 
     def _open(self, **more: str) -> Session:
-        return _open(self._conninfo, password=self._source.password, application_name=_APPLICATION, **more)
+        return connect(
+            self._conninfo, OF_SOURCE, password=self._source.password, application_name=_APPLICATION, **more
+        )
+
+    @cached_property
+    def _source_options(self) -> str:
+        return source_options(self._session, self._conninfo, password=self._source.password)
 
     def _in_target(self, target: Server) -> Session:
         """Return the one session with the target. If the writer restarts, the command fails instead of mixing states."""
@@ -173,7 +168,7 @@ class PostgresImporter:
         return self._target_session
 
     def _settings_in(self, target: Server) -> Settings:
-        with _open(_conninfo_of(target, self._source.database), options=_AS_SUPERUSER) as session:
+        with _target_session(target, self._source.database) as session:
             return settings_of(session)
 
     def _programs(self, target: Server) -> tuple[ServerPrograms, ServerPrograms]:
@@ -189,17 +184,16 @@ class PostgresImporter:
                 program("pg_dump"), dump_all, program("pg_restore"), program("psql", *_PSQL)
             )
 
-        # A connection pooler may refuse options, so the source gets one only if it needs it.
-        money = (
-            {} if formats_like_c(self._settings["lc_monetary"].value) else {"PGOPTIONS": "-c lc_monetary=C"}
-        )
+        # A connection pooler may refuse options, so the source gets this one only if it needs it.
+        money = "" if formats_like_c(self._settings["lc_monetary"].value) else " --lc_monetary=C"
+        loading = target_options(self._in_target(target))
         return (
             connected(
                 self._conninfo,
                 PGPASSWORD=self._source.password,
-                **money,
+                PGOPTIONS=self._source_options + money,
             ),
-            connected(_conninfo_of(target, self._source.database), PGOPTIONS=_LOADING),
+            connected(_conninfo_of(target, self._source.database), PGOPTIONS=loading),
         )
 
     def inspect(self) -> SourceReport:
@@ -276,7 +270,6 @@ class PostgresImporter:
             reader.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY")
             if snapshot:
                 reader.execute(SQL("SET TRANSACTION SNAPSHOT {}").format(snapshot))
-            reader.execute(_SESSION)
             for each in (reader, session):
                 each.execute(f"SET LOCAL lock_timeout = '{_LOCK_S_MAX}s'")
             yield reader, RowCopy(reader, session)
@@ -308,9 +301,6 @@ class PostgresImporter:
     def _snapshot(self, job: Import) -> Iterator[str]:
         """Yield the name of a snapshot. If the import follows, its temporary slot starts exactly there."""
         with self._open(**({"replication": "database"} if job.follows else {})) as holder:
-            holder.execute(
-                _NO_TIMEOUTS
-            )  # a replication session of an old release takes one statement at a time
             if job.follows:
                 yield _create_temporary_slot(holder, f"{job.id}_copy")
             else:
@@ -319,7 +309,8 @@ class PostgresImporter:
 
     def _subscribe(self, job: Import, target: Server, spellings: set[str]) -> None:
         session, authority = self._in_target(target), AUTHORITY_FILE if job.source.authority else ""
-        conninfo = make_conninfo(_source_conninfo(job.source, authority), passfile=PASSFILE)
+        options = self._source_options and wal_sender_options(self._session)
+        conninfo = make_conninfo(_source_conninfo(job.source, authority), passfile=PASSFILE, options=options)
         # Since version 16, the default is to apply a change as its table's owner, whom row security may refuse.
         as_superuser = ", run_as_owner = true" if session.info.server_version >= 16_00_00 else ""
         create = SQL(
@@ -330,7 +321,7 @@ class PostgresImporter:
         self._session.execute(
             "SELECT pg_copy_logical_replication_slot(%s, %s, false)", [f"{job.id}_copy", job.id]
         )
-        import_following.pin_input_settings(session, self._settings_in(target))
+        import_following.pin_worker_settings(session)
         session.execute(create.format(Identifier(job.id), conninfo, " ".join(sorted(spellings))))
 
     def position(self) -> str:

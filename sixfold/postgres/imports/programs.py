@@ -92,9 +92,9 @@ class FirstCopy(NamedTuple):
     def _frozen_copy(self, table: SourceTable) -> tuple[Program, Program]:
         """Return a pipeline for one table. Without FREEZE, the first scan would write every page to storage again."""
         read = (
+            _LIKE_PG_DUMP,
             "BEGIN ISOLATION LEVEL REPEATABLE READ",
             f"SET TRANSACTION SNAPSHOT '{self.snapshot}'",
-            _LIKE_PG_DUMP,
             f"COPY {table.name} ({table.columns}) TO STDOUT (ENCODING '{self.encoding}')",
         )
         write = (

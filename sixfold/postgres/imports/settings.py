@@ -26,11 +26,18 @@ _CARRIED: Final = (
 """The server's settings that change what a statement returns or stores."""
 
 _SETTINGS: Final = """
-SELECT name, setting, source, setting IS DISTINCT FROM boot_val AND context <> 'internal' AND source <> 'override'
+SELECT name, value, CASE WHEN source <> 'session' THEN source ELSE coalesce((
+         SELECT max(CASE WHEN setrole <> 0 THEN 'user' WHEN setdatabase <> 0 THEN 'database' END)
+           FROM pg_db_role_setting, unnest(setconfig) AS each
+          WHERE lower(split_part(each, '=', 1)) = lower(name)
+            AND setrole IN (0, (SELECT oid FROM pg_roles WHERE rolname = session_user))
+            AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))), 'global') END,
+       value IS DISTINCT FROM boot_val AND context <> 'internal' AND source <> 'override'
          AND category ~ '^(Client Connection|Version and Platform|Query Tuning|Customized)'
          AND name NOT IN ('application_name', 'client_encoding', 'lc_messages')
-  FROM pg_catalog.pg_settings
+  FROM pg_settings, LATERAL (SELECT CASE WHEN source = 'session' THEN reset_val ELSE setting END) AS before(value)
 """
+"""pg_settings keeps the earlier value of a setting that the session has changed, but not its origin."""
 
 _OF_SERVER: Final = ("default", "environment variable", "configuration file", "command line", "global")
 _LIKE_C: Final = re.compile(r"(C|POSIX|en_US)(\..*)?")
@@ -61,7 +68,7 @@ Settings = Mapping[str, Setting]
 
 
 def settings_of(session: Session) -> Settings:
-    """Read the settings of a session that has not changed any yet."""
+    """Read the settings that the session had before its first statement."""
     return {name: Setting(*rest) for name, *rest in session.execute(_SETTINGS)}
 
 
