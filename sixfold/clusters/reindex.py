@@ -8,12 +8,12 @@ from psycopg import sql
 
 from cluster.engine import EngineName, StaleIndex
 from launcher.data_directory import DataDirectory
-from runtime.network.addresses import host_and_port
 from sixfold.display.output import console
 from sixfold.engines import use_password
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import is_paused_or_resuming, resume_and_wait
 from sixfold.options import connect
+from sixfold.postgres.extensions import open_session
 
 
 def rebuild_stale_indexes(dir: Path, control: str | None, cluster: str) -> list[StaleIndex]:
@@ -40,14 +40,11 @@ def rebuild_stale_indexes(dir: Path, control: str | None, cluster: str) -> list[
 
 
 def _rebuild(address: str, user: str, index: StaleIndex) -> bool:
-    (host, port), started_s, name = host_and_port(address), time.monotonic(), ".".join(index)
-    options = "-c default_transaction_read_only=off -c statement_timeout=0"
+    started_s, name = time.monotonic(), ".".join(index)
     try:
         with (
             console.status("rebuilding an index"),
-            psycopg.connect(
-                host=host, port=port, user=user, dbname=index.database, options=options
-            ) as session,
+            open_session(address, user, index.database) as session,
         ):
             session.execute(sql.SQL("REINDEX INDEX {}").format(sql.Identifier(index.schema, index.name)))
     except psycopg.Error as error:

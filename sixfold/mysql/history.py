@@ -10,6 +10,7 @@ from pymysql.constants import ER
 
 from sixfold.history.engine import ANSWER_ROWS_MAX, Answer, Result, Server
 from sixfold.mysql.connections import connect as connect
+from sixfold.mysql.connections import connect_as_user
 from sixfold.mysql.connections import execute as execute
 from sixfold.mysql.quoting import quote_name, quote_text
 from sixfold.mysql.restore_table import restore_table as restore_table
@@ -44,10 +45,11 @@ def error_text(error: Exception) -> str:
 
 
 def answer(server: Server, query: str) -> Answer:
-    with connect(server) as connection, connection.cursor() as cursor:
+    with connect_as_user(server) as connection, connection.cursor() as cursor:
         connection.decoders = {}  # every value stays text or bytes
         execute(
-            connection, f"SET SESSION TRANSACTION READ ONLY; SET sql_select_limit = {ANSWER_ROWS_MAX + 1}"
+            connection,
+            f"SET SESSION TRANSACTION READ ONLY; SET sql_select_limit = {ANSWER_ROWS_MAX + 1}, max_execution_time = 0",
         )
         try:
             if server.login.database:
@@ -64,7 +66,7 @@ def answer(server: Server, query: str) -> Answer:
 
 
 def result(server: Server, statements: str, *, read_only: bool) -> Result:
-    with connect(server) as connection, connection.cursor() as cursor:
+    with connect_as_user(server) as connection, connection.cursor() as cursor:
         connection.decoders = {}
         if read_only:
             cursor.execute("SET SESSION TRANSACTION READ ONLY")

@@ -14,7 +14,7 @@ import pymysql
 
 from sixfold.comparison.tables import Column, Table, TableName
 from sixfold.errors import CommandFailed
-from sixfold.mysql.connections import execute
+from sixfold.mysql.connections import execute, rows_of
 from sixfold.mysql.quoting import quote_name, quote_text
 from sixfold.mysql.table_reader import SETTINGS, MysqlReader, checksum_of
 from sixfold.mysql.values import codec_of
@@ -33,7 +33,9 @@ def prepare_to_load(target: "pymysql.Connection[Any]") -> None:
 
 def copy_rows(source: MysqlReader, table: Table, target: "pymysql.Connection[Any]", into: TableName) -> None:
     """Insert all rows into a table with the same columns. The next statement is built while one runs."""
-    with ThreadPoolExecutor(1) as pool, closing(_inserts(source, table, into)) as statements:
+    [(packet_bytes,)] = rows_of(target, "SELECT @@max_allowed_packet")  # a session cannot raise it
+    inserts = _inserts(source, table, into, min(_INSERT_BYTES, packet_bytes // 2))
+    with ThreadPoolExecutor(1) as pool, closing(inserts) as statements:
         running: Future[int] | None = None
         for statement in statements:
             if running:
@@ -43,7 +45,7 @@ def copy_rows(source: MysqlReader, table: Table, target: "pymysql.Connection[Any
             running.result()
 
 
-def _inserts(source: MysqlReader, table: Table, into: TableName) -> Generator[bytes]:
+def _inserts(source: MysqlReader, table: Table, into: TableName, bytes_max: int) -> Generator[bytes]:
     # The server writes most literals, because Python would be slower than the target.
     written = [each for each in table.columns if not each.generated]
     by_server = {it: literal for it in written if (literal := codec_of(it).server_literal())}
@@ -61,7 +63,7 @@ def _inserts(source: MysqlReader, table: Table, into: TableName) -> Generator[by
             if codecs:
                 fields = iter(rest)
                 row = b",".join(filter(None, [row, *(each.client_literal(fields) for each in codecs)]))
-            if rows and size + len(row) > _INSERT_BYTES:
+            if rows and size + len(row) > bytes_max:
                 yield head + b"),(".join(rows) + b")"
                 rows, size = [], 0
             rows.append(row)

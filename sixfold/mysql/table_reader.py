@@ -78,9 +78,7 @@ class MysqlReader:
     ) -> None:
         self._connection, self._schemas, self._json_types = connection, schemas, json_types
         connection.set_character_set("utf8mb4")
-        # The server waits while the client reads the other side, and a sort needs room for whole rows.
-        limits = ("net_write_timeout = 86400", "wait_timeout = 86400", "sort_buffer_size = 33554432")
-        for each in (*SETTINGS, *limits, "SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ"):
+        for each in (*SETTINGS, "SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ"):
             self.query(f"SET {each}")
         self.query("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY")
 
@@ -154,9 +152,10 @@ class MysqlReader:
                 connection.decoders, connection.use_unicode = decoders, True
             yield from cursor
             has_warnings = cursor.warning_count > 0
-        if has_warnings and any(
-            it[1] == ER.WARN_ALLOWED_PACKET_OVERFLOWED for it in self.query("SHOW WARNINGS")
-        ):
+        warnings = self.query("SHOW WARNINGS") if has_warnings else []
+        if has_warnings and not warnings:
+            raise CommandFailed(f"cannot see the warnings about {table}: raise the server's max_error_count")
+        if any(it[1] == ER.WARN_ALLOWED_PACKET_OVERFLOWED for it in warnings):
             raise CommandFailed(
                 f"a value of {table} is too large to read: raise the server's max_allowed_packet"
             )

@@ -175,13 +175,18 @@ class MysqlUndo:
         return f"SET sql_notes = IF({condition},\n  'ON', {quote_text(message)})"
 
     def opening(self, tables: Sequence[Table]) -> list[str]:
-        limits = ("innodb_lock_wait_timeout = 10", "lock_wait_timeout = 10", "sql_safe_updates = 0")
+        limits = (
+            "innodb_lock_wait_timeout = 10",
+            "lock_wait_timeout = 10",
+            "sql_safe_updates = 0",
+            "sql_big_selects = 1",
+        )
         settings = (
             *SETTINGS,
             _zone(has_expressions=self._has_expressions),
             *limits,
             "foreign_key_checks = 0",
-            "TRANSACTION ISOLATION LEVEL REPEATABLE READ",
+            "TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ WRITE",
         )
         return ["; ".join(f"SET {each}" for each in settings), "START TRANSACTION"]
 

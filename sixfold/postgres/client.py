@@ -12,6 +12,7 @@ from urllib.parse import quote
 from cluster.engine import Login
 from db_instance.engines.programs import POSTGRES
 from runtime.network.addresses import host_and_port
+from runtime.sql.environment import libpq_variables_hidden
 from sixfold.connections.client_programs import client_program, print_notice, program_command, run_script
 from sixfold.postgres.dumps import WHY_IN_PLACE, DumpAdapter, makes_tablespace_elsewhere
 from sixfold.postgres.locales import asks_for_byte_order, byte_order_warnings
@@ -53,7 +54,8 @@ def answers(address: str, timeout_s: int) -> bool:
 
     (host, port), (user, database) = host_and_port(address), Login()
     where = f"host={host} port={port} user={user} dbname={database} connect_timeout={timeout_s}"
-    return pq.PGconn.ping(where.encode()) == pq.Ping.OK
+    with libpq_variables_hidden():
+        return pq.PGconn.ping(where.encode()) == pq.Ping.OK
 
 
 def run(address: str, login: Login, bindir: str, statement: str | None, *, read_only: bool) -> bool:

@@ -11,6 +11,7 @@ import psycopg
 from psycopg.adapt import AdaptersMap
 from psycopg.types.string import TextLoader
 
+from runtime.sql.environment import program_environment
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import ANSWER_ROWS_MAX, Answer, Result, Server
 from sixfold.postgres import connections
@@ -43,13 +44,14 @@ def execute(connection: psycopg.Connection[Any], statements: str) -> None:
 
 def answer(server: Server, query: str) -> Answer:
     try:
-        connection = connections.connect(server, _ONLY_TEXT)
+        connection = connections.connect_as_user(server, _ONLY_TEXT)
     except psycopg.OperationalError:
         with connect(server._replace(login=server.login._replace(database="template1"))) as other:
             if other.execute("SELECT FROM pg_database WHERE datname = %s", [server.login.database]).rowcount:
                 raise
         return Answer(error=f'database "{server.login.database}" does not exist')
     with closing(connection):
+        connections.lift_timeouts(connection)
         connection.execute("BEGIN READ ONLY")
         try:
             with closing(cast("Generator[Any]", connection.cursor().stream(query))) as rows:
@@ -61,7 +63,7 @@ def answer(server: Server, query: str) -> Answer:
 
 
 def result(server: Server, statements: str, *, read_only: bool) -> Result:
-    with closing(connections.connect(server, _ONLY_TEXT)) as connection:
+    with closing(connections.connect_as_user(server, _ONLY_TEXT)) as connection:
         if read_only:
             connection.execute("SET default_transaction_read_only = on")
         cursor = connection.execute(statements)
@@ -87,7 +89,9 @@ def other_databases(reader: PostgresReader) -> list[str]:
 
 def schema_text(server: Server) -> str:
     words = [*connections.program_words("pg_dump", server), "--schema-only", "--encoding=UTF8"]
-    done = subprocess.run(words, capture_output=True, encoding="utf-8", errors="replace")
+    done = subprocess.run(
+        words, env=program_environment(), capture_output=True, encoding="utf-8", errors="replace"
+    )
     if done.returncode != 0:
         raise CommandFailed(done.stderr)
     return _DUMP_NOISE.sub("", done.stdout)

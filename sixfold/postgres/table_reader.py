@@ -24,10 +24,8 @@ SETTINGS: Final = (
     "array_nulls = on",
     "row_security = off",
     "jit = off",
-    "statement_timeout = 0",
-    "idle_in_transaction_session_timeout = 0",
 )
-"""These settings give each value one text form on every server, and let a long comparison finish."""
+"""These settings give each value one text form on every server. A printed script carries them, too."""
 
 APPLICATION_SETTINGS: Final = (
     "SET LOCAL TimeZone TO DEFAULT; SELECT pg_catalog.set_config('search_path',"

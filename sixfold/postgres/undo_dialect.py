@@ -4,6 +4,8 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
+from cluster.settings.postgres_sessions import TIMEOUTS, known_to
+from runtime.sql.postgres import major_of
 from sixfold.comparison.tables import Column, Row, Table, TableName, Value
 from sixfold.display.output import counted
 from sixfold.history.undo_dialect import ForeignKey, KeyEnd, Related, TableRules
@@ -97,6 +99,7 @@ class PostgresUndo:
         self._referring: dict[TableName, list[int]] = {}
         self._absent_objects: set[int] = set()
         self.query = live.query
+        self._major = major_of(live.connection)
         self._operator_schemas = dict(self.query(_EXTENSION_OPERATORS))
 
     def foreign_keys(self) -> list[ForeignKey]:
@@ -141,9 +144,12 @@ class PostgresUndo:
 
     def opening(self, tables: Sequence[Table]) -> list[str]:
         locks = [f"LOCK TABLE {', '.join(map(relation, tables))} IN EXCLUSIVE MODE"] if tables else []
+        # A printed script runs in the user's session.
+        timeouts = known_to(self._major, {**TIMEOUTS, "lock_timeout": "'10s'"})
         return [
             "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE",
-            f"{OWN_SETTINGS}; SET LOCAL lock_timeout = '10s'; SET LOCAL session_replication_role = replica",
+            "; ".join(f"SET LOCAL {name} = {value}" for name, value in timeouts.items()),
+            f"{OWN_SETTINGS}; SET LOCAL session_replication_role = replica",
             *locks,
         ]
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import psycopg
 
+from runtime.sql.environment import program_environment
 from sixfold.comparison.tables import Table, TableName
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
@@ -22,7 +23,6 @@ from sixfold.postgres.literals import quote_text
 from sixfold.postgres.table_reader import (
     APPLICATION_SETTINGS,
     OWN_SETTINGS,
-    SETTINGS,
     PostgresReader,
     quote_name,
 )
@@ -95,10 +95,7 @@ def restore_table(
     with closing(connect(clone)) as source, closing(connect(live)) as target:
         for each in (source, target):
             # The replica role keeps event triggers from firing.
-            each.execute(
-                "SET search_path = pg_catalog; SET standard_conforming_strings = on;"
-                " SET default_transaction_read_only = off; SET session_replication_role = replica"
-            )
+            each.execute("SET session_replication_role = replica")
         for query in (_LEAVING_EXTENSIONS, _DETACHING) if is_copy else (_LEAVING_EXTENSIONS,):
             for (statement,) in source.execute(with_descendants(table.name, query)).fetchall():
                 source.execute(statement)
@@ -202,9 +199,9 @@ class _Restore:
                 self._execute(statement)
 
     def _dump(self, section: str) -> str:
-        words = [*program_words("pg_dump", self._clone, SETTINGS), "--encoding=UTF8", f"--section={section}"]
+        words = [*program_words("pg_dump", self._clone), "--encoding=UTF8", f"--section={section}"]
         words += [f"--table={quote_name(*each)}" for each in self._kinds]
-        done = subprocess.run(words, capture_output=True)
+        done = subprocess.run(words, env=program_environment(), capture_output=True)
         if done.returncode != 0:
             raise CommandFailed(done.stderr.decode(errors="replace").strip())
         return _FOR_PSQL.sub(r"\2", done.stdout.decode(), count=1).replace(_EMPTY_PATH, "", 1)
