@@ -25,6 +25,7 @@ VARIABLES: Final = {
         "BROWSER DISPLAY WAYLAND_DISPLAY": "`console` opens a browser only if one of these is set.",
         "PGOPTIONS": "`sql` passes it on to psql, and extends it for a read-only session.",
         "PGCLIENTENCODING": "The encoding of a PostgreSQL script that `sql` reads.",
+        "PGPASSWORD": "The password of the database user `sixfold`, for commands with `--control`.",
         "PGSSLMODE": "The TLS mode of `sql`. On several machines, the default is `require`.",
         "PYTHONPATH": "When Sixfold runs from a source tree, it prepends that tree for the processes that it starts.",
         "GRPC_VERBOSITY GRPC_ENABLE_FORK_SUPPORT": "Settings of the gRPC library. Sixfold's services default them to `NONE` and `0`.",
