@@ -12,7 +12,7 @@ from volume.stored_names import stored_name
 _INTERNAL: Final = {
     *("instance", "node", "version", "serves", "term", "cpus"),
     *("is_large", "timeline", "used_bytes", "used_up_to", "counts", "options_version", "restarts"),
-    *("busy_with", "is_staging", "upgrade_progress"),
+    *("busy_with", "is_staging", "upgrade_progress", "shuts_down", "warnings"),
 }
 """Fields of an instance's report that are meant for the control plane."""
 

@@ -8,6 +8,9 @@ from dataclasses import dataclass
 from enum import Enum, StrEnum, auto
 from typing import Final
 
+WARNING_CATEGORY: Final = "failure"
+"""The category of the events that say that a deadline has led to a weaker result. It is one of AWS's."""
+
 RESTART_DELAY_S: Final = 0.2
 RESTART_DELAY_S_MAX: Final = 5.0
 """The longest back-off between restarts. It is short, because the user of a local deployment waits for it."""
@@ -44,6 +47,10 @@ class ProcessStatus:
     """How many times in a row the process has exited by itself soon after its start."""
     restart_in_s: float = 0.0
     last_exit: str = ""
+    shutdown: str = ""
+    """The state of an instance whose clean shutdown after SIGTERM is in progress."""
+    warnings: tuple[tuple[float, str], ...] = ()
+    """The times and messages of its latest warnings, as of its last exit."""
 
 
 class Action(Enum):

@@ -170,3 +170,5 @@ class Progress(NamedTuple):
     """Primary only: True if its engine has stopped for a switchover. `position` is empty unless the shutdown was clean."""
     reached: bool = False
     """True if the writer has the log up to the position that the request has named."""
+    shuts_down: bool = False
+    """True while the writer's clean shutdown is in progress."""

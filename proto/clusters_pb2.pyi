@@ -1335,15 +1335,19 @@ class GetEventsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     SINCE_S_FIELD_NUMBER: _builtins.int
+    CATEGORY_FIELD_NUMBER: _builtins.int
     since_s: _builtins.float
+    category: _builtins.str
+    """if set, only these events are needed; older releases return all"""
     def __init__(
         self,
         *,
         since_s: _builtins.float = ...,
+        category: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["since_s", b"since_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["category", b"category", "since_s", b"since_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1356,16 +1360,22 @@ class GetEventsReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     EVENT_FIELD_NUMBER: _builtins.int
+    SHUTDOWNS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def event(self) -> _containers.RepeatedCompositeFieldContainer[Global___Event]: ...
+    @_builtins.property
+    def shutdowns(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """a sentence about each clean shutdown that is in progress"""
+
     def __init__(
         self,
         *,
         event: _abc.Iterable[Global___Event] | None = ...,
+        shutdowns: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["event", b"event"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["event", b"event", "shutdowns", b"shutdowns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1385,7 +1395,7 @@ class Event(_message.Message):
     """of the subject: "cluster", "instance" or "snapshot" """
     subject: _builtins.str
     category: _builtins.str
-    """"creation", "deletion", "failover", "availability", "backtrack", "maintenance", "configuration change" """
+    """"creation", "deletion", "failover", "availability", "backtrack", "maintenance", "configuration change", "failure" """
     message: _builtins.str
     def __init__(
         self,

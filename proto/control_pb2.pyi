@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from proto import instance_pb2 as _instance_pb2
 from proto import status_pb2 as _status_pb2
 from proto import storage_pb2 as _storage_pb2
 import builtins as _builtins
@@ -795,6 +796,8 @@ class MachineProcess(_message.Message):
     AGE_S_FIELD_NUMBER: _builtins.int
     CRASHES_FIELD_NUMBER: _builtins.int
     LAST_EXIT_FIELD_NUMBER: _builtins.int
+    SHUTDOWN_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     pid: _builtins.int
     """0: it does not run"""
@@ -802,6 +805,10 @@ class MachineProcess(_message.Message):
     age_s: _builtins.float
     crashes: _builtins.int
     last_exit: _builtins.str
+    shutdown: _builtins.str
+    """cluster/processes.py explains these two fields"""
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedCompositeFieldContainer[_instance_pb2.ProcessWarning]: ...
     def __init__(
         self,
         *,
@@ -811,10 +818,12 @@ class MachineProcess(_message.Message):
         age_s: _builtins.float = ...,
         crashes: _builtins.int = ...,
         last_exit: _builtins.str = ...,
+        shutdown: _builtins.str = ...,
+        warnings: _abc.Iterable[_instance_pb2.ProcessWarning] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_s", b"age_s", "crashes", b"crashes", "id", b"id", "last_exit", b"last_exit", "paused", b"paused", "pid", b"pid"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_s", b"age_s", "crashes", b"crashes", "id", b"id", "last_exit", b"last_exit", "paused", b"paused", "pid", b"pid", "shutdown", b"shutdown", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1571,12 +1580,19 @@ Global___ShutdownRequest: _TypeAlias = ShutdownRequest  # noqa: Y015
 class ShutdownReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """those that the shutdown has added to the events"""
+
     def __init__(
         self,
+        *,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -747,12 +747,17 @@ Global___SurveyRequest: _TypeAlias = SurveyRequest  # noqa: Y015
 class CheckpointRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    WAIT_S_FIELD_NUMBER: _builtins.int
+    wait_s: _builtins.float
+    """reply after this time even if the checkpoint is not complete; 0: no limit"""
     def __init__(
         self,
+        *,
+        wait_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["wait_s", b"wait_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1125,6 +1130,8 @@ class StatusReply(_message.Message):
     EXTENSIONS_FIELD_NUMBER: _builtins.int
     WITHOUT_EFFECT_FIELD_NUMBER: _builtins.int
     EXCESS_DELTAS_FIELD_NUMBER: _builtins.int
+    SHUTS_DOWN_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
     instance: _builtins.str
     role: _builtins.str
     """"writer", "reader", or "" before the first assignment"""
@@ -1186,6 +1193,8 @@ class StatusReply(_message.Message):
     """the release of the engine's most recent run, such as "17.10" """
     excess_deltas: _builtins.int
     """of a writer: above 0, it throttles writes to tables, because compaction is this far behind"""
+    shuts_down: _builtins.bool
+    """its engine shuts down cleanly; the instance itself gives up if that stalls"""
     @_builtins.property
     def node(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeSeen]: ...
     @_builtins.property
@@ -1235,6 +1244,10 @@ class StatusReply(_message.Message):
     @_builtins.property
     def without_effect(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """a sentence about each parameter that is accepted, but changes nothing"""
+
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedCompositeFieldContainer[Global___ProcessWarning]:
+        """the latest ones, also of its earlier processes"""
 
     def __init__(
         self,
@@ -1287,14 +1300,40 @@ class StatusReply(_message.Message):
         extensions: _abc.Iterable[_builtins.str] | None = ...,
         without_effect: _abc.Iterable[_builtins.str] | None = ...,
         excess_deltas: _builtins.int = ...,
+        shuts_down: _builtins.bool = ...,
+        warnings: _abc.Iterable[Global___ProcessWarning] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "counts", b"counts", "importing", b"importing", "local_cache", b"local_cache", "login", b"login", "member", b"member", "upgrade", b"upgrade", "upgrade_progress", b"upgrade_progress"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_with", b"busy_with", "cache_bytes", b"cache_bytes", "capacity", b"capacity", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "db_load", b"db_load", "db_load_cpu", b"db_load_cpu", "disabled", b"disabled", "engine_version", b"engine_version", "epoch", b"epoch", "excess_deltas", b"excess_deltas", "extensions", b"extensions", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "importing", b"importing", "instance", b"instance", "is_large", b"is_large", "is_staging", b"is_staging", "lacks_fast_path", b"lacks_fast_path", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "upgrade", b"upgrade", "upgrade_progress", b"upgrade_progress", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes", "without_effect", b"without_effect"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_with", b"busy_with", "cache_bytes", b"cache_bytes", "capacity", b"capacity", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "db_load", b"db_load", "db_load_cpu", b"db_load_cpu", "disabled", b"disabled", "engine_version", b"engine_version", "epoch", b"epoch", "excess_deltas", b"excess_deltas", "extensions", b"extensions", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "importing", b"importing", "instance", b"instance", "is_large", b"is_large", "is_staging", b"is_staging", "lacks_fast_path", b"lacks_fast_path", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "shuts_down", b"shuts_down", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "upgrade", b"upgrade", "upgrade_progress", b"upgrade_progress", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes", "warnings", b"warnings", "without_effect", b"without_effect"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StatusReply: _TypeAlias = StatusReply  # noqa: Y015
+
+@_typing.final
+class ProcessWarning(_message.Message):
+    """A deadline has led to a weaker result. The control plane adds this to the events."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TIME_S_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    time_s: _builtins.float
+    message: _builtins.str
+    def __init__(
+        self,
+        *,
+        time_s: _builtins.float = ...,
+        message: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["message", b"message", "time_s", b"time_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ProcessWarning: _TypeAlias = ProcessWarning  # noqa: Y015
 
 @_typing.final
 class EngineUpgrade(_message.Message):

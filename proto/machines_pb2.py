@@ -22,57 +22,58 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from proto import instance_pb2 as proto_dot_instance__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/machines.proto\x12\x10sixfold.machines\"\x19\n\x17GetOlderMachinesRequest\"S\n\x15GetOlderMachinesReply\x12\x0f\n\x07machine\x18\x01 \x03(\t\x12\x18\n\x10previous_machine\x18\x02 \x03(\t\x12\x0f\n\x07version\x18\x03 \x01(\t\"\x15\n\x13\x43laimAddressRequest\"\x13\n\x11\x43laimAddressReply\"E\n\rRotateRequest\x12\x11\n\tpasswords\x18\x01 \x01(\x08\x12\x0f\n\x07prepare\x18\x02 \x01(\x08\x12\x10\n\x08password\x18\x03 \x01(\t\"\r\n\x0bRotateReply\"\x87\x01\n\x0cRotationStep\x12\n\n\x02id\x18\x01 \x01(\t\x12\x11\n\tauthority\x18\x02 \x01(\t\x12\x16\n\x0e\x65tcd_authority\x18\x03 \x01(\t\x12\x10\n\x08password\x18\x04 \x01(\t\x12\x14\n\x0c\x61pi_key_file\x18\x05 \x01(\x0c\x12\x18\n\x10replica_password\x18\x06 \x01(\t\"1\n\x0eRotationReport\x12\x0c\n\x04\x64one\x18\x01 \x01(\t\x12\x11\n\twaits_for\x18\x02 \x01(\t\"\x16\n\x14MakeJoinTokenRequest\"6\n\x12MakeJoinTokenReply\x12\r\n\x05token\x18\x01 \x01(\t\x12\x11\n\texpires_s\x18\x02 \x01(\x01\"\xa2\x01\n\x0bJoinRequest\x12\x0e\n\x06secret\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\n\n\x02\x61z\x18\x03 \x01(\t\x12\x0c\n\x04host\x18\x04 \x01(\t\x12\x1b\n\x13\x63\x65rtificate_request\x18\x05 \x01(\x0c\x12\x12\n\nmaster_key\x18\x14 \x01(\t\x12\x19\n\x11other_master_keys\x18\x15 \x03(\t\x12\x0f\n\x07version\x18\x1e \x01(\t\"\xde\x01\n\tJoinReply\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0b\x63\x65rtificate\x18\x02 \x01(\x0c\x12\x11\n\tauthority\x18\x03 \x01(\x0c\x12\x10\n\x08password\x18\x04 \x01(\t\x12\x14\n\x0c\x61pi_key_file\x18\x05 \x01(\x0c\x12,\n\x08settings\x18\x06 \x01(\x0b\x32\x1a.sixfold.machines.Settings\x12\x16\n\x0e\x63ontrol_planes\x18\x07 \x03(\t\x12\x18\n\x10replica_password\x18\x08 \x01(\t\x12\x13\n\x0bwrapped_key\x18\x14 \x01(\x0c\"\xac\x01\n\x08Settings\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x14\n\x0csegment_size\x18\x02 \x01(\x04\x12\x11\n\tbase_port\x18\x03 \x01(\r\x12\x0e\n\x06\x65ngine\x18\x04 \x01(\t\x12\x17\n\x0f\x65ngine_settings\x18\x05 \x03(\t\x12\x0e\n\x06locale\x18\x06 \x01(\t\x12\x1c\n\x0flocal_cache_mib\x18\x07 \x01(\rH\x00\x88\x01\x01\x42\x12\n\x10_local_cache_mib\"E\n\x15\x43hangeSettingsRequest\x12,\n\x08settings\x18\x01 \x01(\x0b\x32\x1a.sixfold.machines.Settings\"\x15\n\x13\x43hangeSettingsReply\"\xcb\x01\n\rReportRequest\x12\x0f\n\x07machine\x18\x01 \x01(\t\x12\x15\n\rknown_version\x18\x02 \x01(\x04\x12*\n\x07process\x18\x03 \x03(\x0b\x32\x19.sixfold.machines.Running\x12\r\n\x05\x66resh\x18\x04 \x01(\x08\x12\x12\n\nmaster_key\x18\x14 \x01(\t\x12\x32\n\x08rotation\x18\x15 \x01(\x0b\x32 .sixfold.machines.RotationReport\x12\x0f\n\x07version\x18\x1e \x01(\t\"v\n\x07Running\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0b\n\x03pid\x18\x02 \x01(\r\x12\x0e\n\x06paused\x18\x03 \x01(\x08\x12\r\n\x05\x61ge_s\x18\x04 \x01(\x01\x12\x0f\n\x07\x63rashes\x18\x05 \x01(\r\x12\x11\n\tlast_exit\x18\x06 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x07 \x01(\t\"\xa0\x02\n\x0bReportReply\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12*\n\x07process\x18\x02 \x03(\x0b\x32\x19.sixfold.machines.Process\x12,\n\x08settings\x18\x03 \x01(\x0b\x32\x1a.sixfold.machines.Settings\x12\x16\n\x0e\x63ontrol_planes\x18\x04 \x03(\t\x12\x0b\n\x03\x65nd\x18\x05 \x01(\x08\x12\x0f\n\x07removed\x18\x06 \x01(\x08\x12\x18\n\x10removed_machines\x18\x07 \x03(\t\x12\x15\n\raccepts_plain\x18\x08 \x01(\x08\x12\r\n\x05hosts\x18\x0f \x03(\t\x12\x30\n\x08rotation\x18\x15 \x01(\x0b\x32\x1e.sixfold.machines.RotationStep\"\x8f\x01\n\x07Process\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04role\x18\x02 \x01(\t\x12\n\n\x02\x61z\x18\x03 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x04 \x01(\t\x12\x0f\n\x07metrics\x18\x05 \x01(\t\x12\x0b\n\x03sql\x18\x06 \x01(\t\x12\x0f\n\x07\x63luster\x18\x07 \x01(\t\x12\x0e\n\x06\x65ngine\x18\x08 \x01(\t\x12\x0e\n\x06wanted\x18\t \x01(\t\"F\n\x0cLeaveRequest\x12\x0f\n\x07machine\x18\x01 \x01(\t\x12\x17\n\x0ftemporary_nodes\x18\x02 \x01(\x08\x12\x0c\n\x04lost\x18\x03 \x01(\x08\"B\n\nLeaveReply\x12\x0f\n\x07removed\x18\x01 \x01(\x08\x12\x10\n\x08segments\x18\x02 \x01(\r\x12\x11\n\tinstances\x18\x03 \x01(\r2\xae\x05\n\x08Machines\x12]\n\rMakeJoinToken\x12&.sixfold.machines.MakeJoinTokenRequest\x1a$.sixfold.machines.MakeJoinTokenReply\x12\x42\n\x04Join\x12\x1d.sixfold.machines.JoinRequest\x1a\x1b.sixfold.machines.JoinReply\x12H\n\x06Report\x12\x1f.sixfold.machines.ReportRequest\x1a\x1d.sixfold.machines.ReportReply\x12\x45\n\x05Leave\x12\x1e.sixfold.machines.LeaveRequest\x1a\x1c.sixfold.machines.LeaveReply\x12`\n\x0e\x43hangeSettings\x12\'.sixfold.machines.ChangeSettingsRequest\x1a%.sixfold.machines.ChangeSettingsReply\x12H\n\x06Rotate\x12\x1f.sixfold.machines.RotateRequest\x1a\x1d.sixfold.machines.RotateReply\x12Z\n\x0c\x43laimAddress\x12%.sixfold.machines.ClaimAddressRequest\x1a#.sixfold.machines.ClaimAddressReply\x12\x66\n\x10GetOlderMachines\x12).sixfold.machines.GetOlderMachinesRequest\x1a\'.sixfold.machines.GetOlderMachinesReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/machines.proto\x12\x10sixfold.machines\x1a\x14proto/instance.proto\"\x19\n\x17GetOlderMachinesRequest\"S\n\x15GetOlderMachinesReply\x12\x0f\n\x07machine\x18\x01 \x03(\t\x12\x18\n\x10previous_machine\x18\x02 \x03(\t\x12\x0f\n\x07version\x18\x03 \x01(\t\"\x15\n\x13\x43laimAddressRequest\"\x13\n\x11\x43laimAddressReply\"E\n\rRotateRequest\x12\x11\n\tpasswords\x18\x01 \x01(\x08\x12\x0f\n\x07prepare\x18\x02 \x01(\x08\x12\x10\n\x08password\x18\x03 \x01(\t\"\r\n\x0bRotateReply\"\x87\x01\n\x0cRotationStep\x12\n\n\x02id\x18\x01 \x01(\t\x12\x11\n\tauthority\x18\x02 \x01(\t\x12\x16\n\x0e\x65tcd_authority\x18\x03 \x01(\t\x12\x10\n\x08password\x18\x04 \x01(\t\x12\x14\n\x0c\x61pi_key_file\x18\x05 \x01(\x0c\x12\x18\n\x10replica_password\x18\x06 \x01(\t\"1\n\x0eRotationReport\x12\x0c\n\x04\x64one\x18\x01 \x01(\t\x12\x11\n\twaits_for\x18\x02 \x01(\t\"\x16\n\x14MakeJoinTokenRequest\"6\n\x12MakeJoinTokenReply\x12\r\n\x05token\x18\x01 \x01(\t\x12\x11\n\texpires_s\x18\x02 \x01(\x01\"\xa2\x01\n\x0bJoinRequest\x12\x0e\n\x06secret\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\n\n\x02\x61z\x18\x03 \x01(\t\x12\x0c\n\x04host\x18\x04 \x01(\t\x12\x1b\n\x13\x63\x65rtificate_request\x18\x05 \x01(\x0c\x12\x12\n\nmaster_key\x18\x14 \x01(\t\x12\x19\n\x11other_master_keys\x18\x15 \x03(\t\x12\x0f\n\x07version\x18\x1e \x01(\t\"\xde\x01\n\tJoinReply\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0b\x63\x65rtificate\x18\x02 \x01(\x0c\x12\x11\n\tauthority\x18\x03 \x01(\x0c\x12\x10\n\x08password\x18\x04 \x01(\t\x12\x14\n\x0c\x61pi_key_file\x18\x05 \x01(\x0c\x12,\n\x08settings\x18\x06 \x01(\x0b\x32\x1a.sixfold.machines.Settings\x12\x16\n\x0e\x63ontrol_planes\x18\x07 \x03(\t\x12\x18\n\x10replica_password\x18\x08 \x01(\t\x12\x13\n\x0bwrapped_key\x18\x14 \x01(\x0c\"\xac\x01\n\x08Settings\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x14\n\x0csegment_size\x18\x02 \x01(\x04\x12\x11\n\tbase_port\x18\x03 \x01(\r\x12\x0e\n\x06\x65ngine\x18\x04 \x01(\t\x12\x17\n\x0f\x65ngine_settings\x18\x05 \x03(\t\x12\x0e\n\x06locale\x18\x06 \x01(\t\x12\x1c\n\x0flocal_cache_mib\x18\x07 \x01(\rH\x00\x88\x01\x01\x42\x12\n\x10_local_cache_mib\"E\n\x15\x43hangeSettingsRequest\x12,\n\x08settings\x18\x01 \x01(\x0b\x32\x1a.sixfold.machines.Settings\"\x15\n\x13\x43hangeSettingsReply\"\xcb\x01\n\rReportRequest\x12\x0f\n\x07machine\x18\x01 \x01(\t\x12\x15\n\rknown_version\x18\x02 \x01(\x04\x12*\n\x07process\x18\x03 \x03(\x0b\x32\x19.sixfold.machines.Running\x12\r\n\x05\x66resh\x18\x04 \x01(\x08\x12\x12\n\nmaster_key\x18\x14 \x01(\t\x12\x32\n\x08rotation\x18\x15 \x01(\x0b\x32 .sixfold.machines.RotationReport\x12\x0f\n\x07version\x18\x1e \x01(\t\"\xbc\x01\n\x07Running\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0b\n\x03pid\x18\x02 \x01(\r\x12\x0e\n\x06paused\x18\x03 \x01(\x08\x12\r\n\x05\x61ge_s\x18\x04 \x01(\x01\x12\x0f\n\x07\x63rashes\x18\x05 \x01(\r\x12\x11\n\tlast_exit\x18\x06 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x07 \x01(\t\x12\x10\n\x08shutdown\x18\x08 \x01(\t\x12\x32\n\x08warnings\x18\t \x03(\x0b\x32 .sixfold.instance.ProcessWarning\"\xa0\x02\n\x0bReportReply\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12*\n\x07process\x18\x02 \x03(\x0b\x32\x19.sixfold.machines.Process\x12,\n\x08settings\x18\x03 \x01(\x0b\x32\x1a.sixfold.machines.Settings\x12\x16\n\x0e\x63ontrol_planes\x18\x04 \x03(\t\x12\x0b\n\x03\x65nd\x18\x05 \x01(\x08\x12\x0f\n\x07removed\x18\x06 \x01(\x08\x12\x18\n\x10removed_machines\x18\x07 \x03(\t\x12\x15\n\raccepts_plain\x18\x08 \x01(\x08\x12\r\n\x05hosts\x18\x0f \x03(\t\x12\x30\n\x08rotation\x18\x15 \x01(\x0b\x32\x1e.sixfold.machines.RotationStep\"\x8f\x01\n\x07Process\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04role\x18\x02 \x01(\t\x12\n\n\x02\x61z\x18\x03 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x04 \x01(\t\x12\x0f\n\x07metrics\x18\x05 \x01(\t\x12\x0b\n\x03sql\x18\x06 \x01(\t\x12\x0f\n\x07\x63luster\x18\x07 \x01(\t\x12\x0e\n\x06\x65ngine\x18\x08 \x01(\t\x12\x0e\n\x06wanted\x18\t \x01(\t\"F\n\x0cLeaveRequest\x12\x0f\n\x07machine\x18\x01 \x01(\t\x12\x17\n\x0ftemporary_nodes\x18\x02 \x01(\x08\x12\x0c\n\x04lost\x18\x03 \x01(\x08\"B\n\nLeaveReply\x12\x0f\n\x07removed\x18\x01 \x01(\x08\x12\x10\n\x08segments\x18\x02 \x01(\r\x12\x11\n\tinstances\x18\x03 \x01(\r2\xae\x05\n\x08Machines\x12]\n\rMakeJoinToken\x12&.sixfold.machines.MakeJoinTokenRequest\x1a$.sixfold.machines.MakeJoinTokenReply\x12\x42\n\x04Join\x12\x1d.sixfold.machines.JoinRequest\x1a\x1b.sixfold.machines.JoinReply\x12H\n\x06Report\x12\x1f.sixfold.machines.ReportRequest\x1a\x1d.sixfold.machines.ReportReply\x12\x45\n\x05Leave\x12\x1e.sixfold.machines.LeaveRequest\x1a\x1c.sixfold.machines.LeaveReply\x12`\n\x0e\x43hangeSettings\x12\'.sixfold.machines.ChangeSettingsRequest\x1a%.sixfold.machines.ChangeSettingsReply\x12H\n\x06Rotate\x12\x1f.sixfold.machines.RotateRequest\x1a\x1d.sixfold.machines.RotateReply\x12Z\n\x0c\x43laimAddress\x12%.sixfold.machines.ClaimAddressRequest\x1a#.sixfold.machines.ClaimAddressReply\x12\x66\n\x10GetOlderMachines\x12).sixfold.machines.GetOlderMachinesRequest\x1a\'.sixfold.machines.GetOlderMachinesReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.machines_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_GETOLDERMACHINESREQUEST']._serialized_start=42
-  _globals['_GETOLDERMACHINESREQUEST']._serialized_end=67
-  _globals['_GETOLDERMACHINESREPLY']._serialized_start=69
-  _globals['_GETOLDERMACHINESREPLY']._serialized_end=152
-  _globals['_CLAIMADDRESSREQUEST']._serialized_start=154
-  _globals['_CLAIMADDRESSREQUEST']._serialized_end=175
-  _globals['_CLAIMADDRESSREPLY']._serialized_start=177
-  _globals['_CLAIMADDRESSREPLY']._serialized_end=196
-  _globals['_ROTATEREQUEST']._serialized_start=198
-  _globals['_ROTATEREQUEST']._serialized_end=267
-  _globals['_ROTATEREPLY']._serialized_start=269
-  _globals['_ROTATEREPLY']._serialized_end=282
-  _globals['_ROTATIONSTEP']._serialized_start=285
-  _globals['_ROTATIONSTEP']._serialized_end=420
-  _globals['_ROTATIONREPORT']._serialized_start=422
-  _globals['_ROTATIONREPORT']._serialized_end=471
-  _globals['_MAKEJOINTOKENREQUEST']._serialized_start=473
-  _globals['_MAKEJOINTOKENREQUEST']._serialized_end=495
-  _globals['_MAKEJOINTOKENREPLY']._serialized_start=497
-  _globals['_MAKEJOINTOKENREPLY']._serialized_end=551
-  _globals['_JOINREQUEST']._serialized_start=554
-  _globals['_JOINREQUEST']._serialized_end=716
-  _globals['_JOINREPLY']._serialized_start=719
-  _globals['_JOINREPLY']._serialized_end=941
-  _globals['_SETTINGS']._serialized_start=944
-  _globals['_SETTINGS']._serialized_end=1116
-  _globals['_CHANGESETTINGSREQUEST']._serialized_start=1118
-  _globals['_CHANGESETTINGSREQUEST']._serialized_end=1187
-  _globals['_CHANGESETTINGSREPLY']._serialized_start=1189
-  _globals['_CHANGESETTINGSREPLY']._serialized_end=1210
-  _globals['_REPORTREQUEST']._serialized_start=1213
-  _globals['_REPORTREQUEST']._serialized_end=1416
-  _globals['_RUNNING']._serialized_start=1418
-  _globals['_RUNNING']._serialized_end=1536
-  _globals['_REPORTREPLY']._serialized_start=1539
-  _globals['_REPORTREPLY']._serialized_end=1827
-  _globals['_PROCESS']._serialized_start=1830
-  _globals['_PROCESS']._serialized_end=1973
-  _globals['_LEAVEREQUEST']._serialized_start=1975
-  _globals['_LEAVEREQUEST']._serialized_end=2045
-  _globals['_LEAVEREPLY']._serialized_start=2047
-  _globals['_LEAVEREPLY']._serialized_end=2113
-  _globals['_MACHINES']._serialized_start=2116
-  _globals['_MACHINES']._serialized_end=2802
+  _globals['_GETOLDERMACHINESREQUEST']._serialized_start=64
+  _globals['_GETOLDERMACHINESREQUEST']._serialized_end=89
+  _globals['_GETOLDERMACHINESREPLY']._serialized_start=91
+  _globals['_GETOLDERMACHINESREPLY']._serialized_end=174
+  _globals['_CLAIMADDRESSREQUEST']._serialized_start=176
+  _globals['_CLAIMADDRESSREQUEST']._serialized_end=197
+  _globals['_CLAIMADDRESSREPLY']._serialized_start=199
+  _globals['_CLAIMADDRESSREPLY']._serialized_end=218
+  _globals['_ROTATEREQUEST']._serialized_start=220
+  _globals['_ROTATEREQUEST']._serialized_end=289
+  _globals['_ROTATEREPLY']._serialized_start=291
+  _globals['_ROTATEREPLY']._serialized_end=304
+  _globals['_ROTATIONSTEP']._serialized_start=307
+  _globals['_ROTATIONSTEP']._serialized_end=442
+  _globals['_ROTATIONREPORT']._serialized_start=444
+  _globals['_ROTATIONREPORT']._serialized_end=493
+  _globals['_MAKEJOINTOKENREQUEST']._serialized_start=495
+  _globals['_MAKEJOINTOKENREQUEST']._serialized_end=517
+  _globals['_MAKEJOINTOKENREPLY']._serialized_start=519
+  _globals['_MAKEJOINTOKENREPLY']._serialized_end=573
+  _globals['_JOINREQUEST']._serialized_start=576
+  _globals['_JOINREQUEST']._serialized_end=738
+  _globals['_JOINREPLY']._serialized_start=741
+  _globals['_JOINREPLY']._serialized_end=963
+  _globals['_SETTINGS']._serialized_start=966
+  _globals['_SETTINGS']._serialized_end=1138
+  _globals['_CHANGESETTINGSREQUEST']._serialized_start=1140
+  _globals['_CHANGESETTINGSREQUEST']._serialized_end=1209
+  _globals['_CHANGESETTINGSREPLY']._serialized_start=1211
+  _globals['_CHANGESETTINGSREPLY']._serialized_end=1232
+  _globals['_REPORTREQUEST']._serialized_start=1235
+  _globals['_REPORTREQUEST']._serialized_end=1438
+  _globals['_RUNNING']._serialized_start=1441
+  _globals['_RUNNING']._serialized_end=1629
+  _globals['_REPORTREPLY']._serialized_start=1632
+  _globals['_REPORTREPLY']._serialized_end=1920
+  _globals['_PROCESS']._serialized_start=1923
+  _globals['_PROCESS']._serialized_end=2066
+  _globals['_LEAVEREQUEST']._serialized_start=2068
+  _globals['_LEAVEREQUEST']._serialized_end=2138
+  _globals['_LEAVEREPLY']._serialized_start=2140
+  _globals['_LEAVEREPLY']._serialized_end=2206
+  _globals['_MACHINES']._serialized_start=2209
+  _globals['_MACHINES']._serialized_end=2895
 # @@protoc_insertion_point(module_scope)

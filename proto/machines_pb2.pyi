@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from proto import instance_pb2 as _instance_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -488,6 +489,8 @@ class Running(_message.Message):
     CRASHES_FIELD_NUMBER: _builtins.int
     LAST_EXIT_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
+    SHUTDOWN_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     pid: _builtins.int
     """0: it does not run"""
@@ -497,6 +500,10 @@ class Running(_message.Message):
     last_exit: _builtins.str
     address: _builtins.str
     """`up --api` chooses that of the API"""
+    shutdown: _builtins.str
+    """cluster/processes.py explains these two fields"""
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedCompositeFieldContainer[_instance_pb2.ProcessWarning]: ...
     def __init__(
         self,
         *,
@@ -507,10 +514,12 @@ class Running(_message.Message):
         crashes: _builtins.int = ...,
         last_exit: _builtins.str = ...,
         address: _builtins.str = ...,
+        shutdown: _builtins.str = ...,
+        warnings: _abc.Iterable[_instance_pb2.ProcessWarning] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "age_s", b"age_s", "crashes", b"crashes", "id", b"id", "last_exit", b"last_exit", "paused", b"paused", "pid", b"pid"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "age_s", b"age_s", "crashes", b"crashes", "id", b"id", "last_exit", b"last_exit", "paused", b"paused", "pid", b"pid", "shutdown", b"shutdown", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

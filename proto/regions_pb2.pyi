@@ -166,6 +166,7 @@ class Progress(_message.Message):
     HOLDS_COMMITS_FIELD_NUMBER: _builtins.int
     PAUSED_FIELD_NUMBER: _builtins.int
     REACHED_FIELD_NUMBER: _builtins.int
+    SHUTS_DOWN_FIELD_NUMBER: _builtins.int
     serves: _builtins.bool
     position: _builtins.str
     problem: _builtins.str
@@ -177,6 +178,7 @@ class Progress(_message.Message):
     holds_commits: _builtins.bool
     paused: _builtins.bool
     reached: _builtins.bool
+    shuts_down: _builtins.bool
     def __init__(
         self,
         *,
@@ -191,10 +193,11 @@ class Progress(_message.Message):
         holds_commits: _builtins.bool = ...,
         paused: _builtins.bool = ...,
         reached: _builtins.bool = ...,
+        shuts_down: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete_s", b"complete_s", "diverged", b"diverged", "divergence", b"divergence", "holds_commits", b"holds_commits", "lag_bytes", b"lag_bytes", "lag_s", b"lag_s", "paused", b"paused", "position", b"position", "problem", b"problem", "reached", b"reached", "serves", b"serves"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete_s", b"complete_s", "diverged", b"diverged", "divergence", b"divergence", "holds_commits", b"holds_commits", "lag_bytes", b"lag_bytes", "lag_s", b"lag_s", "paused", b"paused", "position", b"position", "problem", b"problem", "reached", b"reached", "serves", b"serves", "shuts_down", b"shuts_down"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

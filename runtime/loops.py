@@ -7,12 +7,17 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress
-from typing import Any, Literal, NoReturn
+from typing import Any, Final, Literal, NoReturn, TypeVar
 
 from runtime.clock import until_tick
 from runtime.logs import get_logger
 
+T = TypeVar("T")
+
 events = get_logger(__name__)
+
+NO_DEADLINE_S: Final = 24 * 3600.0
+"""The timeout of a call whose duration something else limits, such as `wait_while`."""
 
 
 class Signal:
@@ -122,6 +127,23 @@ async def until_readable(descriptor: int) -> None:
         await ready.wait()
     finally:
         loop.remove_reader(descriptor)
+
+
+async def wait_while(
+    work: Awaitable[T], progresses: Callable[[], bool | Awaitable[bool]], stall_s: float, every_s: float = 0.5
+) -> T:
+    """Await the work. Once `progresses` has been false for `stall_s`, cancel it and raise TimeoutError."""
+    now, task = asyncio.get_running_loop().time, asyncio.ensure_future(work)
+    progress_s = now()
+    try:
+        while not (await asyncio.wait([task], timeout=min(every_s, stall_s)))[0]:
+            if await holds if isinstance(holds := progresses(), Awaitable) else holds:
+                progress_s = now()
+            elif now() - progress_s >= stall_s and not task.done():
+                raise TimeoutError
+        return task.result()
+    finally:
+        await cancel_and_wait(task)
 
 
 async def poll_until(
