@@ -18,6 +18,7 @@ from db_instance.engines.admission import ClientAdmission
 from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.owner import Owner
+from db_instance.engines.progress import EngineProgress
 from db_instance.files.file_names import FileNames
 from runtime.clock import Clock
 from runtime.system.cgroups import usable_bytes
@@ -200,6 +201,7 @@ class EngineEnvironment:
     """The engine sizes its buffers by this."""
     admission: ClientAdmission = field(default_factory=ClientAdmission)
     prefetch: Prefetch | None = None
+    progress: EngineProgress = field(default_factory=EngineProgress)
 
 
 def buffer_mib(memory_bytes: int) -> int:
@@ -356,7 +358,7 @@ class Engine(Protocol):
         """
 
     async def stop(self, *, within_s: float) -> None:
-        """Shut the server down cleanly. Kill it if that takes longer than `within_s`."""
+        """Shut the server down cleanly. Kill it if it makes no progress within this time."""
 
     async def disconnect_and_kill(self, *, within_s: float) -> None:
         """Close every session with a message to the client, then kill the server. Nothing that it would write is needed."""

@@ -434,14 +434,12 @@ class Mysql:
         return {}
 
     async def stop(self, *, within_s: float) -> None:
-        deadline_s = self._clock.monotonic() + within_s
-        if self._server.is_open:
-            with suppress(EngineError, TimeoutError):
-                async with asyncio.timeout(within_s / 2):
-                    await self._kill_sessions(_CLIENTS)  # their locks would block the next step
-                    await self.shipping.send_remaining_log()
-                    await self._kill_sessions(_ALL_OTHERS)  # the server would wait 8 s for a replica
-        await self._server.stop(deadline_s - self._clock.monotonic())
+        prepare = self._server.prepare_stop
+        # The clients' locks would block the second step, and the server would wait 8 s for a replica.
+        if self._server.is_open and await prepare("clients to disconnect", self._kill_sessions(_CLIENTS)):
+            await prepare("replicas to receive the binary log", self.shipping.send_remaining_log())
+            await prepare("replicas to disconnect", self._kill_sessions(_ALL_OTHERS))
+        await self._server.stop(within_s)
 
     async def _kill_sessions(self, which: str) -> None:
         for row in await self._server.session.query(f"SELECT id AS id {which}"):
