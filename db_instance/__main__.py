@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import signal
 import sys
 from typing import Final
 
@@ -40,6 +41,8 @@ _UNUSED_S: Final = 32.0
 
 async def serve(config: InstanceConfig, policy: OwnersOnly, stopping: asyncio.Event) -> int:
     log = logs.get_logger("db_instance")
+    # A repeated command or a restarted supervisor sends a second SIGTERM, which must not abort a clean shutdown.
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopping.set)
     transport = SocketTransport(config.tls, unused_s=_UNUSED_S, deployment=config.deployment)
     status = 0
     try:

@@ -46,6 +46,7 @@ from db_instance.served_files import NewMount
 from db_instance.tasks import until_first_ends
 from runtime.clock import Clock
 from runtime.encryption.ciphers import Key
+from runtime.files.shutdown_files import AFTER_CRASH, ShutdownFiles
 from runtime.loops import Signal
 from runtime.network.addresses import host_and_port
 from runtime.rpc.transport import Transport
@@ -114,6 +115,10 @@ class DbInstance:
             self.capacity_controller,
             self.load_sampler,
         )
+        self.warnings: Final = self._context.warnings
+        self.warnings.extend((files := ShutdownFiles(config.dir)).warnings())
+        if files.clear_heartbeat():
+            self._context.warn(f"its previous process was killed during its shutdown. {AFTER_CRASH}")
 
     @property
     def role(self) -> Role:

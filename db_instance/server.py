@@ -102,6 +102,8 @@ class InstanceService:
 
     async def survey(self, request: pb.SurveyRequest) -> regions_pb2.Progress:
         role, meant = self._instance.current_role, (request.volume, request.serial)
+        if role is not None and role.shuts_down:
+            return regions_pb2.Progress(problem=role.state, shuts_down=True)
         if not isinstance(role, Writer) or (role.database.volume, role.region.region_state.serial) != meant:
             raise VolumeBusy(f"{self._instance.config.id} is applying a new assignment")
         progress = role.region.halted or Progress(problem=role.state)
@@ -120,11 +122,16 @@ class InstanceService:
     async def checkpoint(self, request: pb.CheckpointRequest) -> pb.CheckpointReply:
         """Write a checkpoint before another instance takes over or restarts. It then has little WAL to replay."""
         role = self._instance.current_role
-        if isinstance(role, Writer) and role.serves and role.engine is not None:
+        if not (isinstance(role, Writer) and (role.serves or role.shuts_down) and (engine := role.engine)):
+            return pb.CheckpointReply()
+        writing = asyncio.create_task(engine.checkpoint())
+        try:
             with self._instance.capacity_controller.unlimited():
-                await role.engine.checkpoint()
-            return pb.CheckpointReply(start_files=await role.engine.start_files())
-        return pb.CheckpointReply()
+                if (await asyncio.wait([writing], timeout=request.wait_s or None))[0]:
+                    writing.result()
+        finally:
+            writing.cancel()  # not awaited: a driver may wait for the engine to confirm a cancellation
+        return pb.CheckpointReply(start_files=await engine.start_files())
 
     async def try_start(self, request: pb.TryStartRequest) -> pb.TryStartReply:
         try:
@@ -224,6 +231,8 @@ class InstanceService:
             lacks_fast_path=not HAS_FAST_PATH,
             is_staging=instance.assignment.is_staging,
         )
+        for time_s, message in instance.warnings:
+            reply.warnings.add(time_s=time_s, message=message)
         if installation := instance.installations.current:
             reply.engine_version = installation.programs.release
             reply.extensions.extend(installation.software.extensions)
@@ -233,7 +242,7 @@ class InstanceService:
             reply.capacity.limited = capacity_controller.limited
             reply.capacity.why_not = capacity_controller.why_not
         if (role := instance.current_role) is not None:
-            reply.serves = instance.serves
+            reply.serves, reply.shuts_down = instance.serves, role.shuts_down
             _add_activity(reply, role.activity)
         if isinstance(role, Writer):
             _add_writer_status(reply, role)

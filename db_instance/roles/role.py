@@ -28,6 +28,7 @@ from db_instance.engines.engine import (
 from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.load_source import ActiveSessions, HasLoadSource, LoadSource
+from db_instance.engines.progress import EngineProgress
 from db_instance.load.sampler import LoadSampler
 from db_instance.management.parameter_applier import ParameterApplier
 from db_instance.management.passwords import current_passwords, keep_passwords_set
@@ -39,6 +40,7 @@ from db_instance.volume_io.prefetch import prefetch_blocks
 from db_instance.volume_io.start_pages import StartPages
 from db_instance.volume_io.volume_files import PageStore, VolumeFiles
 from runtime.clock import Clock, until_tick
+from runtime.files.shutdown_files import ShutdownFiles
 from runtime.logs import get_logger
 from runtime.network.addresses import host_and_port
 from runtime.rpc.transport import Transport
@@ -73,6 +75,15 @@ class InstanceContext:
     capacity_controller: CapacityController = field(default_factory=CapacityController)
     load_sampler: LoadSampler | None = None
     admission: ClientAdmission = field(default_factory=ClientAdmission)
+    warnings: list[tuple[float, str]] = field(default_factory=list)
+    """A copy of those in the instance's ShutdownFiles."""
+
+    def warn(self, message: str) -> None:
+        """Report a weaker result. It reaches the events, and the output of the command that has caused it."""
+        events.warning("instance.warning", reason=message)
+        files = ShutdownFiles(self.config.dir)
+        self.warnings[:] = files.warn(self.clock.now(), f"{self.config.id}: {message}")
+        self.on_change()
 
 
 class InstanceRole(ABC):
@@ -88,6 +99,9 @@ class InstanceRole(ABC):
         self.engine: Engine | None = None
         """The most recent run of the engine."""
         self.files: VolumeFiles | None = None
+        self.engine_progress: Final = EngineProgress(self.work_done, context.warn)
+        self.shuts_down = False
+        """True while the engine's clean shutdown is in progress."""
         self._phase = phase
         self._asking = asyncio.Lock()
         self._asked_s = 0.0
@@ -107,8 +121,14 @@ class InstanceRole(ABC):
 
     @property
     def state(self) -> str:
-        """What `status` shows: the phase, or what a writer that serves clients is waiting for."""
+        """What `status` shows: the phase, with what the instance is waiting for."""
+        if not self.serves and (what := self.engine_progress.waits_for):
+            return f"{self._phase.partition(':')[0]}: waiting for {what}"
         return self._phase
+
+    def work_done(self) -> object:
+        """Return a value that changes whenever the engine reads or writes the volume."""
+        return self.context.usage_counters.storage()
 
     @property
     def phase(self) -> str:
@@ -189,6 +209,7 @@ class InstanceRole(ABC):
             scratch=served.scratch,
             memory_bytes=context.capacity_controller.least_bytes,
             admission=context.admission,
+            progress=self.engine_progress,
         )
 
     async def until_engine_ended(self) -> None:

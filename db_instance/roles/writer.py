@@ -20,24 +20,21 @@ from db_instance.engines.engine import Engine, EngineError, EngineKilled, Upgrad
 from db_instance.management.importing import ImportController
 from db_instance.management.software import record
 from db_instance.management.space_reclamation import empty_free_pages
+from db_instance.roles.clean_shutdown import CleanShutdown
 from db_instance.roles.region import RegionReplication
 from db_instance.roles.role import InstanceContext, InstanceRole, events
 from db_instance.roles.upgrade_snapshot import snapshot_before
 from db_instance.served_files import ServedFiles
 from db_instance.tasks import start, until_first_ends
+from runtime.files.shutdown_files import AFTER_CRASH, ShutdownFiles
 from runtime.uninterrupted import uninterruptible_exit_stack
 from volume.errors import VolumeBusy, VolumeError
 from volume.limits import LEASE_S
 from volume_client.control_client import VolumeControl
 from volume_client.volume import Volume, VolumeSettings
 
+_SHUTTING_DOWN: Final = "shutting down"
 _OPEN_RETRY_S: Final = (0.1, 2.0)
-_STOP_S: Final = 6.0
-"""How long the engine may take to shut down cleanly. Then it is killed, and the next start runs crash recovery."""
-
-_UPGRADE_STOP_S: Final = 30.0
-"""The same before a major upgrade, where a crash would also empty unlogged tables."""
-
 _DISCONNECT_S: Final = 0.5
 """How long the engine may take to close all sessions when the cluster switches to another volume."""
 
@@ -49,9 +46,6 @@ _KILLED_S: Final = 0.5
 
 _SUCCESSOR_S: Final = 5.0
 """How long a writer that has stepped down waits for a new assignment. Without one, it serves again."""
-
-_LAST_FLUSH_S: Final = 2.0
-"""How long a stopping instance waits for storage. If that is too short, only data that no program has synced is lost."""
 
 
 class Writer(InstanceRole):
@@ -68,7 +62,8 @@ class Writer(InstanceRole):
         self.region: Final = RegionReplication(assignment.database.region_state, context.clock)
         self.importing: Final = ImportController()
         self._handed_over = self._has_gateway = False
-        self._stop_s = _STOP_S
+        self._was_ready = False
+        """True if this run of the engine has become ready, and the role has not killed it on purpose."""
         self._left = False
         """The cluster uses another volume now, or another region has become the primary."""
         self._told_alone = asyncio.Event()
@@ -79,7 +74,6 @@ class Writer(InstanceRole):
     def accept(self, assignment: Assignment) -> bool:
         self._handed_over = assignment.writer != self.context.config.id
         self._has_gateway = assignment.capacity.has_gateway
-        self._stop_s = _UPGRADE_STOP_S if assignment.upgrade else _STOP_S
         self._left = assignment.database.volume != self.database.volume
         if self._left:
             return False
@@ -97,7 +91,12 @@ class Writer(InstanceRole):
     def state(self) -> str:
         if self.serves and self.volume is not None and self.volume.waits_for:
             return f"stalled: {self.volume.waits_for}"
-        return self.phase
+        if self.engine is not None and self.volume is not None and self.volume.waits_for:
+            return f"{self.phase}; stalled: {self.volume.waits_for}"
+        return self.phase if self.upgrade else super().state
+
+    def work_done(self) -> object:
+        return super().work_done(), self.volume.vdl if self.volume else 0
 
     async def run(self) -> None:
         self.volume = volume = await self._open(self.volume_name)
@@ -115,17 +114,23 @@ class Writer(InstanceRole):
                 if self._steps_down.is_set():
                     await self.context.clock.sleep(_SUCCESSOR_S)
                     self._steps_down.clear()
+                    self.context.warn(
+                        f"no successor was assigned within {_SUCCESSOR_S:.0f} s of its shutdown, so it starts again."
+                        " If the switchover still completes, it is like a crash, which empties unlogged tables"
+                    )
                 self.phase = f"recovering: {self.context.kind.name} has exited and restarts"
                 await self._until_leased(volume)
 
     async def step_down(self) -> None:
         """Shut the engine down cleanly before a switchover. Only a clean shutdown preserves statistics and unlogged
-        tables."""
-        if self.serves:
-            self.phase = "handing over to another instance"
+        tables. Raises VolumeBusy if the engine is starting."""
+        if not (self.serves or self.shuts_down or self._steps_down.is_set()):
+            raise VolumeBusy(f"{self.context.config.id} is not accepting connections: {self.state}")
+        if not self._steps_down.is_set():
+            self.phase = _SHUTTING_DOWN
             self._engine_ended.clear()
             self._steps_down.set()
-            await self._engine_ended.wait()
+        await self._engine_ended.wait()
 
     async def _open(self, name: str) -> Volume:
         """Open a volume. Retry until storage and the control plane answer."""
@@ -156,10 +161,11 @@ class Writer(InstanceRole):
 
     async def _until_leased(self, volume: Volume) -> None:
         """Return once storage has confirmed the epoch. Without a lease, the watchdog would kill the engine at once."""
-        while volume.lease_expiry_s < self.context.clock.monotonic() + LEASE_S / 2:
-            if volume.fenced.done():
-                raise volume.fenced.result()
-            await self.context.clock.sleep(_POLL_S)
+        with self.engine_progress.waiting_for("four storage nodes to grant the lease"):
+            while volume.lease_expiry_s < self.context.clock.monotonic() + LEASE_S / 2:
+                if volume.fenced.done():
+                    raise volume.fenced.result()
+                await self.context.clock.sleep(_POLL_S)
         self.context.lease.until_s = volume.lease_expiry_s
 
     async def _serve(self, volume: Volume, renewing: asyncio.Future[Any]) -> None:
@@ -184,6 +190,7 @@ class Writer(InstanceRole):
             served.mount.fills_cache = follows
             if not await self._try_start(engine, volume):
                 return
+            self._was_ready = True
             served.mount.fills_cache = True
             served.mount.refuses_growth = not follows  # an error would stop the replay
             await self.ask_activity(engine)
@@ -196,6 +203,8 @@ class Writer(InstanceRole):
             await self.watch(
                 engine, (volume.fenced, served.flushing, renewing, emptying, steps_down, background, applying)
             )
+            if background.done():  # a member has left its group, and says why
+                self._was_ready = False
 
     async def _record_software(self, served: ServedFiles) -> None:
         """Record the chosen binaries on the volume, before the engine writes anything that needs them."""
@@ -266,24 +275,28 @@ class Writer(InstanceRole):
                     Upstream(topology.primary.sql, Login(topology.user)), region_state.own
                 )
                 return
-        await engine.initialise()
+        with self.engine_progress.waiting_for("the database to be created"):
+            await engine.initialise()
         await engine.take_over(self.database.owner, self.database.histories_used, left)
         await engine.start(partial(self._until_alone, volume))
 
     def check_activity(self, asked_s: float) -> None:
         if self.activity.trouble and self.engine is not None:
             events.warning("region.does_not_follow", reason=self.activity.trouble)
+            self._was_ready = False
             self.engine.kill()  # the next start takes the primary's new settings
 
     async def _until_alone(self, volume: Volume) -> None:
         """Return when no older writer of this volume can answer clients: its lease has expired, or its processes
         have exited."""
-        await until_first_ends(volume.alone(), self._told_alone.wait())
+        with self.engine_progress.waiting_for("the lease of the previous writer to expire"):
+            await until_first_ends(volume.alone(), self._told_alone.wait())
 
     async def _until_left(self, volume: Volume) -> None:
         """Return when no older writer can answer clients, neither from this volume nor from one that the cluster used
         before."""
-        await until_first_ends(self._fence_earlier_writers(), self._told_alone.wait())
+        with self.engine_progress.waiting_for("the writers of the previous volumes to be fenced"):
+            await until_first_ends(self._fence_earlier_writers(), self._told_alone.wait())
         await self._until_alone(volume)
 
     async def _fence_earlier_writers(self) -> None:
@@ -295,18 +308,22 @@ class Writer(InstanceRole):
                 await before.close()
 
     async def _stop_engine(self, engine: Engine, volume: Volume, served: ServedFiles) -> None:
-        """Stop the engine. If storage is available, shut it down cleanly and make all its writes durable."""
-        if volume.fenced.done() or volume.waits_for or self._handed_over:
+        """Stop the engine. If the volume is still this writer's, shut it down cleanly, or report why that has failed."""
+        was_ready, self._was_ready = self._was_ready, False
+        if volume.fenced.done() or self._handed_over:
             engine.kill()
-            return
-        if self._left:
+        elif self._left:
             await engine.disconnect_and_kill(within_s=_DISCONNECT_S)
-            return
-        await engine.stop(within_s=self._stop_s)
-        if not engine.ended.done() or engine.ended.result().status != 0:
-            return  # the next start runs crash recovery
+        elif (problem := await self._shut_down(engine, volume, served)) and was_ready:
+            self.context.warn(f"{self.context.kind.name} did not shut down cleanly: {problem}. {AFTER_CRASH}")
+
+    async def _shut_down(self, engine: Engine, volume: Volume, served: ServedFiles) -> str:
+        files = ShutdownFiles(self.context.config.dir)
+        shutdown = CleanShutdown(volume, self.engine_progress, self.context.clock)
+        if not engine.ended.done():
+            self.shuts_down, self.phase = True, _SHUTTING_DOWN
         try:
-            async with asyncio.timeout(_LAST_FLUSH_S):
-                await served.files.flush()
-        except (TimeoutError, VolumeError) as error:
-            events.warning("instance.not_flushed", reason=str(error) or "storage did not answer in time")
+            return await shutdown.run(engine, served.files, lambda: files.heartbeat(self.state))
+        finally:
+            self.shuts_down = False
+            files.clear_heartbeat()

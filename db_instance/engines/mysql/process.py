@@ -6,7 +6,7 @@ import os
 import secrets
 import shlex
 import signal
-from collections.abc import Coroutine, Iterable, Mapping
+from collections.abc import Awaitable, Coroutine, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
@@ -29,6 +29,7 @@ _CERTIFICATE: Final = {
     "ssl_key": f"{LOCAL}/server.key",
 }
 _POLL_S: Final = 0.01
+_STEP_STALL_S: Final = 5.0
 _REFUSED_S: Final = 10.0
 """How long MySQL may refuse its instance's first connection."""
 
@@ -135,6 +136,10 @@ class Mysqld:
 
         This returns when the server has recovered or exited.
         """
+        with self._env.progress.waiting_for("MySQL to start and recover its data"):
+            await self._write_init_file(statements)
+
+    async def _write_init_file(self, statements: Iterable[str]) -> None:
         while not self.ended.done():
             try:
                 fifo = os.open(self._init_fifo, os.O_WRONLY | os.O_NONBLOCK)
@@ -168,11 +173,24 @@ class Mysqld:
             await self._clock.sleep(_POLL_S)
         raise self._sandbox.start_error(self.ended.result())
 
+    async def prepare_stop(self, waits_for: str, step: Awaitable[None]) -> bool:
+        """Run a step that precedes the shutdown. Return False if it has failed or stalled."""
+        progress = self._env.progress
+        with suppress(EngineError), progress.waiting_for(waits_for):
+            if await progress.finishes(step, _STEP_STALL_S):
+                return True
+            progress.warn(f"the shutdown stopped waiting for {waits_for} after {_STEP_STALL_S:.0f} s")
+        return False
+
     async def stop(self, within_s: float) -> None:
+        """Shut the server down cleanly. Kill it if it makes no progress within this time."""
         if self._process is not None and self.is_open:
             self.session.close()
             self._process.signal(signal.SIGTERM)
-            await asyncio.wait([self.ended], timeout=within_s)
+            with self._env.progress.waiting_for(
+                "MySQL to roll back open transactions and write its dirty pages"
+            ):
+                await self._env.progress.finishes(asyncio.shield(self.ended), within_s)
         self.kill()
 
     def kill(self) -> None:

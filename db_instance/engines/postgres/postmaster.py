@@ -7,7 +7,7 @@ import asyncio
 import shlex
 import signal
 from collections.abc import Coroutine, Mapping
-from contextlib import ExitStack, closing
+from contextlib import AsyncExitStack, ExitStack, closing
 from pathlib import Path
 from typing import Any, Final
 
@@ -27,8 +27,10 @@ from db_instance.engines.postgres.monitoring.monitor import Monitor
 from db_instance.engines.postgres.replication.shipping import WalShipping
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import Sessions, has_rows
+from db_instance.engines.postgres.shutdown import FastShutdown
 from db_instance.engines.postgres.startup.two_phase import delete_unfinished_state_files
 from db_instance.engines.process import EngineProcess
+from db_instance.tasks import start
 from runtime.clock import Clock
 
 ICU: Final = "icu"
@@ -68,6 +70,8 @@ class Postmaster:
         """Closed when the server's processes have exited."""
         self.shipping: Final = WalShipping(self.data, self.sandbox, Monitor(self.sessions, clock))
         self.on_exit.callback(self.shipping.close)
+        self.pid = 0
+        """The postmaster's process id, once it has accepted a connection."""
         self._process: EngineProcess | None = None
         self._control: tuple[bytes, dict[str, str]] | None = None
 
@@ -152,9 +156,15 @@ class Postmaster:
             pass  # the server has exited
 
     async def stop(self, *, within_s: float) -> None:
-        if self._process is not None:
+        if self._process is not None and not self.ended.done():
+            progress = self.env.progress
+            shutdown = FastShutdown(self.pid, self.data, progress, self.clock)
+            await shutdown.identify_clients(self.sessions)
             self._process.signal(signal.SIGINT)  # disconnects clients and writes a checkpoint
-            await asyncio.wait([self.ended], timeout=within_s)
+            async with AsyncExitStack() as stack:
+                stack.enter_context(progress.waiting_for(lambda: shutdown.waits_for))
+                start(stack, shutdown.run())
+                await progress.finishes(asyncio.shield(self.ended), within_s)
         self.kill()
 
     async def disconnect_and_kill(self, *, within_s: float) -> None:
