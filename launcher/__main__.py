@@ -11,7 +11,7 @@ from clients.pki import with_tls_renewal
 from cluster.engine import EngineName
 from cluster.processes import DesiredState
 from launcher.agent import RETRY_S, Agent
-from launcher.assignment import process_from
+from launcher.assignment import process_from, running_of
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
 from launcher.fork_server import ForkServer
 from launcher.machine_processes import MachineProcesses
@@ -37,7 +37,7 @@ class ContainerAgent(Agent):
         if {it.id for it in self._processes.spec().instances} != {it.id for it in self._assignment.process}:
             await asyncio.sleep(RETRY_S)  # until the assignment is applied, each report is answered at once
         report = control_pb2.ReportMachineRequest(machine=args.id, az=args.az, host=args.host)
-        for each in self._processes.statuses():
+        for each in running_of(self._processes.statuses()):
             report.process.add(**{name: getattr(each, name) for name in names})
         reply = await CONTROL.ask(self._transport, args.control, report, control_pb2.ReportMachineReply)
         return pb.ReportReply(process=map(_as_process, reply.wanted))

@@ -7,12 +7,19 @@ from cluster.engine import parse_engine_name
 from cluster.processes import DesiredState, ProcessStatus
 from launcher.data_directory import DeploymentSpec, ProcessSpec, Stage
 from proto import machines_pb2 as pb
+from proto.instance_pb2 import ProcessWarning
 from volume.ids import MAIN_VOLUME
 
 
 def running_of(processes: Iterable[ProcessStatus]) -> list[pb.Running]:
-    names = pb.Running.DESCRIPTOR.fields_by_name
-    return [pb.Running(**{name: getattr(each, name) for name in names}) for each in processes]
+    names = set(pb.Running.DESCRIPTOR.fields_by_name) - {"warnings"}
+    return [
+        pb.Running(
+            **{name: getattr(each, name) for name in names},
+            warnings=[ProcessWarning(time_s=time_s, message=message) for time_s, message in each.warnings],
+        )
+        for each in processes
+    ]
 
 
 def settings_of(spec: DeploymentSpec) -> pb.Settings:

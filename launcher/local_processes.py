@@ -9,8 +9,9 @@ import os
 import random
 import shutil
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import dataclass
-from signal import SIGKILL, Signals
+from signal import Signals
 from typing import Final
 
 from cluster.processes import (
@@ -27,8 +28,9 @@ from launcher.data_directory import DataDirectory, DataDirectoryError, Deploymen
 from launcher.fork_server import ForkServer
 from runtime.clock import LONG_IDLE_TICK_S, Clock, until_tick
 from runtime.files import engine_lock
+from runtime.files.shutdown_files import ShutdownFiles, Warnings
 from runtime.logs import get_logger
-from runtime.loops import ErrorLog, Signal, poll_until
+from runtime.loops import NO_DEADLINE_S, ErrorLog, Signal, poll_until, wait_while
 from runtime.system import linux
 from volume.errors import InvalidRequest, VolumeBusy
 
@@ -38,7 +40,7 @@ SETTLE_S_MAX: Final = 3.0
 """How long processes may take to reach their desired state. Signals take effect in milliseconds."""
 
 STOP_S_MAX: Final = 10.0
-"""How long a process may take to exit after SIGTERM before it gets SIGKILL."""
+"""How long a process may take to exit after SIGTERM, or after its shutdown's last heartbeat, before it gets SIGKILL."""
 
 POLL_S: Final = 0.01
 
@@ -65,6 +67,9 @@ class _ProcessRecord:
     last_exit: str = ""
     searched: bool = False
     """All of /proc was searched for the process, in case its pid file is missing."""
+    is_terminating: bool = False
+    warnings: Warnings | None = None
+    """None if they must be read again."""
 
 
 class ProcessSupervisor:
@@ -244,6 +249,8 @@ class ProcessSupervisor:
             record.pid, record.since = alive.pid, now
             self._wake_on_exit(alive.pid)
             events.info("process.adopted", id=process.id, pid=alive.pid)
+        if record.warnings is None:
+            record.warnings = self._shutdown_files(process.id).warnings()
         return ProcessStatus(
             id=process.id,
             role=process.role,
@@ -256,7 +263,12 @@ class ProcessSupervisor:
             crashes=record.crashes,
             restart_in_s=max(0.0, record.start_at - now),
             last_exit=record.last_exit,
+            shutdown=self._shutdown_files(process.id).state() if record.is_terminating else "",
+            warnings=record.warnings,
         )
+
+    def _shutdown_files(self, id: str) -> ShutdownFiles:
+        return ShutdownFiles(self.folder.data_dir(id))
 
     def _find(self, id: str, record: _ProcessRecord) -> pids.LiveProcess | None:
         if record.child is not None and (alive := pids.inspect_child(record.child)) is not None:
@@ -273,7 +285,8 @@ class ProcessSupervisor:
             events.info("process.ended", id=process.id, pid=record.pid, how=record.last_exit)
         else:
             self._back_off("process.crashed", process.id, now - record.since, now)
-        record.pid = record.child = None
+        record.pid = record.child = record.warnings = None
+        record.is_terminating = False
 
     def _back_off(self, event: str, id: str, lived_s: float, now: float) -> None:
         """Delay the next start after a crash."""
@@ -324,12 +337,17 @@ class ProcessSupervisor:
         for id in ids:
             if (alive := self._find(id, self._record_of(id))) is not None:
                 pids.terminate(alive)
-        if await poll_until(lambda: self._all_dead(ids), POLL_S, STOP_S_MAX):
+                self._record_of(id).is_terminating = True
+        with suppress(TimeoutError):
+            exits = poll_until(lambda: self._all_dead(ids), POLL_S, NO_DEADLINE_S)
+            await wait_while(exits, lambda: any(it.shutdown for it in self._statuses_of(ids)), STOP_S_MAX)
             return
         for status in self._statuses_of(ids):
             if status.pid is not None:
                 events.warning("process.killed", id=status.id, pid=status.pid, reason="did not exit in time")
-                pids.send(status.pid, SIGKILL)
+                pids.kill_after_timeout(
+                    self.folder, status.id, status.pid, is_instance=status.role == "instance"
+                )
         await poll_until(lambda: self._all_dead(ids), POLL_S, SETTLE_S_MAX)
 
     def _all_dead(self, ids: list[str]) -> bool:

@@ -8,6 +8,7 @@ outdated; then the process must have the data directory as its working directory
 import os
 import signal
 import subprocess
+import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -17,6 +18,7 @@ from typing import Final, Protocol
 
 from cluster.processes import Action
 from launcher.data_directory import DataDirectory
+from runtime.files.shutdown_files import AFTER_CRASH, ShutdownFiles
 from runtime.installation import IMPORT_ROOT
 
 SIGNALS: Final = {Action.PAUSE: signal.SIGSTOP, Action.RESUME: signal.SIGCONT, Action.KILL: signal.SIGKILL}
@@ -214,3 +216,12 @@ def terminate(alive: LiveProcess) -> None:
     send(alive.pid, signal.SIGTERM)
     if alive.paused:
         send(alive.pid, signal.SIGCONT)
+
+
+def kill_after_timeout(folder: DataDirectory, id: str, pid: int, *, is_instance: bool) -> None:
+    """Kill a process that has not reacted to SIGTERM, and leave a warning in its directory."""
+    send(pid, signal.SIGKILL)
+    files = ShutdownFiles(folder.data_dir(id))
+    files.clear_heartbeat()
+    effect = AFTER_CRASH if is_instance else "No commit is lost"
+    files.warn(time.time(), f"{id}: it was killed, because it did not exit in time. {effect}")

@@ -25,10 +25,12 @@ from control_plane.state.models.core import NodeId
 from control_plane.status.gauges import Gauges
 from control_plane.storage_controller import StorageController
 from launcher import local_processes, pids
+from launcher.assignment import running_of
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
 from launcher.local_processes import ProcessSupervisor
 from proto import control_pb2 as pb
 from runtime.clock import RealClock
+from runtime.files.shutdown_files import ShutdownFiles
 from tests.harness.waiting import wait_until_async
 from volume.errors import InvalidRequest, VolumeBusy
 
@@ -306,6 +308,25 @@ async def test_a_process_that_ignores_sigterm_is_killed(
     await world.until(lambda: world.folder.stderr_file("s1").read_text() == "deaf\n")
     await world.local.stop_all()
     assert all(facts.pid is None for facts in world.local.statuses())
+    assert "s1: it was killed" in world.facts("s1").warnings[0][1]
+
+
+async def test_a_process_is_not_killed_while_its_shutdown_sends_heartbeats(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("launcher.local_processes.STOP_S_MAX", 0.05)
+    monkeypatch.setattr("runtime.files.shutdown_files._HEARTBEAT_S_MAX", 1000.0)
+    world.programs["w1"] = world.programs["s1"] = STUBBORN
+    world.local.step()
+    await world.until(lambda: all(world.folder.stderr_file(id).read_text() for id in ("w1", "s1")))
+    (files := ShutdownFiles(world.folder.data_dir("w1"))).heartbeat("shutting down")
+    stopping = asyncio.create_task(world.local.stop(["w1"]))
+    await world.until(lambda: world.facts("w1").shutdown == "shutting down")
+    await world.local.stop(["s1"])  # its timeout begins later, and expires
+    assert world.facts("w1").pid and not files.warnings()
+    files.clear_heartbeat()
+    await stopping
+    assert "crash recovery" in running_of([world.facts("w1")])[0].warnings[0].message
 
 
 async def test_a_cluster_file_that_vanished_changes_nothing(world: World) -> None:
