@@ -305,15 +305,21 @@ class ControlServer:
     async def report_machine(self, request: pb.ReportMachineRequest) -> pb.ReportMachineReply:
         return await self._machines.report_machine(request)
 
-    async def shutdown(self, request: pb.ShutdownRequest) -> None:
+    async def shutdown(self, request: pb.ShutdownRequest) -> pb.ShutdownReply:
         """Stop the deployment, even if the caller disconnects: half of it must not be left running."""
-        await uninterrupted(self._stop_all())
+        return pb.ShutdownReply(warnings=await uninterrupted(self._stop_all()))
 
-    async def _stop_all(self) -> None:
-        if self._backup:
-            await self._backup.backups.write_last_log()
+    async def _stop_all(self) -> list[str]:
+        """Return the warnings of the shutdown."""
+
+        def of_processes() -> set[tuple[float, str]]:
+            return {warning for each in self._machines.statuses() for warning in each.warnings}
+
+        earlier = of_processes()
+        warnings = await self._backup.backups.write_last_log() if self._backup else []
         await self._machines.stop_all()
         self._exit()
+        return warnings + [message for _, message in sorted(of_processes() - earlier)]
 
 
 def clock_status(clock: DeploymentClock) -> ClockStatus:

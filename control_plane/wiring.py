@@ -176,7 +176,7 @@ class Components:
         )
         software = SoftwareHandlers(self._metadata, clusters, self._rpc_clients)
         self.handlers |= CLUSTERS.handlers_of(handlers, software)
-        self.loops.extend((clusters.run, controller.run))
+        self.loops.extend((clusters.run, controller.run, handlers.warning_collector.run))
 
     def _add_capacity(self) -> CapacityHandlers:
         metadata, clusters, controller, clock = self._metadata, self._clusters, self._controller, self._clock

@@ -20,12 +20,13 @@ from control_plane.backup.uploader import Uploader
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.deployment_clock import DeploymentClock
 from control_plane.probes.rpc_clients import RpcClients
+from control_plane.state.event_log import with_warning
 from control_plane.state.models.core import Backup
 from control_plane.state.volumes.backups import BackupSchedule, backup_of, check_location, put_backup
 from control_plane.volumes.restore_points import RestorePointFinder
 from runtime.clock import Clock
 from runtime.logs import get_logger
-from runtime.loops import cancel_and_wait, run_loop
+from runtime.loops import ErrorLog, cancel_and_wait, run_loop
 from runtime.objects.access import ObjectStoreAccess
 from runtime.objects.keyring import Keyring
 from runtime.objects.store import ObjectStore
@@ -182,17 +183,26 @@ class BackupController:
                 await self._sync_uploaders()
                 events.info("backup.off", cluster=cluster, url=old.url)
 
-    async def write_last_log(self, cluster: str | None = None) -> None:
-        """Try for a few seconds to upload all acknowledged log, of one cluster or of all."""
+    async def write_last_log(self, cluster: str | None = None) -> list[str]:
+        """Try for a few seconds to upload all acknowledged log, of one cluster or of all. Returns a warning for each
+        failure."""
+        warnings = []
 
-        async def write(uploader: Uploader) -> None:
-            with suppress(TimeoutError, VolumeError):
+        async def write(name: str, uploader: Uploader) -> None:
+            try:
                 async with asyncio.timeout(_LAST_LOG_S):
                     await uploader.catch_up(exactly=True)
+            except (TimeoutError, VolumeError) as error:
+                why = str(error) or f"their upload took longer than {_LAST_LOG_S:.0f} s"
+                message = f"the backup of {name} may lack the last commits until it runs again: {why}"
+                with ErrorLog("warnings.not_stored", VolumeError):
+                    await self._metadata.change(with_warning, name, self.context.clock.now(), message)
+                warnings.append(message)
 
         await asyncio.gather(
-            *(write(each) for name, each in self.uploaders.items() if cluster in (None, name))
+            *(write(name, each) for name, each in self.uploaders.items() if cluster in (None, name))
         )
+        return warnings
 
     def floor(self, volume: VolumeId) -> Lsn:
         """Return the LSN from which the nodes must keep the history of a volume that a backup needs."""

@@ -20,6 +20,7 @@ from control_plane.clusters.report import describe_all, describe_parameters
 from control_plane.clusters.settings import change_settings
 from control_plane.clusters.software import fetch_everywhere
 from control_plane.clusters.volume_rpc import bound_of, moment_of
+from control_plane.clusters.warnings import WarningCollector
 from control_plane.machines.operations import ClusterStartOptions, start_instance
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
@@ -65,6 +66,7 @@ class ClusterHandlers:
         self._machines = machines
         self._clock = clock
         self._renamer = Renamer(metadata, clusters, controller, machines)
+        self.warning_collector = WarningCollector(metadata, poller, machines)
 
     async def describe(self, request: pb.DescribeRequest) -> pb.DescribeReply:
         found = describe_all(
@@ -260,10 +262,13 @@ class ClusterHandlers:
         await self._metadata.change(lambda state: with_records(state, request.record))
 
     async def get_events(self, request: pb.GetEventsRequest) -> pb.GetEventsReply:
+        await self.warning_collector.collect()
         found = (
-            each for each in (await self._metadata.state()).events.values() if each.time_s >= request.since_s
+            pb.Event(**asdict(each))
+            for each in (await self._metadata.state()).events.values()
+            if each.time_s >= request.since_s and request.category in ("", each.category)
         )
-        return pb.GetEventsReply(event=[pb.Event(**asdict(each)) for each in found])
+        return pb.GetEventsReply(event=found, shutdowns=self.warning_collector.shutdowns())
 
 
 class SoftwareHandlers:

@@ -4,12 +4,13 @@ The controller observes the cluster's instances, chooses the writer (rules.py), 
 that choice, and then sends each instance its assignment.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
+from cluster.engine import EngineName
 from control_plane.failover.instance_health import InstanceHealth
 from control_plane.failover.lease_check import check_writer_lease
 from control_plane.failover.rules import (
@@ -34,12 +35,15 @@ from control_plane.state.clusters import upgrades
 from control_plane.state.clusters.aurora import assignment_for
 from control_plane.state.clusters.cluster_specs import assignment_of, change_instance
 from control_plane.state.clusters.software import record_release
+from control_plane.state.event_log import with_warning
 from control_plane.state.models.core import Instance, WriterTerm
 from control_plane.state.state import State
 from launcher.data_directory import DataDirectoryError
 from runtime.clock import Clock, until_tick
+from runtime.files.shutdown_files import AFTER_CRASH
 from runtime.logs import get_logger
-from runtime.loops import ErrorLog, Signal
+from runtime.loops import NO_DEADLINE_S, ErrorLog, Signal, wait_while
+from runtime.uninterrupted import uninterrupted
 from volume.errors import InvalidRequest, VolumeBusy, VolumeError
 from volume.ids import MAIN_VOLUME, VolumeId
 
@@ -51,7 +55,7 @@ _FAST_POLL_S: Final = 0.05
 """The poll interval while clients wait for a writer."""
 
 _CHECKPOINT_S: Final = 15.0
-"""The timeout of all the old writer's checkpoints before a switchover."""
+"""How long a switchover waits for all the old writer's checkpoints. The shutdown writes the rest."""
 
 _QUICK_CHECKPOINT_S: Final = 0.3
 _REPEATED_CHECKPOINTS_MAX: Final = 3
@@ -59,7 +63,7 @@ _REPEATED_CHECKPOINTS_MAX: Final = 3
 and clients wait only for the last changes, which the shutdown writes."""
 
 _STEP_S: Final = 11.0
-"""The timeout of the test of the new writer's settings, and then of the old writer's clean shutdown."""
+"""The timeout of the test of the new writer's settings, and of an old writer that does not report its shutdown."""
 
 
 class FailoverController:
@@ -175,7 +179,12 @@ class FailoverController:
         has_gateway = self._metadata.known.spec(self._cluster).capacity.has_gateway
         has_clients = has_gateway or self._routing_table.gateways.sum_of(self._cluster).sessions > 0
         try:
-            async with self._switchover_hold.holding(wanted=has_clients and self._writer_serves()):
+            async with self._switchover_hold.holding(wanted=has_clients and self._writer_serves()) as is_held:
+                if not is_held:
+                    await self._warn(
+                        "some sessions of the gateway did not detach from the writer in time, so their open"
+                        " transactions are aborted"
+                    )
                 yield
         finally:
             self._wakeup.set()
@@ -242,12 +251,50 @@ class FailoverController:
         if files and is_busy:
             await self._repeat_checkpoint(writer, addresses[writer], began_s + _CHECKPOINT_S)
             await self._successor(writer, successor.id)  # raises if it has died meanwhile
+        # A long shutdown may outlast the caller, and its downtime should not be in vain.
+        decision = Promote(successor.id, reason, planned=True)
+        return await uninterrupted(self._replace_writer(decision, history, addresses.get(writer, ""), files))
+
+    async def _replace_writer(
+        self,
+        decision: Promote,
+        history: Sequence[WriterTerm],
+        address: str,
+        files: Mapping[str, bytes] | None,
+    ) -> WriterTerm:
+        """Shut down the old writer, and promote the new one. `files` is the old one's reply to the checkpoint."""
+        writer, engine = history[0].writer if history else "", self._metadata.known.engine_of(self._cluster)
         async with self.holding():
             if files:
-                await self._ask_old_writer(
-                    writer, self._rpc_clients.step_down(addresses[writer], writer, history[0].term, _STEP_S)
-                )
-            return await self.promote(Promote(successor.id, reason, planned=True), history)
+                problem = await self._step_down(writer, address, history[0].term)
+            else:
+                problem = "it did not answer" if files is None else "it was not accepting connections"
+            promoted = await self.promote(decision, history)
+        # MySQL's writer never steps down, because its crash recovery loses nothing.
+        if problem and address and engine is EngineName.POSTGRES:
+            await self._warn(
+                f"{writer}: it was replaced without a clean shutdown, because {problem}. {AFTER_CRASH}"
+            )
+        return promoted
+
+    async def _step_down(self, writer: str, address: str, term: int) -> str:
+        """Wait for the old writer's shutdown for as long as it reports one. Returns the problem, if any."""
+
+        def shuts_down() -> bool:
+            report = self._instance_health.report_of(writer)
+            return report is not None and report.shuts_down
+
+        try:
+            await wait_while(
+                self._rpc_clients.step_down(address, writer, term, NO_DEADLINE_S), shuts_down, _STEP_S
+            )
+        except (VolumeError, TimeoutError) as error:
+            events.info("writer.not_prepared", writer=writer, reason=str(error) or "no answer in time")
+            return "it did not confirm its shutdown"
+        return ""
+
+    async def _warn(self, message: str) -> None:
+        await self._metadata.change(with_warning, self._cluster, self._clock.now(), message)
 
     async def _repeat_checkpoint(self, writer: str, address: str, deadline_s: float) -> None:
         for _ in range(_REPEATED_CHECKPOINTS_MAX):

@@ -27,17 +27,20 @@ class SwitchoverHold:
         """The hold's deadline. Set only while the hold waits for the next writer."""
 
     @asynccontextmanager
-    async def holding(self, *, wanted: bool) -> AsyncIterator[None]:
-        """Hold clients while the block stops the writer, and until `note_writer` reports that one serves."""
+    async def holding(self, *, wanted: bool) -> AsyncIterator[bool]:
+        """Hold clients while the block stops the writer, and until `note_writer` reports that one serves.
+
+        Yields False if some sessions have not detached in time.
+        """
         if not wanted:
-            yield
+            yield True
             return
         async with self._lock:
             self._deadline_s = None
             try:
-                if not await self._gateways.hold(self._cluster, _TRANSACTIONS_S):
+                if not (is_complete := await self._gateways.hold(self._cluster, _TRANSACTIONS_S)):
                     events.warning("hold.incomplete", cluster=self._cluster)
-                yield
+                yield is_complete
             finally:
                 self._deadline_s = self._clock.monotonic() + HOLD_S_MAX
 

@@ -58,6 +58,7 @@ class LoopbackMachine(MachineRegistry):
 
     async def stop(self, ids: Sequence[str]) -> None:
         await self._supervisor.stop(ids)
+        await self.store_warnings()
 
     async def remove(self, id: str) -> None:
         await self._supervisor.remove(id)
@@ -68,6 +69,7 @@ class LoopbackMachine(MachineRegistry):
     async def stop_all(self) -> None:
         self.is_stopping = True
         await self._supervisor.stop_all()
+        await self.store_warnings()
 
     async def run(self) -> None:
         await self._supervisor.run()

@@ -20,6 +20,7 @@ from control_plane.machines import placement_rules
 from control_plane.machines.process_rules import full_name, hold, processes_of, targets_of
 from control_plane.metadata.metadata import Metadata
 from control_plane.state.clusters.cluster_specs import PORTS
+from control_plane.state.event_log import with_process_warnings
 from control_plane.state.models.core import Instance
 from control_plane.state.state import State
 from launcher.data_directory import ProcessSpec
@@ -28,8 +29,8 @@ from launcher.local_processes import SETTLE_S_MAX, STOP_S_MAX
 from proto import control_pb2
 from proto import machines_pb2 as pb
 from runtime.clock import Clock
-from runtime.loops import Signal, poll_until
-from volume.errors import InvalidRequest, VolumeBusy
+from runtime.loops import NO_DEADLINE_S, ErrorLog, Signal, poll_until, wait_while
+from volume.errors import InvalidRequest, VolumeBusy, VolumeError
 from volume.ids import MAIN_VOLUME
 
 _UNREACHABLE_S: Final = 3.0
@@ -139,7 +140,19 @@ class MachineRegistry:
             *(full_name(process, machine), process.role, process.az, address, process.wanted),
             *(reported.pid or None, reported.paused, age_s, reported.crashes),
             last_exit=reported.last_exit,
+            shutdown=reported.shutdown,
+            warnings=tuple((each.time_s, each.message) for each in reported.warnings),
         )
+
+    def warnings(self) -> list[tuple[str, float, str]]:
+        """Return the process, time and message of each warning that a process has left at an exit."""
+        return [(each.id, *warning) for each in self.statuses() for warning in each.warnings]
+
+    async def store_warnings(self) -> None:
+        """Add them to the events now, because their processes are about to be removed, or the deployment stops."""
+        if found := self.warnings():
+            with ErrorLog("warnings.not_stored", VolumeError):
+                await self._metadata.change(with_process_warnings, found)
 
     def crashes(self) -> dict[str, int]:
         return {each.id: each.crashes for each in self.statuses()}
@@ -235,8 +248,17 @@ class MachineRegistry:
 
         An unreachable machine stops them later. Raises VolumeBusy if one does not exit.
         """
-        if not await self._until(lambda: not self._running(ids), STOP_S_MAX + SETTLE_S_MAX):
-            raise VolumeBusy(f"cannot stop {', '.join(ids)}: a process has not exited yet; try again")
+        try:
+            await wait_while(
+                self._until(lambda: not self._running(ids), NO_DEADLINE_S),
+                lambda: any(each.shutdown for each in self.statuses() if each.id in ids),
+                STOP_S_MAX + SETTLE_S_MAX,
+            )
+        except TimeoutError:
+            raise VolumeBusy(
+                f"cannot stop {', '.join(ids)}: a process has not exited yet; try again"
+            ) from None
+        await self.store_warnings()
 
     async def remove(self, id: str) -> None:
         """Stop the process.

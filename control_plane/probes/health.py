@@ -71,7 +71,7 @@ def process_detail(process: ProcessStatus, own_state: str) -> str:
     """Why the process is in its state, for a human."""
     if process.pid is None and process.wanted is DesiredState.RUNNING and process.crashes:
         return f"{process.last_exit}, restarting in {process.restart_in_s:.1f} s"
-    return own_state
+    return process.shutdown or own_state
 
 
 # Storage nodes

@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 from backup.envelope import wrap
 from backup.restore_plan import RestorePlan
@@ -35,6 +36,8 @@ from volume.recovery import SegmentTail
 from volume.redo_record import Commit
 from volume.segment_state import SegmentState
 from volume.timeline import Timeline
+
+_START_FILES_S: Final = 5.0
 
 
 class RpcClients:
@@ -176,9 +179,10 @@ class RpcClients:
             segments, reply.free_bytes, reply.sync_us, reply.failed, reply.clock_s, reply.lacks_fast_path
         )
 
-    async def checkpoint(self, address: str, timeout_s: float) -> Mapping[str, bytes]:
-        """Make the writer's engine write a checkpoint. Returns its settings files, for `try_start`."""
-        request = instance_pb2.CheckpointRequest()
+    async def checkpoint(self, address: str, wait_s: float) -> Mapping[str, bytes]:
+        """Make the writer's engine write a checkpoint, and wait for it up to `wait_s`. Returns its settings files, for
+        `try_start`."""
+        request, timeout_s = instance_pb2.CheckpointRequest(wait_s=wait_s), wait_s + _START_FILES_S
         reply = await INSTANCE.ask(self._transport, address, request, instance_pb2.CheckpointReply, timeout_s)
         return reply.start_files
 

@@ -23,6 +23,7 @@ from control_plane.regions.report import global_status
 from control_plane.state.clusters import regions as rules
 from proto import regions_pb2 as pb
 from runtime.clock import Clock
+from runtime.loops import NO_DEADLINE_S, wait_while
 from runtime.rpc.transport import Transport
 from runtime.uninterrupted import uninterrupted
 from volume.errors import (
@@ -34,7 +35,7 @@ from volume.errors import (
 )
 
 _STEP_S: Final = 15.0
-"""How long each step of a switchover may take."""
+"""How long each step of a switchover may take, not counting the writer's clean shutdown."""
 
 
 class RegionHandlers:
@@ -200,11 +201,16 @@ class RegionHandlers:
     ) -> pb.RegionState | None:
         topology = rules.topology_of(self._regions.region_state)
         request.database = topology.id
+        regions, primary = self._regions, topology.primary
         try:
-            reply = await REGIONS.ask(
-                self._regions.region_transport, topology.primary.control, request, pb.RegionState, timeout_s
+            reply = await wait_while(
+                REGIONS.ask(
+                    regions.region_transport, primary.control, request, pb.RegionState, NO_DEADLINE_S
+                ),
+                lambda: primary.name not in regions.silent and regions.progress_of(primary.name).shuts_down,
+                timeout_s,
             )
-        except (PeerUnavailable, DeadlineExceeded) as error:
+        except (PeerUnavailable, DeadlineExceeded, TimeoutError) as error:
             raise VolumeBusy(
                 f"the primary {topology.primary.name} is unreachable; if it is lost, run `sixfold regions promote`"
             ) from error
@@ -218,7 +224,9 @@ class RegionHandlers:
     ) -> Progress:
         give_up_s = self._clock.monotonic() + _STEP_S
         while not is_done(progress := await ask()):
-            if self._clock.monotonic() > give_up_s:
+            if progress.shuts_down:
+                give_up_s = self._clock.monotonic() + _STEP_S
+            elif self._clock.monotonic() > give_up_s:
                 raise VolumeBusy(f"{failure}: {progress.problem or f'it is {progress.lag_s:.1f} s behind'}")
             await asyncio.sleep(SOON_S)
         return progress

@@ -1,13 +1,14 @@
 """The event log of clusters, instances and snapshots. Pure.
 
 Events are derived from each change of the state, and stored in the same transaction. So no event is missing,
-whoever made the change.
+whoever made the change. Only warnings, which say that a deadline has led to a weaker result, are added explicitly.
 """
 
-from collections.abc import Hashable, Iterator, Mapping
+from collections.abc import Collection, Hashable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
+from cluster.processes import WARNING_CATEGORY
 from control_plane.state.clusters.upgrades import TERM_REASON
 from control_plane.state.models.core import Event, Instance
 from control_plane.state.models.machines import LOOPBACK, Machine
@@ -27,11 +28,36 @@ def with_events(old: State, new: State, now_s: float) -> State:
     if created := new.records.keys() - old.records.keys():
         dated = {id: _dated(new.records[id], now_s) for id in created}
         new = replace(new, records={**new.records, **dated})
-    if not (found := list(_events(old, new, now_s))):
-        return new
-    last = max(new.events, default=0)
-    events = [*new.events.items(), *enumerate(found, last + 1)]
-    return replace(new, events=dict(events[-EVENTS_KEPT:]))
+    return _appended(new, list(_events(old, new, now_s)))
+
+
+def with_warning(state: State, cluster: str, time_s: float, message: str) -> State:
+    return _appended(state, [Event(time_s, "cluster", cluster, WARNING_CATEGORY, message)])
+
+
+def with_process_warnings(state: State, reported: Collection[tuple[str, float, str]]) -> State:
+    """Add warnings, each with its process and time. Reports repeat them, so those that the log has or had are skipped."""
+    if not reported:
+        return state
+    known = {(each.time_s, each.message) for each in warnings_in(state)}
+    oldest_s = min(it.time_s for it in state.events.values()) if len(state.events) >= EVENTS_KEPT else 0.0
+    clusters = {each.id: each.cluster for each in state.instances}
+    for id, time_s, message in reported:
+        if time_s > oldest_s and (time_s, message) not in known:
+            known.add((time_s, message))
+            state = with_warning(state, clusters.get(id, MAIN_VOLUME), time_s, message)
+    return state
+
+
+def warnings_in(state: State) -> list[Event]:
+    return [each for each in state.events.values() if each.category == WARNING_CATEGORY]
+
+
+def _appended(state: State, found: list[Event]) -> State:
+    if not found:
+        return state
+    events = [*state.events.items(), *enumerate(found, max(state.events, default=0) + 1)]
+    return replace(state, events=dict(events[-EVENTS_KEPT:]))
 
 
 def _dated(record: VolumeRecord, now_s: float) -> VolumeRecord:

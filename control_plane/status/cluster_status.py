@@ -186,6 +186,7 @@ def _instance(sources: StatusSources, instance: Instance) -> pb.Instance:
     row = pb.Instance(
         id=instance.id, az=instance.az, address=instance.address, tier=instance.tier, state="no answer"
     )
+    row.state = next((it.shutdown for it in sources.processes if it.id == instance.id), "") or row.state
     row.scaled, row.leaving = instance.scaled, bool(instance.dismissed_s)
     if (seen := sources.instance_reports.get(instance.id)) is not None:
         row.failure = seen.report.failure

@@ -14,6 +14,7 @@ from control_plane.machines.address_conflicts import AddressConflicts
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
+from control_plane.state.event_log import warnings_in
 from runtime.metrics import memory_metrics
 
 _GAUGES: Final = {
@@ -27,6 +28,7 @@ _GAUGES: Final = {
         "host",
     ),
     "process_crashes": ("Consecutive crashes of a local process", "process"),
+    "last_warning_timestamp_seconds": ("When a deadline or a crash last led to a weaker result", "cluster"),
     "etcd_running": ("1 while the machine runs its member of etcd", "machine"),
     "rotation_pending": (
         "1 while a step of a rotation of the CA or the passwords waits for the machine",
@@ -49,6 +51,8 @@ class Gauges:
 
     def collect(self) -> Iterator[Metric]:
         yield from memory_metrics()
+        warnings = sorted(warnings_in(self._metadata.known), key=lambda it: it.time_s)
+        self._values["last_warning_timestamp_seconds"] = {each.subject: each.time_s for each in warnings}
         for name, (meaning, label) in _GAUGES.items():
             family = GaugeMetricFamily(f"sixfold_{name}", meaning, labels=[label])
             for of, value in self._values.get(name, {}).items():

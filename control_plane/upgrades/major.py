@@ -96,6 +96,8 @@ async def upgrade_fork(context: UpgradeContext, upgrade: Upgrade) -> None:
     state, name = await context.metadata.state(), upgrade.cluster
     report = context.report_of(writer := state.writer_of(name))
     progress, fork = report.upgrade_progress, volume_names.upgrading(name, upgrade.epoch)
+    if report.shuts_down:
+        raise Waiting(f"{writer} is {report.state}")
     if (progress.volume, progress.epoch) != (upgrade.volume, state.volume(name).epoch):
         raise VolumeBusy(f"{writer} has not stopped its engine yet")
     if progress.epoch != upgrade.epoch:

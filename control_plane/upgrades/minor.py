@@ -37,6 +37,8 @@ def _check_available(context: UpgradeContext, instance: Instance) -> None:
     report = context.report_of(instance.id)
     if report.failure:
         raise InvalidRequest(f"{instance.id} did not start: {report.failure}")
+    if report.shuts_down:
+        raise Waiting(f"{instance.id} is {report.state}")
     if report.HasField("upgrade"):
         raise Waiting(f"{instance.id} upgrades the data")
     if not (report.stands_by or (report.serves and report.restarts >= instance.restarts)):

@@ -11,6 +11,7 @@ from backup.chunks import decode_chunk, encode_chunk
 from backup.contents import LogPosition
 from backup.verification import BackupVerifier
 from control_plane.state import rules
+from control_plane.state.event_log import warnings_in
 from control_plane.state.volumes.backups import BackupSchedule, volumes_to_back_up
 from control_plane.state.volumes.fork_points import ANY_LSN, Bound
 from tests.simulation.sim_clock import SimClock
@@ -276,3 +277,14 @@ def test_a_base_backup_starts_right_after_a_bulk_load() -> None:
     assert BackupSchedule().wants_base(20 * MIB, 2, last_round_bytes=1000, since_s=4)
     assert not BackupSchedule().wants_base(200 * MIB, 20, last_round_bytes=50 * MIB, since_s=4)
     assert not BackupSchedule().wants_base(MIB, 2, last_round_bytes=0, since_s=4000)
+
+
+@backed_up
+async def test_a_failed_last_upload_leaves_a_warning(it: BackedUpDeployment) -> None:
+    await it.enable()
+    assert not await it.backups.write_last_log()
+    it.store.fails = 1
+    await it.write(2)
+    (warning,) = await it.backups.write_last_log()
+    assert "may lack the last commits" in warning
+    assert [each.message for each in warnings_in(it.backups.context.metadata.known)] == [warning]

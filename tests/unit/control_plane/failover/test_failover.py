@@ -18,6 +18,7 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.routing_table import RoutingTable
 from control_plane.state import rules
+from control_plane.state.event_log import warnings_in
 from control_plane.state.models.core import Instance, Node, NodeId, SlotHolder
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
 from launcher.local_processes import ProcessSupervisor
@@ -318,6 +319,13 @@ async def test_a_busy_writer_repeats_its_checkpoint_before_it_steps_down(cluster
     await cluster.failover.switch_over("db3")
     await cluster.until_writes("db3")
     assert cluster.network.checkpoints_at_step_down == checkpoints
+    assert not warnings_in(cluster.metadata.known)
+
+
+async def test_a_switchover_without_a_clean_shutdown_leaves_a_warning(cluster: Cluster) -> None:
+    await cluster.failover.switch_over("db3")  # the old writer returns no settings, as one that is starting
+    (warning,) = warnings_in(cluster.metadata.known)
+    assert warning.message.startswith("db1: it was replaced without a clean shutdown")
 
 
 async def test_an_operators_choice_stands_although_the_old_writer_is_found_lost_meanwhile(
