@@ -1,7 +1,6 @@
 """The capacity options of several commands (gateway, ACU range and auto-pause), and how to apply them."""
 
 import math
-import time
 from functools import partial
 from typing import Annotated, Final
 
@@ -12,7 +11,7 @@ from cluster.capacity import PAUSE_AFTER_S_MAX, check_capacity
 from proto.capacity_pb2 import Capacity, SetCapacityRequest
 from sixfold.connections.control_client import ControlClient
 from sixfold.errors import CommandFailed
-from sixfold.local.readiness import READY_S_MAX
+from sixfold.local.readiness import READY_S_MAX, StartDeadline, status_with_retry
 from sixfold.local.settings import is_taken
 from sixfold.parsing.times import parse_duration
 
@@ -80,9 +79,10 @@ def apply_capacity(
 
 def wait_until_settled(client: ControlClient, cluster: str, *, is_here: bool) -> None:
     """Wait until clients can connect again after a change of the capacity."""
-    deadline_s = time.monotonic() + READY_S_MAX
+    deadline = StartDeadline(READY_S_MAX)
     while not _is_settled(client, cluster, is_here=is_here):
-        if time.monotonic() > deadline_s:
+        deadline.watch(status_with_retry(client, cluster).instances)
+        if deadline.has_passed:
             raise CommandFailed(
                 f"the capacity of {cluster} was changed, but the cluster is not available yet: see"
                 " `sixfold status`"

@@ -21,7 +21,7 @@ from sixfold.display.disabled import print_copy_json, print_disabled
 from sixfold.display.output import console, print_lines, text_output
 from sixfold.engines import writer_connection_lines
 from sixfold.errors import CommandFailed
-from sixfold.local.readiness import wait_until_ready
+from sixfold.local.readiness import StillStarting, wait_until_ready
 from sixfold.options import connect
 from sixfold.parsing.times import format_time, format_time_us, parse_time_us
 from volume.errors import LsnCollected
@@ -43,6 +43,8 @@ def wait_for_new_cluster(
 ) -> ClusterStatus:
     try:
         return wait_until_ready(DataDirectory(dir), instance, client, new)
+    except StillStarting:
+        raise
     except CommandFailed as error:
         raise CommandFailed(
             f"{error}; remove {new} with `{command('clusters delete', new, dir=dir, control=control)}`"

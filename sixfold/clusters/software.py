@@ -3,6 +3,8 @@
 import time
 from typing import Final
 
+from rich.text import Text
+
 from clients.instance import software_message
 from cluster.engines.software import Software
 from cluster.security.protection import PROTECTION, cluster_key, cluster_record
@@ -54,13 +56,14 @@ def restart_instance(client: ControlClient, cluster: str, instance: str) -> None
     if described(client, cluster).paused:  # no engine runs
         return
     deadline = StartDeadline(READY_S_MAX)
-    with console.status(f"restarting {instance}"):
+    with console.status(f"restarting {instance}") as spinner:
         while any(
             it.name == instance and (it.restarting or not it.serves)
             for it in described(client, cluster).instance
         ):
             found = [each for each in status_with_retry(client, cluster).instances if each.id == instance]
             deadline.watch(found)
+            spinner.update(Text(f"restarting {instance}: {'; '.join(each.state for each in found)}"))
             if deadline.has_passed:
                 reason = "; ".join(each.failure or each.state for each in found)
                 raise CommandFailed(f"{instance} is not back after its restart: {reason}")

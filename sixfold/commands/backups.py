@@ -29,6 +29,7 @@ from sixfold.backups.schedules import (
 from sixfold.backups.snapshots import delete_snapshot, list_snapshots
 from sixfold.backups.takeover import TakeOver
 from sixfold.backups.verify import RestoreTest, verify
+from sixfold.clusters.events import reporting_warnings
 from sixfold.display.backup_status import backup_line
 from sixfold.display.output import confirm, console, print_json
 from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
@@ -156,8 +157,13 @@ def disable(
         sixfold backups disable
     """
     request = pb.SetBackupRequest(cluster=cluster, off=True)
-    with connect(dir, control) as client:
-        _print(*configure_backup(client, cluster, request, NO_CHANGES, wait=False), as_json=as_json)
+    added: dict[str, object] = {}
+    with connect(dir, control) as client, reporting_warnings(client, cluster, added):
+        before, after = configure_backup(client, cluster, request, NO_CHANGES, wait=False)
+    if as_json and added:
+        print_json(json_object(after) | added)
+    else:
+        _print(before, after, as_json=as_json)
 
 
 def _print(before: pb.BackupStatus, after: pb.BackupStatus, *, as_json: bool, begun_for: str = "") -> None:

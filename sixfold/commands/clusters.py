@@ -29,7 +29,7 @@ from sixfold.clusters.capacity import (
     check_new_capacity,
 )
 from sixfold.clusters.changes import apply_changes, parse_parameters
-from sixfold.clusters.events import all_events, writer_changes
+from sixfold.clusters.events import all_events, reporting_warnings, writer_changes
 from sixfold.clusters.lifecycle import check_not_stopped, create_cluster, delete_cluster, start_cluster
 from sixfold.clusters.reset import reset_clone
 from sixfold.clusters.scaling import (
@@ -209,7 +209,8 @@ def set_(
         raise typer.BadParameter("specify a setting to change; `sixfold clusters show` shows them")
     request.name = name
     with json_result(as_json) as result, connect(dir, control) as client:
-        found = apply_changes(client, request, scaling, is_here=control is None, yes=yes)
+        with reporting_warnings(client, name, result):
+            found = apply_changes(client, request, scaling, is_here=control is None, yes=yes)
         result |= settings_object(found)
         print_lines(change_lines(request, found))
         if set:
@@ -262,8 +263,9 @@ def stop(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: A
     Example:
         sixfold clusters stop dev
     """
-    with json_result(as_json, cluster=name, stopped=True), connect(dir, control) as client:
-        client.change(ChangeClusterRequest(name=name, stopped=True))
+    with json_result(as_json, cluster=name, stopped=True) as result, connect(dir, control) as client:
+        with reporting_warnings(client, name, result):
+            client.change(ChangeClusterRequest(name=name, stopped=True))
         console.out(
             f"Stopped {name}. Start it with `{command('clusters start', name, dir=dir, control=control)}`."
         )
@@ -280,7 +282,8 @@ def restart(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None, as_json
     started_s = time.monotonic()
     with json_result(as_json, cluster=name) as result, connect(dir, control) as client:
         check_not_stopped(client, name)
-        result["restarted"] = names = restart_cluster(client, name)
+        with reporting_warnings(client, name, result):
+            result["restarted"] = names = restart_cluster(client, name)
         done = f"Restarted {', '.join(names)} in {time.monotonic() - started_s:.1f} s."
         console.out(done if names else f"No engine of {name} is running, so nothing was restarted.")
 
@@ -349,6 +352,8 @@ def events(
     as_json: AsJson = False,
 ) -> None:
     """List each change of writer or primary region, with reason and downtime.
+
+    It also lists warnings, such as a shutdown that was not clean.
 
     Example:
         sixfold clusters events --all

@@ -10,6 +10,7 @@ from typing import Annotated
 import typer
 from rich.text import Text
 
+from sixfold.clusters.events import reporting_warnings
 from sixfold.clusters.extensions import add_extensions, open_writer
 from sixfold.clusters.reindex import rebuild_stale_indexes
 from sixfold.display.command_hints import command
@@ -63,9 +64,10 @@ def add(
         sixfold extensions add postgis vector
     """
     with json_result(as_json) as result, open_writer(dir, control, cluster) as (client, status, writer):
-        result |= add_extensions(
-            client, status, writer, names, database or writer.login.database, allow_older
-        )
+        with reporting_warnings(client, cluster, result):
+            result |= add_extensions(
+                client, status, writer, names, database or writer.login.database, allow_older
+            )
         if any(each.report.stale_indexes for each in status_with_retry(client, cluster).instances):
             how = command("extensions reindex", dir=dir, control=control, cluster=cluster)
             console.out(f"The collation library has changed. Rebuild the affected indexes: {how}")

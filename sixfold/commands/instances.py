@@ -14,6 +14,7 @@ from clients.as_json import json_object
 from launcher.data_directory import DataDirectory
 from proto.clusters_pb2 import ChangeInstanceRequest
 from proto.control_pb2 import AddInstanceReply, AddInstanceRequest, RemoveInstanceRequest
+from sixfold.clusters.events import reporting_warnings
 from sixfold.clusters.lifecycle import check_not_stopped
 from sixfold.clusters.software import restart_instance
 from sixfold.connections.control_client import SLOW_S_MAX
@@ -113,9 +114,10 @@ def restart(
         sixfold instances restart db2
     """
     started_s = time.monotonic()
-    with json_result(as_json, restarted=[instance]), connect(dir, control) as client:
+    with json_result(as_json, restarted=[instance]) as result, connect(dir, control) as client:
         check_not_stopped(client, cluster := cluster_of_instance(client, instance))
-        restart_instance(client, cluster, instance)
+        with reporting_warnings(client, cluster, result):
+            restart_instance(client, cluster, instance)
         console.out(f"Restarted {instance} in {time.monotonic() - started_s:.1f} s.")
 
 
@@ -153,6 +155,7 @@ def failover(
     """
     with json_result(as_json, cluster=cluster) as result, connect(dir, control) as client:
         started_s = time.monotonic()
-        _, term = client.fail_over(to or "", cluster)
-        result["writer"] = writer = wait_for_writer(client, term, cluster)
+        with reporting_warnings(client, cluster, result):
+            _, term = client.fail_over(to or "", cluster)
+            result["writer"] = writer = wait_for_writer(client, term, cluster)
         console.out(f"Promoted {writer} to writer in {time.monotonic() - started_s:.1f} s.")

@@ -16,6 +16,7 @@ from clients.as_json import json_object
 from proto import regions_pb2 as pb
 from proto.trust_pb2 import SetRegionTokenReply, SetRegionTokenRequest
 from runtime.files.user_files import chunks_of, decode_text
+from sixfold.clusters.events import reporting_warnings
 from sixfold.display.output import confirm, console, json_result, print_json
 from sixfold.display.region_status import region_notes, regions_table
 from sixfold.errors import CommandFailed
@@ -151,7 +152,11 @@ def switchover(
     Example:
         sixfold regions switchover --to west
     """
-    with json_result(as_json) as result, connect(dir, control) as client:
+    with (
+        json_result(as_json) as result,
+        connect(dir, control) as client,
+        reporting_warnings(client, cluster, result),
+    ):
         result["primary"] = switch_over(client, cluster, to or "").primary
 
 

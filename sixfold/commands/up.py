@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from launcher.data_directory import DataDirectory
-from proto.control_pb2 import ShutdownRequest
+from proto.control_pb2 import ShutdownReply, ShutdownRequest
 from sixfold.cluster_status import status_of
 from sixfold.clusters.capacity import Gateway, MaxAcu, MinAcu, PauseAfter, QuietClients, capacity_request
 from sixfold.deployment.up_options import (
@@ -28,7 +28,7 @@ from sixfold.deployment.up_options import (
     check_json_detaches,
     with_listen_address,
 )
-from sixfold.display.output import console, json_result, print_json, text_output
+from sixfold.display.output import console, json_result, print_json, print_warnings, text_output
 from sixfold.display.status import status_object
 from sixfold.engines import AuroraDefaults, EngineOption, EngineVersion
 from sixfold.local.launch import run
@@ -137,21 +137,25 @@ def down(
             return
         spec = data_dir.load()
         result["stopped"] = alive = running(data_dir, spec)
-        if spec.machine and everywhere:
-            _stop_all_machines(data_dir)
+        warnings = _stop_all_machines(data_dir) if spec.machine and everywhere else []
         if alive:
-            stop(data_dir, spec)
+            warnings += stop(data_dir, spec)
             console.out(f"Stopped {', '.join(alive)}.")
         else:
             console.out(f"The deployment in {data_dir.path} is not running.")
+        if warnings:
+            result["warnings"] = warnings
 
 
-def _stop_all_machines(data_dir: DataDirectory) -> None:
+def _stop_all_machines(data_dir: DataDirectory) -> list[str]:
+    """Print and return the warnings of their shutdowns."""
     with connect(data_dir.path) as client:
         machines = client.status().machines
-        client.change(ShutdownRequest())
+        warnings = list(client.ask_with_shutdown(ShutdownRequest(), ShutdownReply).warnings)
     for each in machines:
         state = (
             "is unreachable: if it is running, stop it on that machine" if each.state == "silent" else "stops"
         )
         console.out(f"{each.name} {state}.")
+    print_warnings(warnings)
+    return warnings

@@ -1,11 +1,12 @@
 """`sixfold upgrade`: upgrade a cluster's engine to a later major version, or to its newest minor release."""
 
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
 from clients.as_json import json_object
 from proto.upgrades_pb2 import CancelUpgradeRequest, Upgrade
+from sixfold.clusters.events import reporting_warnings
 from sixfold.clusters.upgrade_report import failure_message, upgrade_cluster
 from sixfold.clusters.upgrades import has_failed
 from sixfold.display.command_hints import command
@@ -44,7 +45,12 @@ def upgrade(
     """
     if cancel and (version or dry_run):
         raise typer.BadParameter("--cancel cannot be combined with a version or --dry-run")
-    with connect(dir, control) as client, text_output(as_json=as_json):
+    added: dict[str, Any] = {}
+    with (
+        connect(dir, control) as client,
+        text_output(as_json=as_json),
+        reporting_warnings(client, cluster, added),
+    ):
         if cancel:
             result = client.ask(CancelUpgradeRequest(cluster=cluster), Upgrade)
             console.out(f"Cancelled the upgrade of {cluster} to {result.to_version}.")
@@ -53,6 +59,7 @@ def upgrade(
             with on_interrupt(f"An upgrade that has started continues. To cancel it: {how}"):
                 result = upgrade_cluster(client, cluster, version, dir, control, dry_run=dry_run)
     if as_json:
+        result.warnings.extend(added.get("warnings", ()))
         print_json(json_object(result))
     if has_failed(result) and not cancel:
         raise CommandFailed(failure_message(result, dir, control))

@@ -1,6 +1,7 @@
 """A synchronous client of the control plane. While the control plane is down, it can ask instances for their status."""
 
 import asyncio
+import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
@@ -19,10 +20,12 @@ from cluster.regions import RegionState
 from control_plane.state.models.core import InstanceReport, WriterTerm
 from proto import control_pb2 as pb
 from proto import instance_pb2, regions_pb2
-from proto.clusters_pb2 import Cluster, DescribeReply, DescribeRequest
+from proto.clusters_pb2 import Cluster, DescribeReply, DescribeRequest, GetEventsReply, GetEventsRequest
 from proto.status_pb2 import ClusterStatus
 from runtime.deployment import ID_METHOD, wrong_deployment
+from runtime.loops import NO_DEADLINE_S, wait_while
 from runtime.rpc.transport import Transport
+from sixfold.display.progress import ProgressLine
 from sixfold.errors import OlderCluster
 from volume.errors import DeadlineExceeded, InvalidRequest, NotTrusted, PeerUnavailable, VolumeError
 from volume.ids import MAIN_VOLUME
@@ -101,7 +104,35 @@ class ControlClient:
 
     def change(self, request: Message) -> None:
         """Request a change that may take long, and whose reply is not needed."""
-        self.ask(request, Empty, SLOW_S_MAX)
+        self.ask_with_shutdown(request, Empty)
+
+    def ask_with_shutdown(self, request: Message, reply: type[Reply], timeout_s: float = SLOW_S_MAX) -> Reply:
+        """Like `ask`, for a request that may shut an engine down. The timeout restarts while that is in progress."""
+        # This shutdown may be in another region. The control plane limits its own wait for it.
+        may_be_remote = isinstance(request, regions_pb2.SwitchoverRequest)
+        question = GetEventsRequest(since_s=math.inf)
+
+        async def shuts_down(transport: Transport) -> bool:
+            try:
+                found = await service_of(question).ask(
+                    transport, self._address, question, GetEventsReply, QUICK_S_MAX
+                )
+            except VolumeError:
+                return False
+            if found.shutdowns:
+                line.show("; ".join(found.shutdowns))
+            return bool(found.shutdowns) or may_be_remote
+
+        async def ask(transport: Transport) -> Reply:
+            await check_supported(transport, self._address, request, timeout_s)
+            asking = service_of(request).ask(transport, self._address, request, reply, NO_DEADLINE_S)
+            try:
+                return await wait_while(asking, lambda: shuts_down(transport), timeout_s, QUICK_S_MAX)
+            except TimeoutError:
+                raise DeadlineExceeded("no answer in time") from None
+
+        with ProgressLine() as line:
+            return self._run(ask)
 
     def status(self, cluster: str = MAIN_VOLUME) -> ClusterStatus:
         """Return the cluster's status. Also raises OlderCluster."""
@@ -134,7 +165,7 @@ class ControlClient:
 
     def fail_over(self, to: str, cluster: str = MAIN_VOLUME) -> tuple[str, int]:
         """Returns the new writer and its term."""
-        reply = self.ask(pb.FailoverRequest(to=to, cluster=cluster), pb.FailoverReply, SLOW_S_MAX)
+        reply = self.ask_with_shutdown(pb.FailoverRequest(to=to, cluster=cluster), pb.FailoverReply)
         return reply.writer, reply.term
 
     def writers(self, cluster: str = MAIN_VOLUME) -> list[WriterTerm]:
@@ -161,7 +192,7 @@ class ControlClient:
 
     def ask_region(self, request: Message) -> RegionState:
         """Send a request of proto/regions.proto, and return the region state."""
-        return region_state_from(self.ask(request, regions_pb2.RegionState, 2 * SLOW_S_MAX))
+        return region_state_from(self.ask_with_shutdown(request, regions_pb2.RegionState, 2 * SLOW_S_MAX))
 
     def instance_status(self, address: str, timeout_s: float) -> InstanceReport | None:
         """The status of an instance; None if it does not answer."""

@@ -34,6 +34,14 @@ def print_progress(line: str) -> None:
     print(line, file=sys.stderr, flush=True)
 
 
+def print_warnings(warnings: Sequence[str], result: dict[str, object] | None = None) -> None:
+    """Print warnings on standard error. If there are any, also add them to a command's JSON result."""
+    for each in warnings:
+        print_progress(f"Warning: {_inert(each)}.")
+    if warnings and result is not None:
+        result["warnings"] = list(warnings)
+
+
 def print_json(result: object) -> None:
     print(json.dumps(result), flush=True)
 

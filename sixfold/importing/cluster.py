@@ -21,7 +21,7 @@ from sixfold.engines import client_bindir, login_of, use_password
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
 from sixfold.importing.importer import EngineImport, Importer
-from sixfold.local.readiness import READY_S_MAX, status_with_retry
+from sixfold.local.readiness import READY_S_MAX, StartDeadline, status_with_retry
 from sixfold.sql_target import status_and_address
 from volume.errors import NotAllowed
 
@@ -106,13 +106,19 @@ class ImportingCluster:
 
     def wait_for_phase(self, phase: ImportPhase | None) -> None:
         """Wait until the writer has put this phase into effect, without an error. None means no import."""
-        deadline_s, errors = time.monotonic() + READY_S_MAX, ErrorTimer()
-        while (report := self.report()).phase != (phase or "") or report.error:
+        deadline, errors = StartDeadline(READY_S_MAX), ErrorTimer()
+        while True:
+            status = status_with_retry(self.client, self.name)
+            report = import_report(status) or ImportStatus()
+            if report.phase == (phase or "") and not report.error:
+                return
             errors.check(report)
-            if time.monotonic() > deadline_s:
+            deadline.watch(status.instances)
+            if deadline.has_passed:
+                states = "; ".join(f"{each.id}: {each.failure or each.state}" for each in status.instances)
                 raise CommandFailed(
-                    f"no writer of {self.name} reports on the import: see `sixfold status`. Every machine must run"
-                    " a release that has `sixfold import`"
+                    f"the writer of {self.name} has not confirmed this step of the import yet"
+                    f" ({states or status.trouble}). The step is stored, so the command can be repeated"
                 )
             time.sleep(_POLL_S)
 

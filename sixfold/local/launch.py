@@ -65,7 +65,7 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
     print_lines(pause_lines(found)[:1] if found.paused else ())
     if started and not detach:
         systemd.notify_ready(notify_socket)
-        _run_in_foreground(folder, spec)
+        _run_in_foreground(folder, spec, notify_socket)
 
 
 def _set_capacity(folder: DataDirectory, capacity: Capacity, *, started: bool) -> None:
@@ -101,13 +101,14 @@ def next_steps(
     ]
 
 
-def _run_in_foreground(folder: DataDirectory, spec: DeploymentSpec) -> None:
+def _run_in_foreground(folder: DataDirectory, spec: DeploymentSpec, notify_socket: str) -> None:
     """Print each change of a process's state, until Ctrl-C or another command stops the deployment."""
     console.out("Running in the foreground; Ctrl-C stops it. Use --detach to run in the background.")
     try:
         _watch(folder, spec)
     except KeyboardInterrupt:
         console.out("Stopping.")
+        systemd.extend_stop_timeout(notify_socket)
         stop(folder, folder.load())
     if spec.machine and running(folder, folder.load()):
         stop(folder, folder.load())  # a container runtime restarts it

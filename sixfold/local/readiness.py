@@ -6,6 +6,8 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
+from rich.text import Text
+
 from cluster.engines.software import DOWNLOADING
 from cluster.processes import DesiredState
 from launcher.data_directory import DataDirectory
@@ -13,7 +15,7 @@ from proto import status_pb2 as pb
 from proto.capacity_pb2 import WakeRequest
 from sixfold.connections.control_client import ControlClient
 from sixfold.display.command_hints import command
-from sixfold.display.output import console
+from sixfold.display.output import console, print_warnings
 from sixfold.display.region_status import is_halted
 from sixfold.errors import CommandFailed
 from volume.errors import NotAllowed, NotTrusted, VolumeError
@@ -31,19 +33,32 @@ CRASHES_MAX: Final = 3
 LOG_LINES_SHOWN: Final = 8
 
 
+_EXTENDED_S_MAX: Final = 600.0
+"""Progress extends a start only for this long, because an engine that fails again and again also writes."""
+
+
+class StillStarting(CommandFailed):
+    """A command has stopped waiting for a process that has not failed."""
+
+
 class StartDeadline:
     """A deadline for starting instances. It is suspended while an instance downloads its engine, or while
-    the engine upgrades its data, which may take hours.
+    the engine upgrades its data, which may take hours, or shuts down. It restarts when a starting writer has
+    read or written its volume.
     """
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
         self._at_s = time.monotonic() + seconds
         self._announced: set[str] = set()
+        self._began_s = time.monotonic()
+        self._work_done: dict[str, tuple[int, int]] = {}
 
     def watch(self, instances: Iterable[pb.Instance]) -> None:
         """Announce each download and upgrade once, and reset the deadline while one runs."""
         for each in instances:
+            if each.report.shuts_down or self._has_advanced(each):
+                self._at_s = time.monotonic() + self._seconds
             if each.state.startswith(DOWNLOADING):
                 self._at_s = time.monotonic() + self._seconds
                 if each.state not in self._announced:
@@ -63,6 +78,16 @@ class StartDeadline:
                     f"{each.id} is upgrading its data from version {upgrade.from_version} to {upgrade.to_version}.{kept}",
                     file=sys.stderr,  # stdout may carry the result of `sixfold sql`
                 )
+
+    def _has_advanced(self, instance: pb.Instance) -> bool:
+        report = instance.report
+        if report.serves or not report.epoch or time.monotonic() - self._began_s > _EXTENDED_S_MAX:
+            return False
+        before, self._work_done[instance.id] = (
+            self._work_done.get(instance.id),
+            (report.vdl, report.cache_bytes),
+        )
+        return before not in (None, self._work_done[instance.id])
 
     @property
     def has_passed(self) -> bool:
@@ -97,7 +122,7 @@ def wait_until_ready(
 ) -> pb.ClusterStatus:
     """Return the status once a new process is ready. Raises CommandFailed if it does not start."""
     deadline = StartDeadline(READY_S_MAX)
-    with console.status(f"waiting for {id}"):
+    with console.status(f"waiting for {id}") as spinner:
         while True:
             found = status_with_retry(control, cluster)
             process = next((each for each in found.processes if each.id == id), None)
@@ -105,8 +130,12 @@ def wait_until_ready(
             if not problem:
                 return found
             deadline.watch(found.instances)
+            spinner.update(Text(f"waiting for {id}: {problem}"))
             if deadline.has_passed:
-                raise did_not_start(folder, id, problem)
+                if process is None or not process.pid or process.crashes:
+                    raise did_not_start(folder, id, problem)
+                how = command("status", dir=folder.path, cluster=cluster)
+                raise StillStarting(f"{id} is not ready yet ({problem}). It continues to start: see `{how}`")
             control.wait_for_change()
 
 
@@ -157,7 +186,12 @@ def resume_and_wait(
         control.change(WakeRequest(cluster=cluster, who=who))
         found = status_with_retry(control, cluster)
         deadline.watch(found.instances)
-        if _all_serve(found, with_readers=with_readers) or deadline.has_passed:
+        if _all_serve(found, with_readers=with_readers):
+            return found
+        if deadline.has_passed:
+            print_warnings(
+                [f"{it.id} has not resumed yet: {it.state}" for it in found.instances if it.state != "ok"]
+            )
             return found
         control.wait_for_change()
 

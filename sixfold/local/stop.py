@@ -4,6 +4,7 @@ process.
 
 import os
 import subprocess
+import time
 from collections.abc import Collection, Sequence
 from pathlib import Path
 from signal import SIGKILL
@@ -11,14 +12,17 @@ from typing import Final
 
 from launcher import pids
 from launcher.data_directory import SUPERVISOR, DataDirectory, DeploymentSpec
-from proto.control_pb2 import ShutdownRequest
+from proto.control_pb2 import ShutdownReply, ShutdownRequest
+from runtime.files.shutdown_files import ShutdownFiles
 from runtime.loops import poll_until_blocking
+from sixfold.display.output import print_warnings
+from sixfold.display.progress import ProgressLine
 from sixfold.errors import CommandFailed
 from sixfold.options import connect
 from volume.errors import NotAllowed, VolumeError
 
 STOP_S_MAX: Final = 10.0
-"""The grace period between SIGTERM and SIGKILL."""
+"""The grace period between SIGTERM, or the last heartbeat of a shutdown, and SIGKILL."""
 
 KILL_S_MAX: Final = 3.0
 POLL_S: Final = 0.02
@@ -30,15 +34,19 @@ def running(folder: DataDirectory, spec: DeploymentSpec) -> list[str]:
     return list(pids.search_all(folder, spec.ids))
 
 
-def stop(folder: DataDirectory, spec: DeploymentSpec) -> None:
-    """Stop all processes, and wait until they have exited. Raises CommandFailed if one does not exit."""
+def stop(folder: DataDirectory, spec: DeploymentSpec) -> list[str]:
+    """Stop all processes, and wait until they have exited. Raises CommandFailed if one does not exit.
+
+    It prints and returns a warning for each shutdown that was not clean or complete.
+    """
+    earlier, warnings = _warnings(folder, spec), list[str]()
     kill_moved(folder, spec)
     alive = pids.search_all(folder, [SUPERVISOR, *spec.ids])
     control = alive.get(spec.ids[0])
     if control is not None and not control.paused and not spec.machine:
         try:
             with connect(folder.path) as client:
-                client.change(ShutdownRequest())
+                warnings += client.ask_with_shutdown(ShutdownRequest(), ShutdownReply).warnings
         except NotAllowed:
             raise
         except VolumeError:
@@ -46,18 +54,26 @@ def stop(folder: DataDirectory, spec: DeploymentSpec) -> None:
     # Stop the remaining processes. The control plane or the machine's agent goes first, because it would
     # restart the others. An agent stops them in order.
     if spec.machine:
-        _terminate(folder, spec.ids[:1], 3 * STOP_S_MAX)
+        _terminate(folder, spec.ids[:1], 3 * STOP_S_MAX, [process.id for process in spec.instances])
     else:
         _stop_control_plane(folder, spec.control.id)
     spec = folder.load() if spec.machine else spec
-    _terminate(folder, [process.id for process in spec.instances])
+    instances = [process.id for process in spec.instances]
+    _terminate(folder, instances, instances=instances)
     _terminate(folder, [process.id for process in spec.processes])
     _wait_for_exit(alive.values())
+    warnings += [text for _, text in sorted(_warnings(folder, spec) - earlier) if text not in warnings]
+    print_warnings(warnings)
     left = running(folder, spec)
     if left:
         raise CommandFailed(f"still running after SIGKILL: {', '.join(left)}")
     for process in spec.instances:
         _unmount(folder.data_dir(process.id))
+    return warnings
+
+
+def _warnings(folder: DataDirectory, spec: DeploymentSpec) -> set[tuple[float, str]]:
+    return {each for id in spec.ids for each in ShutdownFiles(folder.data_dir(id)).warnings()}
 
 
 def _stop_control_plane(folder: DataDirectory, id: str) -> None:
@@ -94,16 +110,26 @@ def _unmount(instance: Path) -> None:
             subprocess.run([*command, str(where)], check=False)
 
 
-def _terminate(folder: DataDirectory, ids: Sequence[str], within_s: float | None = None) -> None:
-    """Send SIGTERM to the processes, and SIGKILL to those that do not exit in time."""
-    for alive in _alive_after(0.0, folder, ids):
+def _terminate(
+    folder: DataDirectory, ids: Sequence[str], within_s: float | None = None, instances: Sequence[str] = ()
+) -> None:
+    """Send SIGTERM to the processes, and SIGKILL to those that do not exit in time. That time restarts while one of the
+    `instances` is shutting down cleanly."""
+    for alive in _alive(folder, ids).values():
         pids.terminate(alive)
-    for alive in _alive_after(within_s or STOP_S_MAX, folder, ids):
-        pids.send(alive.pid, SIGKILL)
-    _alive_after(KILL_S_MAX, folder, ids)
+    progress_s = time.monotonic()
+    with ProgressLine() as line:
+        while _alive(folder, ids) and time.monotonic() - progress_s < (within_s or STOP_S_MAX):
+            time.sleep(POLL_S)
+            if states := [
+                f"{id} is {it}" for id in instances if (it := ShutdownFiles(folder.data_dir(id)).state())
+            ]:
+                progress_s = time.monotonic()
+                line.show("; ".join(states))
+    for id, alive in _alive(folder, ids).items():
+        pids.kill_after_timeout(folder, id, alive.pid, is_instance=id in instances)
+    poll_until_blocking(lambda: not _alive(folder, ids), POLL_S, KILL_S_MAX)
 
 
-def _alive_after(seconds: float, folder: DataDirectory, ids: Sequence[str]) -> list[pids.LiveProcess]:
-    """Wait up to `seconds` for the processes to exit, and return those that are still alive."""
-    poll_until_blocking(lambda: all(pids.find(folder, id) is None for id in ids), POLL_S, seconds)
-    return [found for id in ids if (found := pids.find(folder, id)) is not None]
+def _alive(folder: DataDirectory, ids: Sequence[str]) -> dict[str, pids.LiveProcess]:
+    return {id: found for id in ids if (found := pids.find(folder, id)) is not None}

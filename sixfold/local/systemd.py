@@ -1,4 +1,4 @@
-"""The systemd unit of a data directory, and the notification that tells systemd that it has started."""
+"""The systemd unit of a data directory, and the notifications about its start and its shutdown."""
 
 import os
 import socket
@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from runtime.loops import NO_DEADLINE_S
 from sixfold.errors import CommandFailed
 
 UNITS: Final = Path("/etc/systemd/system")
@@ -68,7 +69,16 @@ def take_notify_socket() -> str:
 
 
 def notify_ready(address: str) -> None:
-    """Report readiness as sd_notify(3) does. If that fails, the deployment keeps running."""
+    _notify(address, b"READY=1")
+
+
+def extend_stop_timeout(address: str) -> None:
+    """Keep systemd from killing a long shutdown. `sixfold up` itself kills a process that makes no progress."""
+    _notify(address, b"EXTEND_TIMEOUT_USEC=%d" % (NO_DEADLINE_S * 1e6))
+
+
+def _notify(address: str, message: bytes) -> None:
+    """Notify systemd as sd_notify(3) does. If that fails, the deployment keeps running."""
     if address:
         with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
-            sender.sendto(b"READY=1", "\0" + address[1:] if address.startswith("@") else address)
+            sender.sendto(message, "\0" + address[1:] if address.startswith("@") else address)
