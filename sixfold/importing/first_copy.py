@@ -23,7 +23,7 @@ from sixfold.importing.cluster import ImportingCluster, driver_errors, engine_im
 from sixfold.importing.findings import Handling, Item, item_lines
 from sixfold.importing.importer import EngineImport, Importer, LoginRefused, SourceReport, substitutes_of
 from sixfold.importing.pipelines import Program, outputs_of
-from sixfold.local.readiness import status_with_retry
+from sixfold.local.readiness import StillStarting, status_with_retry
 from sixfold.parsing.source_urls import PASSWORD_VARIABLE
 
 
@@ -188,7 +188,10 @@ def _create_cluster(
         importing=cluster.next_version(job).job,
     )
     created = make_cluster(cluster.client, request)
-    wait_for_new_cluster(cluster.client, created.instance, cluster.name, cluster.dir, cluster.control)
+    try:
+        wait_for_new_cluster(cluster.client, created.instance, cluster.name, cluster.dir, cluster.control)
+    except StillStarting as error:
+        raise CommandFailed(f"{error}. To continue the import, run the same command again") from error
 
 
 def _add_extensions(cluster: ImportingCluster, report: SourceReport, options: ImportOptions) -> None:
