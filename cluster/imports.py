@@ -19,8 +19,16 @@ AUTHORITY_FILE: Final = "/sixfold/local/import-ca.crt"
 RESUME_TRIGGERS: Final = "UPDATE pg_class SET relhastriggers = true WHERE NOT relhastriggers AND oid IN (SELECT tgrelid FROM pg_trigger)"
 """PostgreSQL only: reverses what the writer does to apply a TRUNCATE (import_truncates.py)."""
 
+RESUMING_EVENT_TRIGGERS: Final = f"""
+SELECT format('ALTER EVENT TRIGGER %I ENABLE %s', evtname, clause)
+  FROM pg_event_trigger AS it, pg_subscription AS own, (VALUES ('O', ''), ('A', 'ALWAYS'), ('R', 'REPLICA')) AS modes(code, clause)
+ WHERE starts_with(subname, '{ID_PREFIX}')
+   AND it.oid || '=' || code = ANY(string_to_array(obj_description(own.oid, 'pg_subscription'), ' '))
+"""
+"""PostgreSQL only: returns the statements that enable the event triggers which an import has disabled."""
+
 UNDO_OVERRIDES: Final = f"""
-DO $$ DECLARE function regprocedure; name text; BEGIN
+DO $$ DECLARE function regprocedure; name text; resume text; BEGIN
   FOR function IN SELECT oid FROM pg_proc, unnest(proconfig) AS setting WHERE setting ~ '^search_path=.*{ID_PREFIX}' LOOP
     EXECUTE format('ALTER FUNCTION %s RESET search_path', function);
   END LOOP;
@@ -29,6 +37,7 @@ DO $$ DECLARE function regprocedure; name text; BEGIN
     EXECUTE format('ALTER ROLE CURRENT_USER IN DATABASE %I RESET %I', current_database(), name);
   END LOOP;
   {RESUME_TRIGGERS};
+  FOR resume IN {RESUMING_EVENT_TRIGGERS} LOOP EXECUTE resume; END LOOP;
 END $$
 """
 """PostgreSQL only: removes the search_path that an import has given to functions, and OF_APPLY_WORKER from the

@@ -1,7 +1,7 @@
 """`sixfold import` and `cut-over`: move a live database into a new cluster."""
 
 import time
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Annotated
 
@@ -65,9 +65,11 @@ def import_(
         with on_interrupt(
             f"Interrupted. Run the same command again, or give up with `{cluster.command('clusters delete')}`."
         ):
-            inventory = start_import(cluster, options)
+            source, inventory, compared = start_import(cluster, options)
         status, elapsed_s = status_with_retry(client, name), time.monotonic() - started_s
         print_lines(named_lines(inventory))
+        if compared:
+            console.out(str(compared))
         console.out(f"Imported {source} into {name} in {elapsed_s:.1f} s.")
         print_lines(writer_connection_lines(status, DataDirectory(dir)))
         if cluster.job:
@@ -80,6 +82,7 @@ def import_(
             "source": str(source),
             "endpoint": status.endpoint,
             "follows": bool(cluster.job),
+            "compared": compared and asdict(compared),
             "inventory": [each._asdict() for each in inventory],
         }
         print_json(result | {"elapsed_s": elapsed_s})

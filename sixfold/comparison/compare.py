@@ -13,11 +13,14 @@ from dataclasses import dataclass, replace
 from functools import partial
 from heapq import merge
 from itertools import chain, groupby, islice
-from typing import Literal, NamedTuple, TypeVar
+from typing import Final, Literal, NamedTuple, TypeVar
 
-from sixfold.comparison.tables import HasOtherData, Row, Table, TableName, TableReader, Value
+from sixfold.comparison.coverage import Compared, all_tables, require_coverage
+from sixfold.comparison.tables import HasFullText, HasOtherData, Row, Table, TableName, TableReader, Value
 
 T = TypeVar("T")
+
+FULL_TEXT: Final = "full-text search"
 
 Progress = Callable[[TableName, int, int], None]
 """A callback that gets the next table, the number of finished tables, and the number of all tables."""
@@ -55,6 +58,12 @@ class TableDifference:
     only_in: Literal["", "old", "new"] = ""
     columns_differ: bool = False
     """Whether the names or types of the columns differ. Only the common columns are compared."""
+    also_changed: tuple[str, ...] = ()
+    """Any of "column order", "partitions", "inheritance" and FULL_TEXT."""
+
+    @property
+    def rows_differ(self) -> bool:
+        return bool(self.inserted or self.updated or self.deleted)
 
     def add(self, change: RowChange) -> None:
         if change.old is None:
@@ -73,7 +82,7 @@ class TableDifference:
             parts.append("table dropped" if self.only_in == "old" else "table created")
         if self.columns_differ:
             parts.append("columns changed")
-        return ", ".join(parts)
+        return ", ".join([*parts, *(f"{each} changed" for each in self.also_changed)])
 
 
 def compare(
@@ -82,33 +91,66 @@ def compare(
     only: Collection[TableName] | None = None,
     progress: Progress | None = None,
     on_change: Callable[[Table, RowChange], None] | None = None,
+    compared: Compared | None = None,
 ) -> list[TableDifference]:
-    """Return the tables that differ, by name.
+    """Return the tables that differ, by name. Raises CommandFailed if a table would be missed.
 
-    `on_change` gets each changed row of the tables that both sides have, table by table.
+    `on_change` gets each changed row of the tables that both sides have, table by table. `compared` counts the work.
     """
-    old_tables, new_tables = old.tables(), new.tables()
+    old_tables, new_tables = all_tables(old), all_tables(new)
     names = sorted(name for name in {*old_tables, *new_tables} if only is None or name in only)
+    require_coverage(only or (), names)
     differences = []
     for done, name in enumerate(names):
         if progress:
             progress(name, done, len(names))
         if name not in new_tables:
-            found = TableDifference(name, deleted=old.count(old_tables[name]), only_in="old")
+            rows = old.count(old_tables[name])
+            found = TableDifference(name, deleted=rows, only_in="old")
         elif name not in old_tables:
-            found = TableDifference(name, inserted=new.count(new_tables[name]), only_in="new")
+            rows = new.count(new_tables[name])
+            found = TableDifference(name, inserted=rows, only_in="new")
         else:
-            sides = {old: old_tables[name], new: new_tables[name]}
-            types = [{(each.name, each.type) for each in table.columns} for table in sides.values()]
-            found = TableDifference(name, columns_differ=types[0] != types[1])
-            sides = _common_parts(sides)
-            for change in _changes(sides):
-                found.add(change)
-                if on_change:
-                    on_change(sides[new], change)
+            found, rows = _compare_table({old: old_tables[name], new: new_tables[name]}, on_change)
+        if compared is not None:
+            compared.add_table(rows)
         if found.summary:
             differences.append(found)
     return differences
+
+
+def _compare_table(
+    sides: dict[TableReader, Table], on_change: Callable[[Table, RowChange], None] | None
+) -> tuple[TableDifference, int]:
+    """Return the difference, and the number of rows that either side has."""
+    old, new = sides
+    found, sides = _structure_difference(*sides.values()), _common_parts(sides)
+    old_sums, new_sums = _on_both(old, new, lambda reader: reader.checksums(sides[reader]))
+    for change in _changes(
+        sides, [it for it in {*old_sums, *new_sums} if old_sums.get(it) != new_sums.get(it)]
+    ):
+        found.add(change)
+        if on_change:
+            on_change(sides[new], change)
+    if not found.rows_differ and _searches_differ(old, new, found.name):
+        found.also_changed += (FULL_TEXT,)
+    return found, sum(count for count, _ in old_sums.values()) + found.inserted
+
+
+def _searches_differ(old: object, new: object, name: TableName) -> bool:
+    return isinstance(old, HasFullText) and isinstance(new, HasFullText) and old.searches_differ(new, name)
+
+
+def _structure_difference(old: Table, new: Table) -> TableDifference:
+    types = [{(each.name, each.type) for each in table.columns} for table in (old, new)]
+    changed = {
+        "column order": types[0] == types[1] and old.names != new.names,
+        "partitions": old.partitioning != new.partitioning,
+        "inheritance": old.parents != new.parents,
+    }
+    return TableDifference(
+        new.name, columns_differ=types[0] != types[1], also_changed=tuple(filter(changed.get, changed))
+    )
 
 
 def other_differences(old: TableReader, new: TableReader) -> list[str]:
@@ -129,10 +171,8 @@ def _common_parts(sides: dict[TableReader, Table]) -> dict[TableReader, Table]:
     }
 
 
-def _changes(sides: dict[TableReader, Table]) -> Iterator[RowChange]:
+def _changes(sides: dict[TableReader, Table], buckets: list[int]) -> Iterator[RowChange]:
     old, new = sides
-    old_sums, new_sums = _on_both(old, new, lambda reader: reader.checksums(sides[reader]))
-    buckets = [each for each in {*old_sums, *new_sums} if old_sums.get(each) != new_sums.get(each)]
     if not buckets:
         return
     with (

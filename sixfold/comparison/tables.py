@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Generator, Mapping
 from dataclasses import dataclass
-from typing import Final, NamedTuple, Protocol, runtime_checkable
+from typing import Final, NamedTuple, Protocol, Self, runtime_checkable
 
 BUCKETS: Final = 16_384
 """The hash of a row's key assigns the row to one of this many buckets. It is a power of two."""
@@ -42,6 +42,18 @@ class Table:
     unlogged: bool = False
     transcoded: bool = False
     """Whether checksums must not depend on the database's encoding, which makes them slower."""
+    partitions: tuple["Table", ...] = ()
+    """PostgreSQL only: its partitions at all levels, each after its parent."""
+    bounds: tuple[str, ...] = ()
+    """For such a partition: the bounds of its ancestors, and its own."""
+    partitioning: tuple[str, ...] = ()
+    """A description of each partition, with its name and bounds."""
+    parents: tuple[TableName, ...] = ()
+    """PostgreSQL only: the tables that it inherits from, or whose partition it is."""
+
+    @property
+    def tree(self) -> tuple["Table", ...]:
+        return (self, *self.partitions)
 
     @property
     def names(self) -> list[str]:
@@ -69,6 +81,15 @@ class TableReader(Protocol):
 
     def tables(self) -> dict[TableName, Table]: ...
 
+    def catalog(self) -> set[TableName]:
+        """List the tables and their `partitions` in a way that shares no query and no filter with `tables`."""
+
+    def stored_name(self, typed: str) -> str:
+        """Return a table's name as the server would store it."""
+
+    def storage(self) -> dict[int, TableName]:
+        """Return the table that each table's or partition's rows belong to, by an ID that a rename keeps."""
+
     def count(self, table: Table) -> int: ...
 
     def checksums(self, table: Table) -> Mapping[int, tuple[int, int]]:
@@ -87,3 +108,11 @@ class HasOtherData(Protocol):
 
     def other_data(self) -> dict[str, object]:
         """Return a checksum for each such store, by a description such as "the large objects"."""
+
+
+@runtime_checkable
+class HasFullText(Protocol):
+    """A reader of a database whose full-text indexes depend on more than their definitions and rows."""
+
+    def searches_differ(self, other: Self, table: TableName) -> bool:
+        """Return whether a search gives different results, although both sides have the same rows."""

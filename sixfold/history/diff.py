@@ -2,10 +2,12 @@
 
 import json
 from collections.abc import Sequence
+from dataclasses import asdict
 from difflib import unified_diff
 
 from sixfold.comparison.compare import RowChange, TableDifference, compare, other_differences
-from sixfold.comparison.tables import Table
+from sixfold.comparison.coverage import Compared
+from sixfold.comparison.tables import Table, TableName, TableReader
 from sixfold.display.differences import change_json, change_line, difference_json, printable, summary_lines
 from sixfold.display.progress import ProgressLine
 from sixfold.history.engine import HistoryEngine, Server
@@ -16,13 +18,16 @@ from sixfold.parsing.times import format_time_us
 
 def print_diff(past: Past, states: Sequence[State], tables: list[str], *, rows: bool, as_json: bool) -> bool:
     """Compare the two states, and return whether they differ."""
-    with past.opened(*states) as sides:
+    engine = past.engine
+    with past.opened(*states) as sides, engine.reader(sides[0]) as old, engine.reader(sides[1]) as new:
+        only, notices = select_tables(engine, sides, (old, new), tables)
         output = (_JsonOutput if as_json else _TextOutput)(states, sides)
-        schema = [] if tables else _schema_diff(past.engine, *sides)
-        output.begin(schema)
-        differences, others = _compare_data(past.engine, sides, tables, output if rows else None)
+        schema = [] if tables else _schema_diff(engine, *sides)
+        output.begin(schema, notices)
+        differences, compared = _compare_rows(old, new, only, output if rows else None)
+        others = [] if tables else other_differences(old, new)
         differs = bool(schema or differences or others)
-        output.end(differences, others, differs=differs)
+        output.end(differences, others, compared, differs=differs)
     return differs
 
 
@@ -37,7 +42,7 @@ class _TextOutput:
     def __init__(self, states: Sequence[State], sides: Sequence[Server]) -> None:
         self._sides = [(state.source, side.time_us) for state, side in zip(states, sides, strict=True)]
 
-    def begin(self, schema: list[str]) -> None:
+    def begin(self, schema: list[str], notices: list[str]) -> None:
         old, new = (f"{source} as of {format_time_us(time_us)}" for source, time_us in self._sides)
         print(
             f"From {old} to {new}:", *(printable(each.expandtabs()) for each in schema), sep="\n", flush=True
@@ -46,7 +51,10 @@ class _TextOutput:
     def row(self, table: Table, change: RowChange) -> None:
         print(change_line(table, change))
 
-    def end(self, differences: list[TableDifference], others: list[str], *, differs: bool) -> None:
+    def end(
+        self, differences: list[TableDifference], others: list[str], compared: Compared, *, differs: bool
+    ) -> None:
+        print(compared)
         print(*summary_lines(differences) or ["No rows differ." if differs else "No differences."], sep="\n")
         if others:
             print(printable(f"Other data differs: {', '.join(others)}."))
@@ -57,30 +65,37 @@ class _JsonOutput(_TextOutput):
 
     _separator = ""
 
-    def begin(self, schema: list[str]) -> None:
+    def begin(self, schema: list[str], notices: list[str]) -> None:
         old, new = ({"source": source, "time_s": time_us / 1e6} for source, time_us in self._sides)
-        head = json.dumps({"old": old, "new": new, "schema": "\n".join(schema)})
+        head = json.dumps({"old": old, "new": new, "schema": "\n".join(schema), "notices": notices})
         print(f'{head.removesuffix("}")}, "rows": [', end="")
 
     def row(self, table: Table, change: RowChange) -> None:
         print(self._separator, json.dumps(change_json(table, change)), sep="\n", end="")
         self._separator = ","
 
-    def end(self, differences: list[TableDifference], others: list[str], *, differs: bool) -> None:
+    def end(
+        self, differences: list[TableDifference], others: list[str], compared: Compared, *, differs: bool
+    ) -> None:
         tail = json.dumps(
-            {"tables": list(map(difference_json, differences)), "other": others, "differs": differs}
+            {
+                "tables": list(map(difference_json, differences)),
+                "other": others,
+                "compared": asdict(compared),
+                "differs": differs,
+            }
         )
         print(f"], {tail.removeprefix('{')}")
 
 
-def _compare_data(
-    engine: HistoryEngine, sides: Sequence[Server], tables: list[str], output: _TextOutput | None
-) -> tuple[list[TableDifference], list[str]]:
+def _compare_rows(
+    old: TableReader, new: TableReader, only: set[TableName], output: _TextOutput | None
+) -> tuple[list[TableDifference], Compared]:
     def print_row(table: Table, change: RowChange) -> None:
         if output:
             progress.clear()
             output.row(table, change)
 
-    with engine.reader(sides[0]) as old, engine.reader(sides[1]) as new, ProgressLine() as progress:
-        found = compare(old, new, select_tables(engine, old, new, tables), progress.show_table, print_row)
-        return found, [] if tables else other_differences(old, new)
+    compared = Compared()
+    with ProgressLine() as progress:
+        return compare(old, new, only, progress.show_table, print_row, compared), compared

@@ -5,6 +5,7 @@ from contextlib import AbstractContextManager
 from typing import Any, Final, NamedTuple, Protocol
 
 from cluster.engine import EngineName, Login
+from sixfold.comparison.coverage import Compared
 from sixfold.comparison.tables import Table, TableName, TableReader, Value
 from sixfold.history.undo_dialect import UndoDialect
 
@@ -64,13 +65,16 @@ class HistoryEngine(Protocol):
     def undo_dialect(self, old: Any, new: Any, live: Any) -> UndoDialect:
         """Return the dialect for three results of `reader`."""
 
-    def other_databases(self, reader: Any) -> list[str]:
-        """Return the server's databases that the reader does not see."""
+    def has_database(self, server: Server) -> bool:
+        """Return whether the login's database exists. `reader` must have succeeded."""
+
+    def other_databases(self, server: Server) -> list[str]:
+        """Return the server's databases that its reader does not see."""
 
     def schema_text(self, server: Server) -> str:
         """Return the definitions of all objects, without anything that changes by itself."""
 
     def restore_table(
         self, clone: Server, live: Server, table: Table, name: TableName, notify: Callable[[str], None]
-    ) -> None:
+    ) -> Compared:
         """Create the table `name` as a copy of the clone's table, completely or not at all. The clone is changed."""

@@ -1,8 +1,13 @@
 """Brings one table back from a point in time."""
 
+from collections.abc import Mapping
+from dataclasses import asdict
+
+from sixfold.comparison.coverage import all_tables
+from sixfold.comparison.tables import Table, TableName
 from sixfold.connections.client_programs import print_notice
 from sixfold.display.differences import printable
-from sixfold.display.output import console
+from sixfold.display.output import console, some_of
 from sixfold.errors import CommandFailed
 from sixfold.history.past import Past, State
 from sixfold.history.selection import find_table
@@ -14,20 +19,31 @@ def restore_table_from(past: Past, state: State, table: str, new_name: str | Non
     writer = past.writer_of(state.source)
     with past.opened(state) as (clone,):
         with past.engine.reader(clone) as then, past.engine.reader(writer) as now:
-            tables, taken = then.tables(), now.tables()
-        found = tables[find_table(table, tables, "at that time")]
-        name = found.name._replace(name=new_name or found.name.name)
+            tables, taken = _with_partitions(all_tables(then)), _with_partitions(now.tables())
+            found = tables[find_table(then.stored_name(table), tables, "at that time")]
+            name = found.name._replace(name=now.stored_name(new_name or found.name.name))
         if name in taken:
-            raise CommandFailed(
-                f"{name} exists: choose another name with --as, or reverse changes to its rows with"
-                " `sixfold undo`"
-            )
+            advice = "reverse changes to its rows with `sixfold undo`"
+            if dropped := [str(each.name) for each in found.partitions if each.name not in taken]:
+                advice = f"restore its dropped partitions by their names: {some_of(dropped)}"
+            raise CommandFailed(f"{name} exists: choose another name with --as, or {advice}")
         notices = [f"{found.name} is unlogged, so its rows have no history"] if found.unlogged else []
         try:
-            past.engine.restore_table(clone, writer, found, name, notices.append)
+            compared = past.engine.restore_table(clone, writer, found, name, notices.append)
         finally:
             for each in notices:
                 print_notice(printable(each))
     copy = f" as {name}" if name != found.name else ""
+    console.out(str(compared))
     console.out(f"Restored {found.name} from {format_time_us(clone.time_us)}{copy}.")
-    return {"schema": name.schema, "table": name.name, "time_s": clone.time_us / 1e6, "notices": notices}
+    return {
+        "schema": name.schema,
+        "table": name.name,
+        "time_s": clone.time_us / 1e6,
+        "compared": asdict(compared),
+        "notices": notices,
+    }
+
+
+def _with_partitions(tables: Mapping[TableName, Table]) -> dict[TableName, Table]:
+    return {each.name: each for table in tables.values() for each in table.tree}

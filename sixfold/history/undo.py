@@ -6,6 +6,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
+from dataclasses import asdict
 from typing import Any
 
 from proto.control_pb2 import DeleteClusterRequest, ForkVolumeReply, ForkVolumeRequest
@@ -29,7 +30,9 @@ def undo_span(
     with ExitStack() as stack:
         script, differences = _prepare(past, old, new, tables, stack)
         with text_output(as_json=as_json or not apply):
-            print_lines(summary_lines(differences) or ["No rows changed in that span."])
+            print_lines(summary_lines(differences))
+            if not any(each.rows_differ for each in differences):
+                console.out("No rows changed in that span.")
             _report_conflicts(script, skip=skip_changed)
             print_lines([printable(f"The undo also restores {each}.") for each in script.related])
             snapshot = _apply(past, old.source, script) if apply and not script.is_empty else ""
@@ -41,9 +44,11 @@ def undo_span(
                 console.out(f"A snapshot has the state before the undo. To delete it: {how}")
             elif not script.is_empty:
                 console.out("Nothing was changed. Add --apply to run the SQL.")
+            console.out(str(script.compared))
         result = {
             "cluster": old.source,
             "tables": list(map(difference_json, differences)),
+            "compared": asdict(script.compared),
             "rows": script.rows,
             "skipped": script.conflicts,
             "related": script.related,
@@ -69,12 +74,12 @@ def _prepare(
         if len({each.login.database for each in (*sides, writer)}) > 1:
             raise CommandFailed("the default database was dropped or renamed: choose one with --database")
         notices = []
-        if not tables and engine.schema_text(sides[0]) != engine.schema_text(sides[1]):
+        if engine.schema_text(sides[0]) != engine.schema_text(sides[1]):
             notices.append(
                 "the schema changed in that span too, which undo does not reverse; see `sixfold diff`"
             )
         script = stack.enter_context(closing(UndoScript(engine.undo_dialect(before, after, live), live)))
-        only = select_tables(engine, before, after, tables)
+        only, left_out = select_tables(engine, sides, (before, after), tables)
         differences = script.build(before, after, only, progress.show_table)
         if not tables and (others := other_differences(before, after)):
             notices.append(
@@ -84,6 +89,7 @@ def _prepare(
     script.notices += notices
     for each in script.notices:
         print_notice(printable(each))
+    script.notices += left_out
     return script, differences
 
 

@@ -21,6 +21,8 @@ class ForeignKey(NamedTuple):
     name: str
     child: KeyEnd
     parent: KeyEnd
+    is_validated: bool = True
+    """False if the key was NOT VALID before the span and still is, so that old rows may lack their parents."""
 
 
 class TableRules(NamedTuple):
@@ -49,10 +51,6 @@ class UndoDialect(Protocol):
     """The engine-specific part of an undo script. Each method that returns SQL quotes names and values."""
 
     @property
-    def insert_options(self) -> str:
-        """The words between an INSERT's columns and its VALUES."""
-
-    @property
     def exclusive_lock(self) -> str:
         """The clause with which a query keeps its rows from changing until the commit."""
 
@@ -63,6 +61,9 @@ class UndoDialect(Protocol):
     def query(self, statement: str) -> list[Any]:
         """Run a query in a snapshot of the live database."""
 
+    def query_old(self, statement: str) -> list[Any]:
+        """Run a query in the state before the span. The comparison must have ended."""
+
     def foreign_keys(self) -> list[ForeignKey]: ...
 
     def rules(self, table: Table) -> TableRules: ...
@@ -70,6 +71,9 @@ class UndoDialect(Protocol):
     def name(self, *parts: str) -> str: ...
 
     def relation(self, table: Table) -> str: ...
+
+    def insert(self, table: TableName, columns: Sequence[str], rows: Sequence[str]) -> str:
+        """Return an INSERT. Each row is a list of literals in parentheses. There may be no columns."""
 
     def literal(self, column: Column, value: Value) -> str: ...
 
@@ -99,9 +103,8 @@ class UndoDialect(Protocol):
 class RestoresRelated(Protocol):
     """The further steps of a dialect whose rows depend on state outside their tables."""
 
-    @property
-    def around_writes(self) -> tuple[str, str]:
-        """The statements before and after all UPDATEs and INSERTs; empty for none."""
+    def around_writes(self, tables: Sequence[Table]) -> tuple[list[str], list[str]]:
+        """Return the statements before and after all UPDATEs and INSERTs of these live tables."""
 
     def note_restored(self, table: Table, rows: Sequence[Row]) -> None:
         """Learn of some old rows that the script restores. Only the live database may be queried meanwhile."""

@@ -9,13 +9,16 @@ import json
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from enum import Enum, auto
+from itertools import chain, compress
 from tempfile import SpooledTemporaryFile
 from typing import Final
 
 from sixfold.comparison.compare import Progress, RowChange, TableDifference, compare
+from sixfold.comparison.coverage import Compared
 from sixfold.comparison.tables import Column, Row, Table, TableName, TableReader, Value
 from sixfold.display.differences import describe_row
 from sixfold.errors import CommandFailed
+from sixfold.history.undo_checks import USE_RESTORE_TABLE, check_reversible
 from sixfold.history.undo_dialect import ForeignKey, KeyEnd, RestoresRelated, TableRules, UndoDialect
 
 _BATCH_ROWS: Final = 500
@@ -24,8 +27,6 @@ _BATCH_ROWS_WITHOUT_KEY: Final = 20_000
 _BATCH_CHARACTERS: Final = 2 << 20
 _SECTION_BYTES_IN_MEMORY: Final = 8 << 20
 _CONFLICTS_NAMED: Final = 5
-
-_USE_RESTORE_TABLE: Final = "Bring it back with `sixfold restore-table`, or choose other tables with --table"
 
 
 class _Section(Enum):
@@ -55,6 +56,9 @@ class UndoScript:
         self._tables: list[tuple[Table, TableRules]] = []
         self._batch: list[RowChange] = []
         self._batch_characters = 0
+        self._unvalidated: list[Iterator[str]] = []
+        """Checks of NOT VALID foreign keys. They query the old state, which is busy until the comparison ends."""
+        self.compared = Compared()
         self.rows = 0
         """How many rows the script restores or removes."""
         self.conflicts = 0
@@ -80,18 +84,11 @@ class UndoScript:
         progress: Progress | None = None,
     ) -> list[TableDifference]:
         """Compare both states, and return what differs. Raises CommandFailed if that cannot be undone."""
-        differences = compare(old, new, only, progress, self._add)
+        differences = compare(old, new, only, progress, self._add, self.compared)
         self._flush()
-        for each in differences:
-            if each.only_in == "old":
-                raise CommandFailed(f"{each.name} was dropped or renamed in that span. {_USE_RESTORE_TABLE}")
-            if each.only_in == "new":
-                raise CommandFailed(
-                    f"{each.name} was created in that span, and undo changes only rows. Choose other tables"
-                    " with --table"
-                )
-            if each.columns_differ:
-                raise CommandFailed(f"the columns of {each.name} changed in that span. {_USE_RESTORE_TABLE}")
+        check_reversible(old, new, self._live_tables, differences)
+        for statement in chain.from_iterable(self._unvalidated):
+            self._write(_Section.FOREIGN_KEY_CHECKS, statement)
         tables = [table for table, _ in self._tables]
         if isinstance(self._dialect, RestoresRelated):
             self._add_related(self._dialect, self._live_tables if only is None else only, tables)
@@ -105,9 +102,11 @@ class UndoScript:
     def _add_related(
         self, dialect: RestoresRelated, chosen: Collection[TableName], tables: list[Table]
     ) -> None:
-        if tables and all(dialect.around_writes):
-            self._write(_Section.BEFORE_WRITES, dialect.around_writes[0])
-            self._write(_Section.AFTER_WRITES, dialect.around_writes[1])
+        if tables:
+            around = dialect.around_writes([self._live_tables[each.name] for each in tables])
+            for section, written in zip((_Section.BEFORE_WRITES, _Section.AFTER_WRITES), around, strict=True):
+                for statement in written:
+                    self._write(section, statement)
         self.notices += [each for table in tables for each in dialect.inexact_values(table)]
         for description, statements in dialect.related(chosen, tables):
             self.related.append(description)
@@ -136,7 +135,7 @@ class UndoScript:
             live = self._live_tables.get(table.name)
             if live is None or (set(live.columns), set(live.key)) != (set(table.columns), set(table.key)):
                 raise CommandFailed(
-                    f"{table.name} no longer has the columns and the key that it had. {_USE_RESTORE_TABLE}"
+                    f"{table.name} no longer has the columns and the key that it had. {USE_RESTORE_TABLE}"
                 )
             self._tables.append((table, self._dialect.rules(live)))
         self._batch.append(change)
@@ -171,6 +170,8 @@ class UndoScript:
         if isinstance(self._dialect, RestoresRelated):
             self._dialect.note_restored(table, batch.old_rows())
         for key in self._foreign_keys:
+            if key.child.table == table.name and not key.is_validated:
+                self._unvalidated.append(batch.unvalidated_key_checks(key))
             for statement in batch.foreign_key_checks(key):
                 self._write(_Section.FOREIGN_KEY_CHECKS, statement)
 
@@ -230,14 +231,39 @@ class _Batch:
 
     def foreign_key_checks(self, key: ForeignKey) -> Iterator[str]:
         """Yield statements that fail if a restored row lacks its parent, or a removed row is still referenced."""
-        if key.child.table == self._table.name:
-            restored = self._key_values(key.child, ((each.old, each.new) for each in self._changes))
-            problem = f"a restored row of {key.child.table} refers to a missing row of {key.parent.table}"
-            yield from self._orphan_checks(key, key.child, restored, problem)
+        if key.child.table == self._table.name and key.is_validated:
+            yield from self._parent_checks(key, self._restored_values(key))
         if key.parent.table == self._table.name:
             removed = self._key_values(key.parent, ((each.new, each.old) for each in self._changes))
             problem = f"{key.child.table} refers to a row of {key.parent.table} that would be removed"
             yield from self._orphan_checks(key, key.parent, removed, problem)
+
+    def unvalidated_key_checks(self, key: ForeignKey) -> Iterator[str]:
+        """Return a generator of the checks for the restored rows that had a parent. It holds only their key values."""
+        without_rows = _Batch(self._sql, self._table, self._rules, [])
+        return without_rows._parent_checks(key, self._restored_values(key))
+
+    def _restored_values(self, key: ForeignKey) -> list[tuple[Value, ...]]:
+        return self._key_values(key.child, ((each.old, each.new) for each in self._changes))
+
+    def _parent_checks(self, key: ForeignKey, values: list[tuple[Value, ...]]) -> Iterator[str]:
+        if not key.is_validated:
+            values = list(self._with_old_parents(key, values))
+        problem = f"a restored row of {key.child.table} refers to a missing row of {key.parent.table}"
+        yield from self._orphan_checks(key, key.child, values, problem)
+
+    def _with_old_parents(
+        self, key: ForeignKey, values: list[tuple[Value, ...]]
+    ) -> Iterator[tuple[Value, ...]]:
+        own = self._table.columns_named(key.child.columns)
+        columns = [each._replace(name=name) for each, name in zip(own, key.parent.columns, strict=True)]
+        for start in range(0, len(values), _BATCH_ROWS):
+            some = values[start : start + _BATCH_ROWS]
+            tests = (
+                f"EXISTS (SELECT 1 FROM {key.parent.relation} WHERE {self._matching(columns, [it])})"
+                for it in some
+            )
+            yield from compress(some, self._sql.query_old(f"SELECT {', '.join(tests)}")[0])
 
     def _key_values(
         self, end: KeyEnd, pairs: Iterable[tuple[Row | None, Row | None]]
@@ -307,10 +333,6 @@ class _Batch:
     def _inserts(self, rows: list[tuple[Row, int]]) -> Iterator[str]:
         columns = [each for each in self._table.columns if not each.generated]
         names = [each.name for each in columns]
-        head = (
-            f"INSERT INTO {self._sql.name(*self._table.name)} ({', '.join(map(self._sql.name, names))})"
-            f"{self._sql.insert_options} VALUES\n"
-        )
         lines, characters = [], 0
         for row, copies in rows:
             line = f"  ({', '.join(map(self._sql.literal, columns, self._values(row, names)))})"
@@ -318,10 +340,10 @@ class _Batch:
                 lines.append(line)
                 characters += len(line)
                 if characters >= _BATCH_CHARACTERS:
-                    yield head + ",\n".join(lines)
+                    yield self._sql.insert(self._table.name, names, lines)
                     lines, characters = [], 0
         if lines:
-            yield head + ",\n".join(lines)
+            yield self._sql.insert(self._table.name, names, lines)
 
     def _changed(self, old: Row, new: Row) -> list[str]:
         return [name for name, index in self._position.items() if old.values[index] != new.values[index]]

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from cluster.imports import Import, ImportPhase
+from sixfold.comparison.coverage import Compared
 from sixfold.display.output import console, print_lines, some_of
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
@@ -31,6 +32,8 @@ class CutOver(NamedTuple):
     differences: Sequence[Difference] = ()
     copy_s: float = 0.0
     compare_s: float = 0.0
+    compared: Compared | None = None
+    """None if this run has not compared both sides."""
 
 
 class SidesDiffer(CommandFailed):
@@ -56,7 +59,8 @@ def cut_over_import(cluster: ImportingCluster, accepted: Collection[str] = ()) -
         result = CutOver([*report.inventory, *substitutes_of(importer, target)])
         if job.phase is ImportPhase.FOLLOWING:
             result = _equalize(cluster, importer, job, target, result.inventory, accepted)
-        else:  # an interrupted run has compared both sides
+        else:
+            console.out("An interrupted cut-over has compared both sides, so this one only cleans up.")
             result = result._replace(
                 differences=[Difference(it, "accepted before the interruption") for it in accepted]
             )
@@ -147,9 +151,12 @@ def _equalize(
                 ),
                 *importer.differences(target),
             ]
-        result = CutOver(inventory, differences, copied_s - started_s, time.monotonic() - copied_s)
+        result = CutOver(
+            inventory, differences, copied_s - started_s, time.monotonic() - copied_s, importer.compared
+        )
         time.sleep(max(0.0, quiet_at_s - time.monotonic()))
         check_unchanged()
+        console.out(str(result.compared))
         if refused := [each for each in differences if each.name not in accepted]:
             print_lines(["Differences:", *difference_lines(refused)])
             raise SidesDiffer(cluster, result, refused)

@@ -16,6 +16,7 @@ from launcher.data_directory import DataDirectory
 from proto.clusters_pb2 import MakeClusterRequest, Options
 from sixfold.clusters.clones import make_cluster, wait_for_new_cluster
 from sixfold.clusters.software import described
+from sixfold.comparison.coverage import Compared
 from sixfold.display.output import console, print_lines
 from sixfold.engines import bindir_of, fetch_for, running_version
 from sixfold.errors import CommandFailed
@@ -37,8 +38,17 @@ class ImportOptions(NamedTuple):
     restart: bool
 
 
-def start_import(cluster: ImportingCluster, options: ImportOptions) -> Sequence[Item]:
-    """Start the import, or continue an interrupted one, and return the source's inventory.
+class Imported(NamedTuple):
+    """The result of `sixfold import`."""
+
+    source: ImportSource
+    inventory: Sequence[Item]
+    compared: Compared | None
+    """None if the import follows, because the cut-over then compares both sides."""
+
+
+def start_import(cluster: ImportingCluster, options: ImportOptions) -> Imported:
+    """Start the import, or continue an interrupted one.
 
     Afterwards `cluster.job` is None unless it follows.
     """
@@ -46,6 +56,8 @@ def start_import(cluster: ImportingCluster, options: ImportOptions) -> Sequence[
     source = _continued_source(cluster, options)
     with driver_errors(engine), closing(_log_in(engine, source)) as importer:
         report = importer.inspect()
+        if earlier and earlier.source.database not in (source.database, report.source.database):
+            raise _other_source(cluster, earlier, source)
         inventory = list(report.inventory)
         if earlier and earlier.phase is ImportPhase.FOLLOWING and not options.restart:
             _update_secrets(cluster, earlier, report.source)
@@ -62,8 +74,8 @@ def start_import(cluster: ImportingCluster, options: ImportOptions) -> Sequence[
                 inventory += _copy(cluster, importer, job)
     if cluster.job:
         cluster.wait_for_phase(ImportPhase.FOLLOWING)
-    cluster.wait_for_database(source.database)
-    return inventory
+    cluster.wait_for_database(report.source.database)
+    return Imported(report.source, inventory, None if cluster.job else importer.compared)
 
 
 def _continued_source(cluster: ImportingCluster, options: ImportOptions) -> ImportSource:
@@ -76,8 +88,8 @@ def _continued_source(cluster: ImportingCluster, options: ImportOptions) -> Impo
                 f"{cluster.name!r} is already the name of a cluster or snapshot: choose a new one"
             )
         return source
-    if str(earlier.source) != str(source):
-        raise CommandFailed(f"{cluster.name} is importing {earlier.source}: choose another name for {source}")
+    if str(earlier.source).lower() != str(source).lower():  # only the server knows whether the case matters
+        raise _other_source(cluster, earlier, source)
     if earlier.phase is ImportPhase.ENDING:
         raise CommandFailed(
             f"the cut-over of {cluster.name} was interrupted: run `{cluster.command('cut-over')}`"
@@ -87,6 +99,10 @@ def _continued_source(cluster: ImportingCluster, options: ImportOptions) -> Impo
     return (
         replace(source, password=earlier.source.password) if is_same_user and not source.password else source
     )
+
+
+def _other_source(cluster: ImportingCluster, earlier: Import, source: ImportSource) -> CommandFailed:
+    return CommandFailed(f"{cluster.name} is importing {earlier.source}: choose another name for {source}")
 
 
 def _check_repeated_options(cluster: ImportingCluster, earlier: Import, options: ImportOptions) -> None:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Protocol, runtime_checkable
 
 from cluster.imports import Import, ImportSource
+from sixfold.comparison.coverage import Compared
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
 from sixfold.importing.findings import Difference, Item
@@ -30,7 +31,7 @@ class SourceReport:
     """The result of checking a source."""
 
     source: ImportSource
-    """The source, with the password and the TLS mode that the connection has used."""
+    """The source, with the password and the TLS mode that the connection has used, and the database's stored name."""
     version: str
     """The engine's major version, as in "16" or "8.0"; empty for MariaDB."""
     cannot_follow: str = ""
@@ -54,6 +55,10 @@ class Importer(Protocol):
 
     All methods raise CommandFailed, or an error of the driver.
     """
+
+    @property
+    def compared(self) -> Compared:
+        """What `differences` has compared, or the `copy` of an import that does not follow."""
 
     def inspect(self) -> SourceReport:
         """Check the source, without changing it. Both `import` and `cut-over` begin with this."""

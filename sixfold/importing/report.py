@@ -1,6 +1,7 @@
 """Completes or abandons an import, and reports the result as text or as JSON."""
 
 import time
+from dataclasses import asdict
 
 from launcher.data_directory import DataDirectory
 from sixfold.display.output import console, counted, print_json, print_lines, text_output
@@ -22,6 +23,7 @@ def cut_over_and_report(
             "cluster": cluster.name,
             "endpoint": status_with_retry(cluster.client, cluster.name).endpoint,
             "equal": not (abandon or result.differences),
+            "compared": result.compared and asdict(result.compared),
             "follows": not is_done,
             "elapsed_s": time.monotonic() - started_s,
             "inventory": [each._asdict() for each in result.inventory],

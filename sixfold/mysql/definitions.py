@@ -28,12 +28,12 @@ UNION ALL SELECT 'event', event_name FROM information_schema.events WHERE event_
 """
 _TRIGGERS: Final = """
 SELECT trigger_name, definer, action_timing, event_manipulation, event_object_table, action_order, sql_mode,
-    collation_connection, database_collation, action_statement
+    character_set_client, collation_connection, database_collation, action_statement
 FROM information_schema.triggers WHERE trigger_schema = database()
 """
 """SHOW CREATE TRIGGER omits the order of a table's triggers."""
 _VIEWS: Final = """
-SELECT table_name, definer, security_type, check_option, collation_connection, view_definition
+SELECT table_name, definer, security_type, check_option, character_set_client, collation_connection, view_definition
 FROM information_schema.views WHERE table_schema = database()
 """
 """SHOW CREATE VIEW fails while the definer of a function that the view calls is missing."""
@@ -70,16 +70,16 @@ def definitions(session: "pymysql.Connection[Any]", database: str, admin: str = 
     found: dict[tuple[str, str], list[str]] = {("database", database): []}
     for kind, name in rows_of(session, _OBJECTS):
         found[kind, name] = list(_lines(session, kind, name, admin))
-    for name, definer, *place, mode, collation, of_database, body in rows_of(session, _TRIGGERS):
+    for name, definer, *place, mode, charset, collation, of_database, body in rows_of(session, _TRIGGERS):
         found["trigger", name] = [
             f"DEFINER={_account(definer, admin)} {' '.join(map(str, place))}",
-            _context([mode, collation, of_database]),
+            _context([mode, charset, collation, of_database]),
             *body.rstrip("; \r\n\t").splitlines(),
         ]
-    for name, definer, security, check, collation, query in rows_of(session, _VIEWS):
+    for name, definer, security, check, charset, collation, query in rows_of(session, _VIEWS):
         found["view", name] = [
             f"DEFINER={_account(definer, admin)} SQL SECURITY {security} CHECK OPTION {check}",
-            _context([collation]),
+            _context([charset, collation]),
             _without(_INTRODUCER, re.sub(r"\b(charset|using) utf8\b", r"\1 utf8mb3", query)),
         ]
     collations = defaultdict[tuple[str, str], list[str]](list)

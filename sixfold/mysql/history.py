@@ -14,7 +14,8 @@ from sixfold.mysql.connections import connect_as_user
 from sixfold.mysql.connections import execute as execute
 from sixfold.mysql.quoting import quote_name, quote_text
 from sixfold.mysql.restore_table import restore_table as restore_table
-from sixfold.mysql.table_reader import MysqlReader
+from sixfold.mysql.row_copy import float_defaults
+from sixfold.mysql.table_reader import MysqlReader, stored_database
 from sixfold.mysql.undo_dialect import MysqlUndo
 
 ERROR: Final = pymysql.Error
@@ -35,6 +36,9 @@ UNION ALL SELECT table_schema, table_name, IF(table_type = 'VIEW', 'VIEW', 'TABL
 UNION ALL SELECT trigger_schema, trigger_name, 'TRIGGER' FROM information_schema.triggers
 UNION ALL SELECT routine_schema, routine_name, routine_type FROM information_schema.routines
 UNION ALL SELECT event_schema, event_name, 'EVENT' FROM information_schema.events
+"""
+_TRIGGER_ORDER: Final = """
+SELECT trigger_schema, trigger_name, action_order FROM information_schema.triggers WHERE action_order > 1
 """
 
 
@@ -93,7 +97,12 @@ def undo_dialect(old: MysqlReader, new: MysqlReader, live: MysqlReader) -> Mysql
     return MysqlUndo(old, live)
 
 
-def other_databases(reader: MysqlReader) -> list[str]:
+def has_database(server: Server) -> bool:
+    with reader(server) as opened:
+        return stored_database(opened.query, server.login.database) is not None
+
+
+def other_databases(server: Server) -> list[str]:
     return []
 
 
@@ -101,15 +110,26 @@ def schema_text(server: Server) -> str:
     """Use SHOW CREATE, because mysqldump fails on a view whose table was dropped."""
     with reader(server) as opened:
         opened.query("SET time_zone = '+00:00'")  # the default of a TIMESTAMP is shown in this zone
-        return "".join(f"{each};\n" for each in _definitions(opened))
+        return "".join(f"{each}\n" for each in _definitions(opened))
 
 
 def _definitions(reader: MysqlReader) -> Iterator[str]:
+    """Yield each statement, and comments with what the statements omit."""
     for schema, name, kind in sorted(reader.query(_OBJECTS)):
+        if not reader.sees(schema):
+            continue
+        [row] = _show_create(reader, kind, schema, name)
+        definition = next(each for each in reversed(row) if str(each).startswith("CREATE "))
+        # The other texts are the SQL mode, time zone, character set and collations of the creating session.
+        if context := [each for each in row[1:] if isinstance(each, str) and each is not definition]:
+            yield f"-- {kind} {schema}.{name} was created with {' '.join(map(repr, context))}"
+        yield re.sub(r"(?m)^(\) .*ENGINE=\w+) AUTO_INCREMENT=\d+", r"\1", definition) + ";"
+        if kind == "DATABASE":
+            for table, column, default in sorted(float_defaults(reader.query, schema)):
+                yield f"-- The exact default of {schema}.{table}.{column} is {default}"
+    for schema, name, position in sorted(reader.query(_TRIGGER_ORDER)):
         if reader.sees(schema):
-            [row] = _show_create(reader, kind, schema, name)
-            definition = next(each for each in reversed(row) if str(each).startswith("CREATE "))
-            yield re.sub(r"(?m)^(\) .*ENGINE=\w+) AUTO_INCREMENT=\d+", r"\1", definition)
+            yield f"-- TRIGGER {schema}.{name} fires in position {position}"
 
 
 def _show_create(reader: MysqlReader, kind: str, schema: str, name: str) -> list[Any]:

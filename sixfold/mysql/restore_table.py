@@ -7,16 +7,19 @@ import hashlib
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 import pymysql
 from pymysql.constants import ER
 
+from sixfold.comparison.coverage import Compared
 from sixfold.comparison.tables import Table, TableName
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
 from sixfold.history.undo_dialect import ForeignKey
 from sixfold.mysql.connections import connect, execute, rows_of
+from sixfold.mysql.full_text import OTHER_STOPWORDS, searches_differ
 from sixfold.mysql.quoting import quote_name, quote_text
 from sixfold.mysql.row_copy import copy_rows, float_defaults, prepare_to_load, set_default, verify_rows
 from sixfold.mysql.table_reader import MysqlReader
@@ -29,8 +32,8 @@ _DEFINING: Final = (
 """With these settings, every definition that SHOW CREATE TABLE prints creates the same table."""
 
 _TRIGGERS: Final = """
-SELECT trigger_name FROM information_schema.triggers WHERE event_object_schema = %s AND event_object_table = %s
-ORDER BY action_order
+SELECT trigger_name, database_collation FROM information_schema.triggers
+WHERE event_object_schema = %s AND event_object_table = %s ORDER BY action_order
 """
 _DEPENDENTS: Final = """
 SELECT concat('the view ', view_schema, '.', view_name) FROM information_schema.view_table_usage
@@ -44,7 +47,7 @@ UNION SELECT concat('the histogram of ', column_name) FROM information_schema.co
 
 def restore_table(
     clone: Server, live: Server, table: Table, name: TableName, notify: Callable[[str], None]
-) -> None:
+) -> Compared:
     # The name is always the same, so that a repeated command replaces what a killed one has left.
     staging = name._replace(name=f"sixfold_restore_{hashlib.sha256(str(name).encode()).hexdigest()[:8]}")
     is_copy = name != table.name
@@ -54,15 +57,20 @@ def restore_table(
         keys = [] if is_copy else foreign_keys(lambda query: rows_of(source, query))
         create = _definition(source, table.name, staging, is_copy=is_copy)
         triggers = list(_triggers(source, staging))
+        original = table if is_copy else replace(table, name=staging)
         _claim(target, name, staging)
         try:
             execute(target, create)
-            _fill(MysqlReader(source), table if is_copy else replace(table, name=staging), target, staging)
+            rows = _fill(MysqlReader(source), original, target, staging)
             for key in keys:
                 if key.child.table == name:
                     _check_parents(target, key, staging)
             lost = _create_triggers(target, triggers)
-            execute(target, f"SET NAMES utf8mb4; RENAME TABLE {quote_name(*staging)} TO {quote_name(*name)}")
+            prepare_to_load(target)  # the triggers have changed the session's settings
+            lost += _other_collations(source, target, staging)
+            if searches_differ(partial(rows_of, source), original.name, partial(rows_of, target), staging):
+                lost.append(f"the full-text index of {name} differs: {OTHER_STOPWORDS}")
+            execute(target, f"RENAME TABLE {quote_name(*staging)} TO {quote_name(*name)}")
         except BaseException:
             with suppress(pymysql.Error), connect(live) as other:
                 execute(other, f"DROP TABLE IF EXISTS {quote_name(*staging)}")
@@ -70,6 +78,7 @@ def restore_table(
         for each in (*lost, *_what_is_left(target, name, dependents)):
             notify(each)
         execute(target, f"ANALYZE TABLE {quote_name(*name)}")
+    return Compared(1, rows)
 
 
 def _dependents(connection: "pymysql.Connection[Any]", table: TableName) -> set[str]:
@@ -78,7 +87,7 @@ def _dependents(connection: "pymysql.Connection[Any]", table: TableName) -> set[
 
 def _triggers(source: "pymysql.Connection[Any]", table: TableName) -> Iterator[tuple[str, str, bytes]]:
     """Yield each trigger's name, the settings that it was created with, and its statement in their character set."""
-    for (name,) in rows_of(source, _TRIGGERS, *table):
+    for name, _ in rows_of(source, _TRIGGERS, *table):
         show = f"SHOW CREATE TRIGGER {quote_name(table.schema, name)}"
         [(_, mode, _, charset, collation, *_)] = rows_of(source, show)
         execute(source, "SET character_set_results = binary")
@@ -113,13 +122,13 @@ def _claim(target: "pymysql.Connection[Any]", name: TableName, staging: TableNam
     execute(target, f"USE {quote_name(name.schema)}; DROP TABLE IF EXISTS {quote_name(*staging)}")
 
 
-def _fill(source: MysqlReader, table: Table, target: "pymysql.Connection[Any]", staging: TableName) -> None:
+def _fill(source: MysqlReader, table: Table, target: "pymysql.Connection[Any]", staging: TableName) -> int:
     prepare_to_load(target)
     for name, column, default in float_defaults(source.query, table.name.schema):
         if name == table.name.name:
             set_default(target, staging, column, default)
     copy_rows(source, table, target, staging)
-    verify_rows(source, table, target, staging)
+    return verify_rows(source, table, target, staging)
 
 
 def _create_triggers(target: "pymysql.Connection[Any]", triggers: list[tuple[str, str, bytes]]) -> list[str]:
@@ -136,6 +145,16 @@ def _create_triggers(target: "pymysql.Connection[Any]", triggers: list[tuple[str
                 f"the trigger {name} was not restored, because another table has a trigger of that name"
             )
     return lost
+
+
+def _other_collations(
+    source: "pymysql.Connection[Any]", target: "pymysql.Connection[Any]", table: TableName
+) -> Iterator[str]:
+    """A trigger's variables have the collation that its database had when the trigger was created."""
+    then = dict(rows_of(source, _TRIGGERS, *table))
+    for name, collation in rows_of(target, _TRIGGERS, *table):
+        if collation != then[name]:
+            yield f"the variables of the trigger {name} have the database's collation {collation}, and had {then[name]}"
 
 
 def _what_is_left(target: "pymysql.Connection[Any]", name: TableName, dependents: set[str]) -> Iterator[str]:

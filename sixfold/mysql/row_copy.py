@@ -85,26 +85,29 @@ def _scan(source: MysqlReader, table: TableName, selected: list[str]) -> Iterato
         raise
 
 
-def verify_rows(
-    source: MysqlReader, table: Table, target: "pymysql.Connection[Any]", into: TableName
-) -> None:
-    """Compare hashes of the stored values. Raises CommandFailed with the columns that differ."""
+def verify_rows(source: MysqlReader, table: Table, target: "pymysql.Connection[Any]", into: TableName) -> int:
+    """Compare hashes of the stored values, and return the number of rows.
 
-    def differs(columns: Sequence[Column]) -> bool:
+    Raises CommandFailed with the columns that differ.
+    """
+
+    def equal_rows(columns: Sequence[Column]) -> int | None:
         selected = ["count(*)", f"coalesce(sum({checksum_of(replace(table, columns=tuple(columns)))}), 0)"]
         with ThreadPoolExecutor(1) as pool, target.cursor() as cursor:
             running = pool.submit(cursor.execute, f"SELECT {', '.join(selected)} FROM {quote_name(*into)}")
             [expected] = source.fields(table.name, selected)
             running.result()
-            return list(map(int, expected)) != list(map(int, cursor.fetchall()[0]))
+            is_equal = list(map(int, expected)) == list(map(int, cursor.fetchall()[0]))
+            return int(expected[0]) if is_equal else None
 
-    if differs(table.columns):
-        columns = [each for each in table.columns if differs([each])]
+    if (rows := equal_rows(table.columns)) is None:
+        columns = [each for each in table.columns if equal_rows([each]) is None]
         is_recomputed = columns and all(each.generated for each in columns)
         raise CommandFailed(
             f"the values of {', '.join(each.name for each in columns) or 'some rows'} cannot be copied exactly. "
             + (_RECOMPUTED if is_recomputed else "Look for values that the column's type no longer accepts")
         )
+    return rows
 
 
 def float_defaults(query: Callable[[str], list[Any]], schema: str) -> Iterator[tuple[str, str, float]]:

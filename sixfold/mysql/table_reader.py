@@ -5,7 +5,7 @@ import socket
 from collections import defaultdict
 from collections.abc import Collection, Generator, Iterable
 from contextlib import closing, suppress
-from typing import Any, Final
+from typing import Any, Final, Self
 
 import pymysql
 from pymysql.constants import ER
@@ -13,6 +13,7 @@ from pymysql.cursors import Cursor, SSCursor
 
 from sixfold.comparison.tables import BUCKETS, Column, Row, Table, TableName
 from sixfold.errors import CommandFailed
+from sixfold.mysql import full_text
 from sixfold.mysql.quoting import quote_name, quote_text
 from sixfold.mysql.values import CHARSET, UNTYPED_JSON, codec_of, quoted_bytes
 
@@ -30,6 +31,7 @@ SETTINGS: Final = (
 
 SYSTEM_SCHEMAS: Final = ("mysql", "sys", "information_schema", "performance_schema")
 
+_DATABASES: Final = "SELECT schema_name FROM information_schema.schemata"
 _TABLES: Final = """
 SELECT table_schema, table_name FROM information_schema.tables WHERE table_type = 'BASE TABLE'
 """
@@ -42,6 +44,26 @@ _UNIQUE_INDEXES: Final = """
 SELECT table_schema, table_name, index_name, column_name, nullable = 'YES'
 FROM information_schema.statistics WHERE non_unique = 0 AND {} ORDER BY seq_in_index
 """
+_PARTITIONS: Final = """
+SELECT table_schema, table_name, partition_name, subpartition_name, partition_description
+FROM information_schema.partitions WHERE partition_name IS NOT NULL AND {}
+ORDER BY partition_ordinal_position, subpartition_ordinal_position
+"""
+_STORAGE: Final = """
+SELECT t.table_id, IF(t.space_type = 'Single', s.name, t.name) FROM information_schema.innodb_tables t
+LEFT JOIN information_schema.innodb_tablespaces_brief s USING (space)
+"""
+"""InnoDB's name of a table encodes special characters, and that of its own tablespace does not."""
+
+
+def stored_database(query: full_text.Query, typed: str) -> str | None:
+    """Return the server's name for the database that USE would select, if there is one."""
+    fold = str.lower if _ignores_case(query) else str
+    return next((name for (name,) in query(_DATABASES) if fold(name) == fold(typed)), None)
+
+
+def _ignores_case(query: full_text.Query) -> bool:
+    return bool(query("SELECT @@lower_case_table_names")[0][0])
 
 
 def checksum_of(table: Table) -> str:
@@ -81,6 +103,7 @@ class MysqlReader:
         for each in (*SETTINGS, "SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ"):
             self.query(f"SET {each}")
         self.query("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY")
+        self._schemas = [stored_database(self.query, each) or each for each in schemas]
 
     def query(self, statement: str) -> list[Any]:
         with self._connection.cursor(Cursor) as cursor:
@@ -96,12 +119,37 @@ class MysqlReader:
         columns = defaultdict[TableName, list[Column]](list)
         for schema, table, name, type, charset, generated in self.query(_COLUMNS.format(is_seen)):
             columns[TableName(schema, table)].append(Column(name, self._type(type, charset), bool(generated)))
-        keys = self._keys(is_seen)
+        keys, partitions = self._keys(is_seen), defaultdict[TableName, list[str]](list)
+        for schema, table, *partition in self.query(_PARTITIONS.format(is_seen)):
+            partitions[TableName(schema, table)].append(str(partition))
         return {
-            name: Table(name, tuple(columns[name]), keys.get(name, ()))
+            name: Table(name, tuple(columns[name]), keys.get(name, ()), partitioning=tuple(partitions[name]))
             for name in map(TableName._make, self.query(f"{_TABLES} AND {is_seen}"))
-            if self.sees(name.schema)
+            if self.sees(name.schema) and columns[name]
         }
+
+    def catalog(self) -> set[TableName]:
+        schemas = self._schemas or {name for (name,) in self.query("SHOW DATABASES")} - {*SYSTEM_SCHEMAS}
+        found = set[TableName]()
+        for schema in schemas:
+            try:
+                listed = self.query(f"SHOW FULL TABLES FROM {quote_name(schema)}")
+                found.update(TableName(schema, name) for name, kind in listed if not kind.endswith("VIEW"))
+            except pymysql.Error as error:
+                if error.args[0] != ER.BAD_DB_ERROR:  # only the other side may have the database
+                    raise
+        return found
+
+    def stored_name(self, typed: str) -> str:
+        return typed.lower() if _ignores_case(self.query) else typed
+
+    def storage(self) -> dict[int, TableName]:
+        names = {"/".join(each): each for each in self.catalog()}
+        paths = ((id, it if it in names else it.partition("#p#")[0]) for id, it in self.query(_STORAGE) if it)
+        return {id: names.get(path) or TableName(*path.partition("/")[::2]) for id, path in paths}
+
+    def searches_differ(self, other: Self, table: TableName) -> bool:
+        return full_text.searches_differ(self.query, table, other.query, table)
 
     def _type(self, type: str, charset: str | None) -> str:
         """Return the type as every version names it. Only those before 8.0.19 report an integer's display width."""

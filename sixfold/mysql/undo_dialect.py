@@ -57,7 +57,6 @@ def _counter(query: Callable[[str], list[Any]], table: TableName) -> tuple[str, 
 class MysqlUndo:
     """The SQL for one undo."""
 
-    insert_options = ""
     exclusive_lock = " FOR UPDATE"
     shared_lock = " FOR SHARE"
     name = staticmethod(quote_name)
@@ -65,10 +64,8 @@ class MysqlUndo:
     key_hash = staticmethod(key_hash_of)
     checksum = staticmethod(checksum_of)
 
-    around_writes = ("", "")
-
     def __init__(self, old: MysqlReader, live: MysqlReader) -> None:
-        self.query = live.query
+        self.query, self.query_old = live.query, old.query
         self._old = old
         self._has_expressions = False
         self._may_repeat = lru_cache(_CACHED_HOURS)(self._clocks_go_back)
@@ -122,6 +119,9 @@ class MysqlUndo:
         self._has_expressions |= has_expressions
         self.query(f"SET {_zone(has_expressions=has_expressions)}")
 
+    def around_writes(self, tables: Sequence[Table]) -> tuple[list[str], list[str]]:
+        return [], []
+
     def note_restored(self, table: Table, rows: Sequence[Row]) -> None:
         """Do nothing: rows refer only to other rows."""
 
@@ -142,6 +142,12 @@ class MysqlUndo:
 
     def relation(self, table: Table) -> str:
         return quote_name(*table.name)
+
+    def insert(self, table: TableName, columns: Sequence[str], rows: Sequence[str]) -> str:
+        return (
+            f"INSERT INTO {quote_name(*table)} ({', '.join(map(quote_name, columns))}) VALUES\n"
+            + ",\n".join(rows)
+        )
 
     def equals(self, column: Column) -> str:
         return "="

@@ -79,12 +79,24 @@ def reader(server: Server) -> Iterator[PostgresReader]:
         yield PostgresReader(connection)
 
 
-def other_databases(reader: PostgresReader) -> list[str]:
-    found = reader.query(
-        "SELECT datname FROM pg_database"
-        " WHERE NOT datistemplate AND datname NOT IN ('postgres', current_database()) ORDER BY 1"
-    )
-    return [name for (name,) in found]
+def has_database(server: Server) -> bool:
+    return True  # a reader cannot connect otherwise
+
+
+def other_databases(server: Server) -> list[str]:
+    """Every cluster has the database `postgres`, so that counts only if it has tables."""
+    with reader(server) as opened:
+        allows_connections = dict(
+            opened.query(
+                "SELECT datname, datallowconn FROM pg_database"
+                " WHERE NOT datistemplate AND datname <> current_database()"
+            )
+        )
+    if allows_connections.pop("postgres", False):
+        with reader(server._replace(login=server.login._replace(database="postgres"))) as opened:
+            if opened.catalog():
+                return [*allows_connections, "postgres"]
+    return list(allows_connections)
 
 
 def schema_text(server: Server) -> str:

@@ -1,7 +1,9 @@
 """The PostgreSQL implementation of `TableReader` (sixfold/comparison/tables.py)."""
 
+from collections import defaultdict
 from collections.abc import Collection, Generator, Iterable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, Final
 
 import psycopg
@@ -69,7 +71,12 @@ _LARGE_OBJECTS: Final = (
 )
 
 _COLUMNS: Final = """
-SELECT n.nspname, c.relname, c.relkind = 'p', c.relpersistence = 'u',
+SELECT n.nspname, c.relname, c.relkind = 'p', c.relpersistence = 'u' AND c.relkind = 'r',
+    CASE WHEN c.relispartition THEN pg_get_expr(c.relpartbound, 0) END,
+    ARRAY(
+        SELECT ARRAY[nspname::text, p.relname::text] FROM pg_inherits JOIN pg_class p ON p.oid = inhparent
+        JOIN pg_namespace s ON s.oid = p.relnamespace WHERE inhrelid = c.oid AND NOT inhdetachpending ORDER BY inhseqno
+    ),
     coalesce((
         SELECT array_agg(ARRAY[attname::text, format_type(atttypid, atttypmod), attgenerated::text] ORDER BY attnum)
         FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped
@@ -84,9 +91,14 @@ SELECT n.nspname, c.relname, c.relkind = 'p', c.relpersistence = 'u',
         ORDER BY i.indisprimary DESC, 1 LIMIT 1
     ), '{}')
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.relpersistence <> 't'
-    AND n.nspname NOT IN ('pg_catalog', 'information_schema')
+WHERE (c.relkind IN ('r', 'p') OR c.relkind = 'f' AND c.relispartition) AND c.relpersistence <> 't' AND c.oid >= 16384
+ORDER BY 1, 2
 """
+"""A query of the parent omits a partition whose DETACH is pending, so that counts as a table of its own."""
+_CATALOG: Final = (
+    "SELECT schemaname, tablename FROM pg_tables WHERE schemaname !~ '^(pg_|information_schema$)'"
+)
+_OIDS: Final = "SELECT nspname, relname, c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace"
 
 
 def quote_name(*parts: str) -> str:
@@ -129,17 +141,31 @@ class PostgresReader:
         return self._connection.execute(statement).fetchall()
 
     def tables(self) -> dict[TableName, Table]:
-        tables = (
-            Table(
+        roots, children = [], defaultdict[TableName, list[Table]](list)
+        for schema, name, partitioned, unlogged, bound, parents, columns, key in self.query(_COLUMNS):
+            table = Table(
                 TableName(schema, name),
                 tuple(Column(column, type, bool(generated)) for column, type, generated in columns),
                 tuple(key),
                 partitioned,
                 unlogged,
+                parents=tuple(map(TableName._make, parents)),
             )
-            for schema, name, partitioned, unlogged, columns, key in self.query(_COLUMNS)
-        )
-        return {each.name: each for each in tables}
+            if bound and parents:
+                children[table.parents[0]].append(replace(table, bounds=(bound,)))
+            else:
+                roots.append(table)
+        return {each.name: _with_partitions(each, children) for each in roots}
+
+    def catalog(self) -> set[TableName]:
+        return set(map(TableName._make, self.query(_CATALOG)))
+
+    def stored_name(self, typed: str) -> str:
+        return typed
+
+    def storage(self) -> dict[int, TableName]:
+        oids = {TableName(schema, name): oid for schema, name, oid in self.query(_OIDS)}
+        return {oids[each.name]: name for name, table in self.tables().items() for each in table.tree}
 
     def count(self, table: Table) -> int:
         return int(self.query(f"SELECT count(*) FROM {relation(table)}")[0][0])
@@ -200,6 +226,14 @@ class PostgresReader:
     def cancel(self) -> None:
         with suppress(psycopg.Error):
             self._connection.cancel_safe(timeout=5)
+
+
+def _with_partitions(table: Table, children: defaultdict[TableName, list[Table]]) -> Table:
+    own = (replace(each, bounds=table.bounds + each.bounds) for each in children[table.name])
+    partitions = tuple(each for child in own for each in _with_partitions(child, children).tree)
+    return replace(
+        table, partitions=partitions, partitioning=tuple(f"{it.name} {it.bounds}" for it in partitions)
+    )
 
 
 def _stored_text(column: str) -> str:

@@ -9,7 +9,7 @@ from runtime.sql.postgres import major_of
 from sixfold.comparison.tables import Column, Row, Table, TableName, Value
 from sixfold.display.output import counted
 from sixfold.history.undo_dialect import ForeignKey, KeyEnd, Related, TableRules
-from sixfold.postgres import large_objects, sequences
+from sixfold.postgres import large_objects, sequences, unvalidated
 from sixfold.postgres.literals import quote_text
 from sixfold.postgres.table_reader import (
     APPLICATION_SETTINGS,
@@ -32,7 +32,7 @@ _KEY_END: Final = """(
     JOIN pg_namespace n ON n.oid = root.relnamespace WHERE relation.oid = {table}
 )"""
 _FOREIGN_KEYS: Final = f"""
-SELECT conname, {_KEY_END.format(table="conrelid", columns="conkey")}, {_KEY_END.format(table="confrelid", columns="confkey")}
+SELECT conname, convalidated, {_KEY_END.format(table="conrelid", columns="conkey")}, {_KEY_END.format(table="confrelid", columns="confkey")}
 FROM pg_constraint c WHERE contype = 'f' AND conparentid = 0 AND to_jsonb(c) -> 'conenforced' IS DISTINCT FROM 'false'
 ORDER BY 1
 """
@@ -77,6 +77,12 @@ def with_partitions(name: TableName, query: str) -> str:
     return f"WITH tree AS (SELECT {oid}::oid UNION SELECT relid::oid FROM pg_partition_tree({oid})) {query}"
 
 
+def _foreign_keys(reader: PostgresReader) -> Iterator[ForeignKey]:
+    for name, is_validated, *ends in reader.query(_FOREIGN_KEYS):
+        child, parent = (KeyEnd(TableName(*end[:2]), end[2], tuple(end[3:])) for end in ends)
+        yield ForeignKey(name, child, parent, is_validated)
+
+
 def _block(body: str) -> str:
     tag = "$undo$"
     while tag in body:
@@ -87,10 +93,8 @@ def _block(body: str) -> str:
 class PostgresUndo:
     """The SQL for one undo. `old` and `new` are the ends of the span."""
 
-    insert_options = " OVERRIDING SYSTEM VALUE"
     exclusive_lock = ""  # the script locks whole tables
     shared_lock = " FOR KEY SHARE"
-    around_writes = (APPLICATION_SETTINGS, OWN_SETTINGS)
     name = staticmethod(quote_name)
     relation = staticmethod(relation)
 
@@ -98,15 +102,13 @@ class PostgresUndo:
         self._old, self._new, self._live = old, new, live
         self._referring: dict[TableName, list[int]] = {}
         self._absent_objects: set[int] = set()
-        self.query = live.query
+        self.query, self.query_old = live.query, old.query
         self._major = major_of(live.connection)
         self._operator_schemas = dict(self.query(_EXTENSION_OPERATORS))
 
     def foreign_keys(self) -> list[ForeignKey]:
-        return [
-            ForeignKey(name, *(KeyEnd(TableName(*end[:2]), end[2], tuple(end[3:])) for end in ends))
-            for name, *ends in self.query(_FOREIGN_KEYS)
-        ]
+        earlier = set(_foreign_keys(self._old))
+        return [it if it in earlier else it._replace(is_validated=True) for it in _foreign_keys(self._live)]
 
     def rules(self, table: Table) -> TableRules:
         obstacles = {
@@ -117,6 +119,15 @@ class PostgresUndo:
         }
         reinserted = {name for (name,) in self.query(with_partitions(table.name, _REINSERTED))}
         return TableRules(reinserted, (), obstacles, [each.name for each in table.columns if each.generated])
+
+    def insert(self, table: TableName, columns: Sequence[str], rows: Sequence[str]) -> str:
+        head = f"INSERT INTO {quote_name(*table)}"
+        if not columns:
+            return f"{head} SELECT FROM generate_series(1, {len(rows)})"
+        return (
+            f"{head} ({', '.join(map(quote_name, columns))}) OVERRIDING SYSTEM VALUE VALUES\n"
+            + ",\n".join(rows)
+        )
 
     def literal(self, column: Column, value: Value) -> str:
         if value is None:
@@ -166,6 +177,18 @@ class PostgresUndo:
                 f"NOT EXISTS (SELECT FROM {source}{where} GROUP BY {columns} HAVING count(*) > 1)",
                 f"a restored row of {table.name} would be a duplicate (constraint {name})",
             )
+
+    def around_writes(self, tables: Sequence[Table]) -> tuple[list[str], list[str]]:
+        found = unvalidated.obstacles(self._old, self._live, (it.name for each in tables for it in each.tree))
+        unchanged = [
+            self.require(
+                f"(pg_get_constraintdef({each.oid}) IS NOT DISTINCT FROM {quote_text(each.definition)})",
+                f"the constraint {each.name} of {each.owner} has changed since",
+            )
+            for each in found
+        ]
+        before = [*unchanged, *unvalidated.dropping(found), APPLICATION_SETTINGS]
+        return before, [*unvalidated.adding(found), OWN_SETTINGS]
 
     def note_restored(self, table: Table, rows: Sequence[Row]) -> None:
         if table.name not in self._referring:

@@ -429,3 +429,47 @@ def test_a_job_runs_only_at_the_source(tmp_path):
             )
         finally:
             cluster.down()
+
+
+@pytest.mark.parametrize("once", [False, True])
+def test_what_no_dump_shows_is_named_and_all_rows_are_counted(moving, once):
+    schema = """CREATE TABLE payments (id int PRIMARY KEY); CREATE TABLE refunds (fee int) INHERITS (payments);
+      ALTER TABLE payments ADD amount int; ALTER TABLE refunds ALTER id DROP NOT NULL;
+      INSERT INTO refunds VALUES (1, 2, 500), (2, 2, 9);
+      CREATE EXTENSION pg_trgm; CREATE TABLE added AS SELECT 1 AS n; ALTER EXTENSION pg_trgm ADD TABLE added"""
+    expected = {
+        "column order of public.refunds",
+        "inherited columns of public.refunds",
+        "rows of public.added",
+    }
+    with moving(schema) as move:
+        printed = move.start(*["--once"] * once)
+        if once:
+            assert {it["name"] for it in printed["inventory"] if it["kind"] == "difference in"} == expected
+        else:
+            assert move.differences().keys() == expected
+            printed = move.cut_over(*expected)
+        assert (printed["follows"], printed["compared"]) == (False, {"tables": 2, "rows": 2})
+
+
+def test_event_triggers_fire_only_at_the_source_until_the_cut_over(moving):
+    schema = """CREATE TABLE log (id serial PRIMARY KEY, tag text); CREATE TABLE t (id int PRIMARY KEY);
+      CREATE FUNCTION note() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO public.log (tag) VALUES (tg_tag); END';
+      CREATE EVENT TRIGGER usual ON ddl_command_end EXECUTE FUNCTION note();
+      CREATE EVENT TRIGGER "Old one" ON ddl_command_end EXECUTE FUNCTION note();
+      CREATE EVENT TRIGGER eager ON ddl_command_start EXECUTE FUNCTION note(); ALTER EVENT TRIGGER eager ENABLE ALWAYS"""
+    modes = "SELECT evtname, evtenabled FROM pg_event_trigger ORDER BY 1"
+    with moving(schema) as move:
+        move.start()
+        psql(move.old, "ALTER TABLE t ADD n int; INSERT INTO t VALUES (1, 2)")
+        psql(move.new, "ALTER TABLE t ADD n int")
+        try:
+            move.cluster.must("clone", f"{move.name}-copy", "--cluster", move.name)
+            assert psql(move.url_of(f"{move.name}-copy"), modes) == psql(move.old, modes)
+        finally:
+            move.cluster.run("delete", f"{move.name}-copy")
+        psql(move.old, 'ALTER EVENT TRIGGER "Old one" DISABLE')
+        logged = psql(move.old, "TABLE log ORDER BY id")
+        assert move.differences() == {}
+        assert psql(move.new, "TABLE log ORDER BY id") == logged
+        move.assert_same(modes, "TABLE t")

@@ -146,6 +146,34 @@ def test_truncate_is_undone_with_its_sequence(deployment: Cluster, session) -> N
     assert rows(session, "SELECT count(*) FROM orders") == [(4,)]
 
 
+def test_rows_that_came_with_a_partition_are_not_deleted(deployment: Cluster, session) -> None:
+    create, move = "", "ATTACH PARTITION loaded DEFAULT"
+    if deployment.engine is EngineName.MYSQL:
+        create, move = "(PARTITION p VALUES IN (1, 2))", "EXCHANGE PARTITION p WITH TABLE loaded"
+    tables = [f"CREATE TABLE parts (n int) PARTITION BY LIST (n) {create}", "CREATE TABLE loaded (n int)"]
+    run_transactions(session, tables, ["INSERT INTO loaded VALUES (1), (2)"])
+    try:
+        before = _now()
+        run_transactions(session, [f"ALTER TABLE parts {move}"], ["DELETE FROM orders"])
+        undo = ("undo", "--at", before, "--to", _now(), "--apply", "--table")
+        assert "loaded became rows of" in _refusal(deployment, *undo, "parts")
+        assert json.loads(deployment.must(*undo, "orders", "--json"))["compared"] == {"tables": 1, "rows": 3}
+        if deployment.engine is EngineName.POSTGRES:
+            attached = _now()
+            run_transactions(session, ["DROP TABLE loaded"])
+            assert "public.loaded" in _refusal(deployment, "restore-table", "parts", "--at", attached)
+            assert "Compared 1 table and 2 rows." in deployment.must(
+                "restore-table", "loaded", "--at", attached
+            )
+        assert rows(session, "SELECT n FROM parts ORDER BY n") == [(1,), (2,)]
+    finally:
+        run_transactions(session, ["DROP TABLE IF EXISTS parts, loaded"])
+
+
+def test_a_misspelled_database_is_no_success(deployment: Cluster, session) -> None:
+    assert "Main" in _refusal(deployment, "diff", "--at", _now(), "--database", "Main")
+
+
 def test_queries_that_cannot_be_searched_are_refused(deployment: Cluster, session) -> None:
     random = "rand()" if deployment.engine is EngineName.MYSQL else "random()"
     assert "different answers" in _refusal(deployment, "when", f"SELECT {random}")

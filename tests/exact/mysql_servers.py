@@ -106,6 +106,7 @@ def plain_mysql(version=MYSQL.version, *options, system_zone="UTC"):
             "--innodb-flush-method=nosync",
             "--performance-schema=OFF",
         ]
+        words += [each for each in options if each.startswith("--lower-case-table-names")]
         subprocess.run([*words, "--initialize-insecure"], check=True, capture_output=True)
         words += [
             f"--port={server.port}",

@@ -23,6 +23,7 @@ _SETTINGS = {
     "event_scheduler": "ON",
     "div_precision_increment": 4,
     "autocommit": 1,
+    "innodb_ft_result_cache_limit": 2_000_000_000,
 }
 _DAYS = "CREATE TABLE t (n int PRIMARY KEY, at timestamp NULL, day date AS (date(at)) STORED)"
 _IN_UTC = "INSERT INTO t (n, at) VALUES (1, '2024-01-01 23:30')"
@@ -269,3 +270,68 @@ def test_a_trigger_that_fails_leaves_no_table(source, target):
         history.restore_table(clone, live._replace(login=Login("plain", "shop")), table, table.name, print)
     _query(target, "DROP USER plain")
     assert _query(target, "SHOW TABLES") == []
+
+
+@pytest.mark.parametrize(
+    ("setting", "parser"),
+    [
+        ("innodb_ft_enable_stopword = OFF", ""),
+        ("innodb_ft_enable_stopword = OFF", "WITH PARSER ngram"),
+        ("innodb_ft_user_stopword_table = 'shop/words'", ""),
+    ],
+)
+def test_other_stopwords_are_found_and_the_advice_works(source, target, setting, parser):
+    source.run(
+        "CREATE TABLE words (value varchar(30)); INSERT INTO words VALUES ('band'), ('the'), ('who'), ('日本語')",
+        "CREATE TABLE usual (a text CHARSET latin1, b text, FULLTEXT (a), FULLTEXT (b) INVISIBLE)",
+        f"SET {setting}; CREATE TABLE t (body text, FULLTEXT f (body) {parser})",
+        "INSERT INTO t VALUES ('the who is a band'); INSERT INTO usual SELECT body, body FROM t",
+    )
+    assert "stopwords of the full-text index t.f" in _items(source, Handling.NAMED)
+    assert [each.name for each in seeds.copy(source, target)] == ["full-text index of shop.t"]
+    target.run(f"SET {setting}; ALTER TABLE t FORCE")
+    with seeds.importer_of(source) as importer:
+        assert importer.differences(seeds.as_server(target)) == []
+    assert "full-text index of shop.copy" in seeds.restore(source, target, "t", "copy")[0]
+    assert seeds.restore(source, target, "usual", "same") == []
+
+
+@pytest.mark.parametrize(
+    ("setting", "create"),
+    [
+        ("sql_mode = 'PIPES_AS_CONCAT'", "PROCEDURE p() SELECT 1 || 0"),
+        ("NAMES latin1", "TRIGGER g BEFORE INSERT ON t FOR EACH ROW DO 0"),
+        ("collation_connection = utf8mb4_bin", "VIEW v AS SELECT 'a' = 'A' AS same"),
+        ("time_zone = '+09:00'", "EVENT e ON SCHEDULE AT '2037-01-01' DO DO 0"),
+    ],
+)
+def test_the_creating_sessions_settings_are_compared_and_copied(source, target, setting, create):
+    source.run("CREATE TABLE t (n int)", f"SET {setting}", f"CREATE {create}")
+    target.run("CREATE TABLE t (n int)", f"CREATE {create}")
+    assert history.schema_text(seeds.as_server(source)) != history.schema_text(seeds.as_server(target))
+    with seeds.importer_of(source) as importer:
+        assert len(importer.differences(seeds.as_server(target))) == 1
+    assert seeds.copy(source, target) == []
+
+
+def test_a_word_with_too_many_results_counts_as_found(source):
+    source.reset({"innodb_ft_result_cache_limit": 1_000_000})
+    source.run("CREATE TABLE t (body text, FULLTEXT (body))", "INSERT INTO t VALUES ('common')")
+    source.run(*["INSERT INTO t TABLE t"] * 14)
+    with pytest.raises(pymysql.Error, match="cache limit"):
+        source.run("SELECT 1 FROM t WHERE MATCH (body) AGAINST ('common' IN BOOLEAN MODE) LIMIT 1")
+    with history.reader(seeds.as_server(source)) as old, history.reader(seeds.as_server(source)) as new:
+        assert compare(old, new) == []
+
+
+def test_a_restored_trigger_with_another_database_collation_is_named(source, target):
+    source.run("CREATE TABLE t (n int)", "CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW DO 0")
+    target.run("ALTER DATABASE shop COLLATE utf8mb4_bin")
+    assert "trigger g have the database's collation utf8mb4_bin" in seeds.restore(source, target, "t")[0]
+
+
+def test_the_storage_of_a_partition_belongs_to_its_table(source):
+    source.run("CREATE TABLE `é-/t` (n int) PARTITION BY HASH (n) PARTITIONS 2; CREATE TABLE `a#p#b` (n int)")
+    with history.reader(seeds.as_server(source)) as reader:
+        names = sorted(each.name for each in reader.storage().values() if each.schema == "shop")
+    assert names == ["a#p#b", "é-/t", "é-/t"]

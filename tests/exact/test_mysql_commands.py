@@ -1,6 +1,7 @@
 """A MySQL import's settings, refusals and advice, and the checks of an upgrade, through the command line."""
 
 import json
+import time
 
 import pytest
 
@@ -138,3 +139,25 @@ def test_a_rehearsal_opens_every_view(tmp_path):
         assert "8.0." in cluster.must("sql", "SELECT version(), count(*) FROM spaces")
     finally:
         cluster.down()
+
+
+def test_names_come_from_a_server_that_ignores_their_case(cluster):
+    def result(*words):
+        return json.loads(cluster.must(*words, "--json"))
+
+    with plain_mysql("8.4", "--lower-case-table-names=1") as source:
+        source.reset()
+        source.run("CREATE TABLE Orders (n int PRIMARY KEY)", "INSERT INTO Orders VALUES (1), (2)")
+        arguments = [it.replace("/shop", "/Shop") for it in seeds.import_arguments(cluster, source, "folded")]
+        for _ in range(2):
+            assert result(*arguments)["source"].endswith("/shop")
+        source.run("INSERT INTO Shop.Orders VALUES (3)")
+        assert result("cut-over", "folded")["compared"] == {"tables": 1, "rows": 3}
+    past = ("--cluster", "folded", "--database", "Shop", f"--at=@{time.time():.6f}")
+    with seeds.session_in(cluster, "folded") as session:
+        run(session, "SET innodb_ft_enable_stopword = OFF, innodb_ft_user_stopword_table = NULL")
+        run(session, "DROP TABLE shop.orders")
+        assert result("diff", *past, "--table", "Orders")["tables"][0]["deleted"] == 3
+        assert result("restore-table", "ORDERS", *past, "--as", "Orders")["table"] == "orders"
+        assert judge.query(session, "TABLE shop.orders") == [(1,), (2,), (3,)]
+    cluster.must("delete", "folded")

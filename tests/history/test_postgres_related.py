@@ -66,7 +66,7 @@ class _Live:
         clone, notices = self.copy(), []
         self.run(mistake)
         with self._engine.reader(clone) as reader:
-            table = reader.tables()[TableName("public", name)]
+            [table] = (it for each in reader.tables().values() for it in each.tree if it.name.name == name)
         self._engine.restore_table(
             clone, self.server, table, TableName("public", new_name or name), notices.append
         )
@@ -247,3 +247,70 @@ def test_a_shared_sequence_does_not_repeat_the_values_of_a_restored_table(live) 
     live.run(f"{_NUMBERED}; ALTER SEQUENCE t_id_seq OWNED BY NONE")
     assert "advanced the sequence" in live.restore("t", "DROP TABLE t; SELECT setval('t_id_seq', 10)")
     assert live.run("INSERT INTO t DEFAULT VALUES RETURNING id") == [(21,)]
+
+
+_PARTITIONED = """
+CREATE TABLE kinds (id int PRIMARY KEY); INSERT INTO kinds VALUES (0);
+CREATE TABLE t (n int PRIMARY KEY, kind int DEFAULT 0 REFERENCES kinds, id serial CHECK (id > 0)) PARTITION BY LIST (n);
+CREATE TABLE one PARTITION OF t FOR VALUES IN (1); CREATE TABLE rest PARTITION OF t DEFAULT;
+CREATE TABLE two PARTITION OF t FOR VALUES IN (2) PARTITION BY LIST (n); CREATE TABLE leaf PARTITION OF two DEFAULT;
+CREATE INDEX ON t (id); INSERT INTO t VALUES (1), (2), (9);
+CREATE TRIGGER g BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
+ALTER TABLE one DISABLE TRIGGER g; CREATE TABLE loaded (LIKE t INCLUDING ALL); INSERT INTO loaded VALUES (3)
+"""
+_ONLY_T = {TableName("public", "t")}
+
+
+@pytest.mark.parametrize(
+    ("mistake", "error"),
+    [
+        ("ALTER TABLE t ATTACH PARTITION loaded FOR VALUES IN (3)", "public.loaded became rows of public.t"),
+        ("ALTER TABLE two DETACH PARTITION leaf", "public.t became rows of public.leaf"),
+        (
+            "DROP TABLE one; UPDATE loaded SET n = 1; ALTER TABLE loaded RENAME TO one;"
+            " ALTER TABLE t ATTACH PARTITION one FOR VALUES IN (1)",
+            "public.loaded became rows of public.t",
+        ),
+        ("DROP TABLE t CASCADE; ALTER TABLE loaded RENAME TO t", "public.loaded became rows of public.t"),
+        ("DROP TABLE one", "sixfold restore-table public.one"),
+        ("TRUNCATE one; ALTER TABLE one SET UNLOGGED", "public.one is unlogged"),
+    ],
+)
+def test_rows_that_a_schema_change_moved_are_not_undone(live, mistake: str, error: str) -> None:
+    live.run(_PARTITIONED)
+    with pytest.raises(CommandFailed, match=error):
+        live.script(*live.mistake(mistake), only=_ONLY_T)
+
+
+def test_only_partitions_with_changed_rows_must_still_exist(live) -> None:
+    live.run(_PARTITIONED)
+    span = live.mistake("DELETE FROM one; CREATE TABLE four PARTITION OF t FOR VALUES IN (4)")
+    live.run("DROP TABLE two; ALTER TABLE t DETACH PARTITION one")
+    with pytest.raises(CommandFailed, match=r"partition public\.one"):
+        live.script(*span)
+    live.run("ALTER TABLE t ATTACH PARTITION one FOR VALUES IN (1)")
+    live.run("".join(live.script(*span).text()))
+    assert live.run("SELECT n FROM one") == [(1,)]
+
+
+@pytest.mark.parametrize("name", ["one", "two", "leaf", "rest"])
+def test_a_dropped_partition_returns_to_its_table(postgres, live, name: str) -> None:
+    def state():
+        return postgres.engine.schema_text(live.server), live.run("SELECT tableoid::regclass::text, * FROM t")
+
+    live.run(_PARTITIONED)
+    before = state()
+    assert live.restore(name, f"DROP TABLE {name}") == ""
+    assert state() == before
+    assert live.restore(name, "", "copy") == ""
+    assert live.run("TABLE copy") == live.run(f"TABLE {name}") and state()[1] == before[1]
+
+
+def test_a_table_returns_with_rows_that_are_older_than_its_constraints(postgres, live) -> None:
+    live.run(
+        "CREATE DOMAIN d int; CREATE TABLE t (n d); INSERT INTO t VALUES (-1);"
+        " ALTER DOMAIN d ADD CHECK (VALUE > 0) NOT VALID; ALTER TABLE t ADD CHECK (n > 1) NOT VALID"
+    )
+    before = postgres.engine.schema_text(live.server)
+    live.restore("t", "DROP TABLE t")
+    assert (live.run("TABLE t"), postgres.engine.schema_text(live.server)) == ([(-1,)], before)

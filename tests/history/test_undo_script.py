@@ -140,3 +140,59 @@ def test_mysql_refuses_only_the_triggers_that_would_fire(mysql) -> None:
     assert mysql.apply(mysql.undo_script(*mysql.mistake("UPDATE orders SET customer = 1"))) == ""
     with pytest.raises(CommandFailed, match="the trigger stamped"):
         mysql.undo_script(*mysql.mistake("DELETE FROM orders"))
+
+
+def test_rows_without_writable_columns_return(postgres) -> None:
+    postgres.run(
+        "CREATE TABLE bare (); INSERT INTO bare SELECT FROM generate_series(1, 3)",
+        "CREATE TABLE computed (n int GENERATED ALWAYS AS (7) STORED); INSERT INTO computed DEFAULT VALUES",
+    )
+    span = postgres.mistake("DELETE FROM bare; INSERT INTO bare DEFAULT VALUES; DELETE FROM computed")
+    assert postgres.apply(postgres.undo_script(*span)) == ""
+    assert postgres.rows("SELECT n FROM bare, computed") == [(7,)] * 3
+
+
+@pytest.mark.parametrize(
+    "schema",
+    [
+        "CREATE TABLE t (n int); {}; ALTER TABLE t ADD CONSTRAINT c CHECK (n > 0) NOT VALID;"
+        " COMMENT ON CONSTRAINT c ON t IS 'it''s new'",
+        "CREATE TABLE t (n int) PARTITION BY LIST (n); CREATE TABLE a PARTITION OF t DEFAULT;"
+        " CREATE TABLE b PARTITION OF t FOR VALUES IN (1); {};"
+        " ALTER TABLE t ADD CONSTRAINT c CHECK (n > 0) NOT VALID; ALTER TABLE b VALIDATE CONSTRAINT c",
+        "CREATE TABLE top (n int); CREATE TABLE t () INHERITS (top); {};"
+        " CREATE TABLE other (CONSTRAINT c CHECK (n > 0)) INHERITS (top);"
+        " ALTER TABLE top ADD CONSTRAINT c CHECK (n > 0) NOT VALID",
+        "CREATE DOMAIN d int; CREATE TABLE t (n d); {}; ALTER DOMAIN d ADD CONSTRAINT c CHECK (VALUE > 0) NOT VALID",
+        "CREATE TABLE p (n int PRIMARY KEY); INSERT INTO p VALUES (1); CREATE TABLE t (n int); {};"
+        " ALTER TABLE t ADD CONSTRAINT c FOREIGN KEY (n) REFERENCES p NOT VALID",
+    ],
+    ids=["table", "partitions", "inherited", "domain", "foreign key"],
+)
+def test_rows_that_are_older_than_a_not_valid_constraint_return(postgres, schema: str) -> None:
+    constraints = (
+        "SELECT conrelid, pg_get_constraintdef(oid), conislocal, coninhcount, obj_description(oid, 'pg_constraint')"
+        " FROM pg_constraint WHERE conname = 'c' ORDER BY 1"
+    )
+    postgres.run(schema.format("INSERT INTO t VALUES (-1), (1)"))
+    before = postgres.rows(constraints)
+    assert postgres.apply(postgres.undo_script(*postgres.mistake("DELETE FROM t"))) == ""
+    assert postgres.rows("TABLE t ORDER BY n") == [(-1,), (1,)]
+    assert postgres.rows(constraints) == before
+
+
+@pytest.mark.parametrize(
+    ("later", "error"),
+    [
+        ("DELETE FROM p", "missing row of s.p"),
+        ("ALTER TABLE t VALIDATE CONSTRAINT c", "c of s.t has changed"),
+    ],
+)
+def test_not_valid_constraints_still_protect_later_changes(postgres, later: str, error: str) -> None:
+    postgres.run(
+        "CREATE TABLE p (n int PRIMARY KEY); INSERT INTO p VALUES (-1); CREATE TABLE t AS TABLE p",
+        "ALTER TABLE t ADD FOREIGN KEY (n) REFERENCES p NOT VALID, ADD CONSTRAINT c CHECK (n > 0) NOT VALID",
+    )
+    script = postgres.undo_script(*postgres.mistake("DELETE FROM t"))
+    postgres.run(later)
+    assert error in postgres.apply(script)

@@ -38,8 +38,9 @@ export function findChange(cluster, sql, time_s) {
   });
 }
 
-function tableRow({ schema, table: name, inserted, updated, deleted, only_in, columns_differ }) {
-  const note = { old: " (dropped)", new: " (created)" }[only_in] ?? (columns_differ ? " (columns changed)" : "");
+function tableRow({ schema, table: name, inserted, updated, deleted, only_in, columns_differ, also_changed = [] }) {
+  const changed = [...(columns_differ ? ["columns"] : []), ...also_changed].join(", ");
+  const note = { old: " (dropped)", new: " (created)" }[only_in] ?? (changed && ` (${changed} changed)`);
   return h("tr", {}, [`${schema}.${name}${note}`, inserted, updated, deleted].map((each) => h("td", {}, each)));
 }
 

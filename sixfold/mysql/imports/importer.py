@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 import pymysql
@@ -18,7 +19,8 @@ from cluster.engine import Login
 from cluster.engines.mysql_definers import create_placeholder
 from cluster.imports import Import, ImportSource
 from runtime.sql import mysql
-from sixfold.comparison.compare import compare
+from sixfold.comparison.compare import FULL_TEXT, compare
+from sixfold.comparison.coverage import Compared, all_tables
 from sixfold.comparison.tables import Table, TableName
 from sixfold.connections.client_programs import print_notice
 from sixfold.display.output import some_of
@@ -29,6 +31,7 @@ from sixfold.importing.importer import LoginRefused, SourceChanging, SourceRepor
 from sixfold.mysql import connections
 from sixfold.mysql.connections import rows_of
 from sixfold.mysql.definitions import Definitions, definition_differences, definitions
+from sixfold.mysql.full_text import OTHER_STOPWORDS, searches_differ
 from sixfold.mysql.imports import checks as import_checks
 from sixfold.mysql.imports import dump as import_dump
 from sixfold.mysql.imports.accounts import account_differences
@@ -36,7 +39,7 @@ from sixfold.mysql.imports.events import copy_event_statuses, definer_difference
 from sixfold.mysql.imports.settings import setting_differences
 from sixfold.mysql.quoting import quote_name
 from sixfold.mysql.row_copy import copy_rows, float_defaults, prepare_to_load, set_default, verify_rows
-from sixfold.mysql.table_reader import MysqlReader, lists_json_types
+from sixfold.mysql.table_reader import MysqlReader, lists_json_types, stored_database
 
 ERRORS: Final = pymysql.Error
 WHILE_FOLLOWING: Final[Mapping[str, str]] = {"event_scheduler": "OFF"}
@@ -117,6 +120,10 @@ class MysqlImporter:
         self._target_session: pymysql.Connection[Any] | None = None
         self._log_sizes: dict[str, int] = {}
         self._changes = 0
+        self.compared = Compared()
+        # With lower_case_table_names, the server accepts any spelling, but its catalogs and its log have one.
+        stored = stored_database(partial(rows_of, self._session), source.database)
+        self._source = replace(source, database=stored or source.database)
 
     def _session_in(self, target: Server) -> "pymysql.Connection[Any]":
         """Return the one session with the target. If the writer restarts, the command fails instead of mixing states."""
@@ -145,7 +152,7 @@ class MysqlImporter:
                 with self._writes_paused() if job.follows else nullcontext():
                     position = self.position() if job.follows else ""
                     snapshot = MysqlReader(reading, [database], json_types=lists_json_types(reading))
-                tables = snapshot.tables()
+                tables = all_tables(snapshot)
                 if definitions(self._session, database) != before:
                     raise CommandFailed("the source's schema changed while the copy began")
                 with self._definers_of_functions(target):
@@ -183,7 +190,11 @@ class MysqlImporter:
                     copy_rows(snapshot, table, session, table.name)
                     # A cut-over compares all tables, but only after the application has stopped.
                     if not job.follows or any(each.generated for each in table.columns):
-                        verify_rows(snapshot, self._comparable(table), session, table.name)
+                        self.compared.add_table(
+                            verify_rows(snapshot, self._comparable(table), session, table.name)
+                        )
+                    if searches_differ(snapshot.query, table.name, partial(rows_of, session), table.name):
+                        print_notice(f"the full-text index of {table.name} differs: {OTHER_STOPWORDS}")
                 snapshot.query("ROLLBACK TO SAVEPOINT unlocked")  # releases the table's metadata lock
 
     def _comparable(self, table: Table) -> Table:
@@ -276,15 +287,23 @@ class MysqlImporter:
         database, json_types = self._source.database, lists_json_types(self._session)
         with _connect_to_source(self._source) as old, connections.connect(target) as new:
             readers = [MysqlReader(each, [database], json_types=json_types) for each in (old, new)]
-            tables = compare(readers[0], readers[1])
+            self.compared = Compared()
+            tables = compare(readers[0], readers[1], compared=self.compared)
         return [
             *self._schema_differences(definitions(self._session, database), target),
             *definer_differences(self._session_in(target)),
             *account_differences(self._session, self._session_in(target), database),
             *(
-                Difference(f"rows of {each.name}", summary)
+                Difference(
+                    f"rows of {each.name}", replace(each, columns_differ=False, also_changed=()).summary
+                )
                 for each in tables
-                if not each.only_in and (summary := replace(each, columns_differ=False).summary)
+                if each.rows_differ and not each.only_in
+            ),
+            *(
+                Difference(f"full-text index of {it.name}", OTHER_STOPWORDS)
+                for it in tables
+                if FULL_TEXT in it.also_changed
             ),
         ]
 

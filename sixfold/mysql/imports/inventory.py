@@ -40,6 +40,21 @@ _RULES: Final = (
         "a cluster stores only InnoDB tables. Convert it with ALTER TABLE ... ENGINE=InnoDB",
     ),
     _Rule(
+        "table",
+        Handling.REFUSED,
+        "SELECT table_name FROM information_schema.tables"
+        " WHERE table_schema = database() AND table_type NOT IN ('BASE TABLE', 'VIEW')",
+        "MySQL has neither sequences nor system versioning. Replace it with an ordinary table",
+    ),
+    _Rule(
+        "stopwords of the full-text index",
+        Handling.NAMED,
+        "SELECT DISTINCT concat(table_name, '.', index_name) FROM information_schema.statistics"
+        " WHERE table_schema = database() AND index_type = 'FULLTEXT'",
+        "MySQL does not show them, so the index has the cluster's, and only searches of the present rows are"
+        " compared. If it was built with others, set those in a session, and run ALTER TABLE ... FORCE",
+    ),
+    _Rule(
         "view",
         Handling.REFUSED,
         "SELECT DISTINCT view_name FROM information_schema.view_table_usage"

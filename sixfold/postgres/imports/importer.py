@@ -20,6 +20,7 @@ from cluster.imports import (
     ID_PREFIX,
     PASSFILE,
     RESUME_TRIGGERS,
+    RESUMING_EVENT_TRIGGERS,
     UNDO_OVERRIDES,
     Import,
     ImportSource,
@@ -27,6 +28,7 @@ from cluster.imports import (
 from db_instance.engines.programs import POSTGRES
 from runtime.network.addresses import host_and_port
 from runtime.sql.postgres import connect
+from sixfold.comparison.coverage import Compared
 from sixfold.connections.client_programs import client_program
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
@@ -36,11 +38,13 @@ from sixfold.importing.pipelines import Program, authority_file, outputs_of
 from sixfold.postgres.extensions import Session
 from sixfold.postgres.imports import checks as import_checks
 from sixfold.postgres.imports import database as import_database
+from sixfold.postgres.imports import event_triggers
 from sixfold.postgres.imports import following as import_following
 from sixfold.postgres.imports import schemas as import_schemas
 from sixfold.postgres.imports.checks import IS_USERS, tables_of
 from sixfold.postgres.imports.extensions import extension_substitutes
 from sixfold.postgres.imports.following import TRUNCATE_SUFFIX
+from sixfold.postgres.imports.inheritance import inheritance_differences
 from sixfold.postgres.imports.large_objects import copy_large_objects, large_objects_checksum
 from sixfold.postgres.imports.programs import FirstCopy, ServerPrograms
 from sixfold.postgres.imports.relations import inexact_columns, relations_of
@@ -88,7 +92,7 @@ _SPELLINGS: Final = f"""
 SELECT unnest(string_to_array(obj_description(oid, 'pg_subscription'), ' ')) FROM pg_subscription
  WHERE starts_with(subname, '{ID_PREFIX}')
 """
-"""The subscription's comment stores the result of `import_schemas.spellings`."""
+"""The subscription's comment stores the result of `import_schemas.spellings`, and the modes of event triggers."""
 
 
 def _target_session(target: Server, database: str) -> Session:
@@ -151,6 +155,7 @@ class PostgresImporter:
         self._found: list[Difference] = []
         """The differences that the cut-over has found before it compares the rows."""
         self._uncopied: list[Item] = []
+        self.compared = Compared()
 
     def _open(self, **more: str) -> Session:
         return connect(
@@ -233,6 +238,7 @@ class PostgresImporter:
                         [name for name, (old, _) in rows.pairs.items() if old.extension or old.kind == "m"]
                     )
                 first.rows(tables, excluded=relations_of(self._session, of_extensions_only=True))
+                of_rows = [] if job.follows else self._verify_copy(target, snapshot)
             session.execute("ANALYZE")
             dumps = [*first.source.definitions(f"--snapshot={snapshot}"), *first.target.definitions()]
             definitions = self._definitions(target, outputs_of(dumps))
@@ -249,9 +255,21 @@ class PostgresImporter:
                 Handling.NAMED,
                 " ".join(each.detail.split()) + "; correct it in the cluster",
             )
-            for each in (*self._schema_differences(target, definitions, spellings), *rows.failures())
+            for each in (
+                *self._schema_differences(target, definitions, spellings),
+                *rows.failures(),
+                *of_rows,
+            )
         ]
         return ""
+
+    def _verify_copy(self, target: Server, snapshot: str) -> list[Difference]:
+        """Compare the rows of a copy that gets no cut-over. `inexact_columns` names differences in the binary form."""
+        with self._row_copy(target, snapshot) as (_, rows):
+            found = [each for each in rows.differences() if not each.name.startswith("binary form ")]
+            rows.require_all_rows()
+            self.compared = rows.compared()
+            return [*found, *rows.uncovered()]
 
     def _create_database(self, target: Server) -> None:
         with _target_session(target, "template1") as session:
@@ -294,6 +312,7 @@ class PostgresImporter:
     ) -> list[Difference]:
         return [
             *import_schemas.schema_differences(*definitions, spellings),
+            *inheritance_differences(self._session, self._in_target(target)),
             *setting_differences(self._settings, self._settings_in(target)),
         ]
 
@@ -322,7 +341,9 @@ class PostgresImporter:
             "SELECT pg_copy_logical_replication_slot(%s, %s, false)", [f"{job.id}_copy", job.id]
         )
         import_following.pin_worker_settings(session)
-        session.execute(create.format(Identifier(job.id), conninfo, " ".join(sorted(spellings))))
+        with session.transaction():
+            words = event_triggers.suspend(self._session, session, spellings)
+            session.execute(create.format(Identifier(job.id), conninfo, " ".join(sorted(words))))
 
     def position(self) -> str:
         return str(self._session.execute(_FLUSH).fetchall()[0][0])
@@ -375,6 +396,9 @@ class PostgresImporter:
         # The target's dumps come first, because they would wait for the locks of the copy.
         self._target_dumps = outputs_of(self._programs(target)[1].definitions())
         with self._row_copy(target) as (reader, self._rows):
+            words = event_triggers.suspend(reader, session, [it for (it,) in session.execute(_SPELLINGS)])
+            comment = SQL("COMMENT ON SUBSCRIPTION {} IS {}")
+            session.execute(comment.format(Identifier(job.id), " ".join(sorted(words))))
             self._rows.copy(sorted(self._rows.pairs.keys() - self._replicated(job, target)))
             if not copy_large_objects(reader, session):
                 self._found.append(
@@ -387,15 +411,17 @@ class PostgresImporter:
         """Read the source's definitions last, because `change_marker` does not see a change of them."""
         assert self._rows is not None
         of_rows = self._rows.differences()
+        self.compared = self._rows.compared()
         # pg_dump would queue behind a statement that waits for the comparison's locks.
         if self.has_open_writes():
             raise SourceChanging(self._source)
         with self._open() as fresh:
             self._settings = settings_of(fresh)
         dumps = outputs_of(self._programs(target)[0].definitions(f"--lock-wait-timeout={_LOCK_S_MAX * 1000}"))
-        definitions = self._definitions(target, [*dumps, *self._target_dumps])
+        old, new = map(event_triggers.without_modes, self._definitions(target, [*dumps, *self._target_dumps]))
         spellings = {each for (each,) in self._in_target(target).execute(_SPELLINGS)}
-        return [*self._schema_differences(target, definitions, spellings), *self._found, *of_rows]
+        of_schema = self._schema_differences(target, (old, new), spellings)
+        return [*of_schema, *self._found, *of_rows, *self._rows.uncovered(of_schema)]
 
     def finish(self, target: Server) -> None:
         """Do nothing: the target has been ready since the sequences were set."""
@@ -430,8 +456,12 @@ def release_target(job: Import, target: Server) -> None:
                 "ALTER SUBSCRIPTION {} SET (slot_name = NONE)",
             ):
                 session.execute(SQL(statement).format(Identifier(job.id)))
-            session.execute(UNDO_OVERRIDES)  # only now does the writer leave the triggers alone
-            session.execute(SQL("DROP SUBSCRIPTION {}").format(Identifier(job.id)))
+            with session.transaction():  # event triggers come last, so that none fires for these statements
+                resuming = session.execute(RESUMING_EVENT_TRIGGERS).fetchall()
+                session.execute(SQL("DROP SUBSCRIPTION {}").format(Identifier(job.id)))
+                session.execute(UNDO_OVERRIDES)  # only now does the writer leave the triggers alone
+                for (statement,) in resuming:
+                    session.execute(statement)
 
 
 def manual_cleanup(job: Import) -> str:

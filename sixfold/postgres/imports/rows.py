@@ -9,6 +9,9 @@ from typing import Final
 import psycopg
 from psycopg.sql import SQL
 
+from sixfold.comparison.coverage import Compared
+from sixfold.display.output import some_of
+from sixfold.errors import CommandFailed
 from sixfold.importing.findings import Difference
 from sixfold.postgres.extensions import Session
 from sixfold.postgres.imports.relations import (
@@ -22,6 +25,12 @@ from sixfold.postgres.imports.relations import (
 
 _CHUNK_BYTES: Final = 256 * 1024
 _SEQUENCES_PER_QUERY: Final = 200
+
+_CATALOG: Final = """
+SELECT format('%I.%I', schemaname, relname), schemaname || '.' || relname FROM pg_statio_user_tables
+ WHERE schemaname !~ '^pg_' ORDER BY 1
+"""
+"""Lists the tables and materialized views that store rows, independently of `relations_of`."""
 
 
 def common_relations(source: Session, target: Session) -> dict[str, tuple[Relation, Relation]]:
@@ -83,6 +92,50 @@ class RowCopy:
             *self.failures(),
             *map(self._describe, self._unequal(names)),
         ]
+
+    def compared(self) -> Compared:
+        """Count what `differences` has compared, by the source's rows."""
+        return Compared(len(self._of_source), sum(each[0] for each in self._of_source.values() if each))
+
+    def uncovered(self, reported: Collection[Difference] = ()) -> list[Difference]:
+        """Return a difference for each table that `differences` has missed, and that nothing else names."""
+        names = {each.name for each in reported}
+        return [
+            Difference(
+                f"rows of {name}",
+                "they were neither copied nor compared, as when ALTER EXTENSION has added the table",
+            )
+            for name, unquoted in self._missed().items()
+            if not names & {f"table {unquoted}", f"materialized view {unquoted}"}
+        ]
+
+    def require_all_rows(self) -> None:
+        """Raises CommandFailed if `differences` has missed one of the user's tables, or found another number of rows."""
+        of_extensions = relations_of(self._source, of_extensions_only=True)
+        wrong = {
+            name
+            for name, theirs in self._of_source.items()
+            if self.pairs[name][0].kind == "r"
+            and theirs
+            and (ours := self._of_target[name])
+            and theirs[0] != ours[0]
+        }
+        if names := sorted({*wrong, *self._missed()} - of_extensions.keys()):
+            raise CommandFailed(
+                f"the cluster does not have the source's rows of {some_of(names)}, as after a TRUNCATE or a schema"
+                " change during the copy"
+            )
+
+    def _missed(self) -> dict[str, str]:
+        """The inventory names the unreadable tables of extensions, and extensions that have another version."""
+        theirs, ours = (relations_of(it, of_extensions_only=True) for it in (self._source, self._target))
+        named = {
+            name
+            for name, it in theirs.items()
+            if not it.is_readable or it.extension != ours.get(name, it).extension
+        }
+        covered = {*self._of_source, *named}
+        return {name: unquoted for name, unquoted in self._source.execute(_CATALOG) if name not in covered}
 
     def _unequal(self, names: list[str]) -> list[str]:
         def read(session: Session, side: int, sums: dict[str, Checksum]) -> None:

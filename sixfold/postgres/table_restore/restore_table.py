@@ -14,10 +14,11 @@ from typing import Any, Final
 import psycopg
 
 from runtime.sql.environment import program_environment
+from sixfold.comparison.coverage import Compared, require_coverage
 from sixfold.comparison.tables import Table, TableName
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
-from sixfold.postgres import large_objects, sequences
+from sixfold.postgres import large_objects, sequences, unvalidated
 from sixfold.postgres.connections import connect, error_text, program_words
 from sixfold.postgres.literals import quote_text
 from sixfold.postgres.table_reader import (
@@ -28,7 +29,19 @@ from sixfold.postgres.table_reader import (
 )
 from sixfold.postgres.table_restore import rows as restore_rows
 from sixfold.postgres.table_restore.names import NAME_BYTES_MAX, relations, rename_table
+from sixfold.postgres.table_restore.partitions import detach
 from sixfold.postgres.table_restore.table_objects import missing_prerequisites, objects_of, with_descendants
+
+_DEPENDENT_TABLES: Final = """
+WITH RECURSIVE found (id) AS (
+    SELECT {}::regclass::oid
+    UNION SELECT objid FROM found JOIN pg_depend ON (refclassid, refobjid) = ('pg_class'::regclass, id)
+    WHERE classid = refclassid AND objsubid = 0 AND refobjsubid = 0
+)
+SELECT nspname, relname FROM found JOIN pg_class c ON c.oid = id JOIN pg_namespace n ON n.oid = relnamespace
+WHERE relkind = 'r' AND relpersistence <> 't'
+"""
+"""Lists a table and its descendants independently of `with_descendants`, which reads pg_inherits."""
 
 # These queries follow `with_descendants`.
 _TABLES: Final = """
@@ -86,7 +99,7 @@ _EMPTY_PATH: Final = "SELECT pg_catalog.set_config('search_path', '', false);\n"
 
 def restore_table(
     clone: Server, live: Server, table: Table, name: TableName, notify: Callable[[str], None]
-) -> None:
+) -> Compared:
     if len(name.name.encode()) > NAME_BYTES_MAX:
         raise CommandFailed(
             f"PostgreSQL allows at most {NAME_BYTES_MAX} bytes in a name: choose a shorter one"
@@ -96,13 +109,18 @@ def restore_table(
         for each in (source, target):
             # The replica role keeps event triggers from firing.
             each.execute("SET session_replication_role = replica")
+        if is_copy:
+            detach(source, table.name)
         for query in (_LEAVING_EXTENSIONS, _DETACHING) if is_copy else (_LEAVING_EXTENSIONS,):
             for (statement,) in source.execute(with_descendants(table.name, query)).fetchall():
                 source.execute(statement)
         renamed = rename_table(source, table.name, name, relations(target))
+        objects = objects_of(source, name, with_dependents=not is_copy)
+        attaching = detach(source, name)
         restore = _Restore(clone, PostgresReader(source), PostgresReader(target, writes=True), name)
         try:
-            restore.run(is_copy=is_copy)
+            restore.run(attaching)
+            missing = sorted(objects - objects_of(target, name, with_dependents=not is_copy))
         except CommandFailed as error:
             raise CommandFailed(f"the table was not restored: {error}") from error
         except psycopg.Error as error:
@@ -112,12 +130,15 @@ def restore_table(
         notify(f"{old} is restored as {new}, because its name is in use")
     for notice in restore.notices:
         notify(notice)
+    if missing:
+        notify(f"not restored: {_listed(missing)}. `sixfold diff` shows their definitions")
+    return restore.compared
 
 
 def _failure(
     error: psycopg.Error, source: psycopg.Connection[Any], target: psycopg.Connection[Any], name: TableName
 ) -> str:
-    advice = "With --as, it is restored without its foreign keys and triggers"
+    advice = "With --as, it is restored as a separate table, without its foreign keys and triggers"
     with suppress(psycopg.Error):  # a connection may be lost
         for each in (source, target):
             each.execute("ROLLBACK")
@@ -141,6 +162,7 @@ class _Restore:
         self._clone, self._old, self._live, self._name = clone, old, live, name
         self._execute = live.connection.execute
         self.notices: list[str] = []
+        self.compared = Compared()
         found = self._about(old, _TABLES)
         self._kinds = {TableName(schema, table): kind for schema, table, kind, _ in found}
         self._tables = [restore_rows.describe(old, each) for each, kind in self._kinds.items() if kind == "r"]
@@ -151,15 +173,14 @@ class _Restore:
     def _about(self, reader: PostgresReader, query: str) -> list[Any]:
         return reader.query(with_descendants(self._name, query))
 
-    def run(self, *, is_copy: bool) -> None:
+    def run(self, attaching: list[str]) -> None:
         before, after = self._dump("pre-data"), self._dump("post-data")
         # A new role has no default privileges, which would be added to those of the table.
         role = f"sixfold_restore_{secrets.token_hex(8)}"
         self._as_application(
             f"CREATE ROLE {role} SUPERUSER; SET LOCAL ROLE {role}; {before}\nRESET ROLE; DROP ROLE {role}"
         )
-        for table in self._tables:
-            self._fill(table)
+        self._fill_all()
         for (sequence,) in self._about(self._old, _OWN_SEQUENCES):
             [(last, is_called)] = self._old.query(f"SELECT last_value, is_called FROM {sequence}")
             self._execute(f"SELECT setval({quote_text(sequence)}, {last}, {is_called})")
@@ -169,21 +190,25 @@ class _Restore:
             self._as_application(f"ANALYZE {quote_name(*name)}")
         self._add_undumped_objects()
         self._advance_shared_sequences()
-        then, now = (
-            objects_of(each.connection, self._name, with_dependents=not is_copy)
-            for each in (self._old, self._live)
-        )
-        if missing := sorted(then - now):
-            self.notices.append(f"not restored: {_listed(missing)}. `sixfold diff` shows their definitions")
+        self._as_application("; ".join(attaching))
 
     def _as_application(self, statements: str) -> None:
         self._execute(f"{APPLICATION_SETTINGS}; {statements}\n; {OWN_SETTINGS}")
+
+    def _fill_all(self) -> None:
+        listed = self._old.query(_DEPENDENT_TABLES.format(quote_text(quote_name(*self._name))))
+        require_coverage(map(TableName._make, listed), (each.name for each in self._tables))
+        constraints = unvalidated.obstacles(self._old, self._live, self._kinds)
+        self._as_application("; ".join(unvalidated.dropping(constraints)))
+        for table in self._tables:
+            self._fill(table)
+        self._as_application("; ".join(unvalidated.adding(constraints)))
 
     def _fill(self, table: Table) -> None:
         self._execute(APPLICATION_SETTINGS)
         restore_rows.copy_rows(self._old, self._live, table)
         self._execute(OWN_SETTINGS)
-        self.notices += restore_rows.check_rows(self._old, self._live, table)
+        self.notices += restore_rows.check_rows(self._old, self._live, table, self.compared)
         for oids in restore_rows.deleted_large_objects(self._old, self._live, table):
             for statement in large_objects.recreate(self._old, self._live, oids):
                 self._execute(statement)
@@ -195,7 +220,7 @@ class _Restore:
                 f"the publication {publication} includes new tables, so it sends the restored rows as inserts"
             )
         for (statement,) in self._about(self._old, _NOT_DUMPED):
-            with suppress(psycopg.ProgrammingError), self._live.connection.transaction():  # `run` names it
+            with suppress(psycopg.ProgrammingError), self._live.connection.transaction():  # a notice names it
                 self._execute(statement)
 
     def _dump(self, section: str) -> str:

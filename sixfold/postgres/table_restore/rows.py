@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
+from sixfold.comparison.coverage import Compared
 from sixfold.comparison.tables import Column, Table, TableName
 from sixfold.errors import CommandFailed
 from sixfold.postgres import large_objects
@@ -41,12 +42,13 @@ def copy_rows(old: PostgresReader, live: PostgresReader, table: Table) -> None:
         sink.write(bytes(pending))
 
 
-def check_rows(old: PostgresReader, live: PostgresReader, table: Table) -> Iterator[str]:
+def check_rows(old: PostgresReader, live: PostgresReader, table: Table, compared: Compared) -> Iterator[str]:
     """Yield notices about differences that cannot be avoided. Raises CommandFailed on any other."""
     sums = ["count(*)", *(f"sum({hash_of(table, [each])})" for each in table.names)]
     [then], [now] = (each.query(f"SELECT {', '.join(sums)} FROM {relation(table)}") for each in (old, live))
     if then[0] != now[0]:
         raise CommandFailed(f"{table.name} would have {now[0]} rows instead of {then[0]}")
+    compared.add_table(then[0])
     for column, before, after in zip(table.columns, then[1:], now[1:], strict=True):
         if before != after and not column.generated:
             raise CommandFailed(
