@@ -170,5 +170,9 @@ class Progress(NamedTuple):
     """Primary only: True if its engine has stopped for a switchover. `position` is empty unless the shutdown was clean."""
     reached: bool = False
     """True if the writer has the log up to the position that the request has named."""
+    mismatch: str = ""
+    """Secondary region only: says which table differs from the primary's, although both have the same log."""
+    unchecked: str = ""
+    """Secondary region only: a table that it has built, and not yet compared with the primary's."""
     shuts_down: bool = False
     """True while the writer's clean shutdown is in progress."""

@@ -166,6 +166,8 @@ class Progress(_message.Message):
     HOLDS_COMMITS_FIELD_NUMBER: _builtins.int
     PAUSED_FIELD_NUMBER: _builtins.int
     REACHED_FIELD_NUMBER: _builtins.int
+    MISMATCH_FIELD_NUMBER: _builtins.int
+    UNCHECKED_FIELD_NUMBER: _builtins.int
     SHUTS_DOWN_FIELD_NUMBER: _builtins.int
     serves: _builtins.bool
     position: _builtins.str
@@ -178,6 +180,8 @@ class Progress(_message.Message):
     holds_commits: _builtins.bool
     paused: _builtins.bool
     reached: _builtins.bool
+    mismatch: _builtins.str
+    unchecked: _builtins.str
     shuts_down: _builtins.bool
     def __init__(
         self,
@@ -193,11 +197,13 @@ class Progress(_message.Message):
         holds_commits: _builtins.bool = ...,
         paused: _builtins.bool = ...,
         reached: _builtins.bool = ...,
+        mismatch: _builtins.str = ...,
+        unchecked: _builtins.str = ...,
         shuts_down: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete_s", b"complete_s", "diverged", b"diverged", "divergence", b"divergence", "holds_commits", b"holds_commits", "lag_bytes", b"lag_bytes", "lag_s", b"lag_s", "paused", b"paused", "position", b"position", "problem", b"problem", "reached", b"reached", "serves", b"serves", "shuts_down", b"shuts_down"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete_s", b"complete_s", "diverged", b"diverged", "divergence", b"divergence", "holds_commits", b"holds_commits", "lag_bytes", b"lag_bytes", "lag_s", b"lag_s", "mismatch", b"mismatch", "paused", b"paused", "position", b"position", "problem", b"problem", "reached", b"reached", "serves", b"serves", "shuts_down", b"shuts_down", "unchecked", b"unchecked"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -481,6 +487,8 @@ class RegionStatus(_message.Message):
     CONTROL_FIELD_NUMBER: _builtins.int
     LACKS_BACKUP_FIELD_NUMBER: _builtins.int
     CLUSTER_FIELD_NUMBER: _builtins.int
+    MISMATCH_FIELD_NUMBER: _builtins.int
+    UNCHECKED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     role: _builtins.str
     """"primary" or "follower" """
@@ -496,6 +504,10 @@ class RegionStatus(_message.Message):
     """it has reported that it has no backup; older releases never do"""
     cluster: _builtins.str
     """the name of its cluster in its own deployment; empty until it has reported that"""
+    mismatch: _builtins.str
+    """as in Progress"""
+    unchecked: _builtins.str
+    """the same"""
     def __init__(
         self,
         *,
@@ -509,10 +521,12 @@ class RegionStatus(_message.Message):
         control: _builtins.str = ...,
         lacks_backup: _builtins.bool = ...,
         cluster: _builtins.str = ...,
+        mismatch: _builtins.str = ...,
+        unchecked: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_lag_bytes", b"_lag_bytes", "_lag_s", b"_lag_s", "lag_bytes", b"lag_bytes", "lag_s", b"lag_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag_bytes", b"_lag_bytes", "_lag_s", b"_lag_s", "cluster", b"cluster", "control", b"control", "holds_commits", b"holds_commits", "lacks_backup", b"lacks_backup", "lag_bytes", b"lag_bytes", "lag_s", b"lag_s", "name", b"name", "role", b"role", "sql", b"sql", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag_bytes", b"_lag_bytes", "_lag_s", b"_lag_s", "cluster", b"cluster", "control", b"control", "holds_commits", b"holds_commits", "lacks_backup", b"lacks_backup", "lag_bytes", b"lag_bytes", "lag_s", b"lag_s", "mismatch", b"mismatch", "name", b"name", "role", b"role", "sql", b"sql", "state", b"state", "unchecked", b"unchecked"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__lag_bytes: _TypeAlias = _typing.Literal["lag_bytes"]  # noqa: Y015
     _WhichOneofArgType__lag_bytes: _TypeAlias = _typing.Literal["_lag_bytes", b"_lag_bytes"]  # noqa: Y015

@@ -42,6 +42,8 @@ def _member(region: Region, regions: RegionController, now_s: float, *, follows:
         control=region.control,
         state=seen.problem or "ok",
         holds_commits=seen.holds_commits,
+        mismatch=seen.mismatch,
+        unchecked=seen.unchecked,
         **regions.facts.get(region.name, RegionFacts())._asdict(),
     )
     if follows and not seen.problem:

@@ -129,6 +129,11 @@ class RegionHandlers:
             lambda it: it.serves or topology.primary_term.is_undecided,
             "this region cannot become the primary now",
         )
+        if own.mismatch and not request.force:
+            raise InvalidRequest(
+                f"this region has stopped replicating, because {own.mismatch}. Promote another region, restore a"
+                " backup, or add --force to promote it with that table as it is"
+            )
         surveyed = regions.region_state
 
         def rule(now: RegionState) -> RegionState:

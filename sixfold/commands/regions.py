@@ -161,7 +161,9 @@ def switchover(
 
 
 def promote(
-    force: Annotated[bool, typer.Option("--force", help="Promote even if the primary is reachable.")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Promote even if the primary is reachable, or a table differs.")
+    ] = False,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,

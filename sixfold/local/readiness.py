@@ -10,6 +10,7 @@ from rich.text import Text
 
 from cluster.engines.software import DOWNLOADING
 from cluster.processes import DesiredState
+from cluster.writer_group import MISMATCH
 from launcher.data_directory import DataDirectory
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import WakeRequest
@@ -232,7 +233,7 @@ def readiness_problem(process: pb.Process, found: pb.ClusterStatus) -> str:
             "ok" if each.report.stands_by else each.state for each in found.instances if each.id == process.id
         )
         state = next(own, "unknown")
-    return "" if state in ("running", "ok") else state
+    return "" if state in ("running", "ok") or state.startswith(MISMATCH) else state
 
 
 def did_not_start(folder: DataDirectory, id: str, why: str) -> CommandFailed:

@@ -12,7 +12,7 @@ from sixfold.display.disabled import print_disabled
 from sixfold.display.output import console
 from sixfold.display.region_status import backup_warning, exact_time
 from sixfold.local.readiness import status_with_retry
-from sixfold.regions.steps import check_supports_regions, wait_for_regions
+from sixfold.regions.steps import check_supports_regions, wait_for_regions, warn_about_tables
 
 
 def switch_over(client: ControlClient, cluster: str, to: str) -> PrimaryTerm:
@@ -46,6 +46,7 @@ def promote_region(client: ControlClient, cluster: str, *, force: bool) -> Prima
     if before.max_lag_s and region_state.topology and not region_state.topology.max_lag_s:
         console.out("Disabled the lag limit, because no secondary region remains.")
     print_disabled(after)
+    warn_about_tables(before)
     _warn_about_backup(after)
     return term
 

@@ -3,6 +3,8 @@
 import time
 from collections.abc import Callable
 
+import typer
+
 from proto import regions_pb2 as pb
 from sixfold.connections.control_client import ControlClient
 from sixfold.display.disabled import print_disabled
@@ -30,6 +32,7 @@ def check_supports_regions(client: ControlClient, cluster: str) -> None:
 def leave_region(client: ControlClient, cluster: str, region: str | None) -> str:
     """Permanently detach this region, or remove the named secondary region. Returns its name."""
     check_supports_regions(client, cluster)
+    before = client.status(cluster).regions
     last = client.ask_region(pb.LeaveRequest(region=region or "", cluster=cluster))
     if region and region != last.own:
         console.out(
@@ -39,12 +42,26 @@ def leave_region(client: ControlClient, cluster: str, region: str | None) -> str
         return region
     console.out(f"Detached {last.own}. It now accepts writes.")
     print_disabled(status_with_retry(client, cluster))
+    warn_about_tables(before)
     if last.topology and last.topology.region(last.own):
         console.out(
             f"{last.topology.primary.name} was unreachable, and still retains log for this region: run"
             f" `sixfold regions remove {last.own}` there."
         )
     return last.own
+
+
+def warn_about_tables(before: pb.GlobalStatus) -> None:
+    """Name the tables that may be wrong in a region that has been a secondary one until now."""
+    for own in (each for each in before.members if each.name == before.own):
+        if own.mismatch:
+            typer.echo(f"Warning: {own.name} had stopped replicating, because {own.mismatch}.", err=True)
+        elif own.unchecked:
+            typer.echo(
+                f"Warning: {own.unchecked} was not compared with the table in {before.primary} after its last"
+                " schema change, which may have had another result here.",
+                err=True,
+            )
 
 
 def wait_for_regions(
