@@ -425,6 +425,8 @@ class GroupView(NamedTuple):
     """Transactions of other members that are not applied yet."""
     conflicts: int = 0
     """Commits in this run that have lost a conflict with another member."""
+    mismatch: str = ""
+    """What differs from the first member after a schema change, as in "the rows of main.t"."""
 
 
 class MemberEngine(Engine, Protocol):

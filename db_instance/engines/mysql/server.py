@@ -55,6 +55,7 @@ from db_instance.engines.mysql.replication.conflicts import (
 from db_instance.engines.mysql.replication.group_requirements import incompatible_tables
 from db_instance.engines.mysql.replication.import_applier import DROP_APPLIER
 from db_instance.engines.mysql.replication.importing import MysqlFollower
+from db_instance.engines.mysql.replication.replay_check import forget_comparisons
 from db_instance.engines.mysql.replication.replica import FORGET_SOURCE, Replication
 from db_instance.engines.mysql.replication.shipping import SEMISYNC_REPLICA, BinlogShipping, executed_by
 from db_instance.engines.mysql.replication.statement_gate import RESTRICT_APPLIER, StatementGate
@@ -120,7 +121,13 @@ class Mysql:
         self._server = Mysqld(env, self._sandbox, clock)
         self.ended = self._server.ended
         self.load_source: Final = MysqlLoad(self._server.session)
-        self.shipping: Final = BinlogShipping(self._data, self._server, self._executed_at_rest, clock)
+        self.shipping: Final = BinlogShipping(
+            self._data,
+            self._server,
+            lambda: root_session(self._sandbox.folder),
+            self._executed_at_rest,
+            clock,
+        )
         self._parameters = MysqlParameters(
             self._server, self._sandbox.folder, self._chosen, binaries.version.series
         )
@@ -249,6 +256,7 @@ class Mysql:
 
     async def start(self, alone: UntilSoleWriter) -> None:
         await self.shipping.forget_final_position()
+        await forget_comparisons(self._data)
         self._server.run_in_background(self._prefetch())
         await self._server.start(self._settings, self.shipping.primary_settings)
         await alone()
@@ -279,8 +287,7 @@ class Mysql:
         await self.shipping.forget_final_position()
         await self.shipping.recall_last_commit()
         replication = await self._start_replica(primary, {**SECONDARY, **SEMISYNC_REPLICA})
-        self._server.run_in_background(self.shipping.watch_primary(replication))
-        self._server.run_in_background(replication.keep_running())
+        self.shipping.follow(replication)
 
     async def _start_replica(self, source: Upstream, role: Mapping[str, str]) -> Replication:
         password = await self._data.replica_password()
@@ -300,6 +307,8 @@ class Mysql:
             await self._data.exhaust_binary_log_numbers()
             *configure, start = statements
             statements = [DISABLE_REDO_LOG, *configure, *RESTRICT_APPLIER, start, CLOSE_BINARY_LOG]
+        else:
+            statements = statements[:-1]  # `shipping` decides whether replication starts
         self._server.run_in_background(self._prefetch())
         await self._server.start(self._settings, role)
         await self._server.open(statements)

@@ -1,18 +1,15 @@
 """Replication of another server's binary log, by a reader or by the writer of a secondary region."""
 
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from pymysql.converters import escape_str
 
 from db_instance.engines.mysql.configuration.accounts import REPLICA
-from db_instance.engines.mysql.sessions import SqlError, SqlSession
+from db_instance.engines.mysql.sessions import SqlSession
 from runtime.clock import Clock
 from runtime.network.addresses import host_and_port
 
 FORGET_SOURCE: Final = "RESET REPLICA ALL"
-
-_RETRY_S: Final = 10.0
 
 _STATE: Final = """
 SELECT receiver.service_state AS receiver, applier.service_state AS applier,
@@ -93,14 +90,10 @@ class Replication:
             f"STOP REPLICA IO_THREAD; {self._start_statements(self.address, 'IO_THREAD')[-1]}"
         )
 
-    async def keep_running(self) -> None:
-        """Restart the replication threads if an error has stopped them, until cancelled. The cause may be transient."""
-        while True:
-            await self._clock.sleep(_RETRY_S)
-            with suppress(SqlError):
-                if (await self.state()).has_stopped:
-                    statements = ["STOP REPLICA", *self._start_statements(self.address)]
-                    await self._session.query("; ".join(statements))
+    async def start_if_stopped(self) -> None:
+        """Start the replication threads, unless both run. Raises SqlError."""
+        if (await self.state()).has_stopped:
+            await self._session.query("; ".join(["STOP REPLICA", *self._start_statements(self.address)]))
 
     async def until_applied(self) -> None:
         """Return once everything that has been received so far is committed here. Raises SqlError."""
