@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from cluster.assignment import Assignment
-from cluster.writer_group import MemberState, majority_of
+from cluster.writer_group import MISMATCH, MemberState, majority_of
 from db_instance.engines.engine import Engine, EngineError, GroupView, MemberEngine
 from db_instance.roles.role import InstanceContext, events
 from db_instance.roles.writer import Writer
@@ -145,16 +145,25 @@ class MemberWriter(Writer):
         if view.state is MemberState.ONLINE:
             if self.view.state is MemberState.UNKNOWN:
                 await engine.catch_up()  # a frozen engine learns of its expulsion only seconds later
-            await engine.allow_writes(self._has_majority(view))
+            await engine.allow_writes(self._has_majority(view) and not view.mismatch)
         return view
 
     def _has_majority(self, view: GroupView) -> bool:
         """Check for a majority of all configured members. The engine itself counts only those that are in the group now."""
         return view.state is MemberState.ONLINE and view.reachable >= majority_of(len(self.assignment.peers))
 
+    def _phase_in(self, view: GroupView) -> str:
+        if not self._has_majority(view):
+            return _PHASES[view.state]
+        if not view.mismatch:
+            return "ok"
+        # The member stays in the group, because the others may need it for their majority.
+        first = self.assignment.peers[0].id
+        return f"{MISMATCH} than on {first}: {view.mismatch}. Replace that table with a copy on {first}"
+
     def _publish(self, view: GroupView) -> None:
         before, served, self.view = self.view, self.serves, view
-        self.phase = "ok" if self._has_majority(view) else _PHASES[view.state]
+        self.phase = self._phase_in(view)
         self.outdated &= view.state is not MemberState.ONLINE
         if served and not self.serves:
             self.left_because = self.phase

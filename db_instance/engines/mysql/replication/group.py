@@ -6,6 +6,8 @@ The plugin is loaded on the command line, so a copy of a member's volume is an o
 import uuid
 from collections.abc import Mapping
 from contextlib import closing, suppress
+from functools import partial
+from pathlib import PurePath
 from typing import Final
 
 from cluster.writer_group import MEMBERS_MAX, GroupAssignment, MemberState, Peer, majority_of
@@ -14,7 +16,14 @@ from db_instance.engines.mysql.binaries import MysqlBinaries
 from db_instance.engines.mysql.configuration.accounts import REPLICA
 from db_instance.engines.mysql.replication import gtids
 from db_instance.engines.mysql.replication.conflicts import ApplierWatch
+from db_instance.engines.mysql.replication.replay_check import (
+    ReplayCheck,
+    allow_comparisons,
+    forget_comparisons,
+)
 from db_instance.engines.mysql.replication.replica import FORGET_SOURCE, Replication
+from db_instance.engines.mysql.replication.shipping import session_with
+from db_instance.engines.mysql.replication.table_comparison import TableComparison
 from db_instance.engines.mysql.server import Mysql
 from db_instance.engines.mysql.sessions import SqlError, root_session
 from runtime.clock import Clock
@@ -108,6 +117,7 @@ class MysqlMember(Mysql):
         """The session for group operations. They may take long, so `activity` uses another one."""
         self._entered_at: object = None
         self._behind_max = 0
+        self._check: ReplayCheck | None = None
         self._applier = ApplierWatch(self._server.session, clock, _APPLIER)
         self.ended.add_done_callback(lambda _: self._session.close())
 
@@ -120,6 +130,23 @@ class MysqlMember(Mysql):
         await self._server.open(
             [FORGET_SOURCE, "SET sql_log_bin = OFF", *self._password_statements(self._env)]
         )
+
+    async def ready(self) -> None:
+        """Also start to compare new tables with those of the first member, whose volume the backup copies."""
+        await super().ready()
+        new_session = partial(root_session, self._sandbox.folder)
+        if self._id == self.peers[0].id:
+            await forget_comparisons(self._data)
+            return
+        password = await self._data.replica_password()
+        file = self._sandbox.folder.path / PurePath(self._authority).name
+        authority = file.read_text() if self._authority else ""
+        comparison = TableComparison(
+            new_session, lambda: session_with(self.peers[0].sql, password, authority), both_write=True
+        )
+        self._check = ReplayCheck(self._data, self._server.session, comparison, self._clock)
+        await self._check.load()
+        self._server.run_in_background(self._check.run())
 
     async def position(self) -> tuple[str, int]:
         executed = gtids.text_of(await self._session.value("@@gtid_executed"))
@@ -182,6 +209,7 @@ class MysqlMember(Mysql):
             reachable,
             own["queued"] or 0,
             own["conflicts"] or 0,
+            self._check.mismatch.description if self._check and self._check.mismatch else "",
         )
 
     async def _set_flow_control(self, one_joins: bool) -> None:
@@ -203,6 +231,10 @@ class MysqlMember(Mysql):
         )
         if allowed and (now["refuses"] or not now["purges"]):
             await self._session.query("SET GLOBAL read_only = OFF, GLOBAL binlog_expire_logs_auto_purge = ON")
+            if self._check is None:
+                self._server.run_in_background(
+                    allow_comparisons(root_session(self._sandbox.folder), self._clock)
+                )
         elif not allowed and not now["refuses"]:
             await self._session.query("SET GLOBAL super_read_only = ON")
 

@@ -9,15 +9,19 @@ import asyncio
 import ssl
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
+from functools import partial
 from typing import Any, Final
 
 from cluster.regions import Progress, receives_nothing
+from db_instance.engines.engine import EngineError
 from db_instance.engines.mysql.configuration.accounts import REPLICA
 from db_instance.engines.mysql.files.data import MysqlData
 from db_instance.engines.mysql.process import Mysqld
 from db_instance.engines.mysql.replication import gtids
+from db_instance.engines.mysql.replication.replay_check import ReplayCheck, allow_comparisons
 from db_instance.engines.mysql.replication.replica import Replication
+from db_instance.engines.mysql.replication.table_comparison import NewSession, TableComparison
 from db_instance.engines.mysql.sessions import IN_UTC, SqlError, SqlSession
 from runtime.clock import Clock, until_tick
 from runtime.network.addresses import host_and_port
@@ -29,6 +33,7 @@ _FINAL: Final = "final"
 
 _ASK_S: Final = 0.5
 _ANSWER_S: Final = 3.0
+_RETRY_S: Final = 10.0
 _SAMPLES_MAX: Final = 1000
 _POLL_S: Final = 0.02
 
@@ -42,13 +47,20 @@ class BinlogShipping:
     """Implements `engine.LogShipping` with GTIDs. `executed_at_rest` returns the volume's GTIDs while no server runs."""
 
     def __init__(
-        self, data: MysqlData, server: Mysqld, executed_at_rest: Callable[[], Awaitable[str]], clock: Clock
+        self,
+        data: MysqlData,
+        server: Mysqld,
+        new_session: NewSession,
+        executed_at_rest: Callable[[], Awaitable[str]],
+        clock: Clock,
     ) -> None:
         self._data = data
         self._server = server
+        self._new_session = new_session
         self._executed_at_rest = executed_at_rest
         self._clock = clock
         self._replication: Replication | None = None
+        self._check: ReplayCheck | None = None
         self._diverges = False
         self._holds = False
         self._others: Mapping[str, str] = {}
@@ -104,6 +116,8 @@ class BinlogShipping:
         self._holds = bool(regions)
 
     async def keep_log(self, positions: Mapping[str, str]) -> None:
+        if positions and not self._others and self._replication is None:
+            self._server.run_in_background(allow_comparisons(self._new_session(), self._clock))
         self._others = dict(positions)
 
     async def is_delivered(self, position: str) -> bool:
@@ -119,11 +133,13 @@ class BinlogShipping:
         self._note_complete(executed)
         self._complete_s = max(self._complete_s, state.applied_s)
         follows = state.is_connected and not state.has_stopped
-        return found._replace(
+        found = found._replace(
             problem="" if follows else receives_nothing(state.error, log_is_gone="purged" in state.error),
             complete_s=self._complete_s,
             lag_s=state.lag_s if follows else max(0.0, self._clock.now() - self._complete_s),
         )
+        assert self._check is not None
+        return _with_check(found, self._check, awaits)
 
     async def recall_last_commit(self) -> None:
         """Read the time of the last commit before a secondary region's server starts.
@@ -132,10 +148,41 @@ class BinlogShipping:
         """
         self._complete_s = max(1, await self._data.last_commit_s())
 
-    async def watch_primary(self, replication: Replication) -> None:
+    def follow(self, replication: Replication) -> None:
+        """Replicate from the primary region, and check the results, until the server exits."""
+        to_primary = partial(session_with, replication.address, replication.password)
+        comparison = TableComparison(self._new_session, to_primary, both_write=False)
+        self._replication = replication
+        self._check = ReplayCheck(self._data, self._server.session, comparison, self._clock)
+        self._server.run_in_background(self._watch_primary(to_primary()))
+        self._server.run_in_background(self._replicate(replication, self._check))
+
+    async def _replicate(self, replication: Replication, check: ReplayCheck) -> None:
+        """Keep replication running, also after an error, whose cause may be transient. Stop it while a table differs,
+        because later changes would go to the wrong rows."""
+        while True:
+            with suppress(EngineError):  # the server is still starting
+                await check.load()
+                break
+            await self._clock.sleep(5 * _POLL_S)
+        self._server.run_in_background(check.run())
+        is_stopped, retry_s = True, 0.0
+        while True:
+            with suppress(SqlError):
+                if check.awaits_repair:
+                    if not is_stopped:
+                        # This may wait for a client's lock, which the server's own session must be free to resolve.
+                        with closing(self._new_session()) as session:
+                            await session.query("STOP REPLICA")
+                        is_stopped = True
+                elif is_stopped or self._clock.monotonic() > retry_s:
+                    is_stopped, retry_s = False, self._clock.monotonic() + _RETRY_S
+                    await replication.start_if_stopped()
+            await self._clock.sleep(until_tick(_ASK_S))
+
+    async def _watch_primary(self, primary: SqlSession) -> None:
         """Sample the primary's time and GTIDs, until cancelled. The log has times only in transactions, and the
         primary may be idle."""
-        self._replication, primary = replication, _session_with(replication)
         try:
             while True:
                 with suppress(SqlError, TimeoutError):
@@ -153,19 +200,43 @@ class BinlogShipping:
             self._complete_s = max(self._complete_s, self._samples.popleft()[0])
 
 
+def _with_check(progress: Progress, check: ReplayCheck, awaits: str) -> Progress:
+    """A secondary region has reached a position only once the tables that it has built are known to be right."""
+    reached = progress.reached and check.covers(awaits)
+    if check.mismatch is not None:
+        mismatch = (
+            f"a schema change had another result than in the primary region: {check.mismatch.description}"
+        )
+        if check.awaits_repair:
+            problem = (
+                f"stopped replicating, because {mismatch}. Replace that table with a copy in the primary region,"
+                " or run `sixfold regions follow` with an empty --dir and the same address"
+            )
+        else:
+            problem = f"{progress.problem or check.failure or 'checking the repair'}; {mismatch}"
+        return progress._replace(reached=False, problem=problem, mismatch=mismatch)
+    problem = progress.problem or check.failure
+    if not problem and check.pending and progress.reached and not reached:
+        problem = f"still comparing {check.pending} with the primary's, after a schema change"
+    return progress._replace(reached=reached, problem=problem, unchecked=check.pending)
+
+
 async def executed_by(server: Mysqld) -> str:
     return gtids.text_of(await server.session.value("@@gtid_executed"))
 
 
-def _session_with(source: Replication) -> SqlSession:
-    host, port = host_and_port(source.address)
-    # Like replication, the session is encrypted, but the certificate is self-signed.
+def session_with(address: str, password: str, authority: str = "") -> SqlSession:
+    """Return a session of the replication account. `authority` is the CA certificate that must have signed the server's."""
+    host, port = host_and_port(address)
+    # Like replication, the session is encrypted, but the certificate may be self-signed.
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+    tls.check_hostname, tls.verify_mode = False, ssl.CERT_REQUIRED if authority else ssl.CERT_NONE
+    if authority:
+        tls.load_verify_locations(cadata=authority)
 
     async def connect() -> Any:
         return await connect_async(
-            host=host, user=REPLICA, password=source.password, port=port, ssl=tls, settings=IN_UTC
+            host=host, user=REPLICA, password=password, port=port, ssl=tls, settings=IN_UTC
         )
 
     return SqlSession(connect)
