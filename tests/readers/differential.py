@@ -6,18 +6,22 @@ statements and events, but not their timing.
 """
 
 import random
+import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Final, Protocol
 
 from cluster.engine import EngineName
+from proto.regions_pb2 import CatchUpRequest
+from sixfold.connections.control_client import ControlClient
 from tests.harness.dialects import ERRORS, Connection
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until
+from volume.errors import VolumeBusy
 
 Answers = dict[tuple[str, ...], Any]
 """The results of queries. The first word of a key names the access path."""
@@ -72,9 +76,25 @@ class Differential:
         self.compare()
 
     def compare(self) -> None:
+        for region in self._regions:
+            if region is not self._primary and hasattr(self.workload, "replace_table"):
+                region.until(lambda it=region: self._follows_or_is_repaired(it))
+            self._compare([each for each in self._replicas() if each[0] is region])
+
+    def _follows_or_is_repaired(self, region: Cluster) -> bool:
+        """A MySQL region may stop at a table that differs. Return True once it claims to equal the primary."""
+        workload: Any = self.workload
+        with ControlClient(region.spec().control.address) as control:
+            if found := re.match(r"stopped .* of (\w+\.\w+)", control.status().regions.members[1].state):
+                workload.replace_table(found[1])
+            with suppress(VolumeBusy):
+                control.ask_region(CatchUpRequest())
+                return True
+        return False
+
+    def _compare(self, replicas: Sequence[tuple[Cluster, str]]) -> None:
         position = self.workload.settle()
         expected = self.workload.answers(f"127.0.0.1:{self._primary.port}")
-        replicas = self._replicas()
         assert expected and replicas
         for region, name in replicas:
             found = self._answers_at(region, name, position)
