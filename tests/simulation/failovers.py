@@ -178,6 +178,12 @@ class FailoverWorld(UncheckedWorld):
         self.site.servers.pop(machine.port, None)
         await machine.process.kill()
 
+    async def stop_all(self) -> None:
+        for machine in list(self.writers):
+            await self.stop_writer(machine)
+        await self.control.stop()
+        self.control.close()
+
     # Clients
 
     async def use(self) -> None:
@@ -464,10 +470,7 @@ async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
     await asyncio.wait(clients)
     world.check_bugs()
     terms = len((await world.control.metadata.state()).writer_terms("main"))
-    for machine in list(world.writers):
-        await world.stop_writer(machine)
-    await world.control.stop()
-    world.control.close()
+    await world.stop_all()
     return Outcome(
         seed, trace.digest, injector.count, terms, world.backtracked, world.acknowledged, world.reads
     )
