@@ -180,7 +180,8 @@ def promote(
     """
     with json_result(as_json) as result, connect(dir, control) as client:
         confirm("Commits that have not reached this region will be missing from the new primary.", yes=yes)
-        term = promote_region(client, cluster, force=force)
+        with reporting_warnings(client, cluster, result):
+            term = promote_region(client, cluster, force=force)
         result.update(primary=term.primary, time_s=term.cut_s)
 
 

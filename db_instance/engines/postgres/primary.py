@@ -28,6 +28,7 @@ from db_instance.engines.postgres.maintenance import Maintenance
 from db_instance.engines.postgres.monitoring.idleness import Idleness
 from db_instance.engines.postgres.monitoring.monitor import Monitor
 from db_instance.engines.postgres.postmaster import Postmaster
+from db_instance.engines.postgres.replication.database_copies import unsafe_copy
 from db_instance.engines.postgres.replication.shipping import DELETE_SLOTS_OF_USERS
 from db_instance.engines.postgres.sessions import RESTORE_LOGIN, NoLoginAccepted, has_rows
 from db_instance.engines.postgres.startup.creating import create_database
@@ -78,6 +79,9 @@ class Primary:
 
     async def take_over(self, owner: int, histories_used: int, alone: UntilSoleWriter) -> None:
         await self._recovery.refuse_if_failed()
+        if problem := await unsafe_copy(self._data, self._server.binaries, await self._server.control()):
+            # A refusal would make all other databases of a promoted region unavailable, too.
+            self._server.env.progress.warn(f"{problem}. That database is wrong: restore it from a backup")
         chosen = self._server.settings
         if await self._takeover.plan(owner, histories_used):
             self._server.settings = copies.inherited(chosen)

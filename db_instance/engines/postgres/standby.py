@@ -33,8 +33,10 @@ from db_instance.engines.postgres.files.start import (
 from db_instance.engines.postgres.monitoring.monitor import Monitor
 from db_instance.engines.postgres.postmaster import ICU, Postmaster
 from db_instance.engines.postgres.replication.batching import WalBatching
+from db_instance.engines.postgres.replication.database_copies import unsafe_copy
 from db_instance.engines.postgres.replication.shipping import DELETE_SLOTS_OF_USERS, slot_of
 from db_instance.engines.postgres.startup.takeover import Takeover
+from runtime.loops import ErrorLog, Signal
 from runtime.network.addresses import host_and_port
 from volume.limits import READER_STALL_S
 
@@ -55,6 +57,8 @@ class Standby:
         self._reader_name = ""
         self._is_secondary = False
         self._reconnecting = asyncio.Lock()
+        self._directories = 0
+        self._directories_changed = Signal()
         self._batching: WalBatching | None = None
         """Set once a reader is ready."""
         self._sizes: Mapping[str, int] = {}
@@ -64,6 +68,8 @@ class Standby:
         control = await self._server.control()
         if not serves_readers(control):
             raise NotYet("the writer has not written its first checkpoint after its promotion yet")
+        if problem := await unsafe_copy(self._data, self._server.binaries, control):
+            raise NotYet(f"waiting for the writer's next restartpoint, because {problem}")
         if await self._server.has_new_icu():
             raise NotYet(
                 f"the writer collates with ICU {await self._data.read_marker(ICU)}: install the same version here"
@@ -77,6 +83,10 @@ class Standby:
 
     async def start_secondary(self, primary: Upstream, region: str) -> None:
         control = await self._server.control()
+        if problem := await unsafe_copy(self._data, self._server.binaries, control):
+            raise EngineError(
+                f"{problem}: run `sixfold regions follow` with an empty --dir and the same address"
+            )
         if await self._server.has_new_icu():
             raise EngineError(
                 f"the primary collates with ICU {await self._data.read_marker(ICU)}: install the same version here"
@@ -152,9 +162,19 @@ class Standby:
         raise NotYet(f"it gets no WAL from the writer: {self._server.sandbox.exit_reason()}")
 
     def on_ready(self, process: int) -> None:
-        if not self._is_secondary:
+        if self._is_secondary:
+            self._server.run_in_background(self._write_restartpoints())
+        else:
             self._batching = WalBatching(process, self._clock)
             self._server.on_exit.callback(self._batching.close)
+
+    async def _write_restartpoints(self) -> None:
+        """Write a restartpoint after each new database, which may be a copy of files (database_copies.py)."""
+        errors = ErrorLog("checkpoint.failed", psycopg.Error)
+        while True:
+            await self._directories_changed.wait()
+            with errors:
+                await self._server.checkpoint()
 
     async def on_new_password(self) -> None:
         if not self._is_secondary:
@@ -163,6 +183,9 @@ class Standby:
     async def activity(self) -> Activity:
         assert self.upstream is not None
         activity = await self._monitor.of_reader(self.upstream.position)
+        if self._directories != self._monitor.directories:
+            self._directories = self._monitor.directories
+            self._directories_changed.set()
         if self._batching is not None:
             self._batching.follow(self._monitor.receiver)
         if self._monitor.paused:

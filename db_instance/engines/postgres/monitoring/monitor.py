@@ -53,6 +53,7 @@ SELECT {_COMMON},
 _OF_READER: Final = f"""
 SELECT {_COMMON},
        pg_is_in_recovery() AS in_recovery,
+       (SELECT sum(hashtext(oid || '/' || dattablespace)) FROM pg_database) AS directories,
        (SELECT sum(pg_stat_get_db_sessions(oid))::bigint FROM pg_database) AS sessions,
        current_setting('recovery_min_apply_delay') <> '0' AS forbids_skipping,
        (pg_last_wal_replay_lsn() - '0/0')::bigint AS position,
@@ -89,6 +90,8 @@ class Monitor:
         """Reader only: True if it is streaming from the writer, or if its users block the replay."""
         self.receiver = 0
         """Reader only: the process id of its WAL receiver while that streams, else 0."""
+        self.directories = 0
+        """Reader only: a hash that changes when a database is created, moved or dropped."""
         self.checkpoints = CheckpointSettings(0, 0.0)
         """Writer only: its settings, as of the last activity."""
         self.load_queries = 0
@@ -127,7 +130,7 @@ class Monitor:
         elif row.message_age_s is not None:
             self._heard_s = max(self._heard_s, now_s - row.message_age_s)
         self.paused, self.follows = bool(row.paused), bool(row.receiver or row.held_up)
-        self.receiver = row.receiver
+        self.receiver, self.directories = row.receiver, row.directories
         lag_bytes = max(row.position, row.known_end, writer_position) - row.position
         return Activity(
             row.connections,
