@@ -12,6 +12,7 @@ from cluster.regions import Progress, Region, RegionFacts, RegionState, cluster_
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.metadata.metadata import Metadata
 from control_plane.state.clusters import regions as rules
+from control_plane.state.event_log import with_warning
 from control_plane.state.models.core import Instance
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
@@ -73,6 +74,8 @@ class RegionController:
         self.facts: dict[str, RegionFacts] = {}
         """By region: what it has reported last."""
         self._seen: dict[str, Progress] = {}
+        self._warned: dict[str, str] = {}
+        """By region: the mismatch that the event log has."""
         self._metadata = metadata
         self._clusters = clusters
         self._transport = transport
@@ -195,6 +198,7 @@ class RegionController:
         own, region_state = await self.survey(), self.region_state
         assert region_state.topology is not None
         with ErrorLog("region.round_failed", VolumeError, level="info"):
+            await self._warn_about_mismatches()
             if own.diverged and not self.stuck:
                 await self._fail_back(region_state.topology.primary_term.term)
             elif own.serves and not region_state.follows:
@@ -204,6 +208,14 @@ class RegionController:
         is_settled = region_state.follows and not own.problem
         polls_fast = not is_settled and self._clock.monotonic() < self._changed_s + _FAST_POLL_PERIOD_S
         return SOON_S if polls_fast else until_tick(_POLL_S)
+
+    async def _warn_about_mismatches(self) -> None:
+        for name, progress in list(self._seen.items()):
+            if progress.mismatch not in ("", self._warned.get(name)):
+                message = f"{name} stopped replicating, because {progress.mismatch}"
+                await self._metadata.change(with_warning, self.cluster, self._clock.now(), message)
+            if progress.serves:
+                self._warned[name] = progress.mismatch
 
     async def _fail_back(self, term: int) -> None:
         """Fail back: keep the volume as a snapshot, and backtrack to a time before the divergence point."""

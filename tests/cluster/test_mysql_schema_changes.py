@@ -105,7 +105,10 @@ def test_a_region_stops_at_another_result_until_the_table_is_replaced(tmp_path):
             _run(one.connect, "DROP TABLE t")
 
         _number_rows_out_of_commit_order(one.connect)
-        assert "the rows of main.t" in " ".join(two.run("switchover").stderr.split())
+        refused = two.run("switchover")
+        assert refused.returncode and "main.t" in refused.stderr
+        for each in (one, two):
+            each.until(lambda it=each: "the rows of main.t" in " ".join(it.must("events").split()))
         two.down()
         _run(one.connect, "DELETE FROM t WHERE name = 'first'")
         two.up()
