@@ -191,3 +191,20 @@ def test_a_group_on_loopback_gets_the_password_with_its_address(tmp_path):
                 assert connection.execute("SELECT n FROM t").fetchall() == [(7,)]
             with pytest.raises(pymysql.OperationalError, match="Access denied"):
                 mysql_dialect.connect(*host_and_port(address), 5, "wrong")
+
+
+def test_members_compare_their_tables_over_verified_tls(tmp_path):
+    with hosts(1, tmp_path / "logs") as (host,):
+        group = _Group([host], create_deployment(host, *_OPTIONS))
+        addresses = {each["id"]: each["sql_address"] for each in host.status()["instances"]}
+        with group.fresh(addresses["db2"]) as session:
+            session.execute("SET innodb_ft_enable_stopword = OFF")
+            session.execute("CREATE TABLE t (id int PRIMARY KEY, body text, FULLTEXT (body))")
+        wait_until(
+            lambda: any(
+                "stopword settings of main.t" in each["state"] for each in host.status()["instances"]
+            ),
+            "db2 to find the difference",
+            _WAIT_S,
+            1.0,
+        )
