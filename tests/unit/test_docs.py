@@ -98,10 +98,16 @@ def test_the_metrics_table_covers_every_module_that_defines_metrics() -> None:
     assert defining - set(METRICS_FILES.values()) == set()
 
 
-def test_the_map_names_every_source_directory_and_only_directories_that_exist() -> None:
-    named = re.findall(r"^\| `([\w/]+)/` \|", (ROOT / "ARCHITECTURE.md").read_text(), re.MULTILINE)
-    mapped = {ROOT / name for name in named}
-    packages = {file.parent for file in ROOT.glob("*/__init__.py")} - {ROOT / "tests"}
-    files = [*ROOT.glob("tests/*/*.py"), *(file for package in packages for file in package.rglob("*.py"))]
-    assert {file.parent for file in files} - mapped == set()
-    assert [folder for folder in mapped if not folder.is_dir()] == []
+def test_the_map_lists_every_top_level_package() -> None:
+    listed = re.findall(r"^\| `([\w/]+)/` \|", (ROOT / "ARCHITECTURE.md").read_text(), re.MULTILINE)
+    assert {file.parent.name for file in ROOT.glob("*/__init__.py")} - set(listed) == set()
+
+
+def test_the_paths_in_the_architecture_exist() -> None:
+    paths = [text for text in inline_code(ROOT / "ARCHITECTURE.md") if "/" in text]
+    assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
+def test_every_test_folder_is_described() -> None:
+    folders = {f"{_name(file.parent)}/" for file in ROOT.glob("tests/*/*.py")}
+    assert folders - set(inline_code(ROOT / "docs/internals/testing.md")) == set()
