@@ -316,8 +316,12 @@ def test_the_creating_sessions_settings_are_compared_and_copied(source, target, 
 
 def test_a_word_with_too_many_results_counts_as_found(source):
     source.reset({"innodb_ft_result_cache_limit": 1_000_000})
-    source.run("CREATE TABLE t (body text, FULLTEXT (body))", "INSERT INTO t VALUES ('common')")
-    source.run(*["INSERT INTO t TABLE t"] * 16)
+    source.run("CREATE TABLE t (body text)", "INSERT INTO t VALUES ('common')")
+    source.run(
+        *["INSERT INTO t TABLE t"] * 15,
+        "ALTER TABLE t ADD FULLTEXT (body) WITH PARSER ngram",
+        "DELETE FROM t LIMIT 1",
+    )
     with pytest.raises(pymysql.Error, match="cache limit"):
         source.run("SELECT 1 FROM t WHERE MATCH (body) AGAINST ('common' IN BOOLEAN MODE) LIMIT 1")
     with history.reader(seeds.as_server(source)) as old, history.reader(seeds.as_server(source)) as new:
