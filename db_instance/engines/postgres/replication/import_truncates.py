@@ -14,12 +14,11 @@ import psycopg
 
 from cluster.imports import RESUME_TRIGGERS, Import
 from db_instance.engines.engine import EngineError
+from db_instance.engines.postgres.replication.import_log import worker_errors
 from db_instance.engines.postgres.sessions import Sessions, has_rows
 
-_REFUSAL: Final = re.compile(
-    r"\[(\d+)\] ERROR: +cannot truncate a table referenced.*\n(?:.*\n){,4}?"
-    r'.*\[\1\] CONTEXT: .* origin "pg_(\d+)" .* finished at ([0-9A-F]+/[0-9A-F]+)'
-)
+_REFUSAL: Final = "cannot truncate a table referenced"
+_TRANSACTION: Final = re.compile(r' origin "pg_(\d+)" .* finished at ([0-9A-F]+/[0-9A-F]+)')
 
 _PENDING: Final = """
 SELECT oid FROM pg_subscription JOIN pg_replication_origin_status ON external_id = 'pg_' || oid
@@ -40,8 +39,9 @@ class RefusedTruncate(NamedTuple):
 
 def refused_truncate(log: str) -> RefusedTruncate | None:
     """Return the last refusal in these lines of the server's log."""
-    found = _REFUSAL.findall(log)
-    return RefusedTruncate(int(found[-1][1]), found[-1][2]) if found else None
+    refusals = (each for each in worker_errors(log) if each["ERROR"].startswith(_REFUSAL))
+    found = [it for each in refusals for it in _TRANSACTION.findall(each.get("CONTEXT", ""))]
+    return RefusedTruncate(int(found[-1][0]), found[-1][1]) if found else None
 
 
 class TruncateReconciler:

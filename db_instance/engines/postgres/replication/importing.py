@@ -11,6 +11,7 @@ from cluster.imports import ID_PREFIX, UNDO_OVERRIDES, Import, ImportPhase, Impo
 from db_instance.engines.engine import EngineError
 from db_instance.engines.paths import IMPORT_AUTHORITY, IMPORT_PASSFILE
 from db_instance.engines.postgres.monitoring.monitor import MUST_LEAVE, Monitor
+from db_instance.engines.postgres.replication.import_log import last_worker_error
 from db_instance.engines.postgres.replication.import_truncates import TruncateReconciler, refused_truncate
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import APPLICATION, Sessions
@@ -18,10 +19,6 @@ from runtime.clock import Clock
 from runtime.sql.postgres import AT_SOURCE, connect_async
 
 _SAMPLES_MAX: Final = 3600
-_WORKER_ERROR: Final = re.compile(
-    r"\[\d+\] ERROR: +(?!canceling autovacuum)(.*)(?:\n.*\] DETAIL: +(Table .* references .*))?"
-)
-"""The log's prefix has a user and a database only for clients. Other details may contain the values of a row."""
 
 _RESTART: Final = "run `sixfold import` again with --restart"
 _ADVICE: Final = {
@@ -165,8 +162,8 @@ class PostgresFollower:
         """Return the apply worker's last error, until one worker has run for two calls in a row."""
         if worker and worker == self._worker:
             self._error = ""
-        elif errors := _WORKER_ERROR.findall(log):
-            self._error = with_advice(": ".join(filter(None, errors[-1])))
+        elif error := last_worker_error(log):
+            self._error = with_advice(error)
         self._worker = worker
         return self._error
 
