@@ -58,7 +58,11 @@ from db_instance.engines.mysql.replication.importing import MysqlFollower
 from db_instance.engines.mysql.replication.replay_check import forget_comparisons
 from db_instance.engines.mysql.replication.replica import FORGET_SOURCE, Replication
 from db_instance.engines.mysql.replication.shipping import SEMISYNC_REPLICA, BinlogShipping, executed_by
-from db_instance.engines.mysql.replication.statement_gate import RESTRICT_APPLIER, StatementGate
+from db_instance.engines.mysql.replication.statement_gate import (
+    RESTRICT_APPLIER,
+    StatementGate,
+    check_restriction,
+)
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import IS_CLIENT, SqlError, root_session
 from db_instance.engines.mysql.startup import copies
@@ -357,6 +361,10 @@ class Mysql:
     async def ready(self) -> None:
         if self._is_reader:
             await self._server.until_answers()
+            try:
+                await check_restriction(self._server.session)
+            except SqlError as error:
+                raise NotYet(str(error)) from error
             self._server.run_in_background(self._gate.run())
         else:
             await self._name_case.learn_from_start(self._server)

@@ -66,6 +66,18 @@ class SqlSession:
             self._connection = None
 
 
+async def query_client_text(session: SqlSession, statement: str, *values: object) -> list[Row]:
+    """Return rows that may contain a client's text, which need not be UTF-8. The session must not be shared."""
+    await session.query("SET character_set_results = binary")
+    return [
+        {
+            name: each.decode(errors="replace") if isinstance(each, bytes) else each
+            for name, each in row.items()
+        }
+        for row in await session.query(statement, *values)
+    ]
+
+
 def root_session(folder: LocalDirectory) -> SqlSession:
     """Return a root session with the instance's own server."""
 

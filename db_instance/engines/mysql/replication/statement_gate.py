@@ -12,18 +12,34 @@ from typing import Final, NamedTuple
 
 from db_instance.engines.mysql.replication import gtids
 from db_instance.engines.mysql.replication.statements import Hazard, hazard_of, tables_of
-from db_instance.engines.mysql.sessions import Row, SqlError, SqlSession
+from db_instance.engines.mysql.sessions import Row, SqlError, SqlSession, query_client_text
 
 _ACCOUNT: Final = "'mysql.session'@localhost"
 """Every server has this locked account, and no user can change it."""
 
-_RESTRICT: Final = f"CHANGE REPLICATION SOURCE TO PRIVILEGE_CHECKS_USER = {_ACCOUNT}"
+_ROLE: Final = "'mysql.sys'@localhost"
+"""Another such account. With an active role, the applier no longer gets the database grants of anonymous accounts."""
+
+_HAS_MANDATORY_ROLES: Final = "(@@activate_all_roles_on_login AND @@mandatory_roles <> '')"
+_RESET_ROLES: Final = "'SET ROLE DEFAULT'"
+
+_RESTRICT: Final = (
+    # The applier deactivates mandatory roles in init_replica, which parallel workers do not run.
+    f"SET GLOBAL init_replica = if({_HAS_MANDATORY_ROLES}, {_RESET_ROLES}, @@init_replica),"
+    f" GLOBAL replica_parallel_workers = if({_HAS_MANDATORY_ROLES}, 0, cast(@@replica_parallel_workers AS signed))",
+    f"CHANGE REPLICATION SOURCE TO PRIVILEGE_CHECKS_USER = {_ACCOUNT}",
+)
+_KEEPS_MANDATORY_ROLES: Final = (
+    f"{_HAS_MANDATORY_ROLES} AND (@@replica_parallel_workers > 0 OR NOT @@init_replica <=> {_RESET_ROLES})"
+)
 
 RESTRICT_APPLIER: Final = (
     "SET sql_log_bin = 0",
     # SELECT would allow OPTIMIZE TABLE, and DROP would allow TRUNCATE. Both build indexes.
     f"GRANT REPLICATION_APPLIER, INSERT, UPDATE, DELETE, CREATE USER ON *.* TO {_ACCOUNT}",
-    _RESTRICT,
+    f"GRANT {_ROLE} TO {_ACCOUNT}",
+    f"SET DEFAULT ROLE {_ROLE} TO {_ACCOUNT}",
+    *_RESTRICT,
 )
 """Statements for a reader's init file, before its replication starts."""
 
@@ -45,6 +61,16 @@ class _Transaction(NamedTuple):
     statement: str = "BEGIN"
     database: str = ""
     is_atomic: bool = True
+
+
+async def check_restriction(session: SqlSession) -> None:
+    """Raise SqlError if the applier keeps mandatory roles, as it does in versions that always have workers."""
+    if await session.value(_KEEPS_MANDATORY_ROLES):
+        raise SqlError(
+            0,
+            "a reader cannot check schema changes, because activate_all_roles_on_login gives mandatory_roles to its"
+            " applier. Turn that parameter off, and use activate_mandatory_roles or default roles",
+        )
 
 
 class StatementGate:
@@ -75,20 +101,23 @@ class StatementGate:
         if self.hazard:
             return
         await self._session.query(
-            "CHANGE REPLICATION SOURCE TO PRIVILEGE_CHECKS_USER = NULL;"
+            f"SET GLOBAL init_replica = replace(@@init_replica, {_RESET_ROLES}, '');"
+            " CHANGE REPLICATION SOURCE TO PRIVILEGE_CHECKS_USER = NULL;"
             " START REPLICA SQL_THREAD UNTIL SQL_AFTER_GTIDS = %s",
             transaction.gtid,
         )
         if error := (await self._until_stopped())["Last_SQL_Error"]:
-            of_workers = await self._show(_ERRORS_OF_WORKERS)
+            of_workers = await query_client_text(self._session, _ERRORS_OF_WORKERS)
             self.error = of_workers[0]["error"] if of_workers else error
         else:
-            await self._session.query(f"{_RESTRICT}; START REPLICA SQL_THREAD")
+            await self._session.query("; ".join(_RESTRICT))
+            await check_restriction(self._session)
+            await self._session.query("START REPLICA SQL_THREAD")
 
     async def _until_stopped(self) -> Row:
         while True:
             await self._session.query(_UNTIL_STOPPED)
-            rows = await self._show("SHOW REPLICA STATUS FOR CHANNEL ''")
+            rows = await query_client_text(self._session, "SHOW REPLICA STATUS FOR CHANNEL ''")
             if not rows:
                 raise SqlError(0, "it was not set up")
             if rows[0]["Replica_SQL_Running"] == "No":
@@ -99,7 +128,7 @@ class StatementGate:
         for table in tables_of(transaction.statement, transaction.database):
             name = ".".join(f"`{part.replace('`', '``')}`" for part in table)
             try:
-                (row,) = await self._show(f"SHOW CREATE TABLE {name}")
+                (row,) = await query_client_text(self._session, f"SHOW CREATE TABLE {name}")
                 definitions.append(row.get("Create Table", ""))
             except SqlError as error:
                 # A name outside ASCII may be in the client's character set.
@@ -131,7 +160,8 @@ class StatementGate:
         """Yield the type and text of each event. Raises SqlError after the last file."""
         skipped = 0
         while True:
-            rows = await self._show(
+            rows = await query_client_text(
+                self._session,
                 "SHOW RELAYLOG EVENTS IN %s FROM %s LIMIT %s, %s FOR CHANNEL ''",
                 *(file, position, skipped, limit := max(skipped, _EVENTS_PER_QUERY)),
             )
@@ -141,14 +171,3 @@ class StatementGate:
             if len(rows) < limit:
                 name, _, number = file.rpartition(".")
                 file, position, skipped = f"{name}.{int(number) + 1:06}", 0, 0
-
-    async def _show(self, statement: str, *values: object) -> list[Row]:
-        """Return rows that may contain a client's text, which need not be UTF-8."""
-        await self._session.query("SET character_set_results = binary")
-        return [
-            {
-                name: each.decode(errors="replace") if isinstance(each, bytes) else each
-                for name, each in row.items()
-            }
-            for row in await self._session.query(statement, *values)
-        ]
