@@ -163,6 +163,7 @@ MESSAGES: Final = {
     "repair.begun": "The rebuild of a lost segment began.",
     "repair.cancelled": "The rebuild of a segment was cancelled.",
     "repair.done": "A lost segment was rebuilt.",
+    "replication.columns_not_listed": "MySQL's generated columns could not be read for `status`. This will be retried.",
     "replication.conflict": "A MySQL session was disconnected, because it held up replication.",
     "replication.mismatch": "A MySQL schema change had another result here than on the primary region or the first member.",
     "replication.mismatch_repaired": "All tables equal those of the primary region or the first member again.",
