@@ -269,6 +269,8 @@ def _add_activity(reply: pb.StatusReply, activity: Activity) -> None:
     reply.login.user, reply.login.database = activity.login
     for index in activity.stale_indexes:
         reply.stale_indexes.add(**index._asdict())
+    for column in activity.session_dependent_columns:
+        reply.session_dependent_columns.add(**column._asdict())
     reply.disabled.extend(pb.Disabled(**each._asdict()) for each in activity.disabled)
 
 

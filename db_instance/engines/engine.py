@@ -70,6 +70,15 @@ class DisabledLink(NamedTuple):
     """SQL that enables it again, in `database`."""
 
 
+class SessionDependentColumn(NamedTuple):
+    """A generated column or functional index that replicas compute without these settings of the writing session."""
+
+    database: str
+    table: str
+    name: str
+    settings: tuple[str, ...]
+
+
 class Activity(NamedTuple):
     """An engine's load and replication state, as `status` shows them."""
 
@@ -114,6 +123,8 @@ class Activity(NamedTuple):
     """Reader only: why it must take the writer's pages instead of replaying the next change."""
     blocked_by: str = ""
     """Reader only: what its replication waits for. It keeps its clients meanwhile, but must get no new ones."""
+    session_dependent_columns: tuple[SessionDependentColumn, ...] = ()
+    """Writer only."""
 
 
 class Upstream(NamedTuple):

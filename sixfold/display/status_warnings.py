@@ -47,6 +47,7 @@ def warnings(status: pb.ClusterStatus) -> list[Text]:
         *import_notes(status),
         *upgrade_notes(status),
         *(note for each in status.instances for note in _instance_notes(each)),
+        *_session_dependent_columns(status),
         *_short_history(status.volume),
         *_other_version(status),
         *_without_fast_path(status),
@@ -130,6 +131,24 @@ def _instance_notes(instance: pb.Instance) -> Iterator[Text]:
         more = f" and {len(stale) - INDEXES_SHOWN_MAX} more" if len(stale) > INDEXES_SHOWN_MAX else ""
         line = f"The collation has changed. Queries cannot use {names}{more} until you run `sixfold extensions reindex`."
         yield Text(line, style="yellow")
+
+
+def _session_dependent_columns(status: pb.ClusterStatus) -> Iterator[Text]:
+    names = sorted(
+        {
+            f"{column.database}.{column.table}.{column.name} ({', '.join(column.settings)})"
+            for each in status.instances
+            for column in each.report.session_dependent_columns
+        }
+    )
+    if names and (len(status.instances) > 1 or len(status.regions.members) > 1):
+        more = " and more" if len(names) > INDEXES_SHOWN_MAX else ""
+        yield Text(
+            "Replicas compute generated columns without the writing session's settings, and may hold other values in"
+            f" {', '.join(names[:INDEXES_SHOWN_MAX])}{more}. Change these settings only as parameters of the cluster,"
+            " never in a session, or use ordinary columns that a trigger fills.",
+            style="yellow",
+        )
 
 
 def _short_history(volume: pb.VolumeSize) -> list[Text]:

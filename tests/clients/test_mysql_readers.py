@@ -58,6 +58,23 @@ def test_a_reader_keeps_its_sessions_through_ordinary_migrations(mysql) -> None:
         assert _contents(lambda query: session.execute(query).fetchall()) == _contents(mysql.ask)
 
 
+@pytest.mark.long
+def test_status_names_the_generated_columns_that_may_differ_on_a_reader(mysql) -> None:
+    def named():
+        instances = mysql.cluster.status()["instances"]
+        return {it["name"] for each in instances for it in each.get("session_dependent_columns", ())}
+
+    mysql.ask(
+        "CREATE TABLE `é%s``` (n int, at timestamp, third double AS (n / 3) STORED, twice int AS (2 * n) STORED)"
+    )
+    mysql.ask("CREATE TABLE t (at timestamp, KEY day ((date(at))))")
+    mysql.cluster.until(lambda: named() == {"third", "day"})
+    assert "main.é%s`.third (div_precision_increment)" in mysql.cluster.must("status")
+    _write(mysql, "ALTER TABLE `é%s``` MODIFY third double", "DROP TABLE t")
+    mysql.cluster.until(lambda: not named())
+    assert "generated columns" not in mysql.cluster.must("status")
+
+
 def test_a_reader_never_numbers_rows_itself(mysql) -> None:
     mysql.ask("CREATE TABLE members (name varchar(20))")
     with pymysql.connect(**mysql.where) as early:

@@ -52,6 +52,7 @@ from db_instance.engines.mysql.replication.conflicts import (
     ApplierWatch,
     ReaderApplierWatch,
 )
+from db_instance.engines.mysql.replication.generated_column_watch import GeneratedColumnWatch
 from db_instance.engines.mysql.replication.group_requirements import incompatible_tables
 from db_instance.engines.mysql.replication.import_applier import DROP_APPLIER
 from db_instance.engines.mysql.replication.importing import MysqlFollower
@@ -93,6 +94,7 @@ _ALL_OTHERS: Final = """FROM performance_schema.processlist
 
 _ACTIVITY: Final = f"""
 SELECT (SELECT count(*) {_CLIENTS}) AS connections, @@innodb_redo_log_capacity AS redo_max,
+       @@global.gtid_executed AS executed,
        (SELECT variable_value FROM performance_schema.global_status
          WHERE variable_name = 'Innodb_redo_log_logical_size') AS redo,
        EXISTS (SELECT 1 {_CLIENTS} AND (command IN ('Query', 'Execute') OR time < {ACTIVE_S})) AS is_active,
@@ -143,6 +145,7 @@ class Mysql:
         self._replication: Replication | None = None
         self._applier: ApplierWatch | None = None
         self._gate = StatementGate(root_session(self._sandbox.folder))
+        self._generated = GeneratedColumnWatch(root_session(self._sandbox.folder), clock)
         self._is_reader = self._has_new_history = self._refuses_replicas = False
         self._disabled: tuple[DisabledLink, ...] = ()
         self._checkpoints = root_session(self._sandbox.folder)
@@ -380,6 +383,7 @@ class Mysql:
             )
             if self._aurora_defaults.are_on:
                 await self._keep_binary_log()
+            self._server.run_in_background(self._generated.run())
         while self._is_reader and self._replication is not None:
             try:
                 state = await self._replication.state()
@@ -405,6 +409,7 @@ class Mysql:
         # This comes first, because the next query may wait behind a blocked applier.
         delay_s = await self._applier.resolve_conflicts() if self._applier else 0.0
         (row,) = await self._server.session.query(_ACTIVITY)
+        self._generated.executed = row["executed"]
         found = Activity(
             row["connections"],
             int(row["redo"]),
@@ -415,6 +420,7 @@ class Mysql:
             busy_with="an event" if row["events"] else "",
             is_active=bool(row["is_active"]),
             disabled=self._disabled,
+            session_dependent_columns=self._generated.columns,
             conflict_disconnects=self._applier.disconnected if self._applier else 0,
         )
         if not self._is_reader:

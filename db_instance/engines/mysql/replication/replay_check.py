@@ -32,10 +32,13 @@ _PAUSE_PER_TABLE_S: Final = 0.005
 _FAILURES_MAX: Final = 6
 """After this many failures in a row, `status` shows the last one. A series of schema changes causes a few."""
 
+RUNNING_SCHEMA_CHANGES: Final = (
+    "SELECT owner_thread_id FROM performance_schema.metadata_locks WHERE object_type = 'TABLE'"
+    " AND lock_type IN ('SHARED_UPGRADABLE', 'SHARED_NO_WRITE', 'EXCLUSIVE')"
+)
 _SCHEMA_CHANGES: Final = (
     "SHOW GLOBAL STATUS WHERE variable_name RLIKE '^Com_((alter|create)_(table|index|view)|optimize|truncate)$'",
-    "SELECT owner_thread_id FROM performance_schema.metadata_locks WHERE object_type = 'TABLE'"
-    " AND lock_type IN ('SHARED_UPGRADABLE', 'SHARED_NO_WRITE', 'EXCLUSIVE')",
+    RUNNING_SCHEMA_CHANGES,
 )
 """The results change when a schema change begins or finishes. In between, the catalog is read only rarely."""
 

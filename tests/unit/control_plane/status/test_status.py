@@ -138,6 +138,7 @@ def test_json_has_the_fields_of_a_report_only_while_the_instance_answers() -> No
         *("state", "role", "epoch", "vdl", "connections", "wal_bytes", "lag_bytes", "lag_ms", "login"),
         *(
             "stale_indexes",
+            "session_dependent_columns",
             "disabled",
             "private_bytes",
             "cache_bytes",
