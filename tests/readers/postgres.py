@@ -91,6 +91,7 @@ class Workload:
             "autovacuum=off",  # it would change the results of approximate searches at a quiet point
             "max_prepared_transactions=1",
             "max_standby_streaming_delay=-1",
+            "wal_recycle=off",  # or the overlays would stop growing, and no rebase would be due
         )
         self.statements = Counter[str]()
         self._rng = rng
