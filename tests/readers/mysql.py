@@ -5,6 +5,7 @@ from collections import Counter
 from typing import Final
 
 import pymysql
+from pymysql.constants import ER
 
 from runtime.network.addresses import host_and_port
 from tests.harness import mysql_dialect
@@ -132,7 +133,7 @@ class Workload:
         self._rng.choices(actions, (77, 20, 2, 1))[0]()
 
     def _change_rows(self) -> None:
-        """Each session changes only its own rows, so that none waits for another."""
+        """Each session changes only its own rows, but the scan of a small table can still meet another's locks."""
         rng = self._rng
         owner, table, name = rng.randrange(_SESSIONS), rng.choice(_TABLES), rng.choice([*_DML])
         session = self._session(owner)
@@ -140,16 +141,20 @@ class Workload:
         ids = [id for (id,) in own[int(rng.random() * len(own)) :][: rng.choice((1, 5, 30))]]
         statement = self._fill(_DML[name], table=table, owner=owner, ids=", ".join(map(str, [0, *ids])))
         session.execute("SAVEPOINT s")
-        session.execute(statement)
+        try:
+            session.execute(statement)
+            self.statements[name] += 1
+        except pymysql.OperationalError as error:
+            if error.args[0] != ER.LOCK_WAIT_TIMEOUT:
+                raise
         session.execute(rng.choice(("COMMIT", "COMMIT", "ROLLBACK", "ROLLBACK TO s", "DO 0", "DO 0")))
-        self.statements[name] += 1
 
     def _session(self, owner: int) -> Connection:
         settings = self._random_settings()
         if owner not in self._sessions:
             self._sessions[owner] = _connect(self._writer, self._databases[-1])
             self._sessions[owner].execute(
-                f"{settings}, autocommit = 0, transaction_isolation = 'READ-COMMITTED'"
+                f"{settings}, autocommit = 0, innodb_lock_wait_timeout = 1, transaction_isolation = 'READ-COMMITTED'"
             )
         return self._sessions[owner]
 
