@@ -94,7 +94,10 @@ def test_the_admin_has_the_defaults_and_procedures_of_aurora(own):
     assert _sql(own, "SELECT @@sql_mode, aurora_version() = @@version") == ("", 1)
     _sql(own, "CREATE TABLE words (word text, FULLTEXT (word)) ENGINE=MyISAM")
     engine = "SELECT engine FROM information_schema.tables WHERE table_name = 'words'"
-    own.cluster.until(lambda: _everywhere(own, engine) == {("InnoDB",)})
+    own.cluster.until(  # the reader takes this table from a new read snapshot
+        lambda: any("statement" in it["fell_behind"] and it["state"] == "ok" for it in own.reports())
+    )
+    assert _everywhere(own, engine) == {("InnoDB",)}
     _sql(own, "CALL mysql.rds_set_configuration('binlog retention hours', 48)")
     assert _sql(own, "CALL mysql.rds_show_configuration")[:2] == ("binlog retention hours", 48)
     own.cluster.until(lambda: _sql(own, "SELECT @@binlog_expire_logs_seconds") == (48 * 3600,))
