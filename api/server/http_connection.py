@@ -8,7 +8,7 @@ connections are limited.
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
@@ -18,6 +18,27 @@ from runtime.rpc.callers import Caller
 from runtime.rpc.pending_connections import PendingConnections
 
 _STATE_KEY: Final = "connection"
+
+
+class _CoalescingTransport:
+    """Sends the head of a successful response together with its body.
+
+    If this process is killed between the two, Terraform neither retries the call nor records the new resource.
+    """
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        self._transport = transport
+        self._head = b""
+
+    def write(self, data: bytes) -> None:
+        if not self._head and data.startswith(b"HTTP/1.1 200 "):
+            self._head = data
+        else:
+            self._transport.write(self._head + data)
+            self._head = b""
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._transport, name)
 
 
 class HttpConnection(H11Protocol):
@@ -34,7 +55,7 @@ class HttpConnection(H11Protocol):
         """
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        super().connection_made(transport)
+        super().connection_made(cast(asyncio.Transport, _CoalescingTransport(transport)))
         self._is_open = True
         self._count(0)
 
