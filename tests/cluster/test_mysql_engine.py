@@ -66,3 +66,28 @@ async def test_beyond_loopback_a_password_and_tls_are_needed(tmp_path) -> None:
                 with pytest.raises(pymysql.OperationalError, match="1045"):
                     await log_in(**wrong)
     assert "secret" not in (host.local / "log/mysql.log").read_text()
+
+
+async def test_a_new_full_text_index_after_a_crash_leaves_the_others_complete(tmp_path) -> None:
+    tables = {"plain": "", "`é%s```": "INVISIBLE"}
+    async with EngineHost(tmp_path) as host:
+
+        async def restart():
+            host.engine = engine = Mysql(host.place, find_binaries(None), {}, RealClock())
+            await engine.initialise()
+            await engine.start(nothing)
+            await engine.ready()
+            return await host.connect_to_mysql("127.0.0.1", database="main", autocommit=True)
+
+        with await restart() as session:
+            for table, option in tables.items():
+                session.query(f"CREATE TABLE {table} (a text, b text, c text, FULLTEXT f (a, b) {option})")
+                session.query(f"INSERT {table} (a) VALUES ('cats'), ('more cats')")
+        host.engine.kill()
+        await host.engine.ended
+        with await restart() as session:
+            for table in tables:
+                session.query(f"ALTER TABLE {table} ADD FULLTEXT (c)")
+                session.query(f"ALTER TABLE {table} ALTER INDEX f VISIBLE")
+                search = f"SELECT 1 FROM {table} WHERE MATCH (a, b) AGAINST ('cats' IN BOOLEAN MODE)"
+                assert session.query(search) == 2, table

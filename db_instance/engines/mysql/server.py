@@ -68,6 +68,7 @@ from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import IS_CLIENT, SqlError, root_session
 from db_instance.engines.mysql.startup import copies
 from db_instance.engines.mysql.startup.creating import create_database
+from db_instance.engines.mysql.startup.full_text import recover_full_text_indexes
 from db_instance.engines.mysql.startup.replay_prefetch import prefetch_for_replay
 from db_instance.engines.mysql.startup.table_name_case import SETTING, TableNameCase
 from db_instance.engines.mysql.upgrade import upgrading
@@ -294,7 +295,10 @@ class Mysql:
         await self.shipping.forget_final_position()
         await self.shipping.recall_last_commit()
         replication = await self._start_replica(primary, {**SECONDARY, **SEMISYNC_REPLICA})
-        self.shipping.follow(replication)
+        self.shipping.follow(replication, self._recover_indexes)
+
+    async def _recover_indexes(self) -> None:
+        await recover_full_text_indexes(root_session(self._sandbox.folder), self._env.progress)
 
     async def _start_replica(self, source: Upstream, role: Mapping[str, str]) -> Replication:
         password = await self._data.replica_password()
@@ -372,6 +376,8 @@ class Mysql:
         else:
             await self._name_case.learn_from_start(self._server)
             await upgrading.forget_upgrade(self._data)
+            if self._replication is None:
+                await self._recover_indexes()
             if self._of_copy:
                 with suppress(SqlError):  # a secondary region is read-only
                     await self._server.session.query(DROP_APPLIER)

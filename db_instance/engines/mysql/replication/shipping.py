@@ -148,23 +148,27 @@ class BinlogShipping:
         """
         self._complete_s = max(1, await self._data.last_commit_s())
 
-    def follow(self, replication: Replication) -> None:
-        """Replicate from the primary region, and check the results, until the server exits."""
+    def follow(self, replication: Replication, prepare: Callable[[], Awaitable[None]]) -> None:
+        """After `prepare`, replicate from the primary region, and check the results, until the server exits."""
         to_primary = partial(session_with, replication.address, replication.password)
         comparison = TableComparison(self._new_session, to_primary, both_write=False)
         self._replication = replication
         self._check = ReplayCheck(self._data, self._server.session, comparison, self._clock)
         self._server.run_in_background(self._watch_primary(to_primary()))
-        self._server.run_in_background(self._replicate(replication, self._check))
+        self._server.run_in_background(self._replicate(replication, self._check, prepare))
 
-    async def _replicate(self, replication: Replication, check: ReplayCheck) -> None:
+    async def _replicate(
+        self, replication: Replication, check: ReplayCheck, prepare: Callable[[], Awaitable[None]]
+    ) -> None:
         """Keep replication running, also after an error, whose cause may be transient. Stop it while a table differs,
         because later changes would go to the wrong rows."""
         while True:
             with suppress(EngineError):  # the server is still starting
                 await check.load()
+                await executed_by(self._server)
                 break
             await self._clock.sleep(5 * _POLL_S)
+        await prepare()
         self._server.run_in_background(check.run())
         is_stopped, retry_s = True, 0.0
         while True:
