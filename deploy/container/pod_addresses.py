@@ -46,7 +46,8 @@ class HostsFile:
 
 def addresses_of(server: ApiServer, pod: str) -> Iterator[str]:
     """Yield a pod's address now and after each change; empty while it has none. Raises OSError or HTTPException."""
-    watch = f"pods?watch=true&fieldSelector=metadata.name={pod}&timeoutSeconds={_WATCH_S}"
+    # Without a version, the server waits for its cache to reach etcd's revision, and may time out while no pod changes.
+    watch = f"pods?watch=true&resourceVersion=0&fieldSelector=metadata.name={pod}&timeoutSeconds={_WATCH_S}"
     event = None
     with server.open(watch, _WATCH_S + _ANSWER_S) as events:
         for event in map(json.loads, events):

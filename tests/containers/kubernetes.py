@@ -263,11 +263,13 @@ def test_a_pod_can_store_join_tokens_and_no_other_secret(server: Server, as_pod:
 
 
 def test_a_pod_can_watch_the_addresses_of_its_release_and_no_others(
-    server: Server, as_pod: ApiServer
+    server: Server, as_pod: ApiServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("container.pod_addresses._WATCH_S", 100)
     pod = _accepted_pods(server, "shop")[1]
     server.must(*_apply(), stdin=json.dumps(pod))
     named = ("pod", "sixfold-az2-0", "--namespace=shop")
+    server.must("create", "configmap", "newer-than-the-pod", "--namespace=shop")
     addresses = addresses_of(as_pod, "sixfold-az2-0")
     assert next(addresses) == ""
     server.must("patch", *named, "--subresource=status", '--patch={"status": {"podIP": "10.244.2.7"}}')
