@@ -11,6 +11,7 @@ import psycopg
 import pytest
 
 from cluster.engine import EngineName
+from db_instance.engines.engine import NotYet
 from db_instance.engines.postgres.binaries import find_binaries
 from db_instance.engines.postgres.files.data import DataDirectory
 from db_instance.engines.postgres.replication.database_copies import unsafe_copy
@@ -102,3 +103,7 @@ async def test_a_start_is_unsafe_from_a_change_of_the_template_until_the_restart
     assert "OID 77777" in await problem_after("template1", change)
     standby.execute("CHECKPOINT")
     assert not await problem_after("template1", change)
+
+    control = await DataDirectory(path, read).control_data(binaries := find_binaries(None))
+    with pytest.raises(NotYet, match="cannot search the WAL"):
+        await unsafe_copy(DataDirectory(path / "missing", read), binaries, control)

@@ -10,6 +10,7 @@ from db_instance.engines.engine import (
     Activity,
     EngineError,
     EngineKilled,
+    NotYet,
     Prefetch,
     UntilSoleWriter,
 )
@@ -79,9 +80,7 @@ class Primary:
 
     async def take_over(self, owner: int, histories_used: int, alone: UntilSoleWriter) -> None:
         await self._recovery.refuse_if_failed()
-        if problem := await unsafe_copy(self._data, self._server.binaries, await self._server.control()):
-            # A refusal would make all other databases of a promoted region unavailable, too.
-            self._server.env.progress.warn(f"{problem}. That database is wrong: restore it from a backup")
+        await self._warn_of_unsafe_copy()
         chosen = self._server.settings
         if await self._takeover.plan(owner, histories_used):
             self._server.settings = copies.inherited(chosen)
@@ -112,6 +111,15 @@ class Primary:
             present = await self._data.last_timeline(control)
             await self._data.run(copies.take_timelines(present, histories_used))
             self._begins_timeline = True
+
+    async def _warn_of_unsafe_copy(self) -> None:
+        """A refusal would make all other databases of a promoted region unavailable, too."""
+        warn = self._server.env.progress.warn
+        try:
+            if problem := await unsafe_copy(self._data, self._server.binaries, await self._server.control()):
+                warn(f"{problem}. That database is wrong: restore it from a backup")
+        except NotYet as error:
+            warn(f"{error}. Check each database that was copied with FILE_COPY just before the crash")
 
     async def _prefetch(self, prefetch: Prefetch) -> None:
         """Fetch what the start will read. The server does not wait for this, and reads on demand what is missing."""

@@ -12,16 +12,23 @@ from collections.abc import Mapping
 from typing import Final
 
 from db_instance.engines.data_directory import output_of
+from db_instance.engines.engine import NotYet
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.files.data import DataDirectory
 from db_instance.engines.postgres.files.start import newest_timeline
 from db_instance.engines.postgres.files.wal_files import lsn_bytes, lsn_text
 
 _COPY: Final = re.compile(r"lsn: (\w+/\w+),.* copy dir \d+/(\d+) to \d+/(\d+)")
+_ERROR: Final = "pg_waldump: (error|fatal|not found|No such|Permission)"
+_AT_END: Final = re.compile(r"could not find a valid record after")
+"""pg_waldump also fails if the range has no whole record."""
 
 
 async def unsafe_copy(data: DataDirectory, binaries: Binaries, control: Mapping[str, str]) -> str:
-    """Describe a copy that recovery would repeat from a source that has changed; empty if there is none."""
+    """Describe a copy that recovery would repeat from a source that has changed; empty if there is none.
+
+    Raises NotYet if the WAL cannot be read.
+    """
     if control["Database cluster state"] != "in archive recovery":  # a shutdown includes a restartpoint
         return ""
     redo = lsn_bytes(control["Latest checkpoint's REDO location"])
@@ -30,7 +37,7 @@ async def unsafe_copy(data: DataDirectory, binaries: Binaries, control: Mapping[
         lsn, source, copy = found.groups()
         if copy != source and re.search(rf"DROP dir.*/{copy}\b", records[found.end() :]):
             continue
-        changes = f"| grep -v FPI_FOR_HINT | grep -m1 -E '/{source}/[0-9]|DROP dir.*/{source}( |$)'"
+        changes = f"| grep -v FPI_FOR_HINT | grep -m1 -E '/{source}/[0-9]|DROP dir.*/{source}( |$)|{_ERROR}'"
         if await _replayed(data, binaries, control, lsn_bytes(lsn), changes):
             return f"recovery copies the database with OID {copy} again, from files that have changed since"
     return ""
@@ -47,7 +54,15 @@ async def _replayed(
     for timeline, until in (*switches, (str(last), end)):
         if start < (stop := lsn_bytes(until)):
             part = f"--timeline={int(timeline)} --start={lsn_text(start)} --end={lsn_text(stop)}"
-            # It also fails if the range has no whole record.
-            lines += await output_of("sh", text=f"{program} {part} {selection} || true") or ""
+            lines += _records_in(
+                await output_of("sh", text=f"{program} {part} 2>&1 {selection} || true") or ""
+            )
             start = stop
     return lines
+
+
+def _records_in(output: str) -> str:
+    for line in output.splitlines():
+        if re.search(_ERROR, line) and not _AT_END.search(line):
+            raise NotYet(f"cannot search the WAL for copies of databases: {line}")
+    return "".join(line for line in output.splitlines(keepends=True) if line.startswith("rmgr:"))
