@@ -28,4 +28,6 @@ class PostgresSandbox(Sandbox):
     ) -> None:
         self.binaries: Final = binaries
         self.folder: Final = PostgresLocalDirectory(local / "postgres", owner)
+        self.failed_start: Final = local / "failed-start"
+        """A marker file: the next start looks for records of dropped relations (dropped_relations.py)."""
         super().__init__(binaries.folder, self.folder.path, volume, local, owner, lease, device)

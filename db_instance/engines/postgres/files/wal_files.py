@@ -5,7 +5,7 @@
 
 import re
 import struct
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import Final, NamedTuple
@@ -107,16 +107,49 @@ def last_record(segment: bytes, start: int) -> int | None:
     """
     (records, at, page_bytes), last = _records_in(segment, start), None
     while at + _RECORD.size <= len(records):
-        size, previous, crc = _RECORD.unpack_from(records, at)
+        size, previous, _ = _RECORD.unpack_from(records, at)
         if not _RECORD.size <= size <= len(records) - at or last not in (None, previous):
             break
-        body, header = records[at + _RECORD.size : at + size], records[at : at + _CRC_OFFSET]
-        if extend_checksum(checksum(body), header) != crc:
+        if not _is_valid(records[at : at + size]):
             break
         page, within = divmod(at + _FIRST_PAGE.size - _PAGE.size, page_bytes - _PAGE.size)
         last = start + page * page_bytes + _PAGE.size + within
         at += _aligned(size)
     return last
+
+
+class RecordReader:
+    """Reads the whole, valid records in consecutive segments, from the one at `position` on."""
+
+    def __init__(self, position: int) -> None:
+        self._position = position
+        self._begun = bytearray()
+        """The part of a record that continues on the next page."""
+
+    def records(self, segment: bytes, start: int) -> Iterator[bytes]:
+        """Yield the records that end in the segment that begins at `start`."""
+        if len(segment) < _FIRST_PAGE.size or _FIRST_PAGE.unpack_from(segment)[0] != start:
+            return
+        page_bytes = _FIRST_PAGE.unpack_from(segment)[2]
+        for at in range(0, len(segment) - page_bytes + 1, page_bytes):
+            address, continued = _PAGE.unpack_from(segment, at)
+            if address != start + at:
+                return
+            if not continued:  # after a crash, PostgreSQL overwrites the missing rest of a record
+                self._begun.clear()
+            first = max(at + (_PAGE if at else _FIRST_PAGE).size, self._position - start)
+            yield from filter(_is_valid, self._split(segment[first : at + page_bytes]))
+
+    def _split(self, page: bytes) -> Iterator[bytes]:
+        (data := self._begun).extend(page)
+        while data and _RECORD.size <= (size := _SIZE.unpack_from(data)[0]) <= len(data):
+            yield bytes(data[:size])
+            del data[: _aligned(size)]
+
+
+def _is_valid(record: bytes) -> bool:
+    crc: int = _RECORD.unpack_from(record)[2]
+    return extend_checksum(checksum(record[_RECORD.size :]), record[:_CRC_OFFSET]) == crc
 
 
 class Block(NamedTuple):
@@ -130,19 +163,32 @@ class Block(NamedTuple):
 
 
 class BlockReferences:
-    """Finds the blocks that a replay reads, in consecutive segments.
-
-    The result is only a hint: checksums are not verified, and a record that spans two segments may be missed.
-    """
+    """Finds the blocks that a replay reads, in consecutive segments or records."""
 
     def __init__(self, redo: int) -> None:
         """`redo` is the position at which the replay begins."""
         self._redo = redo
         self._is_read: dict[bytes, bool] = {}
         """The encoded blocks in the order of their first reference. False if that one replaces the whole block."""
+        self._replaced: set[bytes] = set()
+
+    def add(self, records: Iterable[bytes]) -> None:
+        for record in records:
+            self._scan_records(record + bytes(_RECORD.size), 0)
+
+    def read(self) -> list[Block]:
+        """Return the blocks whose first record needs their content."""
+        return [Block._make(_BLOCK.unpack(block)) for block, is_read in self._is_read.items() if is_read]
+
+    def replaced(self) -> list[Block]:
+        """Return the blocks that any record replaces as a whole."""
+        return [Block._make(_BLOCK.unpack(block)) for block in self._replaced]
 
     def scan(self, segment: bytes, start: int) -> list[Block]:
-        """Return the blocks that the replay of this segment reads, and that no earlier segment refers to."""
+        """Return the blocks that the replay of this segment reads, and that no earlier segment refers to.
+
+        The result is only a hint: checksums are not verified, and a record that spans two segments may be missed.
+        """
         (records, at, page_bytes), known = _records_in(segment, start), len(self._is_read)
         if records and self._redo > start:
             page, within = divmod(self._redo - start, page_bytes)
@@ -172,7 +218,9 @@ class BlockReferences:
                     relation, at = records[at : at + _RELATION_BYTES], at + _RELATION_BYTES
                 size_at(records, at)  # raises if the block number is cut off
                 block = relation + records[at : (at := at + 4)] + _FORK_BYTES[flags & _FORK]
-                note(block, not flags & (_HAS_IMAGE | _WILL_INIT))
+                if replaces := flags & (_HAS_IMAGE | _WILL_INIT):
+                    self._replaced.add(block)
+                note(block, not replaces)
 
 
 def _aligned(size: int) -> int:

@@ -1,0 +1,92 @@
+"""Recovery passes the records of dropped relations, although the WAL has no full-page images."""
+
+import os
+import signal
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from db_instance.engines.data_directory import output_of
+from db_instance.engines.engine import EngineError, EngineKilled
+from runtime.system.processor_time import children_of
+from tests.harness.engine_host import EngineHost
+from tests.harness.waiting import wait_until
+
+_TABLE = "CREATE TABLE t AS SELECT generate_series(1, 500) AS i"
+_INDEX = "CREATE INDEX ranges ON t USING brin (i) WITH (pages_per_range = 1)"
+# The message spans several WAL segments.
+_CHANGE = """SELECT pg_logical_emit_message(false, '', repeat('x', 9000000));
+    INSERT INTO t SELECT generate_series(1, 2000); SELECT brin_summarize_new_values('ranges')"""
+_LAST_COMMIT = "CREATE TABLE kept AS SELECT 7"
+long = pytest.mark.long
+
+
+async def _crash_and_recover(host):
+    await host.kill()
+    with pytest.raises(EngineKilled, match="dropped relations"):
+        await host.start()
+    await host.start()
+    assert await host.sql("TABLE kept") == [(7,)]
+
+
+@pytest.mark.parametrize(
+    ("before", "statement", "rows"),
+    [
+        ("COMMIT", "REINDEX TABLE t", 2500),
+        pytest.param("COMMIT", "DROP INDEX ranges", 2500, marks=long),
+        pytest.param("SELECT", "TRUNCATE t", 0, marks=long, id="truncated in place"),
+    ],
+)
+async def test_recovery_passes_inserts_into_a_dropped_brin_index(host_folder, before, statement, rows):
+    async with EngineHost(host_folder) as host:
+        await host.start(checkpoint_timeout="1h", autovacuum="off")
+        async with await host.connect() as session:
+            for each in ("BEGIN", _TABLE, _INDEX, before, "CHECKPOINT", _CHANGE, statement, "COMMIT"):
+                await session.execute(each)
+        await host.sql(_LAST_COMMIT)
+        await _crash_and_recover(host)
+        through_index = {"options": "-c enable_seqscan=off"}
+        assert await host.sql("SELECT count(*) FROM t WHERE i > 0", **through_index) == [(rows,)]
+
+
+def _freeze(host, title):
+    """Stop one of the server's processes, and return True if it exists."""
+    for child in children_of(str(host.engine._server.pid)):
+        with suppress(FileNotFoundError, ProcessLookupError):  # the process of a closed session
+            if title in Path(f"/proc/{child}/cmdline").read_text():
+                os.kill(int(child), signal.SIGSTOP)
+                return True
+    return False
+
+
+async def test_recovery_passes_a_rollback_whose_record_was_not_flushed(host_folder):
+    async with EngineHost(host_folder) as host:
+        await host.start(
+            checkpoint_timeout="1h", autovacuum="off", wal_writer_delay="10s", bgwriter_lru_maxpages="0"
+        )
+        wait_until(lambda: _freeze(host, "walwriter"))
+        async with await host.connect() as session:
+            for each in ("BEGIN", _TABLE, "CHECKPOINT", "UPDATE t SET i = -i"):
+                await session.execute(each)
+            await host.sql(_LAST_COMMIT)
+            await session.execute("ROLLBACK")
+            await _crash_and_recover(host)
+        assert await host.sql("SELECT to_regclass('t')") == [(None,)]
+        await host.engine.stop(within_s=60)
+    assert await output_of(host.binaries.folder / "pg_checksums", host.volume / "data")
+
+
+async def test_a_table_that_has_lost_blocks_still_stops_recovery(host_folder):
+    async with EngineHost(host_folder) as host:
+        await host.start(checkpoint_timeout="1h", autovacuum="off")
+        for each in (_TABLE, "CHECKPOINT", "DELETE FROM t WHERE i = 500"):
+            await host.sql(each)
+        ((file,),) = await host.sql("SELECT pg_relation_filepath('t')")
+        await host.kill()
+        os.truncate(host.volume / "data" / file, 8192)
+        with pytest.raises(EngineKilled):
+            await host.start()
+        with pytest.raises(EngineError, match="did not start") as failure:
+            await host.start()
+        assert not isinstance(failure.value, EngineKilled)
