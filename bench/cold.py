@@ -117,9 +117,7 @@ class Databases:
         self._is_secure = settings.secure
         self._plain_folder = folder / "postgres"
         port = settings.base_port
-        self.plain = PostgresSide(
-            self._plain_folder, port + POSTGRES_PORT_STEP, BUFFERS, standbys=(), tls=settings.secure
-        )
+        self.plain = PostgresSide(self._plain_folder, port + POSTGRES_PORT_STEP, BUFFERS, tls=settings.secure)
         if not self._plain_folder.exists():
             self._plain_folder.mkdir()
             self.plain.make()

@@ -205,7 +205,7 @@ def measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> Non
     port, plain_folder = settings.base_port, folder / "postgres"
     with (
         sixfold_side(folder / "sixfold", port, BUFFERS) as ours,
-        postgres_side(plain_folder, port + POSTGRES_PORT_STEP, BUFFERS, standbys=()) as plain,
+        postgres_side(plain_folder, port + POSTGRES_PORT_STEP, BUFFERS) as plain,
     ):
         ours.up()
         forks = Forks(ours, plain, plain_folder / "primary", table)

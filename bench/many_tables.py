@@ -145,7 +145,7 @@ def measure(settings: argparse.Namespace, cpu: TextTable, memory: TextTable, fol
     code, port = settings.before.resolve() if settings.before else REPOSITORY, settings.base_port
     with (
         sixfold_side(folder / "sixfold", port, BUFFERS, code) as ours,
-        postgres_side(folder / "postgres", port + POSTGRES_PORT_STEP, BUFFERS, standbys=()) as plain,
+        postgres_side(folder / "postgres", port + POSTGRES_PORT_STEP, BUFFERS) as plain,
     ):
         ours.up(settings.readers)
         sides: tuple[Side, ...] = (ours, plain)

@@ -1,4 +1,4 @@
-"""Compares Sixfold's MySQL with a plain MySQL that has two semi-synchronous replicas. It needs sysbench.
+"""Compares Sixfold's MySQL with plain ones that wait for two of two semi-synchronous replicas, and for three of five.
 
     make bench NAME=mysql                                    read-write on a busy database, for five minutes a side
     make bench NAME=mysql ARGS="--small"                     short rounds on a small database, in about 5 minutes
@@ -6,7 +6,7 @@
     make bench NAME=mysql ARGS="--keep /var/tmp/kept"        reuses the filled databases
     make bench NAME=mysql ARGS="--before ../older"           also measures another checkout
 
-A ratio above 1 means that Sixfold is better. docs/reference/benchmarks.md describes the method.
+It needs sysbench. A ratio above 1 means that Sixfold is better. docs/reference/benchmarks.md describes the method.
 """
 
 import argparse
@@ -23,6 +23,7 @@ from bench.errors import BenchFailed
 from bench.failover import Cluster, until
 from bench.mysql_plain import PlainMySql, plain_mysql, settings_of
 from bench.mysql_side import MySqlSide, SixfoldMySql, fetched_server, first_answer
+from bench.peers import MYSQL_PEERS, Peer
 from bench.rounds import percentile, spread
 from bench.sample import Sample, observe
 from bench.script import (
@@ -42,6 +43,8 @@ from runtime.network.addresses import host_and_port
 PORT_STEP: Final = 100
 BUSY_THREADS: Final = 16
 BUSY_WORK: Final = f"read-write, {BUSY_THREADS} threads"
+
+Start = Callable[[], AbstractContextManager[MySqlSide]]
 
 
 class Measurements:
@@ -113,9 +116,13 @@ def _busy_sixfold(side: SixfoldMySql, scale: int) -> Iterator[MySqlSide]:
 
 
 @contextmanager
-def _plain(settings: argparse.Namespace, folder: Path, options: Sequence[str]) -> Iterator[PlainMySql]:
+def _plain(
+    settings: argparse.Namespace, folder: Path, options: Sequence[str], peer: Peer
+) -> Iterator[PlainMySql]:
     port, starts_again = settings.base_port + PORT_STEP, bool(settings.keep) or settings.sustained
-    with plain_mysql(folder / "mysql", port, fetched_server(), options, keeps_data=starts_again) as plain:
+    with plain_mysql(
+        folder / peer.folder, port, fetched_server(), options, peer, keeps_data=starts_again
+    ) as plain:
         yield plain
         if not plain.waits_for_replicas():
             raise BenchFailed(
@@ -133,17 +140,16 @@ def _sustained(settings: argparse.Namespace, comparison: Comparison, temporary: 
     matching(settings.only, [BUSY_WORK])
     folder = data_folder(settings.keep, temporary, f"sysbench-{settings.scale}")
     tables = sysbench.tables_at(settings.scale)
-    ours = [partial(_busy_sixfold, side, settings.scale) for side in _sixfolds(settings, folder)]
+    ours: list[Start] = [partial(_busy_sixfold, side, settings.scale) for side in _sixfolds(settings, folder)]
     with ours[0]() as side:
         options = _shared_settings(side)
         _fill(side, tables)
-    plain = partial(_plain, settings, folder, options)
-    starts: list[Callable[[], AbstractContextManager[MySqlSide]]] = [plain, *ours]
-    for start in (starts[0], *starts[2:]):
+    peers: list[Start] = [partial(_plain, settings, folder, options, peer) for peer in settings.peers]
+    for start in peers + ours[1:]:
         with start() as side:
             _fill(side, tables)
     name = f"{BUSY_WORK}, {settings.seconds} s at scale {settings.scale}"
-    sustained.compare(comparison, name, starts, settings.rounds, settings.seconds, turn)
+    sustained.compare(comparison, name, peers + ours, settings.rounds, settings.seconds, turn)
 
 
 def _shared_settings(ours: MySqlSide) -> list[str]:
@@ -162,7 +168,7 @@ def _short_rounds(settings: argparse.Namespace, tables: Comparison, temporary: P
         for each in ours:
             stack.callback(each.down)
             each.up(readers=1)
-        plain = stack.enter_context(_plain(settings, folder, _shared_settings(ours[0])))
+        plain = stack.enter_context(_plain(settings, folder, _shared_settings(ours[0]), settings.peers[0]))
         sides: list[MySqlSide] = [plain, *ours]
         for side in sides:
             _prepare(side)
@@ -202,7 +208,8 @@ def main() -> int:
         {"seconds": 3, "rounds": 5, "waits": 3},
         {"seconds": 2, "rounds": 1, "waits": 1, "scale": 1},
     )
-    settings, comparison = parse_comparison(parser, None, small, quick), Comparison("MySQL")
+    settings = parse_comparison(parser, None, small, quick, MYSQL_PEERS)
+    comparison = Comparison(*(peer.name for peer in settings.peers))
     section = sustained.section_of("mysql-sustained", settings.seconds) if settings.sustained else "mysql"
     return report(
         {section: comparison.tables}, settings, partial(measure, settings, comparison), fetched_server

@@ -1,6 +1,6 @@
-"""MySQL on a plain disk with two semi-synchronous replicas; a commit waits until both have received it.
+"""MySQL on a plain disk with semi-synchronous replicas; a commit waits until a quorum of them has received it.
 
-All three servers have the settings of Sixfold's writer, since each may have to take over. Only the settings that
+All servers have the settings of Sixfold's writer, since each may have to take over. Only the settings that
 suit the volume but not a disk stay at MySQL's defaults: doublewrite is on, and each commit syncs the redo log.
 """
 
@@ -16,11 +16,11 @@ from bench.commands import run, start
 from bench.failover import until
 from bench.lag import Replication
 from bench.mysql_side import MySqlSide, first_answer, gtid_replication
+from bench.peers import Peer
 from bench.processes import ProcessClass
 from bench.side import HOST
 from runtime.network.addresses import host_and_port
 
-REPLICAS: Final = 2
 _SHARED: Final = (
     *("innodb_", "binlog_", "replica_", "performance_schema", "max_", "table_", "thread_"),
     *("character_set_server", "collation_server", "partial_revokes", "skip_name_resolve"),
@@ -43,7 +43,6 @@ GRANT ALL ON *.* TO sixfold@'127.0.0.1';
 _PRIMARY: Final = (
     "--plugin_load_add=semisync_source.so",
     "--rpl_semi_sync_source_enabled=ON",
-    f"--rpl_semi_sync_source_wait_for_replica_count={REPLICAS}",
     "--rpl_semi_sync_source_timeout=4000000000",  # it never falls back to asynchronous replication
 )
 _REPLICA: Final = (
@@ -70,9 +69,10 @@ def settings_of(ours: MySqlSide) -> list[str]:
 class PlainMySql:
     """A primary on `port`, and its replicas on the following ports."""
 
-    name = "MySQL"
-
-    def __init__(self, folder: Path, port: int, server: Path, settings: Sequence[str]) -> None:
+    def __init__(self, folder: Path, port: int, server: Path, settings: Sequence[str], peer: Peer) -> None:
+        self.name = peer.name
+        self._replicas = peer.standbys
+        self._primary = [*_PRIMARY, f"--rpl_semi_sync_source_wait_for_replica_count={peer.quorum}"]
         self.port = port
         self._folder = folder
         prefix = server.parents[1]
@@ -118,7 +118,7 @@ class PlainMySql:
         first.write_text(_FIRST_STATEMENTS)
         run([*self._words, "--initialize-insecure", f"--datadir={data}", f"--init_file={first}"])
         (data / "auto.cnf").unlink()  # each server chooses a UUID of its own
-        for number in range(1, REPLICAS + 1):
+        for number in range(1, self._replicas + 1):
             shutil.copytree(data, self._folder / str(number))
 
     @contextmanager
@@ -126,10 +126,10 @@ class PlainMySql:
         """Run all servers until the block is left. With `keeps_data`, they then shut down cleanly."""
         source = f"SOURCE_HOST = '{HOST}', SOURCE_PORT = {self.port}, SOURCE_USER = 'sixfold', SOURCE_AUTO_POSITION = 1"
         try:
-            for number in range(REPLICAS + 1):
-                self._start(number, _REPLICA if number else _PRIMARY)
+            for number in range(self._replicas + 1):
+                self._start(number, _REPLICA if number else self._primary)
             first_answer("SELECT 1", self.port)
-            for port in range(self.port + 1, self.port + REPLICAS + 1):
+            for port in range(self.port + 1, self.port + self._replicas + 1):
                 first_answer(f"CHANGE REPLICATION SOURCE TO {source}", port)
                 first_answer("START REPLICA", port)
             until(self.waits_for_replicas)
@@ -144,7 +144,7 @@ class PlainMySql:
         found = {
             name: value for name, value in first_answer("SHOW STATUS LIKE 'Rpl_semi_sync_source%'", self.port)
         }
-        wanted = {"status": "ON", "clients": str(REPLICAS), "no_tx": "0"}
+        wanted = {"status": "ON", "clients": str(self._replicas), "no_tx": "0"}
         return all(found[f"Rpl_semi_sync_source_{name}"] == value for name, value in wanted.items())
 
     def _start(self, number: int, options: Sequence[str]) -> None:
@@ -156,10 +156,10 @@ class PlainMySql:
 
 @contextmanager
 def plain_mysql(
-    folder: Path, port: int, server: Path, settings: Sequence[str], *, keeps_data: bool
+    folder: Path, port: int, server: Path, settings: Sequence[str], peer: Peer, *, keeps_data: bool
 ) -> Iterator[PlainMySql]:
     """Run a primary and its replicas in `folder`. They are created if the directory does not exist."""
-    side = PlainMySql(folder, port, server, settings)
+    side = PlainMySql(folder, port, server, settings, peer)
     if not folder.exists():
         folder.mkdir()
         side.make()

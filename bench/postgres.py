@@ -1,4 +1,4 @@
-"""PostgreSQL with six streaming standbys; a commit waits until four of them have synced it.
+"""PostgreSQL with streaming standbys; a commit waits until a quorum of them has synced it.
 
 PostgreSQL refuses to run as root, so root starts it as the user `nobody`, who must be allowed to enter the
 project's directory.
@@ -19,12 +19,11 @@ import psycopg
 from bench.commands import failure_line, run, start
 from bench.errors import BenchFailed
 from bench.lag import Replication
+from bench.peers import SINGLE_POSTGRES, Peer
 from bench.processes import ProcessClass
 from bench.side import HOST, PROGRAMS, dsn_of, wal_replication
 from runtime.tls.certificates import self_signed
 
-STANDBYS: Final = tuple(f"s{number}" for number in range(1, 7))
-WRITE_QUORUM: Final = 4
 USER: Final = "postgres"
 READY_S_MAX: Final = 60.0
 POLL_EVERY_S: Final = 0.1
@@ -40,17 +39,16 @@ INITDB: Final = (
 class PostgresSide:
     """A primary on `port`, and its standbys on the following ports."""
 
-    name = "PostgreSQL"
-
     def __init__(
         self,
         folder: Path,
         port: int,
         shared_buffers: str,
-        standbys: tuple[str, ...] = STANDBYS,
+        peer: Peer = SINGLE_POSTGRES,
         *,
         tls: bool = False,
     ) -> None:
+        self.name = peer.name
         self._tls = tls
         # The standbys may not read root's home, where libpq looks for a client certificate.
         self._sslmode = "sslmode=require sslcertmode=disable" if tls else "sslmode=disable"
@@ -58,7 +56,8 @@ class PostgresSide:
         self._folder = folder
         self._port = port
         self._shared_buffers = shared_buffers
-        self._standbys = standbys
+        self._standbys = [f"s{number + 1}" for number in range(peer.standbys)]
+        self._quorum = peer.quorum
         self._user = "nobody" if os.geteuid() == 0 else None
         self._servers: list[subprocess.Popen[str]] = []
 
@@ -105,7 +104,7 @@ class PostgresSide:
     @contextmanager
     def running(self, settings: Sequence[str] = (), *, keeps_data: bool = False) -> Iterator[None]:
         """Run all servers until the block is left. With `keeps_data`, they then shut down cleanly."""
-        names = f"ANY {WRITE_QUORUM} ({', '.join(self._standbys)})" if self._standbys else ""
+        names = f"ANY {self._quorum} ({', '.join(self._standbys)})" if self._standbys else ""
         try:
             self._start("primary", self._port, f"synchronous_standby_names={names}", *settings)
             self._wait_for_standbys(0)  # a standby that is refused waits 5 s for its next attempt
@@ -155,12 +154,10 @@ class PostgresSide:
 
 
 @contextmanager
-def postgres_side(
-    folder: Path, port: int, shared_buffers: str, standbys: tuple[str, ...] = STANDBYS
-) -> Iterator[PostgresSide]:
-    """Create and run a primary and its standbys in `folder`, on `port` and the following ports."""
+def postgres_side(folder: Path, port: int, shared_buffers: str) -> Iterator[PostgresSide]:
+    """Create and run a server without standbys in `folder`."""
     folder.mkdir()
-    side = PostgresSide(folder, port, shared_buffers, standbys)
+    side = PostgresSide(folder, port, shared_buffers)
     side.make()
     with side.running():
         yield side

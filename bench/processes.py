@@ -56,6 +56,12 @@ _ENGINE_OF: Final = {
 }
 
 
+def of_writers_machine(by_class: Mapping[ProcessClass, float]) -> float:
+    """Sum the classes that stay on the writer's machine when storage nodes and replicas have their own."""
+    kinds = (ProcessClass.WRITER_ENGINE, ProcessClass.WALSENDERS, ProcessClass.WRITER_INSTANCE)
+    return sum(by_class.get(kind, 0.0) for kind in kinds)
+
+
 class _Process(NamedTuple):
     """The fields of /proc/PID/stat that are needed here."""
 

@@ -1,8 +1,9 @@
-"""Compares Sixfold with a PostgreSQL that has six streaming standbys and waits for any four of them.
+"""Compares Sixfold with a PostgreSQL that waits for four of six standbys, and with one that waits for one of two.
 
     make bench                                     TPC-B on a busy database, for five minutes a side
     make bench ARGS="--only . --rounds 3"          also the read-heavy workload, and a small local cache
     make bench ARGS="--seconds 1800"               also compares the last five minutes with the first five
+    make bench ARGS="--peer '1 of 2'"              only against that peer
     make bench ARGS="--secure"                     with TLS and encryption at rest, as root
     make bench ARGS="--small"                      short rounds on a small database, and COPY, in about 10 minutes
     make bench ARGS="--quick --only TPC-B"         a smoke test
@@ -31,6 +32,7 @@ from bench.comparison import Comparison
 from bench.errors import BenchFailed
 from bench.lag import lag_ms, until_replayed
 from bench.load import SETUP, TABLE, copy_rows
+from bench.peers import POSTGRES_PEERS, Peer
 from bench.postgres import PostgresSide
 from bench.sample import Progress, Run, Sample, observe
 from bench.script import (
@@ -172,9 +174,9 @@ def _checkpoint(side: Database) -> None:
 
 
 @contextmanager
-def _postgres(settings: argparse.Namespace, folder: Path) -> Iterator[Database]:
+def _postgres(settings: argparse.Namespace, folder: Path, peer: Peer) -> Iterator[Database]:
     port = settings.base_port + POSTGRES_PORT_STEP
-    side = PostgresSide(folder, port, settings.shared_buffers, tls=settings.secure)
+    side = PostgresSide(folder, port, settings.shared_buffers, peer, tls=settings.secure)
     if not folder.exists():
         folder.mkdir()
         side.make()
@@ -199,9 +201,9 @@ def _sixfold(
 
 
 def _starts(settings: argparse.Namespace, folder: Path, cache_mib: int | None = None) -> list[Start]:
-    """Return the functions that start PostgreSQL, Sixfold, and perhaps another version of Sixfold."""
+    """Return the functions that start the peers, Sixfold, and perhaps another version of Sixfold."""
     starts: list[Start] = [
-        partial(_postgres, settings, folder / "postgres"),
+        *(partial(_postgres, settings, folder / peer.folder, peer) for peer in settings.peers),
         partial(_sixfold, settings, folder / "sixfold", settings.base_port, REPOSITORY, cache_mib),
     ]
     if settings.before:
@@ -342,7 +344,7 @@ def parse_settings(words: Sequence[str] | None = None) -> argparse.Namespace:
     parser.add_argument("--quick", action="store_true", help="one round of 2 s, and a COPY of 50 MB")
     small = {"seconds": 3, "rounds": 5, "scale": pgbench.SCALE, "copies": 2, "size": 1 << 30}
     quick = {"seconds": 2, "rounds": 1, "scale": pgbench.SCALE, "copies": 1, "size": 50 << 20}
-    settings = parse_comparison(parser, words, small, quick)
+    settings = parse_comparison(parser, words, small, quick, POSTGRES_PEERS)
     if settings.sustained:
         settings.only = settings.only or pgbench.TPCB_16.name
     if not settings.shared_buffers:
@@ -352,7 +354,8 @@ def parse_settings(words: Sequence[str] | None = None) -> argparse.Namespace:
 
 def main() -> int:
     settings = parse_settings()
-    comparisons = {section: Comparison("PostgreSQL") for section in sections(settings)}
+    peers = [peer.name for peer in settings.peers]
+    comparisons = {section: Comparison(*peers) for section in sections(settings)}
     tables = {section: comparison.tables for section, comparison in comparisons.items()}
     return report(tables, settings, partial(measure, settings, comparisons))
 

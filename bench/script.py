@@ -16,6 +16,7 @@ from bench.commands import catch_interrupts, work_folder
 from bench.errors import BenchFailed
 from bench.machine import check_idle, description, used_cores
 from bench.page import PAGE, command_of, with_section, without_padding
+from bench.peers import Peer, chosen_peers
 from bench.side import PROGRAMS
 from bench.sixfold_side import BASE_PORT
 from bench.tables import TextTable
@@ -57,6 +58,9 @@ def add_comparison_options(parser: argparse.ArgumentParser) -> None:
     )
     database.add_argument("--small", action="store_true", help="a database that fits in its buffers")
     parser.add_argument("--only", metavar="REGEX", default="", help="run the workloads whose name matches")
+    parser.add_argument(
+        "--peer", metavar="REGEX", default="", help="run the peers whose name matches; --small runs the first"
+    )
     parser.add_argument("--seconds", type=positive, help="of each turn (default 300; 3 with --small)")
     parser.add_argument("--rounds", type=positive, help="of each workload (default 1; 5 with --small)")
     parser.add_argument("--before", type=Path, metavar="FOLDER", help="also measure this checkout of Sixfold")
@@ -73,6 +77,7 @@ def parse_comparison(
     words: Sequence[str] | None,
     small: Mapping[str, int],
     quick: Mapping[str, int],
+    peers: Sequence[Peer],
 ) -> argparse.Namespace:
     """Parse the options of a comparison, with the defaults of the chosen database.
 
@@ -83,6 +88,9 @@ def parse_comparison(
     implied = given.quick or any(getattr(given, name) for name in small.keys() - busy.keys())
     is_small = given.small or (implied and not given.sustained)
     parser.set_defaults(small=is_small, sustained=not is_small, **(small if is_small else busy))
+    if not (chosen := chosen_peers(peers, given.peer, only_first=is_small)):
+        parser.error(f"--peer matches none of these: {'; '.join(each.name for each in peers)}")
+    parser.set_defaults(peers=chosen)
     if given.quick:
         parser.set_defaults(**quick)
     return parser.parse_args(words)

@@ -50,16 +50,16 @@ def compare(
     seconds: int,
     turn: Callable[[S, int], Sample],
 ) -> None:
-    """Start each database for each of its turns, and add the workload's rows. The first of `starts` is the peer's.
+    """Start each database for each of its turns, and add the workload's rows. `starts` begins with the peers.
 
-    A long run shows whether Sixfold keeps its pace, so the peer's turn is then only five minutes.
+    A long run shows whether Sixfold keeps its pace, so a peer's turn is then only five minutes.
     """
     peer_s = WINDOW_S if seconds >= LONG_S else seconds
     samples: list[list[Sample]] = [[] for _ in starts]
     for at in order(len(starts), rounds):
         with starts[at]() as side:
             say(f"{name}: measuring {side.name}")
-            samples[at].append(turn(side, seconds if at else peer_s))
+            samples[at].append(turn(side, peer_s if at < len(comparison.peers) else seconds))
             say(f"{name}: {side.name}: {samples[at][-1].value:,.0f} tps")
     comparison.add(name, "tps", samples)
     comparison.summarize(samples)

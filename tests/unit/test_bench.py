@@ -67,6 +67,28 @@ def test_the_ratio_is_the_median_of_the_rounds_ratios():
     ]
 
 
+def test_each_peer_has_a_ratio_and_the_writers_machine_has_its_own_cpu_time():
+    comparison = Comparison("six", "two")
+    cpu_us = {kind: 2**at for at, kind in enumerate(ProcessClass)}
+    sides = [[Sample(tps, cpu_us, intervals=[Interval(30, tps)])] for tps in (100, 400, 200, 50)]
+    comparison.add("writes", "tps", sides)
+    comparison.summarize(sides[:3])
+    assert comparison.results.rows == [
+        ("writes", "2.00", "0.50", "200 tps", "100 tps", "400 tps"),
+        ("... before", "0.50", "0.12", "50 tps", "100 tps", "400 tps"),
+    ]
+    assert [row[1] for row in comparison.cpu.rows] == ["Sixfold", "before", "six", "two"]
+    assert comparison.cpu.rows[0][comparison.cpu.columns.index("writer's machine")] == "7"
+    assert comparison.summary.rows[0][1:] == ("2.00", "", "1.00", "4.00")
+
+
+@pytest.mark.parametrize(
+    ("words", "standbys"), [([], [6, 2]), (["--small"], [6]), (["--small", "--peer", "1 of 2"], [2])]
+)
+def test_a_busy_database_is_compared_with_both_peers(words, standbys):
+    assert [peer.standbys for peer in parse_settings(words).peers] == standbys
+
+
 class Database:
     """A database stub without readers, which reports the given counters in order."""
 
