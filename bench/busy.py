@@ -1,8 +1,10 @@
 """A busy database of either engine, for measurements that interrupt or copy it: its clients, and its consistency checks."""
 
+import argparse
 import re
 import subprocess
 import time
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
@@ -14,11 +16,14 @@ import psycopg
 from psycopg.conninfo import make_conninfo
 
 from bench import pgbench, sysbench
-from bench.commands import run, start
+from bench.commands import failure_line, run, start
 from bench.errors import BenchFailed
-from bench.mysql_side import Connection, SixfoldMySql, ask, connect
+from bench.failover import Cluster, until
+from bench.mysql_side import Connection, SixfoldMySql, ask, connect, fetched_server
+from bench.run import POSTGRES_PORT_STEP
+from bench.script import data_folder, positive
 from bench.side import PROGRAMS
-from bench.sixfold_side import SixfoldSide
+from bench.sixfold_side import REPOSITORY, SixfoldSide
 from bench.sustained import third_mib
 from cluster.engine import Login
 from runtime.network.addresses import host_and_port
@@ -42,8 +47,22 @@ class BusyDatabase(Protocol):
     side: SixfoldSide
     options: Sequence[str]
     """The options of `sixfold up`."""
-    client: Sequence[str | Path]
-    """The command of the load. It prints its throughput every second."""
+
+    def client(self) -> Sequence[str | Path]:
+        """Return the command of the load. It prints its throughput every second."""
+        ...
+
+    @contextmanager
+    def running(self, cache_mib: int | None = None, *, is_secure: bool = False) -> Iterator[None]:
+        """Run the deployment, with one reader."""
+        side = self.side
+        try:
+            (side.up_secure if is_secure else side.up)(1, *self.options, *side.cache_options(cache_mib))
+            if not is_secure:
+                until(Cluster(side).all_serve)
+            yield
+        finally:
+            side.down()
 
     def fill(self) -> None:
         """Create the tables, unless they exist."""
@@ -62,12 +81,14 @@ class BusyDatabase(Protocol):
 class BusyPostgres(BusyDatabase):
     """pgbench's TPC-B."""
 
-    def __init__(self, folder: Path, port: int, scale: int) -> None:
-        self.side = SixfoldSide(folder, port, f"{third_mib(scale)}MB")
+    def __init__(self, folder: Path, port: int, scale: int, code: Path) -> None:
+        self.side = SixfoldSide(folder, port, f"{third_mib(scale)}MB", code)
         self.options: Sequence[str] = ()
-        words = f"-n -M prepared -c {CLIENTS} -j {pgbench.THREADS_MAX} -P 1 -T {_FOREVER_S}".split()
-        self.client: Sequence[str | Path] = [PROGRAMS / "pgbench", *words, self.side.dsn]
         self._scale = scale
+
+    def client(self) -> Sequence[str | Path]:
+        words = f"-n -M prepared -c {CLIENTS} -j {pgbench.THREADS_MAX} -P 1 -T {_FOREVER_S}".split()
+        return [PROGRAMS / "pgbench", *words, self.side.dsn]
 
     def fill(self) -> None:
         if not pgbench.is_filled(self.side):
@@ -95,19 +116,16 @@ class BusyPostgres(BusyDatabase):
 class BusyMySql(BusyDatabase):
     """sysbench's read-write workload."""
 
-    def __init__(self, folder: Path, port: int, scale: int) -> None:
+    def __init__(self, folder: Path, port: int, scale: int, code: Path) -> None:
+        sysbench.check_installed()
         self.side: SixfoldSide
-        self.side = self._side = SixfoldMySql(folder, port)
+        self.side = self._side = SixfoldMySql(folder, port, code)
         self._tables = sysbench.tables_at(scale)
         self.options: Sequence[str] = ("--set", f"innodb_buffer_pool_size={third_mib(scale)}M")
+
+    def client(self) -> Sequence[str | Path]:
         words = sysbench.command_of(self._side, sysbench.READ_WRITE, self._tables)
-        self.client: Sequence[str | Path] = [
-            *words,
-            f"--threads={CLIENTS}",
-            "--time=0",
-            "--report-interval=1",
-            "run",
-        ]
+        return [*words, f"--threads={CLIENTS}", "--time=0", "--report-interval=1", "run"]
 
     def fill(self) -> None:
         # sysbench creates a table's secondary index last.
@@ -135,6 +153,37 @@ def _connect(address: str) -> "Connection[Any]":
     return connect(port, host)
 
 
+ENGINES: Final[dict[str, tuple[Callable[[Path, int, int, Path], BusyDatabase], str]]] = {
+    "postgres": (BusyPostgres, "pgbench"),
+    "mysql": (BusyMySql, "sysbench"),
+}
+"""Each engine's database, and the name under which bench.run and bench.mysql keep the same one."""
+
+
+def add_busy_options(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--engine", choices=ENGINES, default="postgres", help="(default %(default)s)")
+    parser.add_argument("--scale", type=positive, default=50, help="as pgbench's (default %(default)s)")
+    parser.add_argument("--seconds", type=positive, default=60, help="of a measurement (default %(default)s)")
+    parser.add_argument("--before", type=Path, metavar="FOLDER", help="also measure this checkout of Sixfold")
+
+
+def busy_databases(
+    settings: argparse.Namespace, engine: str, temporary: Path, *, is_secure: bool = False
+) -> list[BusyDatabase]:
+    """Return the database of this checkout, and that of --before, if any."""
+    new, name = ENGINES[engine]
+    folder = data_folder(settings.keep, temporary, f"{name}-{settings.scale}{'-secure' if is_secure else ''}")
+    found = [new(folder / "sixfold", settings.base_port, settings.scale, REPOSITORY)]
+    if settings.before:
+        port = settings.base_port + 2 * POSTGRES_PORT_STEP
+        found.append(new(folder / "before", port, settings.scale, settings.before.resolve()))
+    return found
+
+
+def server_of(engine: str) -> Callable[[], Path]:
+    return fetched_server if engine == "mysql" else lambda: PROGRAMS / "postgres"
+
+
 class Clients:
     """Runs the load, and starts it again whenever it has lost its server."""
 
@@ -142,6 +191,7 @@ class Clients:
         self.failures = 0
         """How often the load has ended with an error."""
         self._command = command
+        self._output = deque[str](maxlen=20)
         self._seconds: list[tuple[float, float]] = []
         """The end of each second that the load has reported, with its transactions."""
         self._stopped = Event()
@@ -154,9 +204,16 @@ class Clients:
                 for line in process.stdout or ():
                     if found := _TPS.search(line):
                         self._seconds.append((time.monotonic(), float(found[1] or found[2])))
+                    else:
+                        self._output.append(line)
                     if self._stopped.is_set():
                         process.kill()
             self.failures += not self._stopped.is_set()
+
+    def check(self) -> None:
+        """Raise BenchFailed if the load has ever stopped with an error."""
+        if self.failures:
+            raise BenchFailed(f"the load has failed: {failure_line(''.join(self._output))}")
 
     def stop(self) -> None:
         self._stopped.set()
@@ -169,7 +226,7 @@ class Clients:
 
 @contextmanager
 def clients(database: BusyDatabase) -> Iterator[Clients]:
-    running = Clients(database.client)
+    running = Clients(database.client())
     try:
         yield running
     finally:

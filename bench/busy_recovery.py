@@ -16,11 +16,14 @@ import psycopg
 import pymysql
 
 from bench.busy import BusyDatabase, Clients, clients
+from bench.clone_phases import phases
 from bench.errors import BenchFailed
 from bench.failover import Cluster, until
+from bench.processes import ProcessClass, cpu_seconds_by_class
 from bench.script import say
 from bench.sixfold_side import ANSWER_S_MAX, POLL_EVERY_S
 from bench.tables import TextTable
+from bench.window import watch
 from launcher import pids
 
 COLUMNS: Final = (
@@ -28,6 +31,7 @@ COLUMNS: Final = (
     "Idle",
     "Under load, median",
     "Maximum",
+    "Ratio to idle",
     "Throughput before",
     "Ratio to before",
 )
@@ -47,6 +51,7 @@ _BEFORE_S: Final = 10.0
 _AFTER_S: Final = (5.0, 15.0)
 """The throughput after an interruption is that of this interval, counted from the first answer."""
 
+_IDLE_CLONES_MAX: Final = 3
 _PAST_S: Final = 2.0
 _CLONE: Final = "busy"
 _LAST_MARK: Final = "SELECT coalesce(max(n), 0) FROM bench_mark"
@@ -88,8 +93,8 @@ class BusyRecovery:
         """Add a row to the table. Each round under load begins after a random delay of up to `wait_s`."""
         self._side.command("clusters", "set", "main", "--gateway" if name == SWITCHOVER else "--no-gateway")
         self._set_readers(0 if name == RESTART else 1)
-        idle = self._operations[name]()
-        self._finish(name, checks=False)
+        idle_rounds = min(rounds, _IDLE_CLONES_MAX) if name in (CLONE, PAST_CLONE) else 1
+        idle_s = median(self._idle_round(name) for _ in range(idle_rounds))
         with clients(self._database) as running:
             time.sleep(_WARM_UP_S)
             found = [self._round(name, running, wait_s, is_last=each == rounds - 1) for each in range(rounds)]
@@ -97,8 +102,19 @@ class BusyRecovery:
             raise BenchFailed(f"the load had {running.failures} errors during a {name}")
         self._finish(name, checks=self._checks)
         seconds, before, ratios = zip(*found, strict=True)
-        times = (f"{each:.1f} s" for each in (idle.seconds, median(seconds), max(seconds)))
-        table.add(name, *times, f"{median(before):.0f} tps", f"{median(ratios):.2f}")
+        table.add(
+            "... before" if self._side.name == "before" else name,
+            *(f"{each:.1f} s" for each in (idle_s, median(seconds), max(seconds))),
+            f"{median(seconds) / idle_s:.1f}",
+            f"{median(before):.0f} tps",
+            f"{median(ratios):.2f}",
+        )
+
+    def _idle_round(self, name: str) -> float:
+        seconds = self._operations[name]().seconds
+        say(f"{self._side.name}: {name}, idle: {seconds:.1f} s")
+        self._finish(name, checks=False)
+        return seconds
 
     def _round(self, name: str, running: Clients, wait_s: int, *, is_last: bool) -> tuple[float, ...]:
         """Return the operation's duration, the throughput before it, and the ratio to that during a clone or after any
@@ -109,11 +125,13 @@ class BusyRecovery:
         interval: tuple[float, ...] = timed
         if name not in (CLONE, PAST_CLONE):
             interval = tuple(timed.answered_s + each for each in _AFTER_S)
-            time.sleep(_AFTER_S[1])
+            writer = self._cluster.newest().writer
+            time.sleep(max(0.0, interval[0] - time.monotonic()))
+            say(f"after the {name}: {watch(self._side, running, _AFTER_S[1] - _AFTER_S[0], writer)}")
         if not (before := running.tps(timed.began_s - _BEFORE_S, timed.began_s)):
             raise BenchFailed(f"the load had no throughput before the {name}")
         after = running.tps(*interval)
-        say(f"{name}: {timed.seconds:.1f} s; {before:.0f} and then {after:.0f} transactions a second")
+        say(f"{self._side.name}: {name}: {timed.seconds:.1f} s; {before:.0f} and then {after:.0f} tps")
         if not is_last:
             self._finish(name, checks=False)
         return timed.seconds, before, after / before
@@ -153,7 +171,23 @@ class BusyRecovery:
     def _clone(self, number: int, *options: str) -> Timed:
         began_s = time.monotonic()
         self._side.command("clone", _CLONE, *options)
-        return self._until_answer(began_s, self._clone_endpoint(), number)
+        timed = self._until_answer(began_s, self._clone_endpoint(), number)
+        self._explain_clone(timed.seconds)
+        return timed
+
+    def _explain_clone(self, seconds: float) -> None:
+        """Print the phases and the CPU time of the clone that has just answered."""
+        now_s, folder = time.time(), self._side.folder
+        instance = folder.load().instances_of(_CLONE)[0].id
+        alive = pids.find(folder, instance)
+        cpu_s = cpu_seconds_by_class({alive.pid: ProcessClass.WRITER_INSTANCE} if alive else {})
+        logs = [folder.log_file("control"), *folder.log_file(instance).parent.glob("*.log")]
+        lines = (line for log in logs for line in log.read_text(errors="replace").splitlines())
+        for title, parts in (
+            ("phases", phases(lines, now_s - seconds, now_s).items()),
+            ("CPU", cpu_s.items()),
+        ):
+            say(f"the clone's {title}, s: {', '.join(f'{name} {each:.2f}' for name, each in parts)}")
 
     def _clone_endpoint(self) -> str:
         return self._side.folder.load().endpoint_of(_CLONE)

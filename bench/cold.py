@@ -1,6 +1,7 @@
 """Compares uncached reads with a plain PostgreSQL: a sequential scan, and random reads by key.
 
 The databases take turns. Each turn starts one of them, with its files dropped from the kernel's page cache.
+The row "CPU of a read" differs: it has warm storage nodes and no local cache, and needs root.
 
     make bench NAME=cold ARGS="--size 500MB"
     make bench NAME=cold ARGS="--size 500MB --before ../older"    also measures another checkout
@@ -19,7 +20,7 @@ from typing import Final, NamedTuple
 
 import psycopg
 
-from bench import private_network
+from bench import page_cache, private_network
 from bench.commands import run
 from bench.errors import BenchFailed
 from bench.load import SETUP, TABLE, copy_rows
@@ -30,13 +31,19 @@ from bench.rounds import spread
 from bench.run import POSTGRES_PORT_STEP
 from bench.script import data_folder, parser_of, positive, report, say
 from bench.side import PROGRAMS, value_of
-from bench.sixfold_side import REPOSITORY, SixfoldSide
+from bench.sixfold_side import PAGES_READ, REPOSITORY, SixfoldSide
 from bench.tables import TextTable
+from bench.turns import order
 from sixfold.local.layout import parse_size
+from volume.limits import PAGE_SIZE_BYTES
 
 BUFFERS: Final = "512MB"
 CLIENTS: Final = 8
-BYTES_A_LOOKUP: Final = 10 * 8192
+BLOCK_BYTES: Final = 8192
+BYTES_A_LOOKUP: Final = 10 * BLOCK_BYTES
+READ_COST: Final = "CPU of a read"
+READ_COST_COLUMNS: Final = (f"{READ_COST}, µs", "Instance and nodes", "Ratio to before", "Instance", "Nodes")
+_WARM_UP_S: Final = 2
 CPU_CLASSES: Final = (ProcessClass.WRITER_ENGINE, ProcessClass.WRITER_INSTANCE, ProcessClass.STORAGE_NODES)
 COLUMNS: Final = (
     "Workload",
@@ -92,16 +99,38 @@ def scan(side: Database, _folder: Path) -> Sample:
         return _timed(side, megabytes, read)
 
 
-def random_reads(side: Database, folder: Path) -> Sample:
+def _by_key(side: Database, folder: Path) -> tuple[Callable[[str], float], int]:
+    """Return a function that reads random rows, up to a limit that is an option of pgbench, and the table's size."""
     with psycopg.connect(side.dsn) as connection:
         query = f"SELECT max(id), pg_relation_size('{TABLE}') FROM {TABLE}"
         rows, size = connection.execute(query).fetchone() or (0, 0)
-    script, each = folder / "read.sql", max(1, size // BYTES_A_LOOKUP // CLIENTS)
+    script = folder / "read.sql"
     script.write_text(f"\\set id random(1, {rows})\nSELECT amount FROM {TABLE} WHERE id = :id;\n")
-    words: list[str | Path] = [PROGRAMS / "pgbench", "-n", "-M", "prepared", "-f", script, "-t", str(each)]
-    return _timed(
-        side, each * CLIENTS, lambda: tps_of(run([*words, "-c", str(CLIENTS), "-j", "2", side.dsn]))
-    )
+    words: list[str | Path] = [PROGRAMS / "pgbench", "-n", "-M", "prepared", "-f", script, "-c", str(CLIENTS)]
+    return lambda limit: tps_of(run([*words, "-j", "2", limit, side.dsn])), size
+
+
+def random_reads(side: Database, folder: Path) -> Sample:
+    read, size = _by_key(side, folder)
+    each = max(1, size // BYTES_A_LOOKUP // CLIENTS)
+    return _timed(side, each * CLIENTS, lambda: read(f"--transactions={each}"))
+
+
+def read_cost(side: SixfoldSide, folder: Path, seconds: int) -> tuple[float, float]:
+    """Return the CPU time, in µs, of the instance and of the nodes for each block that reads by key get from storage."""
+    read, _ = _by_key(side, folder)
+    page_cache.read_tables(side.folder.path)
+    with page_cache.evicting(side.folder.path):
+        read(f"--time={_WARM_UP_S}")
+        pages = side.writer_metrics()[PAGES_READ]
+        rate, cpu_ms = _timed(side, 1, lambda: read(f"--time={seconds}"))
+        blocks = (side.writer_metrics()[PAGES_READ] - pages) * PAGE_SIZE_BYTES / BLOCK_BYTES
+    if not blocks:
+        raise BenchFailed(f"{side.name} has read nothing from storage. Raise --size.")
+    _engine, instance, nodes = (1000 * cpu_ms[kind] / blocks for kind in CPU_CLASSES)
+    rates = f"{rate:,.0f} queries and {blocks / seconds:,.0f} blocks from storage a second"
+    say(f"{READ_COST}: {side.name}: {instance:.0f} + {nodes:.0f} µs; {rates}")
+    return instance, nodes
 
 
 WORKS: Final = {"scan from {}, MB/s": scan, "reads by key from {}, per second": random_reads}
@@ -128,7 +157,7 @@ class Databases:
         self.all: list[Database] = [self.plain, *self.ours]
 
     @contextmanager
-    def running(self, side: Database, *, keeps_cache: bool = False) -> Iterator[None]:
+    def running(self, side: Database, *options: str, keeps_cache: bool = False) -> Iterator[None]:
         if isinstance(side, PostgresSide):
             forget_files(self._plain_folder)
             with side.running(keeps_data=True):
@@ -138,7 +167,7 @@ class Databases:
             side.delete_local_caches()
         forget_files(side.folder.path)
         try:
-            (side.up_secure if self._is_secure else side.up)(0)
+            (side.up_secure if self._is_secure else side.up)(0, *(options or side.cache_options()))
             yield
         finally:
             side.down()
@@ -147,9 +176,7 @@ class Databases:
 def forget_files(folder: Path) -> None:
     """Drop the directory's files from the page cache."""
     os.sync()
-    for path in filter(Path.is_file, folder.rglob("*")):
-        with path.open("rb") as file:
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    page_cache.evict(filter(Path.is_file, folder.rglob("*")))
 
 
 def fill(side: Database, size: int) -> None:
@@ -216,7 +243,22 @@ def prepare(settings: argparse.Namespace, databases: Databases, source: Source) 
                 compact(side, settings.wait)
 
 
-def measure(settings: argparse.Namespace, table: TextTable, temporary: Path) -> None:
+def measure_read_cost(
+    settings: argparse.Namespace, databases: Databases, table: TextTable, folder: Path
+) -> None:
+    found: list[list[tuple[float, float]]] = [[] for _ in databases.ours]
+    for at in order(len(found), settings.rounds):
+        side = databases.ours[at]
+        with databases.running(side, "--set=shared_buffers=64MB", *side.cache_options(0)):
+            found[at].append(read_cost(side, folder, settings.seconds))
+    for side, rounds in zip(databases.ours, found, strict=True):
+        ratios = [sum(ours) / sum(theirs) for ours, theirs in zip(rounds, found[-1], strict=True)]
+        parts = (f"{median(each):.0f}" for each in zip(*rounds, strict=True))
+        ratio = "" if rounds is found[-1] else spread(ratios)
+        table.add(side.name, spread([sum(each) for each in rounds], 0), ratio, *parts)
+
+
+def measure(settings: argparse.Namespace, table: TextTable, costs: TextTable, temporary: Path) -> None:
     if settings.secure:
         private_network.enter()
     name = f"cold-{settings.size}{'-secure' if settings.secure else ''}"
@@ -224,6 +266,19 @@ def measure(settings: argparse.Namespace, table: TextTable, temporary: Path) -> 
     for side in databases.all:
         with databases.running(side):
             fill(side, settings.size)
+    if not settings.rounds:
+        return
+    if re.search(settings.only, READ_COST):
+        if os.geteuid() == 0:
+            measure_read_cost(settings, databases, costs, temporary)
+        else:
+            say(f"{READ_COST}: skipped, because it needs root")
+    measure_rates(settings, databases, table, temporary)
+
+
+def measure_rates(
+    settings: argparse.Namespace, databases: Databases, table: TextTable, temporary: Path
+) -> None:
     for source in Source if settings.wait else (Source.STORAGE, Source.CACHE):
         works = {title.format(source): work for title, work in WORKS.items()}
         if works := {title: work for title, work in works.items() if re.search(settings.only, title)}:
@@ -241,7 +296,8 @@ def measure(settings: argparse.Namespace, table: TextTable, temporary: Path) -> 
 def main() -> int:
     parser = parser_of("bench.cold", __doc__)
     parser.add_argument("--size", type=parse_size, default="2GB", help="of the table (default %(default)s)")
-    parser.add_argument("--rounds", type=positive, default=3, help="of each workload (default %(default)s)")
+    parser.add_argument("--rounds", type=int, default=3, help="0 only fills (default %(default)s)")
+    parser.add_argument("--seconds", type=positive, default=5, help=f"for {READ_COST} (default %(default)s)")
     parser.add_argument("--only", metavar="REGEX", default="", help="run only workloads whose name matches")
     parser.add_argument(
         "--wait", type=int, default=0, help="also measure after compaction, and wait this many seconds for it"
@@ -250,9 +306,9 @@ def main() -> int:
     parser.add_argument("--before", type=Path, metavar="FOLDER", help="also measure this checkout of Sixfold")
     parser.add_argument("--keep", type=Path, metavar="FOLDER", help="keep the filled databases there")
     settings = parser.parse_args()
-    table = TextTable(COLUMNS)
+    table, costs = TextTable(COLUMNS), TextTable(READ_COST_COLUMNS)
     section = "cold-secure" if settings.secure else "cold"
-    return report({section: [table]}, settings, lambda folder: measure(settings, table, folder))
+    return report({section: [table, costs]}, settings, lambda folder: measure(settings, table, costs, folder))
 
 
 if __name__ == "__main__":

@@ -108,7 +108,7 @@ def _sixfolds(settings: argparse.Namespace, folder: Path) -> Iterator[SixfoldMyS
 def _busy_sixfold(side: SixfoldMySql, scale: int) -> Iterator[MySqlSide]:
     side.delete_local_caches()  # or a turn would depend on the one before it
     try:
-        side.up(1, "--set", f"innodb_buffer_pool_size={sustained.third_mib(scale)}M")
+        side.up(1, "--set", f"innodb_buffer_pool_size={sustained.third_mib(scale)}M", *side.cache_options())
         until(Cluster(side).all_serve)
         yield side
     finally:

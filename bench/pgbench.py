@@ -70,9 +70,10 @@ class PgbenchResult:
     """The CPU time of all the database's processes per transaction, without pgbench's."""
 
 
-def fill(side: Side, inside: Sequence[str] = (), scale: int = SCALE) -> None:
+def fill(side: Side, inside: Sequence[str] = (), scale: int = SCALE, fillfactor: int = 100) -> None:
     """Create pgbench's tables. `inside` is the command prefix that runs a program on the database's host."""
-    run([*inside, PROGRAMS / "pgbench", "-i", "-q", "-s", str(scale), side.dsn], timeout_s=FILL_S_MAX)
+    options = ["-i", "-q", f"--scale={scale}", f"--fillfactor={fillfactor}"]
+    run([*inside, PROGRAMS / "pgbench", *options, side.dsn], timeout_s=FILL_S_MAX)
 
 
 def is_filled(side: Side) -> bool:

@@ -9,7 +9,7 @@ import argparse
 import os
 import signal
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -17,24 +17,17 @@ from typing import Final
 
 import psycopg
 
-from bench.busy import BusyDatabase, BusyMySql, BusyPostgres
+from bench.busy import ENGINES, busy_databases, server_of
 from bench.busy_recovery import COLUMNS, LIFETIME_S, OPERATIONS, BusyRecovery
 from bench.errors import BenchFailed
 from bench.load import SETUP, copy_rows
-from bench.mysql_side import fetched_server
-from bench.script import data_folder, matching, parser_of, positive, report, say
-from bench.side import PROGRAMS
+from bench.script import matching, parser_of, positive, report, say
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from launcher import pids
 from sixfold.local.layout import parse_size
 
 KILLS: Final = 3
-BUSY: Final[Mapping[str, tuple[Callable[[Path, int, int], BusyDatabase], str]]] = {
-    "postgres": (BusyPostgres, "pgbench"),
-    "mysql": (BusyMySql, "sysbench"),
-}
-"""Each engine's database, and the name under which bench.run and bench.mysql keep the same one."""
 
 
 def first_commit_s(side: SixfoldSide, wal_bytes: int) -> float:
@@ -69,24 +62,25 @@ def measure(sizes: Sequence[int], port: int, table: TextTable, folder: Path) -> 
 
 
 def measure_busy(settings: argparse.Namespace, table: TextTable, temporary: Path) -> None:
-    chosen, (new_database, name) = matching(settings.only, OPERATIONS), BUSY[settings.busy]
-    folder = data_folder(settings.keep, temporary, f"{name}-{settings.scale}")
-    database = new_database(folder / "sixfold", settings.base_port, settings.scale)
-    try:
-        database.side.up(1, *database.options)
-        database.fill()
-        recovery = BusyRecovery(database, checks=not settings.no_check)
-        for each in chosen:
-            recovery.measure(each, settings.rounds, settings.wait, table)
-    finally:
-        database.side.down()
+    """With --before, both checkouts take a turn at each operation, and only one of them runs at a time."""
+    chosen, databases = (
+        matching(settings.only, OPERATIONS),
+        busy_databases(settings, settings.busy, temporary),
+    )
+    for operations in [[each] for each in chosen] if settings.before else [chosen]:
+        for database in databases:
+            with database.running():
+                database.fill()
+                recovery = BusyRecovery(database, checks=not settings.no_check)
+                for each in operations:
+                    recovery.measure(each, settings.rounds, settings.wait, table)
 
 
 def main() -> int:
     parser = parser_of("bench.recovery", __doc__)
     parser.add_argument("--sizes", default="10MB,100MB", help="of the WAL (default %(default)s)")
     busy = parser.add_argument_group("a busy database, three times its buffers")
-    busy.add_argument("--busy", choices=BUSY, help="its engine")
+    busy.add_argument("--busy", choices=ENGINES, help="its engine")
     busy.add_argument("--scale", type=positive, default=100, help="as pgbench's (default %(default)s)")
     busy.add_argument("--rounds", type=positive, default=10, help="of each operation (default %(default)s)")
     busy.add_argument(
@@ -99,11 +93,12 @@ def main() -> int:
     busy.add_argument(
         "--keep", type=Path, metavar="FOLDER", help="keep the filled database there, and reuse it"
     )
+    busy.add_argument("--before", type=Path, metavar="FOLDER", help="also measure this checkout of Sixfold")
     busy.add_argument("--no-check", action="store_true", help="skip pg_amcheck or CHECK TABLE")
     settings = parser.parse_args()
     if settings.busy:
         table = TextTable(COLUMNS)
-        server = fetched_server if settings.busy == "mysql" else lambda: PROGRAMS / "postgres"
+        server = server_of(settings.busy)
         return report(
             {f"recovery-{settings.busy}": [table]}, settings, partial(measure_busy, settings, table), server
         )

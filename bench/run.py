@@ -50,7 +50,6 @@ from bench.sixfold_side import REPOSITORY, SixfoldSide, sixfold_side
 from bench.turns import take_turns
 from db_instance.roles.load_skipping import UNUSED_S
 from sixfold.local.layout import parse_size
-from volume.limits import LOCAL_CACHE_BYTES
 
 POSTGRES_PORT_STEP: Final = 100
 """A Sixfold deployment uses about fifty ports from its base port on."""
@@ -193,10 +192,7 @@ def _sixfold(
     with sixfold_side(folder, port, settings.shared_buffers, code) as side:
         if settings.sustained:
             side.delete_local_caches()  # or a turn would depend on the one before it
-        if cache_mib is None and side.folder.exists() and side.folder.load().local_cache_mib is not None:
-            cache_mib = LOCAL_CACHE_BYTES >> 20  # the deployment has saved the size of an earlier turn
-        options = [] if cache_mib is None else [f"--local-cache={cache_mib}MiB"]
-        (side.up_secure if settings.secure else side.up)(settings.readers, *options)
+        (side.up_secure if settings.secure else side.up)(settings.readers, *side.cache_options(cache_mib))
         yield side
 
 

@@ -32,6 +32,9 @@ REPOSITORY: Final = Path(__file__).resolve().parent.parent
 BASE_PORT: Final = 26440
 """This differs from the default ports, and from those of the tests."""
 
+FULL_CACHE_MIB: Final = 4096
+PAGES_READ: Final = "sixfold_pages_read_total"
+
 METRICS_S_MAX: Final = 10.0
 ANSWER_S_MAX: Final = 120.0
 POLL_EVERY_S: Final = 0.02
@@ -43,6 +46,8 @@ class SixfoldSide:
     def __init__(self, folder: Path, base_port: int, shared_buffers: str, code: Path = REPOSITORY) -> None:
         self.name = "Sixfold" if code == REPOSITORY else "before"
         self._code = code
+        own = code / ".venv/bin/python"
+        self._python = str(own) if code != REPOSITORY and own.exists() else sys.executable
         self.folder = DataDirectory(folder)
         self.dsn = dsn_of(base_port, Login().user, Login().database)
         self._options = ("--base-port", str(base_port), "--set", f"shared_buffers={shared_buffers}")
@@ -61,13 +66,19 @@ class SixfoldSide:
 
     def command(self, *words: str) -> str:
         """Run a `sixfold` command on this deployment, and return its output."""
-        python = ("env", f"PYTHONPATH={self._code}", sys.executable)
+        python = ("env", f"PYTHONPATH={self._code}", self._python)
         return run([*python, "-m", "sixfold", *words, "--dir", str(self.folder.path)], cwd=self._code)
 
     def down(self) -> None:
         vars(self).pop("_instances", None)  # another instance may be the writer after the next start
         if self.folder.exists():
             self.command("down")
+
+    def cache_options(self, mib: int | None = None) -> list[str]:
+        """Return the options of `up` for a local cache of this size. None undoes the size that an earlier turn has saved."""
+        if mib is None and self.folder.exists() and self.folder.load().local_cache_mib is not None:
+            mib = FULL_CACHE_MIB
+        return [] if mib is None else [f"--local-cache={mib}MiB" if mib else "--local-cache=off"]
 
     def delete_local_caches(self) -> None:
         """Delete the local cache of each instance. The deployment must be stopped."""
@@ -110,18 +121,21 @@ class SixfoldSide:
         host, port = host_and_port(instance.sql)
         return make_conninfo(self.dsn, host=host, port=port)
 
-    def classes(self) -> dict[int, ProcessClass]:
+    def classes(self, writer: str = "") -> dict[int, ProcessClass]:
         spec = self.folder.load()
         by_id = (
             dict.fromkeys(spec.ids, ProcessClass.OTHERS)
             | {each.id: ProcessClass.STORAGE_NODES for each in spec.of_role("storage")}
             | {each.id: ProcessClass.READER_INSTANCE for each in spec.instances}
-            | {self._instances["writer"].id: ProcessClass.WRITER_INSTANCE}
+            | {writer or self._instances["writer"].id: ProcessClass.WRITER_INSTANCE}
         )
         return {alive.pid: kind for id, kind in by_id.items() if (alive := pids.find(self.folder, id))}
 
+    def writer_metrics(self, writer: str = "") -> dict[str, float]:
+        return _metrics((self.folder.load().process(writer) if writer else self._instances["writer"]).metrics)
+
     def commits(self) -> Commits | None:
-        found = _metrics(self._instances["writer"].metrics)
+        found = self.writer_metrics()
         fast_path = found.get("sixfold_fast_path_commits_total")
         return None if fast_path is None else Commits(found["sixfold_commits_total"], fast_path)
 

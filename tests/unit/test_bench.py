@@ -8,7 +8,8 @@ from statistics import mean
 
 import pytest
 
-from bench import pgbench, script, sysbench
+from bench import page_cache, pgbench, reads, script, sysbench
+from bench.clone_phases import phases
 from bench.commands import follow
 from bench.comparison import Comparison
 from bench.errors import BenchFailed
@@ -19,8 +20,10 @@ from bench.processes import CpuMeter, ProcessClass, cpu_seconds_by_class
 from bench.rounds import percentile, spread
 from bench.run import parse_settings, sections
 from bench.sample import Commits, Interval, Run, Sample, observe
+from bench.sixfold_side import PAGES_READ
 from bench.tables import TextTable
 from bench.turns import order
+from bench.window import Window
 from runtime.system.processor_time import children_of
 
 
@@ -240,6 +243,45 @@ def test_a_followed_program_reports_each_line_and_its_failure():
         follow(["sh", "-c", "echo error: no table; echo done; exit 1"], lines.append, 60)
     with pytest.raises(BenchFailed, match="timed out"):
         follow(["sleep", "600"], lines.append, 0.01)
+
+
+def test_a_cache_is_compared_with_the_full_one_and_with_the_other_checkout():
+    rates = {("Sixfold", reads.SMALL): 90, ("Sixfold", reads.FULL): 100, ("before", reads.FULL): 80}
+    table = TextTable(reads.COLUMNS)
+    reads.add_rows(table, {key: [Window(tps, {}, {PAGES_READ: 2})] for key, tps in rates.items()})
+    assert [row[1:4] for row in table.rows] == [("90", "0.90", ""), ("100", "", "1.25"), ("80", "", "")]
+
+
+def test_the_phases_of_a_clone_ignore_earlier_clones():
+    lines = [
+        '{"event": "volume.forked", "timestamp": "1970-01-01T00:00:05.000000Z"}',
+        '{"event": "volume.forked", "timestamp": "1970-01-01T00:00:11.000000Z"}',
+        '{"event": "instance.ready", "timestamp": "1970-01-01T00:00:16.000000Z"}',
+        "1970-01-01 00:00:13.000 UTC [6] LOG:  redo done at 0/267DF8F8",
+    ]
+    assert phases(lines, 10, 20) == {"until the fork point": 1, "replay": 2, "takeover": 3, "first query": 4}
+
+
+@pytest.mark.parametrize(
+    ("tables", "others"),
+    [
+        (
+            ["base/13800/16400", "base/13800/16400.1"],
+            ["base/13800/1259", "base/13800/16400_vm", "pg_wal/20000"],
+        ),
+        (["main/sbtest1.ibd"], ["mysql.ibd", "#innodb_redo/#ib_redo1"]),
+    ],
+)
+def test_only_the_tables_of_instances_below_the_folder_are_evicted(tmp_path, tables, others):
+    for name in tables + others:
+        (file := tmp_path / "ours/db1/volume/data" / name).parent.mkdir(parents=True, exist_ok=True)
+        file.touch()
+    words = ["sh", "-c", "echo; read line", "-m", "db_instance", "--dir", tmp_path / "ours/db1"]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as instance:
+        instance.stdout.readline()
+        assert not page_cache.data_directories(tmp_path / "our")
+        (data,) = page_cache.data_directories(tmp_path / "ours")
+        assert sorted(page_cache.table_files(data)) == [data / name for name in tables]
 
 
 def test_a_busy_machine_is_refused():
