@@ -12,13 +12,22 @@ from cluster.engine import EngineName
 from tests.harness.chaos.faults import ALONE, FAULTS
 from tests.harness.chaos.namespace_cluster import REPLACE_AFTER_S, Cluster
 from tests.harness.chaos.runner import read_options, run_chaos
+from tests.harness.small_cache import add_small_cache_option
 
 _OUTPUTS: Final = {EngineName.POSTGRES: "build/chaos", EngineName.MYSQL: "build/chaos-mysql"}
 
 
 def main() -> int:
-    options = read_options(argparse.ArgumentParser(prog="python -m tests.chaos", description=__doc__), FAULTS)
-    make = partial(Cluster, replace_after_s=REPLACE_AFTER_S, engine=options.engine, small_buffers=True)
+    parser = argparse.ArgumentParser(prog="python -m tests.chaos", description=__doc__)
+    add_small_cache_option(parser)
+    options = read_options(parser, FAULTS)
+    make = partial(
+        Cluster,
+        replace_after_s=REPLACE_AFTER_S,
+        engine=options.engine,
+        small_buffers=True,
+        small_cache=options.small_cache,
+    )
     return run_chaos(make, FAULTS, ALONE, options, _OUTPUTS)
 
 

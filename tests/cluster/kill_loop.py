@@ -17,6 +17,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Final
 
@@ -28,6 +29,7 @@ from tests.harness.large_table import LargeTable
 from tests.harness.ledger import Ledger, Verdict, run_clients
 from tests.harness.real_cluster import Cluster
 from tests.harness.schema_builder import SchemaBuilder
+from tests.harness.small_cache import add_small_cache_option, small_caches
 from tests.harness.waiting import wait_until
 
 _CLIENTS: Final = 4
@@ -95,6 +97,7 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=50)
     add_engine_option(parser)
     add_version_option(parser)
+    add_small_cache_option(parser)
     processes = [kind for dialect in DIALECTS.values() for kind in dialect.PROCESSES]
     parser.add_argument(
         "--kill",
@@ -119,7 +122,8 @@ def main() -> int:
     cluster = Cluster(folder, _DEADLINE_S, found.engine, found.engine_version)
     try:
         cluster.up("--readers", str(readers), "--set", dialect.LEAST_MEMORY, *options)
-        status = _run_rounds(cluster, found.rounds, kinds, random.Random(found.seed))
+        with small_caches(cluster) if found.small_cache else nullcontext():
+            status = _run_rounds(cluster, found.rounds, kinds, random.Random(found.seed))
     finally:
         cluster.down()
         print(f"logs are in {folder}")

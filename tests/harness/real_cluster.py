@@ -176,7 +176,8 @@ class Cluster:
     def connect(self, address: str = "") -> Connection:
         """To the writer, or to HOST:PORT. With either engine, `execute` returns a cursor, and statements commit at once."""
         host, port = host_and_port(address) if address else ("127.0.0.1", self.port)
-        return self.dialect.connect(host, port, _CONNECT_S)
+        connection: Connection = self.dialect.connect(host, port, _CONNECT_S)
+        return connection
 
     def writer_of(self, cluster: str) -> Connect:
         return partial(self.connect, self.spec().endpoint_of(cluster))

@@ -15,6 +15,7 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 from tests.harness.dialects import add_engine_option
+from tests.harness.small_cache import add_small_cache_option
 from tests.readers.differential import differential
 
 
@@ -22,7 +23,9 @@ def _passes(seed: int, options: argparse.Namespace) -> bool:
     folder = Path(mkdtemp(prefix="sixfold-readers-"))
     folder.chmod(0o755)  # root runs the engines as another user
     try:
-        with differential(folder, options.engine, seed, secondary=not options.no_secondary) as test:
+        with differential(
+            folder, options.engine, seed, secondary=not options.no_secondary, small_cache=options.small_cache
+        ) as test:
             for number in range(options.rounds):
                 event = test.random_event()
                 print(f"{time.strftime('%X')} seed {seed}, round {number + 1}: {event}", flush=True)
@@ -39,6 +42,7 @@ def _passes(seed: int, options: argparse.Namespace) -> bool:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.readers", description=__doc__.partition("\n")[0])
     add_engine_option(parser)
+    add_small_cache_option(parser)
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="the first seed")
     parser.add_argument("--minutes", type=float, default=60, help="default: 60; 0 runs one seed")
     parser.add_argument("--rounds", type=int, default=12, help="of each seed (default: 12)")

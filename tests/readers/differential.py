@@ -20,6 +20,7 @@ from proto.regions_pb2 import CatchUpRequest
 from sixfold.connections.control_client import ControlClient
 from tests.harness.dialects import ERRORS, Connection
 from tests.harness.real_cluster import Cluster
+from tests.harness.small_cache import small_caches
 from tests.harness.waiting import wait_until
 from volume.errors import VolumeBusy
 
@@ -207,7 +208,9 @@ def _when_served(region: Cluster, name: str, ask: Callable[[], Any]) -> Any:
 
 
 @contextmanager
-def differential(folder: Path, engine: EngineName, seed: int, *, secondary: bool) -> Iterator[Differential]:
+def differential(
+    folder: Path, engine: EngineName, seed: int, *, secondary: bool, small_cache: bool = False
+) -> Iterator[Differential]:
     """Start a writer and a reader with small buffers and caches, and the same in a secondary region."""
     with ExitStack() as stack:
         regions = []
@@ -220,6 +223,8 @@ def differential(folder: Path, engine: EngineName, seed: int, *, secondary: bool
         workload: Workload = module.Workload(random.Random(seed), writer)
         options = ["--readers=1", *(f"--set={each}" for each in workload.settings)]
         primary.up("--local-cache=4MiB", *options)
+        if small_cache:
+            stack.enter_context(small_caches(primary))
         workload.create()
         for region in regions[1:]:
             primary.must("backups", "enable", backup := str(folder / "backup"))

@@ -9,6 +9,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
+from bench.page_cache import evicting
 from cluster.engine import EngineName
 from control_plane.state.models.core import Instance
 from proto import control_pb2
@@ -23,6 +24,7 @@ from tests.harness.chaos.processes import (
     SQL_PORT,
     Processes,
 )
+from tests.harness.small_cache import LOCAL_CACHE_MIB
 from tests.harness.waiting import wait_until
 from volume.ids import MAIN_VOLUME
 
@@ -52,17 +54,22 @@ class Cluster(Processes):
         version: str = "",
         *,
         small_buffers: bool = False,
+        small_cache: bool = False,
     ) -> None:
         """`replace_after_s`: a storage node that is silent for so long is taken to be gone.
 
         `small_buffers`: the database is larger than the engine's buffers and the instance's memory for pages.
+        `small_cache`: it is also larger than the local cache, and does not stay in the kernel's page cache.
         """
         self._small_buffers = small_buffers
         self._replace_after_s = replace_after_s
         self._version = version
+        self._small_cache = small_cache
         super().__init__(prefix, undoing, engine, ZONES, INSTANCES, COPY)
         for name in ZONES:
             _mount_disk(self.machines[name].folder, f"{prefix}-{name}", undoing)
+        if small_cache:
+            undoing.enter_context(evicting(self.path))
         self.machines[COPY].keep_down()
         for name in INSTANCES:
             # A paused instance is killed when its lease ends.
@@ -77,6 +84,7 @@ class Cluster(Processes):
             words += ["--control", self.at(CONTROL, CONTROL_PORT), "--sql", self.at(name, SQL_PORT)]
             words += ["--password-file", str(self.password_file), "--engine", self.engine]
             words += ["--set", self.dialect.LEAST_MEMORY, "--cache-mib", "2"] if self._small_buffers else []
+            words += ["--local-cache-mib", str(LOCAL_CACHE_MIB)] if self._small_cache else []
         else:
             words = [
                 "control_plane",
