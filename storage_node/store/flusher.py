@@ -2,6 +2,8 @@
 
 import asyncio
 import random
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from math import inf
 from typing import Final
 from weakref import WeakKeyDictionary
@@ -52,6 +54,8 @@ class Flusher:
     """Flushes the node's segments, applies backpressure while memory is full, and truncates the hot log."""
 
     def __init__(self, host: SegmentHost, rng: random.Random) -> None:
+        self.priority: Callable[[], AbstractContextManager[None]] = nullcontext
+        """Surrounds a flush for which a client waits. A node with a process of its own raises its CPU priority."""
         self._host = host
         self._share = rng.uniform(_FLUSH_SHARE_MIN, 1.0)
         self._flushed_at = WeakKeyDictionary[SegmentStore, float]()

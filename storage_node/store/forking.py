@@ -55,7 +55,8 @@ async def prepare_source(source: SegmentStore, origin: SegmentOrigin, flusher: F
         await asyncio.sleep(2 * BATCH_S / _POLLS)
     _check_source(source, origin)
     if source.flushed_lsn < origin.end:  # the source must flush its log first
-        await flusher.flush(source)
+        with flusher.priority():
+            await flusher.flush(source)
         _check_source(source, origin)
     if source.flushed_lsn < origin.end:
         raise NotYetComplete(f"fork {source.id} at lsn {origin.lsn}: its log is not in layers yet")
