@@ -39,7 +39,7 @@ CLONE, PAST_CLONE, BACKTRACK = "clone of the present", "clone of a past moment",
 RESTART, FAILOVER = "kill -9 without a reader", "kill -9 with a reader"
 SWITCHOVER = "planned failover through the gateway"
 OPERATIONS: Final = (CLONE, PAST_CLONE, RESTART, FAILOVER, SWITCHOVER, BACKTRACK)
-"""The backtrack is last, because it empties the local caches and would slow down the others."""
+"""The backtrack is last, because it evicts pages from the local caches and would slow down the others."""
 
 LIFETIME_S: Final = 11.0
 """An instance that exits sooner after its start counts as crashing, and its restarts back off."""
