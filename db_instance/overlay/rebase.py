@@ -24,7 +24,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from db_instance.engines.engine import EngineError
+from db_instance.errors import EngineError
 from db_instance.files import ROOT, Entry, FileSystem
 from db_instance.files.extents import Extent, Extents
 from db_instance.files.file_names import Purpose

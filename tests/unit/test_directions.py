@@ -25,7 +25,6 @@ _PACKAGES: Final = (
     "launcher",
     "sixfold",
 )
-_SERVICES: Final = {"storage_node", "db_instance", "endpoints", "control_plane"}
 
 IO_MODULES: Final = {
     *("asyncio", "threading", "concurrent", "multiprocessing", "subprocess", "signal", "select", "selectors"),
@@ -167,9 +166,10 @@ DOWNWARD: Final = {
         "__main__",
     ),
     "db_instance": (
+        "errors",
         "files",
         "volume_io.volume_files",
-        "local_overlay",
+        "overlay",
         "mount",
         "tasks",
         "engines",
@@ -303,6 +303,16 @@ def test_imports_go_downward() -> None:
                 f"{file}:{line} imports {name}, which stands above it: pass in what it needs, "
                 f"or move what both need further down ({' < '.join(order)})"
             )
+
+
+def test_every_listed_part_exists() -> None:
+    """Otherwise a part that was renamed would no longer be checked."""
+    for package, order in DOWNWARD.items():
+        modules = (
+            file.removesuffix(".py").replace("/", ".") for file in _FILES if file.startswith(f"{package}/")
+        )
+        assert not set(order) - set(map(_part, modules)), f"{package} has no such part: correct DOWNWARD"
+    assert {file.split("/")[0] for file in _FILES} == set(_PACKAGES) == set(MAY_IMPORT)
 
 
 def test_every_part_of_the_control_plane_has_a_place_in_the_order() -> None:
