@@ -4,12 +4,10 @@ MySQL creates a view that calls a function only if the function's definer exists
 stands in while such a statement runs.
 """
 
+from cluster.engines.mysql_names import quote_name
+
 
 def create_placeholder(account: tuple[str, str], database: str) -> list[str]:
     """Return the statements that create the account with this user and host."""
-    name = "@".join(map(_quoted, account))
-    return [f"CREATE USER {name} ACCOUNT LOCK", f"GRANT EXECUTE ON {_quoted(database)}.* TO {name}"]
-
-
-def _quoted(name: str) -> str:
-    return "`" + name.replace("`", "``") + "`"
+    name = "@".join(map(quote_name, account))
+    return [f"CREATE USER {name} ACCOUNT LOCK", f"GRANT EXECUTE ON {quote_name(database)}.* TO {name}"]

@@ -15,8 +15,9 @@ from heapq import merge
 from itertools import chain, groupby, islice
 from typing import Final, Literal, NamedTuple, TypeVar
 
+from cluster.engines.table_name import TableName
 from sixfold.comparison.coverage import Compared, all_tables, require_coverage
-from sixfold.comparison.tables import HasFullText, HasOtherData, Row, Table, TableName, TableReader, Value
+from sixfold.comparison.tables import HasFullText, HasOtherData, Row, Table, TableReader, Value
 
 T = TypeVar("T")
 

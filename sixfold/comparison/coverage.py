@@ -3,7 +3,8 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from sixfold.comparison.tables import Table, TableName, TableReader
+from cluster.engines.table_name import TableName
+from sixfold.comparison.tables import Table, TableReader
 from sixfold.display.output import counted, some_of
 from sixfold.errors import CommandFailed
 

@@ -4,21 +4,13 @@ from collections.abc import Collection, Generator, Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol, Self, runtime_checkable
 
+from cluster.engines.table_name import TableName
+
 BUCKETS: Final = 16_384
 """The hash of a row's key assigns the row to one of this many buckets. It is a power of two."""
 
 Value = str | None
 """A value in the text form that its engine reads back without loss. None is NULL."""
-
-
-class TableName(NamedTuple):
-    """A table's qualified name. In MySQL, the schema is the database."""
-
-    schema: str
-    name: str
-
-    def __str__(self) -> str:
-        return f"{self.schema}.{self.name}"
 
 
 class Column(NamedTuple):

@@ -5,9 +5,10 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from difflib import unified_diff
 
+from cluster.engines.table_name import TableName
 from sixfold.comparison.compare import RowChange, TableDifference, compare, other_differences
 from sixfold.comparison.coverage import Compared
-from sixfold.comparison.tables import Table, TableName, TableReader
+from sixfold.comparison.tables import Table, TableReader
 from sixfold.display.differences import change_json, change_line, difference_json, printable, summary_lines
 from sixfold.display.progress import ProgressLine
 from sixfold.history.engine import HistoryEngine, Server

@@ -5,8 +5,9 @@ from contextlib import AbstractContextManager
 from typing import Any, Final, NamedTuple, Protocol
 
 from cluster.engine import EngineName, Login
+from cluster.engines.table_name import TableName
 from sixfold.comparison.coverage import Compared
-from sixfold.comparison.tables import Table, TableName, TableReader, Value
+from sixfold.comparison.tables import Table, TableReader, Value
 from sixfold.history.undo_dialect import UndoDialect
 
 ANSWER_ROWS_MAX: Final = 1000

@@ -5,8 +5,9 @@ from typing import Annotated
 
 import typer
 
+from cluster.engines.table_name import TableName
 from sixfold.comparison.coverage import all_tables
-from sixfold.comparison.tables import Table, TableName, TableReader
+from sixfold.comparison.tables import Table, TableReader
 from sixfold.connections.client_programs import print_notice
 from sixfold.display.differences import printable
 from sixfold.errors import CommandFailed

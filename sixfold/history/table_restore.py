@@ -3,8 +3,9 @@
 from collections.abc import Mapping
 from dataclasses import asdict
 
+from cluster.engines.table_name import TableName
 from sixfold.comparison.coverage import all_tables
-from sixfold.comparison.tables import Table, TableName
+from sixfold.comparison.tables import Table
 from sixfold.connections.client_programs import print_notice
 from sixfold.display.differences import printable
 from sixfold.display.output import console, some_of

@@ -4,8 +4,9 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
+from cluster.engines.table_name import TableName
 from sixfold.comparison.compare import TableDifference
-from sixfold.comparison.tables import Table, TableName, TableReader
+from sixfold.comparison.tables import Table, TableReader
 from sixfold.errors import CommandFailed
 
 USE_RESTORE_TABLE: Final = "Bring it back with `sixfold restore-table`, or choose other tables with --table"

@@ -3,7 +3,8 @@
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
-from sixfold.comparison.tables import Column, Row, Table, TableName, Value
+from cluster.engines.table_name import TableName
+from sixfold.comparison.tables import Column, Row, Table, Value
 
 
 class KeyEnd(NamedTuple):

@@ -13,9 +13,10 @@ from itertools import chain, compress
 from tempfile import SpooledTemporaryFile
 from typing import Final
 
+from cluster.engines.table_name import TableName
 from sixfold.comparison.compare import Progress, RowChange, TableDifference, compare
 from sixfold.comparison.coverage import Compared
-from sixfold.comparison.tables import Column, Row, Table, TableName, TableReader, Value
+from sixfold.comparison.tables import Column, Row, Table, TableReader, Value
 from sixfold.display.differences import describe_row
 from sixfold.errors import CommandFailed
 from sixfold.history.undo_checks import USE_RESTORE_TABLE, check_reversible

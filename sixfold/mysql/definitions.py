@@ -12,10 +12,10 @@ from typing import Any, Final
 
 import pymysql
 
+from cluster.engines.mysql_names import quote_name
 from sixfold.importing.findings import Difference
 from sixfold.mysql.connections import rows_of
 from sixfold.mysql.other_servers import REMOVED_MODES
-from sixfold.mysql.quoting import quote_name
 from sixfold.mysql.row_copy import float_defaults
 
 Definitions = Mapping[tuple[str, str], list[str]]

@@ -12,8 +12,9 @@ from typing import Any, Final
 import pymysql
 from pymysql.constants import ER
 
-from sixfold.comparison.tables import TableName
-from sixfold.mysql.quoting import quote_name, quote_text
+from cluster.engines.mysql_names import quote_name
+from cluster.engines.table_name import TableName
+from sixfold.mysql.quoting import quote_text
 
 Query = Callable[[str], list[Any]]
 

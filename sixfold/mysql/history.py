@@ -8,11 +8,12 @@ from typing import Any, Final
 import pymysql
 from pymysql.constants import ER
 
+from cluster.engines.mysql_names import quote_name
 from sixfold.history.engine import ANSWER_ROWS_MAX, Answer, Result, Server
 from sixfold.mysql.connections import connect as connect
 from sixfold.mysql.connections import connect_as_user
 from sixfold.mysql.connections import execute as execute
-from sixfold.mysql.quoting import quote_name, quote_text
+from sixfold.mysql.quoting import quote_text
 from sixfold.mysql.restore_table import restore_table as restore_table
 from sixfold.mysql.row_copy import float_defaults
 from sixfold.mysql.table_reader import MysqlReader, stored_database

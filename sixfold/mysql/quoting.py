@@ -1,10 +1,6 @@
-"""Quotes names and text for MySQL's statements."""
+"""Quotes text for MySQL's statements."""
 
 from pymysql.converters import escape_string
-
-
-def quote_name(*parts: str) -> str:
-    return ".".join("`" + part.replace("`", "``") + "`" for part in parts)
 
 
 def quote_text(text: str) -> str:

@@ -13,14 +13,16 @@ from typing import Any, Final
 import pymysql
 from pymysql.constants import ER
 
+from cluster.engines.mysql_names import quote_name
+from cluster.engines.table_name import TableName
 from sixfold.comparison.coverage import Compared
-from sixfold.comparison.tables import Table, TableName
+from sixfold.comparison.tables import Table
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
 from sixfold.history.undo_dialect import ForeignKey
 from sixfold.mysql.connections import connect, execute, rows_of
 from sixfold.mysql.full_text import OTHER_STOPWORDS, searches_differ
-from sixfold.mysql.quoting import quote_name, quote_text
+from sixfold.mysql.quoting import quote_text
 from sixfold.mysql.row_copy import copy_rows, float_defaults, prepare_to_load, set_default, verify_rows
 from sixfold.mysql.table_reader import MysqlReader
 from sixfold.mysql.undo_dialect import foreign_keys

@@ -12,10 +12,12 @@ from typing import Any, Final
 
 import pymysql
 
-from sixfold.comparison.tables import Column, Table, TableName
+from cluster.engines.mysql_names import quote_name
+from cluster.engines.table_name import TableName
+from sixfold.comparison.tables import Column, Table
 from sixfold.errors import CommandFailed
 from sixfold.mysql.connections import execute, rows_of
-from sixfold.mysql.quoting import quote_name, quote_text
+from sixfold.mysql.quoting import quote_text
 from sixfold.mysql.table_reader import SETTINGS, MysqlReader, checksum_of
 from sixfold.mysql.values import codec_of
 

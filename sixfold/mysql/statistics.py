@@ -4,10 +4,10 @@ from typing import Final
 
 import pymysql
 
+from cluster.engines.mysql_names import quote_name
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
 from sixfold.mysql.connections import connect, rows_of
-from sixfold.mysql.quoting import quote_name
 
 _HISTOGRAMS: Final = """SELECT schema_name, table_name, column_name, histogram->>'$."number-of-buckets-specified"'
   FROM information_schema.column_statistics"""

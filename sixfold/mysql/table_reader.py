@@ -11,10 +11,12 @@ import pymysql
 from pymysql.constants import ER
 from pymysql.cursors import Cursor, SSCursor
 
-from sixfold.comparison.tables import BUCKETS, Column, Row, Table, TableName
+from cluster.engines.mysql_names import quote_name
+from cluster.engines.table_name import TableName
+from sixfold.comparison.tables import BUCKETS, Column, Row, Table
 from sixfold.errors import CommandFailed
 from sixfold.mysql import full_text
-from sixfold.mysql.quoting import quote_name, quote_text
+from sixfold.mysql.quoting import quote_text
 from sixfold.mysql.values import CHARSET, UNTYPED_JSON, codec_of, quoted_bytes
 
 SETTINGS: Final = (

@@ -6,9 +6,11 @@ from functools import lru_cache
 from itertools import groupby
 from typing import Any, Final
 
-from sixfold.comparison.tables import Column, Row, Table, TableName, Value
+from cluster.engines.mysql_names import quote_name
+from cluster.engines.table_name import TableName
+from sixfold.comparison.tables import Column, Row, Table, Value
 from sixfold.history.undo_dialect import ForeignKey, KeyEnd, Related, TableRules
-from sixfold.mysql.quoting import quote_name, quote_text
+from sixfold.mysql.quoting import quote_text
 from sixfold.mysql.table_reader import SETTINGS, MysqlReader, checksum_of, key_hash_of
 from sixfold.mysql.values import ZERO_TIME, literal
 

@@ -16,10 +16,11 @@ from contextlib import suppress
 from functools import cache
 from typing import Final
 
+from cluster.engines.mysql_names import quote_name
 from sixfold.comparison.tables import Column, Value
 from sixfold.errors import CommandFailed
 from sixfold.mysql.json_values import UnwritableJson, json_literal, typed_text, types_of
-from sixfold.mysql.quoting import quote_name, quote_text
+from sixfold.mysql.quoting import quote_text
 
 CHARSET: Final = " CHARACTER SET "
 """In `Column.type`, this precedes the character set of a column that has one."""

@@ -4,7 +4,8 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from sixfold.comparison.tables import TableName, Value
+from cluster.engines.table_name import TableName
+from sixfold.comparison.tables import Value
 from sixfold.postgres.table_reader import PostgresReader
 
 _CHUNK_BYTES: Final = 512 << 10

@@ -7,7 +7,7 @@ target, but a lower position in the cluster does not prove that somebody has rew
 from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 
-from sixfold.comparison.tables import TableName
+from cluster.engines.table_name import TableName
 from sixfold.postgres.literals import quote_text
 from sixfold.postgres.table_reader import PostgresReader, quote_name
 

@@ -8,7 +8,8 @@ from typing import Any, Final
 
 import psycopg
 
-from sixfold.comparison.tables import BUCKETS, Column, Row, Table, TableName
+from cluster.engines.table_name import TableName
+from sixfold.comparison.tables import BUCKETS, Column, Row, Table
 from sixfold.postgres.literals import decode, quote_text
 
 SETTINGS: Final = (

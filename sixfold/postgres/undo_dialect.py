@@ -4,9 +4,10 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
+from cluster.engines.table_name import TableName
 from cluster.settings.postgres_sessions import TIMEOUTS, known_to
 from runtime.sql.postgres import major_of
-from sixfold.comparison.tables import Column, Row, Table, TableName, Value
+from sixfold.comparison.tables import Column, Row, Table, Value
 from sixfold.display.output import counted
 from sixfold.history.undo_dialect import ForeignKey, KeyEnd, Related, TableRules
 from sixfold.postgres import large_objects, sequences, unvalidated

@@ -2,9 +2,9 @@
 
 import pytest
 
+from cluster.engines.table_name import TableName
 from sixfold.comparison.compare import compare
 from sixfold.comparison.coverage import Compared
-from sixfold.comparison.tables import TableName
 from sixfold.errors import CommandFailed
 from sixfold.history.selection import select_tables
 

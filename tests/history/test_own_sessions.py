@@ -10,8 +10,8 @@ from api.console.sql_postgres import run_on_postgres
 from api.data import postgres as data_api
 from api.data.session import Account
 from api.errors import ApiError
+from cluster.engines.table_name import TableName
 from runtime.sql.postgres import AT_SOURCE, connect
-from sixfold.comparison.tables import TableName
 from sixfold.errors import CommandFailed
 from sixfold.postgres.imports.settings import settings_of
 from tests.harness.engine_limits import unclassified_of_mysql, unclassified_of_postgres

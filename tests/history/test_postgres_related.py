@@ -8,8 +8,8 @@ from contextlib import ExitStack, closing
 import psycopg
 import pytest
 
+from cluster.engines.table_name import TableName
 from sixfold.comparison.compare import other_differences
-from sixfold.comparison.tables import TableName
 from sixfold.errors import CommandFailed
 from sixfold.history.undo_script import UndoScript
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sixfold.comparison.tables import TableName
+from cluster.engines.table_name import TableName
 
 pytestmark = pytest.mark.long
 

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from contextlib import closing
 from typing import Final
 
+from cluster.engines.mysql_names import quote_name
 from cluster.settings.mysql_settings import why_ignored
 from cluster.settings.parameters import Admin
 from db_instance.engines.engine import AppliedParameters, DesiredParameters, NotYet
@@ -81,9 +82,9 @@ class MysqlParameters:
         variable, default = ("time_zone", "SYSTEM") if name == "default_time_zone" else (name, default)
         text = default if value is None else value
         if text is None:
-            await session.query(f"SET GLOBAL `{variable}` = DEFAULT")
+            await session.query(f"SET GLOBAL {quote_name(variable)} = DEFAULT")
         else:
-            await session.query(f"SET GLOBAL `{variable}` = %s", _typed(text))
+            await session.query(f"SET GLOBAL {quote_name(variable)} = %s", _typed(text))
         if value is None:
             del self.in_effect[name]
         else:

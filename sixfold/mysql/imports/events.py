@@ -5,10 +5,10 @@ from typing import Any, Final
 
 import pymysql
 
+from cluster.engines.mysql_names import quote_name
 from sixfold.importing.findings import Difference
 from sixfold.mysql.connections import rows_of
 from sixfold.mysql.other_servers import sub_in_code
-from sixfold.mysql.quoting import quote_name
 
 _EVENTS: Final = """
 SELECT event_name, status, definer, character_set_client, collation_connection FROM information_schema.events

@@ -17,11 +17,13 @@ import pymysql
 
 from cluster.engine import Login
 from cluster.engines.mysql_definers import create_placeholder
+from cluster.engines.mysql_names import quote_name
+from cluster.engines.table_name import TableName
 from cluster.imports import Import, ImportSource
 from runtime.sql import mysql
 from sixfold.comparison.compare import FULL_TEXT, compare
 from sixfold.comparison.coverage import Compared, all_tables
-from sixfold.comparison.tables import Table, TableName
+from sixfold.comparison.tables import Table
 from sixfold.connections.client_programs import print_notice
 from sixfold.display.output import some_of
 from sixfold.errors import CommandFailed
@@ -37,7 +39,6 @@ from sixfold.mysql.imports import dump as import_dump
 from sixfold.mysql.imports.accounts import account_differences
 from sixfold.mysql.imports.events import copy_event_statuses, definer_differences
 from sixfold.mysql.imports.settings import setting_differences
-from sixfold.mysql.quoting import quote_name
 from sixfold.mysql.row_copy import copy_rows, float_defaults, prepare_to_load, set_default, verify_rows
 from sixfold.mysql.table_reader import MysqlReader, lists_json_types, stored_database
 

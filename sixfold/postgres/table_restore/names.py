@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import psycopg
 
-from sixfold.comparison.tables import TableName
+from cluster.engines.table_name import TableName
 from sixfold.postgres.table_reader import quote_name
 from sixfold.postgres.table_restore.table_objects import with_descendants
 

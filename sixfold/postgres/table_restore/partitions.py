@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import psycopg
 
-from sixfold.comparison.tables import TableName
+from cluster.engines.table_name import TableName
 from sixfold.postgres.literals import quote_text
 from sixfold.postgres.table_reader import quote_name
 

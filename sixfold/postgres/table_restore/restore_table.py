@@ -13,9 +13,10 @@ from typing import Any, Final
 
 import psycopg
 
+from cluster.engines.table_name import TableName
 from runtime.sql.environment import program_environment
 from sixfold.comparison.coverage import Compared, require_coverage
-from sixfold.comparison.tables import Table, TableName
+from sixfold.comparison.tables import Table
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
 from sixfold.postgres import large_objects, sequences, unvalidated

@@ -3,8 +3,9 @@
 from collections.abc import Iterator
 from typing import Final
 
+from cluster.engines.table_name import TableName
 from sixfold.comparison.coverage import Compared
-from sixfold.comparison.tables import Column, Table, TableName
+from sixfold.comparison.tables import Column, Table
 from sixfold.errors import CommandFailed
 from sixfold.postgres import large_objects
 from sixfold.postgres.literals import quote_text

@@ -14,6 +14,7 @@ from typing import Final
 from pymysql.converters import escape_str
 
 from cluster.engine import EngineName, Login
+from cluster.engines.mysql_names import quote_name
 from cluster.security.passwords import SALT_BYTES, verifier_of
 from cluster.settings.parameters import Admin
 from db_instance.engines.engine import EngineError
@@ -117,7 +118,7 @@ def admin_statements(admin: Admin, native_verifier: str, privileges: str, *, is_
 
     With a `native_verifier`, the admin uses mysql_native_password. The last statement stores the mark.
     """
-    account = f"`{admin.user}`@'%'"
+    account = f"{quote_name(admin.user)}@'%'"
     identified, mark = f"IDENTIFIED WITH caching_sha2_password AS {escape_str(admin.verifier)}", admin.mark
     if native_verifier:
         identified, mark = (
@@ -128,7 +129,7 @@ def admin_statements(admin: Admin, native_verifier: str, privileges: str, *, is_
         [f"CREATE USER IF NOT EXISTS {account} {identified}", *grants(account, privileges)] if is_new else []
     )
     if is_new and admin.database:
-        statements.append(f"CREATE DATABASE IF NOT EXISTS `{admin.database}`")
+        statements.append(f"CREATE DATABASE IF NOT EXISTS {quote_name(admin.database)}")
     return [
         *statements,
         f"ALTER USER {account} {identified} ACCOUNT UNLOCK",

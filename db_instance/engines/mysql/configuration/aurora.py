@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from cluster.engine import Login
+from cluster.engines.mysql_names import quote_name
 from db_instance.engines.mysql.configuration.accounts import ROOT, grants
 
 _ROLE: Final = "rds_superuser_role"
@@ -73,7 +74,7 @@ def script(privileges: str) -> str:
 def version_function(database: str) -> str:
     """Return the statement that creates `aurora_version()`. MySQL has stored functions only within a database."""
     return (
-        f"CREATE DEFINER = {_ROLE} FUNCTION IF NOT EXISTS `{database}`.aurora_version() RETURNS varchar(20)"
+        f"CREATE DEFINER = {_ROLE} FUNCTION IF NOT EXISTS {quote_name(database)}.aurora_version() RETURNS varchar(20)"
         " NO SQL SQL SECURITY INVOKER RETURN if(@@version LIKE '8.0.%', '3.08.0', substring_index(@@version, '-', 1))"
     )
 

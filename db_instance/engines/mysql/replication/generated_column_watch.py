@@ -3,6 +3,7 @@
 from contextlib import closing
 from typing import Final
 
+from cluster.engines.mysql_names import quote_name
 from db_instance.engines.engine import SessionDependentColumn
 from db_instance.engines.mysql.replication.generated_columns import session_dependent
 from db_instance.engines.mysql.replication.replay_check import RUNNING_SCHEMA_CHANGES
@@ -60,7 +61,7 @@ class GeneratedColumnWatch:
     async def _read(self) -> tuple[SessionDependentColumn, ...]:
         found = []
         for table in await query_client_text(self._session, _TABLES):
-            quoted = ".".join(f"`{part.replace('`', '``')}`" for part in table.values())
+            quoted = quote_name(*table.values())
             try:
                 (row,) = await query_client_text(self._session, f"SHOW CREATE TABLE {quoted}")
             except SqlError as error:

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 from contextlib import closing
 from typing import Final, NamedTuple
 
+from cluster.engines.mysql_names import quote_name
 from db_instance.engines.mysql.replication import gtids
 from db_instance.engines.mysql.replication.statements import Hazard, hazard_of, tables_of
 from db_instance.engines.mysql.sessions import Row, SqlError, SqlSession, query_client_text
@@ -126,7 +127,7 @@ class StatementGate:
     async def _judge(self, transaction: _Transaction) -> Hazard | None:
         definitions = []
         for table in tables_of(transaction.statement, transaction.database):
-            name = ".".join(f"`{part.replace('`', '``')}`" for part in table)
+            name = quote_name(*table)
             try:
                 (row,) = await query_client_text(self._session, f"SHOW CREATE TABLE {name}")
                 definitions.append(row.get("Create Table", ""))

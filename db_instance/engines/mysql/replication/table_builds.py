@@ -10,6 +10,8 @@ from collections.abc import Collection, Iterable, Set
 from hashlib import sha256
 from typing import Final, NamedTuple
 
+from cluster.engines.table_name import TableName
+
 OF_WEEKS: Final = "weeks:"
 """Precedes the SQL name of a table or view for a `Build` that stands for its calls of week()."""
 
@@ -17,16 +19,6 @@ _WEEK_MODE: Final = re.compile(r",(\d)\)")
 _OF_FULL_TEXT: Final = re.compile(r"/fts_([0-9a-f]{16})_\w+$")
 """An auxiliary table of a full-text index has its parent's id in its name."""
 _ESCAPE: Final = re.compile(r"@([0-9a-f]{4})|(@..)|.")
-
-
-class TableName(NamedTuple):
-    """A table's name in SQL."""
-
-    database: str
-    table: str
-
-    def __str__(self) -> str:
-        return f"{self.database}.{self.table}"
 
 
 class Build(NamedTuple):
@@ -79,7 +71,7 @@ def tables_named(stored: str, tables: Collection[TableName]) -> list[TableName]:
     database, table = (
         re.compile(_ESCAPE.sub(_pattern, part.removesuffix("@@@"))) for part in stored.split("/")
     )
-    return [it for it in tables if table.fullmatch(it.table) and database.fullmatch(it.database)]
+    return [it for it in tables if table.fullmatch(it.name) and database.fullmatch(it.schema)]
 
 
 def _pattern(found: re.Match[str]) -> str:

@@ -12,16 +12,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing, suppress
 from typing import Final
 
+from cluster.engines.mysql_names import quote_name
+from cluster.engines.table_name import TableName
 from db_instance.engines.engine import EngineError
 from db_instance.engines.mysql.configuration.accounts import REPLICA
 from db_instance.engines.mysql.replication import gtids
-from db_instance.engines.mysql.replication.table_builds import (
-    OF_WEEKS,
-    Build,
-    TableName,
-    builds_of,
-    builds_of_weeks,
-)
+from db_instance.engines.mysql.replication.table_builds import OF_WEEKS, Build, builds_of, builds_of_weeks
 from db_instance.engines.mysql.sessions import Row, SqlError, SqlSession
 
 NewSession = Callable[[], SqlSession]
@@ -169,19 +165,15 @@ async def _answered() -> AsyncIterator[None]:
 
 def _checksums_of(table: TableName, columns: list[Row]) -> str:
     values = (
-        _EXACT_TEXT.get(it["type"], "{}").format(_quoted(it["name"]))
+        _EXACT_TEXT.get(it["type"], "{}").format(quote_name(it["name"]))
         for it in columns
         if not it["is_virtual"]
     )
     row = ", ".join(f"ifnull(crc32({each}), '')" for each in values) or "''"
     # CRC-32 alone is linear, so that values which have changed places could cancel out.
-    hashes = f"SELECT crc32(sha2(concat_ws(',', {row}), 256)) AS hash FROM {'.'.join(map(_quoted, table))}"
+    hashes = f"SELECT crc32(sha2(concat_ws(',', {row}), 256)) AS hash FROM {quote_name(*table)}"
     sums = f"SELECT hash MOD {_BUCKETS} AS bucket, sum(hash + 1) AS total FROM ({hashes}) AS hashes GROUP BY bucket"
     return f"(SELECT json_objectagg(bucket, total) FROM ({sums}) AS sums)"
-
-
-def _quoted(name: str) -> str:
-    return "`" + name.replace("`", "``") + "`"
 
 
 class TableComparison:

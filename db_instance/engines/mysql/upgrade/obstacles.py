@@ -7,6 +7,7 @@ from typing import Final
 from pymysql.constants import ER
 
 from cluster.engines.mysql_functions import removed_functions
+from cluster.engines.mysql_names import quote_name
 from db_instance.engines.engine import EngineError
 from db_instance.engines.local_directory import LocalDirectory
 from db_instance.engines.mysql.binaries import MysqlVersion
@@ -110,7 +111,7 @@ async def _removed_calls(session: SqlSession, old: MysqlVersion, new: MysqlVersi
 
 async def _failures_to_open(session: SqlSession, *, with_tables: bool) -> AsyncIterator[str]:
     for row in await session.query(_RELATIONS, with_tables):
-        name = ".".join(f"`{each.replace('`', '``')}`" for each in (row["db"], row["name"]))
+        name = quote_name(row["db"], row["name"])
         try:
             await session.query(f"SELECT * FROM {name} LIMIT 0")
         except SqlError as error:

@@ -2,7 +2,8 @@
 
 import pytest
 
-from db_instance.engines.mysql.replication.table_builds import TableName, builds_of, tables_named
+from cluster.engines.table_name import TableName
+from db_instance.engines.mysql.replication.table_builds import builds_of, tables_named
 
 _CATALOG = {1: "sys/sys_config", 16: "d/t", 17: "d/p#p#p0", 18: "d/p#p#p1"}
 
