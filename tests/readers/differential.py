@@ -60,7 +60,6 @@ class Differential:
     def __init__(self, rng: random.Random, workload: Workload, regions: Sequence[Cluster]) -> None:
         self.compared = Counter[str]()
         """How many answers were compared, by access path."""
-        self.events = Counter[str]()
         self.workload = workload
         self._rng = rng
         self._regions = regions
@@ -71,7 +70,6 @@ class Differential:
         return self._rng.choice(events + ["rebase"] * (5 if hasattr(self.workload, "fill_log") else 0))
 
     def round(self, event: str) -> None:
-        self.events[event] += 1
         getattr(self, f"_{event}")()
         self._steps()
         self.compare()
