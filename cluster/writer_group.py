@@ -15,9 +15,6 @@ MEMBERS_MAX: Final = 9
 INCOMPATIBLE_TABLES_MAX: Final = 1000
 """The check before a cluster becomes multi-writer reports at most this many problems."""
 
-MISMATCH: Final = "stopped serving, because a schema change had another result"
-"""How the state of a member begins that waits for the user to repair a table."""
-
 
 class MemberState(StrEnum):
     """The state of a member's current run in the group."""

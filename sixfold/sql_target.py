@@ -1,6 +1,7 @@
 """Finds the address and the login with which a command reaches a cluster's engine."""
 
 from cluster.engine import EngineName, Login, parse_engine_name
+from cluster.instance_state import InstanceState, state_of
 from launcher import pids
 from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
@@ -56,10 +57,12 @@ def status_and_address(
         status.engine = spec.engine_of(cluster)
     if reader:
         for each in status.instances:
-            if each.report.state == "ok" and each.report.role == "reader":
+            if state_of(each.report) is InstanceState.OK and each.report.role == "reader":
                 return status, each.report.sql_address
         for each in status.instances:
-            if each.report.state == "ok" and (each.report.follows or each.report.HasField("member")):
+            if state_of(each.report) is InstanceState.OK and (
+                each.report.follows or each.report.HasField("member")
+            ):
                 return status, each.report.sql_address
         if len(status.instances) > 1:
             raise CommandFailed("no reader is available now: `sixfold status` shows why")

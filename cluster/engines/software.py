@@ -29,9 +29,6 @@ a backup says."""
 LAST_SOFTWARE: Final = "software.json"
 """The file in an instance's directory with the `Software` of its last run. `sixfold up` checks settings against it."""
 
-DOWNLOADING: Final = "downloading: "
-"""The prefix of an instance's state while it downloads binaries."""
-
 _VERSION: Final = re.compile(r"[0-9]{1,3}(\.[0-9]{1,3}){0,2}")
 
 

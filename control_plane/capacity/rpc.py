@@ -6,6 +6,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 
 from clients.capacity import capacity_from, scaling_from
 from cluster.capacity import GatewayCounts
+from cluster.instance_state import InstanceState
 from control_plane.capacity.pause_controller import AutoPauseController
 from control_plane.clusters import capacity_rules
 from control_plane.clusters.controller import ClusterController
@@ -95,7 +96,7 @@ class CapacityHandlers:
                 if time_s := getattr(spec, field):
                     setattr(status.capacity, field, time_s)
         for each in status.instances if spec.paused else ():
-            each.state = "paused"
+            each.state = InstanceState.PAUSED
             each.ClearField("report")
 
     def collect(self) -> Iterator[Metric]:

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from cluster.engine import Login
+from cluster.instance_state import InstanceState, state_of
 from cluster.processes import DesiredState, ProcessStatus
 from control_plane.probes.health import (
     GONE_AFTER_S,
@@ -177,14 +178,18 @@ def _is_reachable(sources: StatusSources, id: str) -> bool:
 def _own_state(sources: StatusSources, id: str) -> str:
     """Return the state that an instance reports, as in "opening: waiting for the writer"; empty for "ok"."""
     seen = sources.instance_reports.get(id)
-    if seen is None or not _is_reachable(sources, id) or seen.report.state == "ok":
+    if seen is None or not _is_reachable(sources, id) or state_of(seen.report) is InstanceState.OK:
         return ""
     return seen.report.state
 
 
 def _instance(sources: StatusSources, instance: Instance) -> pb.Instance:
     row = pb.Instance(
-        id=instance.id, az=instance.az, address=instance.address, tier=instance.tier, state="no answer"
+        id=instance.id,
+        az=instance.az,
+        address=instance.address,
+        tier=instance.tier,
+        state=InstanceState.NO_ANSWER,
     )
     row.state = next((it.shutdown for it in sources.processes if it.id == instance.id), "") or row.state
     row.scaled, row.leaving = instance.scaled, bool(instance.dismissed_s)

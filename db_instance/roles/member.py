@@ -11,7 +11,8 @@ from contextlib import suppress
 from typing import Final
 
 from cluster.assignment import Assignment
-from cluster.writer_group import MISMATCH, MemberState, majority_of
+from cluster.instance_state import MISMATCH_TEXT, SERVING, DescribedState, InstanceState
+from cluster.writer_group import MemberState, majority_of
 from db_instance.engines.engine import Engine, EngineError, GroupView, MemberEngine
 from db_instance.roles.role import InstanceContext, events
 from db_instance.roles.writer import Writer
@@ -106,7 +107,7 @@ class MemberWriter(Writer):
             if engine.ended.done():
                 self.left_because = f"its engine exited with status {engine.ended.result().status}"
             self.view, self.run_id = _OUTSIDE, ""
-            self.phase = "leaving the other writers"
+            self.phase = InstanceState.RESTARTING.with_text("leaving the other writers")
 
     async def _bootstrap_or_join(self, engine: MemberEngine) -> None:
         self.position = await engine.position()
@@ -152,21 +153,23 @@ class MemberWriter(Writer):
         """Check for a majority of all configured members. The engine itself counts only those that are in the group now."""
         return view.state is MemberState.ONLINE and view.reachable >= majority_of(len(self.assignment.peers))
 
-    def _phase_in(self, view: GroupView) -> str:
+    def _phase_in(self, view: GroupView) -> DescribedState:
         if not self._has_majority(view):
-            return _PHASES[view.state]
+            return InstanceState.WAITING.with_text(_PHASES[view.state])
         if not view.mismatch:
-            return "ok"
+            return SERVING
         # The member stays in the group, because the others may need it for their majority.
         first = self.assignment.peers[0].id
-        return f"{MISMATCH} than on {first}: {view.mismatch}. Replace that table with a copy on {first}"
+        return InstanceState.MISMATCH.with_text(
+            f"{MISMATCH_TEXT} than on {first}: {view.mismatch}. Replace that table with a copy on {first}"
+        )
 
     def _publish(self, view: GroupView) -> None:
         before, served, self.view = self.view, self.serves, view
         self.phase = self._phase_in(view)
         self.outdated &= view.state is not MemberState.ONLINE
         if served and not self.serves:
-            self.left_because = self.phase
+            self.left_because = self.phase.text
         if (view.state, view.sees) != (before.state, before.sees):
             events.info(
                 "member.state",

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from cluster.assignment import Assignment, UpgradeAssignment
 from cluster.engine import EngineUpgrade
+from cluster.instance_state import InstanceState
 from db_instance.engines.engine import EngineError, EngineKilled, UpgradesMajorVersion
 from db_instance.management.software import record
 from db_instance.roles.role import InstanceContext, events
@@ -91,7 +92,9 @@ class Upgrader(Writer):
         software = replace(old.software, version=self._work.version)
         programs = await context.installations.programs(software)
         self.upgrade = EngineUpgrade(old.programs.release, programs.release)
-        self.phase = f"upgrading: from {context.kind.name} {old.programs.release} to {programs.release}"
+        self.phase = InstanceState.UPGRADING.with_text(
+            f"upgrading: from {context.kind.name} {old.programs.release} to {programs.release}"
+        )
         events.info("engine.upgrades", to_version=programs.release)
         env = self.engine_environment(served, (context.config.sql,))
         self.engine = engine = context.kind.new(env, programs, context.config.settings, context.clock)
@@ -104,7 +107,7 @@ class Upgrader(Writer):
         await served.files.flush()
 
     def _report(self, progress: UpgradeProgress, state: str) -> None:
-        self.progress, self.phase = progress, f"upgrading: {state}"
+        self.progress, self.phase = progress, InstanceState.UPGRADING.with_text(f"upgrading: {state}")
 
 
 async def _until_fenced(volume: Volume) -> None:

@@ -7,6 +7,7 @@ import psycopg
 from psycopg import sql
 
 from cluster.engine import EngineName, StaleIndex
+from cluster.instance_state import InstanceState, state_of
 from launcher.data_directory import DataDirectory
 from sixfold.display.output import console
 from sixfold.engines import use_password
@@ -25,7 +26,9 @@ def rebuild_stale_indexes(dir: Path, control: str | None, cluster: str) -> list[
     if found.engine == EngineName.MYSQL:
         raise CommandFailed("reindex applies only to PostgreSQL: MySQL's collations never change")
     reports = [each.report for each in found.instances]
-    writer = next((each for each in reports if (each.role, each.state) == ("writer", "ok")), None)
+    writer = next(
+        (each for each in reports if (each.role, state_of(each)) == ("writer", InstanceState.OK)), None
+    )
     if writer is None:
         raise CommandFailed("no writer is accepting connections: see `sixfold status`")
     if control is None:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from cluster.engine import EngineName
+from cluster.instance_state import InstanceState
 from sixfold.demo.client import Client
 from sixfold.display.output import console
 from sixfold.engines import fetch
@@ -67,7 +68,9 @@ def _print_comment(text: str) -> None:
 
 
 def _wait_for_reader(cluster: Cluster) -> None:
-    wait_until(lambda: all(each["state"] == "ok" for each in cluster.status()["instances"]), "the reader")
+    wait_until(
+        lambda: all(each["state"] == InstanceState.OK for each in cluster.status()["instances"]), "the reader"
+    )
 
 
 def _undo_a_delete(cluster: Cluster, terminal: _Terminal) -> None:

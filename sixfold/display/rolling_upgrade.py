@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
+from cluster.instance_state import InstanceState
 from cluster.versions import OLDER
 from proto import status_pb2 as pb
 from proto.storage_pb2 import NodeStatusReply, NodeStatusRequest
@@ -36,7 +37,7 @@ def obstacles(status: pb.ClusterStatus) -> Iterator[str]:
     yield from (f"etcd on {name} is catching up" for name in status.metadata.joining)
     yield from (f"pg{it.group} on {it.node} is {it.state}" for it in status.segments if it.state != "ok")
     if not status.idle:
-        yield from (f"{it.id} is {it.state}" for it in status.instances if it.state != "ok")
+        yield from (f"{it.id} is {it.state}" for it in status.instances if it.state != InstanceState.OK)
 
 
 def version_warning(status: pb.ClusterStatus) -> str:

@@ -8,9 +8,8 @@ from typing import Final
 
 from rich.text import Text
 
-from cluster.engines.software import DOWNLOADING
+from cluster.instance_state import DOWNLOADING_TEXT, InstanceState, state_of
 from cluster.processes import DesiredState
-from cluster.writer_group import MISMATCH
 from launcher.data_directory import DataDirectory
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import WakeRequest
@@ -60,12 +59,13 @@ class StartDeadline:
         for each in instances:
             if each.report.shuts_down or self._has_advanced(each):
                 self._at_s = time.monotonic() + self._seconds
-            if each.state.startswith(DOWNLOADING):
+            if state_of(each.report) is InstanceState.DOWNLOADING:
                 self._at_s = time.monotonic() + self._seconds
                 if each.state not in self._announced:
                     self._announced.add(each.state)
                     print(
-                        f"{each.id} is downloading {each.state.removeprefix(DOWNLOADING)}.", file=sys.stderr
+                        f"{each.id} is downloading {each.state.removeprefix(DOWNLOADING_TEXT)}.",
+                        file=sys.stderr,
                     )
             if not each.report.HasField("upgrade"):
                 continue
@@ -157,7 +157,9 @@ def wait_for_other_clusters(folder: DataDirectory, control: ControlClient) -> No
 
 
 def _is_settled(instance: pb.Instance) -> bool:
-    return instance.state == "paused" or (instance.report.serves and instance.report.role == "writer")
+    return instance.state == InstanceState.PAUSED or (
+        instance.report.serves and instance.report.role == "writer"
+    )
 
 
 def _instances(control: ControlClient, cluster: str) -> Sequence[pb.Instance]:
@@ -191,7 +193,11 @@ def resume_and_wait(
             return found
         if deadline.has_passed:
             print_warnings(
-                [f"{it.id} has not resumed yet: {it.state}" for it in found.instances if it.state != "ok"]
+                [
+                    f"{it.id} has not resumed yet: {it.state}"
+                    for it in found.instances
+                    if it.state != InstanceState.OK
+                ]
             )
             return found
         control.wait_for_change()
@@ -227,13 +233,15 @@ def readiness_problem(process: pb.Process, found: pb.ClusterStatus) -> str:
     """Return why a process is not ready, or "" if it is."""
     if process.role == "instance" and found.paused:
         return ""
-    state = process.state
-    if state == "running" and process.role == "instance" and not is_halted(found):
-        own = (
-            "ok" if each.report.stands_by else each.state for each in found.instances if each.id == process.id
-        )
-        state = next(own, "unknown")
-    return "" if state in ("running", "ok") or state.startswith(MISMATCH) else state
+    if process.state != "running":
+        return process.state
+    if process.role != "instance" or is_halted(found):
+        return ""
+    if (instance := next((each for each in found.instances if each.id == process.id), None)) is None:
+        return InstanceState.UNKNOWN
+    waits_for_user = state_of(instance.report) is InstanceState.MISMATCH
+    is_ready = instance.state == InstanceState.OK or instance.report.stands_by or waits_for_user
+    return "" if is_ready else instance.state
 
 
 def did_not_start(folder: DataDirectory, id: str, why: str) -> CommandFailed:

@@ -12,6 +12,7 @@ from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
 from cluster.engine import EngineName
+from cluster.instance_state import InstanceState
 from runtime.loops import poll_until_blocking
 from sixfold.errors import CommandFailed
 from sixfold.testing.commands import Commands, url_in
@@ -101,7 +102,8 @@ class Cluster:
         def serves() -> bool:
             with suppress(*self._driver.no_writer), self.connect() as session:
                 return self._is_writer(session) and any(
-                    each["state"] == "ok" and each["role"] == "writer" for each in self.status()["instances"]
+                    each["state"] == InstanceState.OK and each["role"] == "writer"
+                    for each in self.status()["instances"]
                 )
             return False
 
