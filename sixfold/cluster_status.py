@@ -3,6 +3,7 @@
 from typing import Final
 
 from cluster.processes import DesiredState
+from cluster.states import ProcessState
 from launcher import pids
 from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import DataDirectory, ProcessSpec
@@ -45,7 +46,7 @@ def status_of(
         )
     alive = pids.search_all(data_dir, [process.id for process in spec.processes])
     processes = [_process_status(process, alive.get(process.id)) for process in spec.processes]
-    status = pb.ClusterStatus(cluster=cluster, processes=processes, control_plane="down")
+    status = pb.ClusterStatus(cluster=cluster, processes=processes, control_plane=ProcessState.DOWN)
     status.foreign_hosts.extend(foreign_hosts)
     status.engine, status.encrypted = spec.engine_of(cluster), data_dir.is_encrypted
     writers = [each for each in ask_instances(data_dir, cluster) if each.report.role == "writer"]
@@ -78,7 +79,7 @@ def _process_status(process: ProcessSpec, alive: pids.LiveProcess | None) -> pb.
         id=process.id, role=process.role, az=process.az, address=process.address, wanted=process.wanted
     )
     if alive is None:
-        row.state = "killed" if process.wanted is DesiredState.KILLED else "stopped"
+        row.state = ProcessState.KILLED if process.wanted is DesiredState.KILLED else ProcessState.STOPPED
     else:
-        row.pid, row.state = alive.pid, "paused" if alive.paused else "running"
+        row.pid, row.state = alive.pid, ProcessState.PAUSED if alive.paused else ProcessState.RUNNING
     return row

@@ -14,6 +14,7 @@ import typer
 from clients.instance import login_from
 from cluster.engine import EngineName, Login, parse_engine_name
 from cluster.engines.software import DEFAULT_SERIES, DEFAULT_SOFTWARE, OFFERED, Software, series_of
+from cluster.states import MachineState
 from db_instance.engines import programs
 from launcher.data_directory import DataDirectory
 from proto import status_pb2 as pb
@@ -183,7 +184,9 @@ def _machine_connection_lines(status: pb.ClusterStatus, data_dir: DataDirectory)
     engine, login = parse_engine_name(status.engine), login_of(status.instances)
     port = host_and_port(status.endpoint)[1]
     addresses = [
-        address_at(each.host, port) for each in status.machines if each.state not in ("leaving", "lost")
+        address_at(each.host, port)
+        for each in status.machines
+        if each.state not in (MachineState.LEAVING, MachineState.LOST)
     ]
     lines = CLIENTS[engine].lines_for_machines(addresses, login, client_bindir(data_dir, status))
     file = data_dir.password_file

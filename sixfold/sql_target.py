@@ -2,6 +2,7 @@
 
 from cluster.engine import EngineName, Login, parse_engine_name
 from cluster.instance_state import InstanceState, state_of
+from cluster.states import MachineState, ProcessState
 from launcher import pids
 from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
@@ -33,7 +34,7 @@ def status_and_address(
     with_readers = reader or instance is not None
     if control is not None or data_dir.load().machine:
         status = _status_after_resume(data_dir, cluster, control, with_readers=with_readers)
-        if status.control_plane == "down":
+        if status.control_plane == ProcessState.DOWN:
             _add_own_machine(status, data_dir)
         elif status.machines:
             status.endpoint = _best_address(status, data_dir)
@@ -88,7 +89,7 @@ def _check_listener(
     else:
         owners = [each.id for each in spec.instances_of(cluster)]
         is_relayed = status.gateway.at_endpoint or status.HasField("writer_group") or is_secondary(status)
-        if is_relayed or status.control_plane == "down":
+        if is_relayed or status.control_plane == ProcessState.DOWN:
             owners += [each.id for each in spec.of_role("endpoints")]
     if owners and not any(pids.search(data_dir, id) for id in owners):
         address = spec.endpoint_of(cluster) if instance is None else spec.process(instance).sql
@@ -107,7 +108,9 @@ def _best_address(status: ClusterStatus, data_dir: DataDirectory) -> str:
         if each.id == status.writer and each.report.serves and not each.report.follows:
             return each.report.sql_address
     machine = data_dir.load().machine if data_dir.exists() else None
-    is_here = machine and any((it.host, it.state) == (machine.host, "running") for it in status.machines)
+    is_here = machine and any(
+        (it.host, it.state) == (machine.host, MachineState.RUNNING) for it in status.machines
+    )
     if machine and is_here and status.endpoint:
         return machine.at(host_and_port(status.endpoint)[1])
     return status.endpoint

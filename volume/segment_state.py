@@ -1,6 +1,7 @@
 """The states of a segment. Storage nodes, the control plane and `sixfold status` use the same words."""
 
 from enum import StrEnum
+from typing import Final
 
 
 class SegmentState(StrEnum):
@@ -21,8 +22,11 @@ class SegmentState(StrEnum):
 
     @property
     def serves(self) -> bool:
-        return self in (SegmentState.OK, SegmentState.BEHIND)
+        return self in SERVING_STATES
 
     @property
     def has_failed(self) -> bool:
         return self in (SegmentState.FAILED, SegmentState.DISK_FAILED)
+
+
+SERVING_STATES: Final = (SegmentState.OK, SegmentState.BEHIND)

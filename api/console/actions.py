@@ -16,6 +16,7 @@ from api.console.state import state
 from api.console.tables import list_tables, read_table
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid
+from cluster.processes import DesiredState
 from cluster.security.roles import CHANGES, Action
 from proto import clusters_pb2
 from proto import control_pb2 as pb
@@ -87,14 +88,14 @@ async def _start_cluster(control: ControlClient, *, cluster: str) -> None:
 async def _kill(control: ControlClient, *, target: str) -> Answer:
     if target in ("control", "api"):
         raise invalid(f"The console could not start {target} again: use `sixfold faults kill {target}`.")
-    return await _set_desired_state(control, target, "killed")
+    return await _set_desired_state(control, target, DesiredState.KILLED)
 
 
 async def _start(control: ControlClient, *, target: str) -> Answer:
-    return await _set_desired_state(control, target, "running")
+    return await _set_desired_state(control, target, DesiredState.RUNNING)
 
 
-async def _set_desired_state(control: ControlClient, target: str, wanted: str) -> Answer:
+async def _set_desired_state(control: ControlClient, target: str, wanted: DesiredState) -> Answer:
     done = await control.ask(pb.SetWantedRequest(target=target, wanted=wanted), pb.SetWantedReply)
     return {"processes": list(done.process)}
 

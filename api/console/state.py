@@ -18,6 +18,7 @@ from proto import control_pb2 as pb
 from proto.status_pb2 import ClusterStatus
 from volume.ids import MAIN_VOLUME
 from volume.quorum import WRITE_QUORUM
+from volume.segment_state import SERVING_STATES
 
 QUERY_S_MAX: Final = 3.0
 FAILOVERS_MAX: Final = 5
@@ -82,7 +83,7 @@ def _status(status: ClusterStatus) -> dict[str, Any]:
     """
     slots: dict[int, set[int]] = defaultdict(set)
     for each in status.segments:
-        slots[each.group] |= {each.slot} if each.state in ("ok", "behind") else set()
+        slots[each.group] |= {each.slot} if each.state in SERVING_STATES else set()
     counts = {
         "copies": min(map(len, slots.values()), default=None),
         "copies_needed": WRITE_QUORUM,

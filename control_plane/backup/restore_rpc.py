@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+from cluster.states import RestorePhase
 from control_plane.backup.restore_controller import RestoreController
 from control_plane.state.models.core import NodeReport, RestoreSpec, RestoreState
 from control_plane.state.rules import check_name
@@ -34,7 +35,7 @@ def restore_status(state: State, cluster: str, reports: Iterable[NodeReport]) ->
     volume = state.volume(cluster)
     if (restored := restore_of(state, volume)) is None:
         return None
-    found = _status(restored, "complete" if restored.complete else "fetching")
+    found = _status(restored, RestorePhase.COMPLETE if restored.complete else RestorePhase.FETCHING)
     for each in (each for report in reports for each in report.segments if each.volume == volume.id):
         found.bytes_total += each.layer_bytes
         found.bytes_done += max(0, each.layer_bytes - each.remote_bytes)
@@ -47,12 +48,16 @@ def _last_attempt(state: State, cluster: str) -> RestoreStatus | None:
     for record in reversed(list(state.records.values())):
         if (restored := record.volume.restored) is not None and restored.request.name == cluster:
             if restored.failed or record.volume.is_restoring:
-                return _status(restored, "failed" if restored.failed else "preparing", restored.problem)
+                return _status(
+                    restored,
+                    RestorePhase.FAILED if restored.failed else RestorePhase.PREPARING,
+                    restored.problem,
+                )
             break
     return None
 
 
-def _status(restored: RestoreState, state: str, problem: str = "") -> RestoreStatus:
+def _status(restored: RestoreState, state: RestorePhase, problem: str = "") -> RestoreStatus:
     return RestoreStatus(
         state=state, url=restored.request.url, time_us=restored.time_us, lsn=restored.lsn, problem=problem
     )

@@ -1,15 +1,5 @@
 """Derives the state of processes and the health of storage nodes from the latest observations. Pure.
 
-A process has one of these states:
-  starting      alive, but has not responded since its start
-  running       alive and responding
-  unresponsive  alive, but has not responded for a while
-  paused        frozen by SIGSTOP
-  stopped       not running, because its desired state is stopped
-  killed        not running, because an operator has killed it
-  crashed       not running, and about to be restarted
-  down          not responding; it runs on another machine, so no more is known
-
 A storage node has the first of these states that applies:
   unknown       has not responded yet, but was first polled only a moment ago
   gone          unreachable for so long that its segments are rebuilt elsewhere
@@ -29,6 +19,7 @@ from statistics import median
 from typing import Final
 
 from cluster.processes import DesiredState, ProcessStatus
+from cluster.states import ProcessState
 from control_plane.state.models.core import (
     InstanceReport,
     Node,
@@ -51,20 +42,20 @@ def answers(answered_ago_s: float | None) -> bool:
     return answered_ago_s is not None and answered_ago_s <= SUSPECT_AFTER_S
 
 
-def process_state(process: ProcessStatus, answered_ago_s: float | None) -> str:
+def process_state(process: ProcessStatus, answered_ago_s: float | None) -> ProcessState:
     if process.pid is None:
         if process.wanted is not DesiredState.RUNNING:
-            return "stopped" if process.wanted is DesiredState.STOPPED else "killed"
-        return "crashed" if process.crashes else "starting"
+            return ProcessState.STOPPED if process.wanted is DesiredState.STOPPED else ProcessState.KILLED
+        return ProcessState.CRASHED if process.crashes else ProcessState.STARTING
     if process.paused:
-        return "paused"
+        return ProcessState.PAUSED
     if answered_ago_s is not None and answered_ago_s > process.age_s:
         answered_ago_s = None  # the response came from the previous process
     if answers(answered_ago_s):
-        return "running"
+        return ProcessState.RUNNING
     if answered_ago_s is None and process.age_s < STARTING_S_MAX:
-        return "starting"
-    return "unresponsive"
+        return ProcessState.STARTING
+    return ProcessState.UNRESPONSIVE
 
 
 def process_detail(process: ProcessStatus, own_state: str) -> str:

@@ -7,6 +7,7 @@ from dataclasses import asdict
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from cluster.regions import Region, RegionFacts
+from cluster.states import REGION_OK
 from control_plane.metadata.metadata import Metadata
 from control_plane.regions.controller import LOST, RegionController
 from control_plane.regions.registry import RegionControllers
@@ -40,7 +41,7 @@ def _member(region: Region, regions: RegionController, now_s: float, *, follows:
         role="follower" if follows else "primary",
         sql=region.sql,
         control=region.control,
-        state=seen.problem or "ok",
+        state=seen.problem or REGION_OK,
         holds_commits=seen.holds_commits,
         mismatch=seen.mismatch,
         unchecked=seen.unchecked,
@@ -77,7 +78,7 @@ class RegionMetrics:
                 labels = [each.name] if controller.cluster == MAIN_VOLUME else [each.name, controller.cluster]
                 if each.HasField("lag_s"):
                     lag.add_metric(labels, each.lag_s)
-                well.add_metric(labels, each.state == "ok")
+                well.add_metric(labels, each.state == REGION_OK)
                 primary.add_metric(labels, each.role == "primary")
                 holds.add_metric(labels, each.holds_commits)
         yield from (lag, well, primary, holds)

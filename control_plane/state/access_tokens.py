@@ -3,6 +3,7 @@
 import hmac
 import re
 from dataclasses import dataclass, field, replace
+from enum import StrEnum
 from typing import Final
 
 from cluster.security.roles import TOKEN, AccessRole, Principal, aws_secret_of, digest_of, key_id_of
@@ -12,6 +13,14 @@ TOKENS_MAX: Final = 500
 LIFETIME_S_MAX: Final = 366 * 24 * 3600
 _NAME: Final = re.compile(r"\w[\w.@+-]{0,63}")
 _ASK: Final = "ask an administrator for a new one (`sixfold tokens create`)"
+
+
+class TokenState(StrEnum):
+    """Whether an access token can be used. The values appear in `--json`."""
+
+    VALID = "valid"
+    ENDED = "ended"
+    REVOKED = "revoked"
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,8 +37,10 @@ class AccessToken:
     """Another hash of the token. An AWS signature can be verified only with the secret that created it."""
     revoked: bool = False
 
-    def state(self, now_s: float) -> str:
-        return "revoked" if self.revoked else "valid" if now_s < self.ends_s else "ended"
+    def state(self, now_s: float) -> TokenState:
+        if self.revoked:
+            return TokenState.REVOKED
+        return TokenState.VALID if now_s < self.ends_s else TokenState.ENDED
 
 
 AccessTokens = tuple[AccessToken, ...]
@@ -50,7 +61,7 @@ def with_token(tokens: AccessTokens, new: AccessToken) -> AccessTokens:
     """Add a token. Expired and revoked ones are kept until the limit, so that errors can name them."""
     if len(tokens) < TOKENS_MAX:
         return (*tokens, new)
-    inactive = next((each for each in tokens if each.state(new.made_s) != "valid"), None)
+    inactive = next((each for each in tokens if each.state(new.made_s) is not TokenState.VALID), None)
     if inactive is None:
         raise InvalidRequest(f"the limit of {TOKENS_MAX} valid tokens is reached: revoke one first")
     return (*(each for each in tokens if each is not inactive), new)
@@ -82,7 +93,7 @@ def principal_of_key(tokens: AccessTokens, key_id: str, now_s: float) -> Princip
 def _principal(token: AccessToken | None, now_s: float) -> Principal:
     if token is None:
         return Principal("", problem=f"the token does not belong to this deployment: {_ASK}")
-    if (state := token.state(now_s)) != "valid":
-        status = "was revoked" if state == "revoked" else "has expired"
+    if (state := token.state(now_s)) is not TokenState.VALID:
+        status = "was revoked" if state is TokenState.REVOKED else "has expired"
         return Principal(token.name, key_id=token.id, problem=f"the token of {token.name} {status}: {_ASK}")
     return Principal(token.name, token.right, key_id=token.id)

@@ -9,10 +9,11 @@ from dataclasses import replace
 from typing import Final
 
 from cluster.processes import WARNING_CATEGORY
+from cluster.states import Step
 from control_plane.state.clusters.upgrades import TERM_REASON
 from control_plane.state.models.core import Event, Instance
 from control_plane.state.models.machines import LOOPBACK, Machine
-from control_plane.state.models.upgrades import Step, Upgrade
+from control_plane.state.models.upgrades import Upgrade
 from control_plane.state.state import State, VolumeRecord
 from volume.ids import MAIN_VOLUME
 

@@ -7,6 +7,7 @@ from typing import Any
 from cluster.engine import Login
 from cluster.instance_state import InstanceState, state_of
 from cluster.processes import DesiredState, ProcessStatus
+from cluster.states import ProcessState
 from control_plane.probes.health import (
     GONE_AFTER_S,
     Health,
@@ -35,6 +36,7 @@ from control_plane.volumes.placement_rules import replacement_for
 from proto import status_pb2 as pb
 from volume.ids import MAIN_VOLUME, GroupId, Lsn, VolumeId
 from volume.quorum import READ_QUORUM
+from volume.segment_state import SERVING_STATES
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +78,7 @@ def describe(sources: StatusSources) -> pb.ClusterStatus:
         segments=_segments(sources, main) if main else [],
         changes=_changes(sources, main) if main else [],
         trouble=sources.trouble,
-        control_plane="running",
+        control_plane=ProcessState.RUNNING,
         without_read_quorum=_without_read_quorum(sources, main) if main else [],
     )
 
@@ -144,11 +146,12 @@ def _processes(sources: StatusSources) -> list[pb.Process]:
     for role, each in known:
         if each.id not in local:
             observed = ProcessStatus(each.id, role, each.az, each.address, DesiredState.RUNNING)
-            rows.append(_process(sources, observed, "running" if _is_reachable(sources, each.id) else "down"))
+            state = ProcessState.RUNNING if _is_reachable(sources, each.id) else ProcessState.DOWN
+            rows.append(_process(sources, observed, state))
     return rows
 
 
-def _process(sources: StatusSources, observed: ProcessStatus, state: str) -> pb.Process:
+def _process(sources: StatusSources, observed: ProcessStatus, state: ProcessState) -> pb.Process:
     return pb.Process(
         id=observed.id,
         role=observed.role,
@@ -172,7 +175,7 @@ def _is_reachable(sources: StatusSources, id: str) -> bool:
     """Is the process responding? For a local process, the OS shows at once that it has died or is frozen."""
     ago = _answered_ago_s(sources, id)
     observed = next((observed for observed in sources.processes if observed.id == id), None)
-    return answers(ago) if observed is None else process_state(observed, ago) == "running"
+    return answers(ago) if observed is None else process_state(observed, ago) is ProcessState.RUNNING
 
 
 def _own_state(sources: StatusSources, id: str) -> str:
@@ -304,7 +307,7 @@ def _copies(
     states = (
         _segment_state(sources, member, reports.get((member.node, group.id))) for member in group.voters
     )
-    return sum(state in ("ok", "behind") for state in states)
+    return sum(state in SERVING_STATES for state in states)
 
 
 def _segments(sources: StatusSources, volume: PlacedVolume) -> list[pb.Segment]:

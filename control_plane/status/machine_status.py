@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 
 from cluster.routing.ports import CONTROL_PORT
+from cluster.states import LossCost, MachineState
 from control_plane.machines import rotation_rules
 from control_plane.machines.placement_rules import advertised_machine, port_of
 from control_plane.machines.rebalance_rules import instances_to_move
@@ -77,14 +78,14 @@ def add_rotation(status: pb.ClusterStatus, state: State, reporting: Mapping[str,
             found.waits_for.append(f"{name} waits for {reporting[name]}")
 
 
-def _state_of(machine: Machine, reporting: Collection[str]) -> str:
+def _state_of(machine: Machine, reporting: Collection[str]) -> MachineState:
     if machine.removed:
-        return "lost"
+        return MachineState.LOST
     if not machine.arrived:
-        return "joining"
+        return MachineState.JOINING
     if machine.name not in reporting:
-        return "silent"
-    return "leaving" if machine.leaving else "running"
+        return MachineState.SILENT
+    return MachineState.LEAVING if machine.leaving else MachineState.RUNNING
 
 
 def _segments_to_move(state: State) -> Counter[str]:
@@ -131,7 +132,7 @@ def _control_survives(state: State, lost: Machine, reporting: Collection[str]) -
     return lost not in members or 2 * remaining > len(members)
 
 
-def _cost(copies: int, control_survives: bool) -> str:
+def _cost(copies: int, control_survives: bool) -> LossCost:
     if copies < WRITE_QUORUM:
-        return "data" if copies < READ_QUORUM else "commits"
-    return "nothing" if control_survives else "control"
+        return LossCost.DATA if copies < READ_QUORUM else LossCost.COMMITS
+    return LossCost.NOTHING if control_survives else LossCost.CONTROL

@@ -4,9 +4,10 @@ import asyncio
 import random
 from typing import Final
 
+from cluster.states import Step
 from control_plane.state import rules
 from control_plane.state.clusters import upgrades
-from control_plane.state.models.upgrades import Step, Upgrade
+from control_plane.state.models.upgrades import Upgrade
 from control_plane.state.state import State
 from control_plane.upgrades import major, minor
 from control_plane.upgrades.context import UpgradeContext, Waiting

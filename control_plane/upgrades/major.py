@@ -10,10 +10,11 @@ from functools import partial
 from typing import Final
 
 from cluster import volume_names
+from cluster.states import Step
 from control_plane.machines.operations import ClusterStartOptions
 from control_plane.state import rules
 from control_plane.state.clusters import cluster_specs, upgrades
-from control_plane.state.models.upgrades import Step, Upgrade
+from control_plane.state.models.upgrades import Upgrade
 from control_plane.state.state import State
 from control_plane.upgrades.context import UpgradeContext, Waiting
 from volume.errors import InvalidRequest, VolumeBusy, VolumeError

@@ -6,9 +6,10 @@ Each start of an engine uses the requested release, so the instances' reports sa
 from functools import partial
 
 from cluster.engines.software import version_key
+from cluster.states import Step
 from control_plane.state.clusters import cluster_specs, upgrades
 from control_plane.state.models.core import Instance
-from control_plane.state.models.upgrades import Step, Upgrade
+from control_plane.state.models.upgrades import Upgrade
 from control_plane.state.state import State
 from control_plane.upgrades.context import UpgradeContext, Waiting
 from volume.errors import InvalidRequest, VolumeBusy

@@ -6,9 +6,9 @@ from typing import Final
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
+from cluster.states import Step
 from control_plane.state.clusters import upgrades
 from control_plane.state.clusters.cluster_specs import check_cluster, check_not_idle
-from control_plane.state.models.upgrades import Step
 from control_plane.state.state import State
 from control_plane.status.upgrade_status import upgrade_status
 from control_plane.upgrades.context import UpgradeContext

@@ -15,6 +15,7 @@ from backup.contents import BackupIndex, ClusterProperties
 from backup.encryption import stored_key
 from backup.restore_plan import RestorePlan, earliest_us, plan_restore, plan_snapshot_restore
 from backup.store import BackupStore
+from cluster.states import RestorePhase
 from control_plane.state.rules import check_name
 from launcher.data_directory import AWAITS_RESTORE, DataDirectory, DeploymentSpec
 from proto.archive_pb2 import ObjectAccess
@@ -95,7 +96,7 @@ def restore_from(
             ):
                 return _wait_until_serving(client, data_dir, cluster, status_command)
         except CommandFailed:
-            if control is None and status_with_retry(client).restore.state == "failed":
+            if control is None and status_with_retry(client).restore.state == RestorePhase.FAILED:
                 stop(data_dir, data_dir.load())  # the deployment has no cluster
             raise
 
@@ -140,7 +141,11 @@ def _start_deployment(
         spec = data_dir.load()
         with connect(data_dir.path) as client:
             status = status_with_retry(client)
-        if not spec.awaits_restore or status.HasField("volume") or status.restore.state == "preparing":
+        if (
+            not spec.awaits_restore
+            or status.HasField("volume")
+            or status.restore.state == RestorePhase.PREPARING
+        ):
             fetch_for(data_dir, engine)
             return spec.resolve_cluster(new)
         stop(data_dir, spec)  # an earlier restore left no cluster
@@ -182,9 +187,9 @@ def _wait_until_serving(
         while True:
             status = status_with_retry(client, cluster)
             state, problem = status.restore.state, status.restore.problem
-            if state in ("", "failed"):
+            if state in (RestorePhase.NONE, RestorePhase.FAILED):
                 raise CommandFailed(f"nothing was restored: {problem or 'the restore was deleted'}")
-            if state != "preparing":
+            if state != RestorePhase.PREPARING:
                 waits = [
                     problem_of(data_dir, each, status) for each in status.processes if each.role == "instance"
                 ]

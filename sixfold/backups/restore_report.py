@@ -5,6 +5,7 @@ import time
 from pathlib import Path
 from typing import Final
 
+from cluster.states import RestorePhase
 from launcher.data_directory import DataDirectory
 from proto.archive_pb2 import ObjectAccess, SetBackupRequest
 from proto.status_pb2 import ClusterStatus
@@ -95,7 +96,7 @@ def _switched_off(status: ClusterStatus) -> list[str]:
 
 def _print_result(status: ClusterStatus, dir: Path, control: str | None) -> None:
     cluster, login = status.volume.name, login_of(status.instances)
-    if status.restore.state != "complete":
+    if status.restore.state != RestorePhase.COMPLETE:
         watch = command("status", dir=dir, control=control, cluster=cluster)
         console.out(
             f"The remaining data is fetched in the background. Keep the backup until `{watch}` no"

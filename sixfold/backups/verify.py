@@ -18,6 +18,7 @@ from backup.restore_plan import RestorePlan, plan_restore
 from backup.store import BackupStore
 from backup.verification import BackupVerifier, VerificationResult
 from cluster.engine import EngineName
+from cluster.states import RestorePhase
 from launcher.data_directory import DataDirectory
 from proto.archive_pb2 import BackupStatus
 from proto.status_pb2 import ClusterStatus
@@ -137,7 +138,7 @@ def _lock_holders(store: BackupStore) -> set[str]:
 
 def _wait_until_fetched(client: ControlClient) -> ClusterStatus:
     last, progress_s = None, time.monotonic()
-    while (status := status_with_retry(client)).restore.state != "complete":
+    while (status := status_with_retry(client)).restore.state != RestorePhase.COMPLETE:
         if status.restore != last and not status.restore.problem:
             last, progress_s = status.restore, time.monotonic()
         if time.monotonic() - progress_s > _STALL_TIMEOUT_S:

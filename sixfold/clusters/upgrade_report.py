@@ -5,7 +5,7 @@ from pathlib import Path
 
 from cluster.engine import parse_engine_name
 from cluster.engines.software import parse_version
-from control_plane.state.models.upgrades import Step
+from cluster.states import Step
 from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
 from proto.upgrades_pb2 import StartUpgradeRequest, Upgrade

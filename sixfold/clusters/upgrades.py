@@ -6,7 +6,7 @@ from typing import Final
 
 from cluster.engine import parse_engine_name
 from cluster.engines.software import parse_version, series_of, version_key
-from control_plane.state.models.upgrades import Step
+from cluster.states import Step
 from db_instance.engines.programs import package_of
 from proto.control_pb2 import DeleteClusterRequest
 from proto.status_pb2 import ClusterStatus

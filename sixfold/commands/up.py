@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from cluster.states import MachineState
 from launcher.data_directory import DataDirectory
 from proto.control_pb2 import ShutdownReply, ShutdownRequest
 from sixfold.cluster_status import status_of
@@ -154,7 +155,9 @@ def _stop_all_machines(data_dir: DataDirectory) -> list[str]:
         warnings = list(client.ask_with_shutdown(ShutdownRequest(), ShutdownReply).warnings)
     for each in machines:
         state = (
-            "is unreachable: if it is running, stop it on that machine" if each.state == "silent" else "stops"
+            "is unreachable: if it is running, stop it on that machine"
+            if each.state == MachineState.SILENT
+            else "stops"
         )
         console.out(f"{each.name} {state}.")
     print_warnings(warnings)

@@ -3,6 +3,7 @@
 import time
 from typing import Final
 
+from cluster.states import MachineState
 from launcher.data_directory import DataDirectory, MachineSpec, Stage
 from proto import machines_pb2 as pb
 from proto.status_pb2 import ClusterStatus
@@ -31,7 +32,7 @@ def machine_named(name: str | None, own: MachineSpec | None, found: ClusterStatu
     if name is None and own:
         return own.name
     # A lost machine may have the same address as its replacement.
-    for each in sorted(found.machines, key=lambda it: it.state == "lost"):
+    for each in sorted(found.machines, key=lambda it: it.state == MachineState.LOST):
         if name in (each.name, each.host):
             return each.name
     problem = "specify the machine" if name is None else f"no machine is named {name!r}"

@@ -19,6 +19,7 @@ from sixfold.local.layout import HOST, next_storage
 from sixfold.local.readiness import status_with_retry, wait_until_ready
 from sixfold.local.settings import is_taken
 from sixfold.options import connect
+from volume.segment_state import SERVING_STATES
 
 POLL_S: Final = 0.25
 STUCK_S: Final = 3.0
@@ -112,7 +113,7 @@ def waiting_for(node: str, status: pb.ClusterStatus) -> str:
     unhealthy = [
         f"{segment_name(each)} on {each.node} is {each.state}"
         for each in status.segments
-        if each.group in groups and each.state not in ("ok", "behind")
+        if each.group in groups and each.state not in SERVING_STATES
     ]
     return (
         f"A segment moves only when all segments of its group are healthy: {', '.join(unhealthy[:3])}"

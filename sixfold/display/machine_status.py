@@ -7,18 +7,27 @@ from rich.table import Table
 from rich.text import Text
 
 from cluster.routing.ports import BASE_PORT, BASE_PORTS, CONTROL_PORT
+from cluster.states import LossCost, MachineState
 from proto import status_pb2 as pb
 from runtime.network.addresses import address_at, host_and_port
 from sixfold.display.output import counted, new_table
 from volume.quorum import COPIES
 
-_COSTS: Final = {
-    "control": "failover, repair and commands are unavailable until it returns; a writer on another machine keeps running",
-    "commits": "commits block until it returns, or until its copies are replaced",
-    "data": "the database stops, and if its disk is lost, only a backup has the data",
+_COSTS: Final[dict[str, str]] = {
+    LossCost.CONTROL: "failover, repair and commands are unavailable until it returns; a writer on another machine keeps running",
+    LossCost.COMMITS: "commits block until it returns, or until its copies are replaced",
+    LossCost.DATA: "the database stops, and if its disk is lost, only a backup has the data",
 }
-_SHORT_COSTS: Final = {"control": "the control plane", "commits": "commits", "data": "the database"}
-_COLOURS: Final = {"running": "green", "joining": "yellow", "leaving": "cyan"}
+_SHORT_COSTS: Final[dict[str, str]] = {
+    LossCost.CONTROL: "the control plane",
+    LossCost.COMMITS: "commits",
+    LossCost.DATA: "the database",
+}
+_COLOURS: Final[dict[str, str]] = {
+    MachineState.RUNNING: "green",
+    MachineState.JOINING: "yellow",
+    MachineState.LEAVING: "cyan",
+}
 
 
 def machines_table(machines: Sequence[pb.Machine]) -> Table:
@@ -57,7 +66,9 @@ def conflict_notes(status: pb.ClusterStatus) -> list[Text]:
     """Return warnings about addresses of this deployment that another deployment uses or claims."""
     lines = []
     for host in status.foreign_hosts:
-        name = next((it.name for it in status.machines if it.host == host and it.state != "lost"), "")
+        name = next(
+            (it.name for it in status.machines if it.host == host and it.state != MachineState.LOST), ""
+        )
         advice = (
             f"To replace it, run `sixfold machines remove {name} --lost` here, which prints the next steps."
             if name
@@ -80,7 +91,9 @@ def conflict_notes(status: pb.ClusterStatus) -> list[Text]:
 
 def replacement_advice(lost: pb.Machine, status: pb.ClusterStatus) -> list[str]:
     """Return the steps for replacing a machine after `machines remove --lost`."""
-    others = [each for each in status.machines if each.name != lost.name and each.state == "running"]
+    others = [
+        each for each in status.machines if each.name != lost.name and each.state == MachineState.RUNNING
+    ]
     host = next((each.host for each in others if each.runs_control), "ADDRESS")
     control = next((each.address for each in status.processes if each.role == "control"), "")
     base_port = host_and_port(control)[1] - CONTROL_PORT if control else BASE_PORT
@@ -98,7 +111,7 @@ def replacement_advice(lost: pb.Machine, status: pb.ClusterStatus) -> list[str]:
 def machine_notes(machines: Sequence[pb.Machine]) -> list[Text]:
     notes = []
     for each in machines:
-        if each.state == "silent":
+        if each.state == MachineState.SILENT:
             line = (
                 f"{each.name} is unreachable. Start it with `sixfold up` on that machine. If it is"
                 f" permanently lost, run `sixfold machines remove {each.name} --lost`."
@@ -121,7 +134,9 @@ def machine_notes(machines: Sequence[pb.Machine]) -> list[Text]:
             notes.append(Text(line, style="yellow"))
         if cost := _COSTS.get(each.loss_costs):
             left = (
-                f", {each.copies_without} of {COPIES} copies remain" if each.loss_costs != "control" else ""
+                f", {each.copies_without} of {COPIES} copies remain"
+                if each.loss_costs != LossCost.CONTROL
+                else ""
             )
             notes.append(Text(f"If {each.name} is lost{left}: {cost}.", style="yellow"))
     return notes

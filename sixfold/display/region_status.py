@@ -6,6 +6,7 @@ from rich.table import Table
 from rich.text import Text
 
 from cluster.regions import cluster_option
+from cluster.states import REGION_OK
 from proto.regions_pb2 import GlobalStatus
 from proto.status_pb2 import ClusterStatus
 from sixfold.display.output import new_table
@@ -41,7 +42,7 @@ def regions_table(regions: GlobalStatus) -> Table:
             each.role,
             each.sql,
             f"{each.lag_s:.2f} s" if each.HasField("lag_s") else "-",
-            Text(each.state, style="green" if each.state == "ok" else "yellow"),
+            Text(each.state, style="green" if each.state == REGION_OK else "yellow"),
         )
     return table
 

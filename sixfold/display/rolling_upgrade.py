@@ -8,11 +8,13 @@ from contextlib import suppress
 from typing import Final
 
 from cluster.instance_state import InstanceState
+from cluster.states import LossCost, MachineState
 from cluster.versions import OLDER
 from proto import status_pb2 as pb
 from proto.storage_pb2 import NodeStatusReply, NodeStatusRequest
 from sixfold.connections.control_client import ControlClient
 from volume.errors import VolumeError
+from volume.segment_state import SegmentState
 
 _NODE_S_MAX: Final = 1.0
 
@@ -22,7 +24,7 @@ def complete_machines(client: ControlClient, status: pb.ClusterStatus) -> pb.Clu
     is_healthy = not any(obstacles(status))
     nodes = {it.machine: it.address for it in status.processes if it.role == "storage" and it.pid}
     for machine in status.machines:
-        machine.safe_to_stop = is_healthy and machine.loss_costs == "nothing"
+        machine.safe_to_stop = is_healthy and machine.loss_costs == LossCost.NOTHING
         if not machine.HasField("version") and (address := nodes.get(machine.name)):
             with suppress(VolumeError):  # for example, an access token is not valid at storage nodes
                 reply = client.ask(NodeStatusRequest(), NodeStatusReply, _NODE_S_MAX, address=address)
@@ -32,10 +34,12 @@ def complete_machines(client: ControlClient, status: pb.ClusterStatus) -> pb.Clu
 
 def obstacles(status: pb.ClusterStatus) -> Iterator[str]:
     """Yield what must recover before the next machine is stopped."""
-    yield from (f"{it.name} is {it.state}" for it in status.machines if it.state != "running")
+    yield from (f"{it.name} is {it.state}" for it in status.machines if it.state != MachineState.RUNNING)
     yield from (f"{it.id} is {it.state}" for it in status.processes if it.state != it.wanted)
     yield from (f"etcd on {name} is catching up" for name in status.metadata.joining)
-    yield from (f"pg{it.group} on {it.node} is {it.state}" for it in status.segments if it.state != "ok")
+    yield from (
+        f"pg{it.group} on {it.node} is {it.state}" for it in status.segments if it.state != SegmentState.OK
+    )
     if not status.idle:
         yield from (f"{it.id} is {it.state}" for it in status.instances if it.state != InstanceState.OK)
 

@@ -7,6 +7,7 @@ from rich.text import Text
 
 from clients.as_json import json_object
 from cluster.engine import parse_engine_name
+from cluster.states import ProcessState
 from proto import status_pb2 as pb
 from sixfold.display.backup_status import backup_line, encryption_label
 from sixfold.display.capacity_status import pause_lines
@@ -21,7 +22,7 @@ from sixfold.multi_writer import members_table, writer_summary
 def status_object(status: pb.ClusterStatus) -> dict[str, Any]:
     """What `--json` prints. Fields that only the control plane knows are left out while it is down."""
     shown = json_object(status)
-    if status.control_plane == "down":
+    if status.control_plane == ProcessState.DOWN:
         del shown["volume"], shown["endpoint"], shown["restore"], shown["backup"], shown["allowed_networks"]
         for process in shown["processes"]:
             del process["crashes"], process["last_exit"]
@@ -39,7 +40,7 @@ def print_status(status: pb.ClusterStatus) -> None:
     console.print("   ".join(parts))
     if not any(process.pid for process in status.processes):
         console.print("The deployment is not running. Start it with `sixfold up`.")
-    elif status.control_plane == "down":
+    elif status.control_plane == ProcessState.DOWN:
         console.print("The control plane is down. This status comes from pid files and the instances.")
     if status.HasField("volume"):
         console.out(volume_size_line(status.volume))
@@ -82,7 +83,7 @@ def print_instances(status: pb.ClusterStatus) -> None:
 def live_view(status: pb.ClusterStatus, changes_per_s: float) -> Group:
     parts = [writer_summary(status), f"{changes_per_s:.0f} page changes/s"]
     for az in sorted({process.az for process in status.processes if process.az}):
-        runs = [process.state == "running" for process in status.processes if process.az == az]
+        runs = [process.state == ProcessState.RUNNING for process in status.processes if process.az == az]
         parts.append(f"{az} {sum(runs)}/{len(runs)}")
     free = [node.free_bytes for node in status.nodes if node.HasField("free_bytes")]
     if free:

@@ -7,21 +7,23 @@ from rich.table import Table
 from rich.text import Text
 
 from cluster.engine import EngineName
+from cluster.states import ProcessState
+from control_plane.probes.health import Health
 from control_plane.state.models.core import InstanceReport
 from proto import status_pb2 as pb
 from sixfold.display.output import new_table, size_text
 from volume.quorum import COPIES
-from volume.segment_state import SegmentState
+from volume.segment_state import SERVING_STATES, SegmentState
 
 GROUPS_SHOWN_MAX: Final = 20
 CHANGES_SHOWN_MAX: Final = 20
 SLOTS: Final = "abcdef"
 
-COLOURS: Final = {
-    **dict.fromkeys(("running", "ok"), "green"),
-    **dict.fromkeys(("starting", "paused", "slow"), "yellow"),
-    **dict.fromkeys(("stopped", "unknown", "drained"), "dim"),
-    "draining": "cyan",
+COLOURS: Final[dict[str, str]] = {
+    **dict.fromkeys((ProcessState.RUNNING, Health.OK), "green"),
+    **dict.fromkeys((ProcessState.STARTING, ProcessState.PAUSED, Health.SLOW), "yellow"),
+    **dict.fromkeys((ProcessState.STOPPED, Health.UNKNOWN, Health.DRAINED), "dim"),
+    Health.DRAINING: "cyan",
 }
 """The colours of process and node states. All other states are red."""
 
@@ -118,7 +120,7 @@ def _segment(segment: pb.Segment) -> Text:
     text = Text(f"{segment.node} ")
     if segment.state in (SegmentState.FILLING, SegmentState.LACKS_ROOM):
         return text.append(segment.state, style="yellow")
-    if segment.state not in ("ok", "behind"):
+    if segment.state not in SERVING_STATES:
         return text.append(segment.state, style="red")
     if segment.lag:
         return text.append(f"-{segment.lag}", style="yellow")

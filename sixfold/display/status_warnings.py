@@ -7,6 +7,7 @@ from typing import Final
 
 from rich.text import Text
 
+from cluster.states import ProcessState, RestorePhase
 from proto import status_pb2 as pb
 from sixfold.display.capacity_status import capacity_notes
 from sixfold.display.clock_status import clock_warnings
@@ -18,11 +19,9 @@ from sixfold.display.rolling_upgrade import version_warning
 from sixfold.display.upgrade_status import upgrade_notes
 from sixfold.parsing.times import format_time
 from volume.quorum import COPIES, WRITE_QUORUM
-from volume.segment_state import SegmentState
+from volume.segment_state import SERVING_STATES
 
 INDEXES_SHOWN_MAX: Final = 20
-
-_AVAILABLE: Final = (SegmentState.OK, SegmentState.BEHIND)
 
 _ACCEPTS_PLAIN: Final = (
     "This deployment accepts connections without TLS, so anyone who can reach its ports can read and"
@@ -88,7 +87,9 @@ def _failures(status: pb.ClusterStatus) -> list[str]:
 def _missing_copies(segments: Sequence[pb.Segment]) -> Iterator[str]:
     """Yield a warning about the protection group with the fewest available copies."""
     copies = Counter(dict.fromkeys((each.group for each in segments), 0))
-    copies.update(each.group for each in segments if each.state in _AVAILABLE and not each.HasField("reason"))
+    copies.update(
+        each.group for each in segments if each.state in SERVING_STATES and not each.HasField("reason")
+    )
     degraded = sorted((count, group) for group, count in copies.items() if count < COPIES)
     if degraded:
         count, group = degraded[0]
@@ -99,9 +100,9 @@ def _missing_copies(segments: Sequence[pb.Segment]) -> Iterator[str]:
 
 def _crashes(processes: Sequence[pb.Process]) -> Iterator[str]:
     for process in processes:
-        if process.role == "etcd" and process.state == "crashed":
+        if process.role == "etcd" and process.state == ProcessState.CRASHED:
             yield f"etcd fails to start on {process.machine}: see etcd/log/etcd.stderr in its data directory."
-        if process.role == "api" and process.state == "crashed":
+        if process.role == "api" and process.state == ProcessState.CRASHED:
             yield (
                 f"The API and the console are down: see api/log/api.stderr. If another program uses {process.address},"
                 " choose another address with `sixfold down` and `sixfold up --api PORT`."
@@ -169,12 +170,13 @@ def _without_fast_path(status: pb.ClusterStatus) -> list[Text]:
 
 
 def _restore_lines(restore: pb.RestoreStatus) -> list[Text]:
-    if restore.state in ("", "complete"):
+    if restore.state in (RestorePhase.NONE, RestorePhase.COMPLETE):
         return []
-    how_far = {
-        "preparing": "storage nodes are reading its log; the cluster does not exist yet",
-        "failed": "failed; no cluster was created",
-    }.get(
+    texts: dict[str, str] = {
+        RestorePhase.PREPARING: "storage nodes are reading its log; the cluster does not exist yet",
+        RestorePhase.FAILED: "failed; no cluster was created",
+    }
+    how_far = texts.get(
         restore.state,
         f"{size_text(restore.bytes_done)} of {size_text(restore.bytes_total)} fetched; keep that backup"
         " until the restore completes",

@@ -4,7 +4,7 @@ from typing import Final
 
 from rich.text import Text
 
-from control_plane.state.models.upgrades import Step
+from cluster.states import Step
 from proto.status_pb2 import ClusterStatus
 from proto.upgrades_pb2 import Upgrade
 

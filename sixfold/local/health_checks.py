@@ -13,6 +13,7 @@ from typing import Final, Literal, NamedTuple
 
 from cryptography import x509
 
+from cluster.states import ProcessState
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from proto import status_pb2 as pb
 from runtime.installation import module_name
@@ -150,7 +151,7 @@ def _deployment(folder: DataDirectory) -> Iterator[Finding]:
     except (CommandFailed, VolumeError) as error:
         yield Finding("deployment", "error", str(error))
         return
-    if status.control_plane == "down":
+    if status.control_plane == ProcessState.DOWN:
         fix = "Run `sixfold up`, on most of the machines if there are several."
         yield Finding("deployment", "error", f"No control plane responds. {fix}")
         return

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from cluster.engine import Login
 from cluster.processes import DesiredState
+from cluster.states import ProcessState
 from launcher import pids
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from proto import status_pb2 as pb
@@ -122,9 +123,11 @@ def _watch(folder: DataDirectory, spec: DeploymentSpec) -> None:
     with connect(folder.path) as client, console.status("running") as spinner:
         while any(pids.find(folder, id) is not None for id in (spec.ids[:1] if spec.machine else spec.ids)):
             found = status_or_none(client)
-            states = {each.id: each.state for each in found.processes} if found else {"control": "down"}
+            states = (
+                {each.id: each.state for each in found.processes} if found else {"control": ProcessState.DOWN}
+            )
             for id, state in states.items():
-                if shown.get(id, "running") != state:
+                if shown.get(id, ProcessState.RUNNING) != state:
                     console.out(f"{id} {state}")
             shown.update(states)
             spinner.update(_summary(found))
@@ -137,5 +140,5 @@ def _summary(found: pb.ClusterStatus | None) -> str:
             "the control plane is not responding; it restarts automatically, except after `sixfold"
             " faults kill control`"
         )
-    count = sum(each.state == "running" for each in found.processes)
+    count = sum(each.state == ProcessState.RUNNING for each in found.processes)
     return f"running: {count} processes, epoch {found.epoch}, vdl {found.vdl}. Ctrl-C stops {'this machine' if found.machines else 'the deployment'}"

@@ -10,6 +10,7 @@ from rich.text import Text
 
 from cluster.instance_state import DOWNLOADING_TEXT, InstanceState, state_of
 from cluster.processes import DesiredState
+from cluster.states import ProcessState
 from launcher.data_directory import DataDirectory
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import WakeRequest
@@ -233,7 +234,7 @@ def readiness_problem(process: pb.Process, found: pb.ClusterStatus) -> str:
     """Return why a process is not ready, or "" if it is."""
     if process.role == "instance" and found.paused:
         return ""
-    if process.state != "running":
+    if process.state != ProcessState.RUNNING:
         return process.state
     if process.role != "instance" or is_halted(found):
         return ""

@@ -4,6 +4,7 @@ import time
 from typing import Final
 
 from cluster.processes import DesiredState
+from cluster.states import MachineState, RestorePhase
 from launcher import pids
 from launcher.data_directory import DataDirectory, DeploymentSpec, Stage
 from proto import status_pb2 as pb
@@ -62,7 +63,9 @@ def wait_for_startup(folder: DataDirectory, process: pids.Child | None, readers:
                 )
             spinner.update(waiting := f"waiting for {', '.join(missing.values())}")
             deadline.watch(status.instances if status else ())
-            is_alone = member and (status is None or any(each.state == "silent" for each in status.machines))
+            is_alone = member and (
+                status is None or any(each.state == MachineState.SILENT for each in status.machines)
+            )
             if time.monotonic() > deadline_alone if is_alone else deadline.has_passed:
                 if not member:
                     raise did_not_start(
@@ -111,7 +114,9 @@ def _missing(folder: DataDirectory, status: pb.ClusterStatus | None, *, may_fail
         return {"control": "a reachable control plane"}
     CLIENTS[spec.engine].preload()  # this slow import overlaps the start of the other processes
     if spec.machine:
-        is_heard = any(each.name == spec.machine.name and each.state != "silent" for each in status.machines)
+        is_heard = any(
+            each.name == spec.machine.name and each.state != MachineState.SILENT for each in status.machines
+        )
         is_assigned = any(each.address for each in spec.of_role("endpoints"))
         if spec.machine.stage is Stage.FOUNDING or not (is_heard and is_assigned):
             return {"control": "its first assignment"}
@@ -135,7 +140,7 @@ def _missing_writer(spec: DeploymentSpec, status: pb.ClusterStatus) -> dict[str,
 
 
 def _check_restored(folder: DataDirectory, status: pb.ClusterStatus) -> None:
-    if not status.HasField("volume") and status.restore.state != "preparing":
+    if not status.HasField("volume") and status.restore.state != RestorePhase.PREPARING:
         why = status.restore.problem or "it was interrupted"
         raise CommandFailed(
             f"{folder.path} has no cluster, because its restore did not finish: {why}. Repeat `sixfold"

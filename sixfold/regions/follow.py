@@ -11,6 +11,7 @@ from backup.restore_plan import RestorePlan, plan_restore
 from backup.store import BackupStore
 from clients.regions import FIRST_REGION_STATE
 from cluster.regions import Region, RegionState
+from cluster.states import REGION_OK
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from proto import regions_pb2 as pb
 from proto.status_pb2 import ClusterStatus
@@ -172,4 +173,4 @@ def _wait_for_replication(dir: Path, primary: Region) -> None:
 
 
 def _is_replicating(status: pb.GlobalStatus) -> bool:
-    return any(each.name == status.own and each.state == "ok" for each in status.members)
+    return any(each.name == status.own and each.state == REGION_OK for each in status.members)

@@ -20,6 +20,7 @@ from api.rds.protocol.listing import paged
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, pick, put_records
 from cluster.engines.software import DEFAULT_SERIES
+from cluster.states import REGION_OK
 from proto import clusters_pb2
 from proto import regions_pb2 as pb
 from volume.errors import InvalidRequest, VolumeBusy
@@ -75,7 +76,9 @@ class _Global:
     def members(self) -> dict[str, pb.RegionStatus]:
         """The members by ARN."""
         if self.source and not self.regions.members:
-            return {self.inventory.arn("cluster", self.source): pb.RegionStatus(role="primary", state="ok")}
+            return {
+                self.inventory.arn("cluster", self.source): pb.RegionStatus(role="primary", state=REGION_OK)
+            }
         return {self._arn_of(each): each for each in self.regions.members}
 
     def _arn_of(self, region: pb.RegionStatus) -> str:
@@ -312,5 +315,5 @@ def _member_fields(key: str, region: pb.RegionStatus, secondaries: list[str]) ->
         "DBClusterArn": key,
         "IsWriter": False,
         "Readers": [],
-        "SynchronizationStatus": "connected" if region.state == "ok" else "pending-resync",
+        "SynchronizationStatus": "connected" if region.state == REGION_OK else "pending-resync",
     }

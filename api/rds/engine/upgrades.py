@@ -8,6 +8,7 @@ from api.records import Fields, put_records
 from cluster.engine import EngineName
 from cluster.engines.aurora_versions import RUNS_AS
 from cluster.engines.software import OFFERED, version_key
+from cluster.states import Step
 from proto import clusters_pb2 as pb
 from proto.upgrades_pb2 import StartUpgradeRequest
 
@@ -40,4 +41,4 @@ async def start_upgrade(control: ControlClient, cluster: str, series: str, label
 
 
 def is_upgrading(cluster: pb.Cluster) -> bool:
-    return cluster.upgrade.step not in ("", "done", "failed") and not cluster.upgrade.dry_run
+    return cluster.upgrade.step not in ("", Step.DONE, Step.FAILED) and not cluster.upgrade.dry_run

@@ -7,28 +7,9 @@ Any step can lead to FAILED. Until STARTING the cluster keeps its volume, to whi
 """
 
 from dataclasses import dataclass
-from enum import StrEnum
 
+from cluster.states import Step
 from volume.ids import VolumeId
-
-
-class Step(StrEnum):
-    """The step that an upgrade has reached."""
-
-    PREPARING = "preparing"
-    """Each instance downloads the new binaries, and checks that nothing prevents the upgrade."""
-    REHEARSING = "rehearsing"
-    """A temporary clone is being upgraded."""
-    STOPPING = "stopping"
-    """The writer shuts its engine down, and fences the volume."""
-    UPGRADING = "upgrading"
-    """The writer's instance upgrades a temporary fork of the volume."""
-    STARTING = "starting"
-    """The cluster has switched to the upgraded data, and its writer starts."""
-    RESTARTING = "restarting"
-    """The instances restart on the new minor release, one at a time."""
-    DONE = "done"
-    FAILED = "failed"
 
 
 @dataclass(frozen=True, slots=True)
