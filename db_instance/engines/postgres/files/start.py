@@ -6,7 +6,7 @@ its clients.
 """
 
 from collections.abc import Mapping
-from enum import Enum, auto
+from enum import Enum, StrEnum, auto
 from typing import Final
 
 _SIZES: Final = {
@@ -16,6 +16,14 @@ _SIZES: Final = {
     "max_wal_senders": "max_wal_senders setting",
     "max_worker_processes": "max_worker_processes setting",
 }
+
+
+class ClusterState(StrEnum):
+    """The values of "Database cluster state" on which a decision depends."""
+
+    SHUT_DOWN = "shut down"
+    SHUT_DOWN_IN_RECOVERY = "shut down in recovery"
+    IN_ARCHIVE_RECOVERY = "in archive recovery"
 
 
 class StartPlan(Enum):
@@ -33,9 +41,12 @@ def read_control_data(text: str) -> dict[str, str]:
     return {name.strip(): value.strip() for name, _, value in pairs}
 
 
+def is_in_state(control: Mapping[str, str], *states: ClusterState) -> bool:
+    return control["Database cluster state"] in states
+
+
 def how_to_start(control: Mapping[str, str]) -> StartPlan:
-    state = control["Database cluster state"]
-    if state == "shut down":
+    if is_in_state(control, ClusterState.SHUT_DOWN):
         return StartPlan.CLEAN
     if was_standby(control):
         return StartPlan.STANDBY
@@ -50,7 +61,7 @@ def how_to_start(control: Mapping[str, str]) -> StartPlan:
 
 def was_standby(control: Mapping[str, str]) -> bool:
     """Return True if the last server replicated another region, or exited before its promotion."""
-    return control["Database cluster state"] in ("in archive recovery", "shut down in recovery")
+    return is_in_state(control, ClusterState.IN_ARCHIVE_RECOVERY, ClusterState.SHUT_DOWN_IN_RECOVERY)
 
 
 def serves_readers(control: Mapping[str, str]) -> bool:

@@ -15,7 +15,7 @@ from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import NotYet
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.files.data import DataDirectory
-from db_instance.engines.postgres.files.start import newest_timeline
+from db_instance.engines.postgres.files.start import ClusterState, is_in_state, newest_timeline
 from db_instance.engines.postgres.files.wal_files import lsn_bytes, lsn_text
 
 _COPY: Final = re.compile(r"lsn: (\w+/\w+),.* copy dir \d+/(\d+) to \d+/(\d+)")
@@ -29,7 +29,7 @@ async def unsafe_copy(data: DataDirectory, binaries: Binaries, control: Mapping[
 
     Raises NotYet if the WAL cannot be read.
     """
-    if control["Database cluster state"] != "in archive recovery":  # a shutdown includes a restartpoint
+    if not is_in_state(control, ClusterState.IN_ARCHIVE_RECOVERY):  # a shutdown includes a restartpoint
         return ""
     redo = lsn_bytes(control["Latest checkpoint's REDO location"])
     records = await _replayed(data, binaries, control, redo, "--rmgr=Database")

@@ -13,7 +13,7 @@ from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import EngineError
 from db_instance.engines.postgres.configuration.settings import HOLD_FILE, configuration
 from db_instance.engines.postgres.files.data import DataDirectory
-from db_instance.engines.postgres.files.start import serves_readers
+from db_instance.engines.postgres.files.start import ClusterState, is_in_state, serves_readers
 from db_instance.engines.postgres.files.wal_files import lsn_bytes, lsn_text
 from db_instance.engines.postgres.monitoring.monitor import MUST_LEAVE, Monitor
 from db_instance.engines.postgres.sandbox import PostgresSandbox
@@ -120,7 +120,7 @@ class WalShipping:
 
     async def final_position(self) -> str:
         control = await self._control()
-        if control["Database cluster state"] != "shut down":
+        if not is_in_state(control, ClusterState.SHUT_DOWN):
             return ""
         # The last record begins here. A secondary replays whole records, so it is past this byte only at the end.
         return str(lsn_bytes(control["Latest checkpoint location"]) + 1)
