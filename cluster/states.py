@@ -79,3 +79,13 @@ class Step(StrEnum):
     """The instances restart on the new minor release, one at a time."""
     DONE = "done"
     FAILED = "failed"
+
+
+class CacheState(StrEnum):
+    """The states of the local cache. volume_client/local/cache.py shows the transitions."""
+
+    OFF = "off"
+    WAITING = "waiting"
+    CHECKING = "checking"
+    OK = "ok"
+    PAUSED = "paused"

@@ -7,7 +7,7 @@ from rich.table import Table
 from rich.text import Text
 
 from cluster.engine import EngineName
-from cluster.states import ProcessState
+from cluster.states import CacheState, ProcessState
 from control_plane.probes.health import Health
 from control_plane.state.models.core import InstanceReport
 from proto import status_pb2 as pb
@@ -81,7 +81,7 @@ def _local_cache(instance: InstanceReport) -> Text:
     cache = instance.local_cache
     if cache.problem:
         return Text(f"{cache.state}: {cache.problem}", style="yellow")
-    return Text(size_text(cache.size_bytes) if cache.state == "ok" else cache.state or "-")
+    return Text(size_text(cache.size_bytes) if cache.state == CacheState.OK else cache.state or "-")
 
 
 def _lag(instance: InstanceReport, engine: EngineName) -> str:

@@ -329,6 +329,16 @@ def test_only_the_entry_point_imports_commands() -> None:
             )
 
 
+def test_no_state_is_compared_with_a_literal() -> None:
+    comparison = re.compile(
+        r'\._?(state|phase|step|health)( (==|!=|in|not in) [({]?("", )?|\.startswith\()f?"\w'
+    )
+    for file in _FILES:
+        assert not (found := comparison.search((_ROOT / file).read_text())), (
+            f"{file} has `{found[0]}`: compare with an enum, such as those of cluster/states.py"
+        )
+
+
 def test_the_image_has_every_package() -> None:
     """deploy/Dockerfile copies what .dockerignore lets through."""
     let_through = (_ROOT / ".dockerignore").read_text().split()
