@@ -611,6 +611,34 @@ class MakeSnapshotRequest(_message.Message):
 Global___MakeSnapshotRequest: _TypeAlias = MakeSnapshotRequest  # noqa: Y015
 
 @_typing.final
+class MakeSnapshotAtRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    AT_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    source: _builtins.str
+    @_builtins.property
+    def at(self) -> _control_pb2.Moment:
+        """not set: now"""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        source: _builtins.str = ...,
+        at: _control_pb2.Moment | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["at", b"at"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "name", b"name", "source", b"source"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MakeSnapshotAtRequest: _TypeAlias = MakeSnapshotAtRequest  # noqa: Y015
+
+@_typing.final
 class ChangeClusterRequest(_message.Message):
     """A field that is not set stays unchanged. The reply to a stop comes when the processes have exited."""
 
@@ -1120,6 +1148,56 @@ class MakeInstanceRequest(_message.Message):
 Global___MakeInstanceRequest: _TypeAlias = MakeInstanceRequest  # noqa: Y015
 
 @_typing.final
+class AddReaderRequest(_message.Message):
+    """Like MakeInstance, but the control plane chooses the name, and returns it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    AZ_FIELD_NUMBER: _builtins.int
+    TIER_FIELD_NUMBER: _builtins.int
+    cluster: _builtins.str
+    az: _builtins.str
+    tier: _builtins.int
+    def __init__(
+        self,
+        *,
+        cluster: _builtins.str = ...,
+        az: _builtins.str = ...,
+        tier: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_tier", b"_tier", "tier", b"tier"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_tier", b"_tier", "az", b"az", "cluster", b"cluster", "tier", b"tier"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__tier: _TypeAlias = _typing.Literal["tier"]  # noqa: Y015
+    _WhichOneofArgType__tier: _TypeAlias = _typing.Literal["_tier", b"_tier"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__tier) -> _WhichOneofReturnType__tier | None: ...
+
+Global___AddReaderRequest: _TypeAlias = AddReaderRequest  # noqa: Y015
+
+@_typing.final
+class DropReaderRequest(_message.Message):
+    """Unlike DropInstance, this refuses the writer, and accepts a reader that is managed externally."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DropReaderRequest: _TypeAlias = DropReaderRequest  # noqa: Y015
+
+@_typing.final
 class ChangeInstanceRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1193,7 +1271,7 @@ class CustomEndpoint(_message.Message):
     SPREAD_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     address: _builtins.str
-    """the control plane chooses it: a host of its own, and the cluster's port"""
+    """PutEndpoint chooses it: a host of its own, and the cluster's port"""
     spread: _builtins.str
     @_builtins.property
     def only(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
@@ -1244,6 +1322,28 @@ class PutEndpointRequest(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PutEndpointRequest: _TypeAlias = PutEndpointRequest  # noqa: Y015
+
+@_typing.final
+class PutEndpointAtRequest(_message.Message):
+    """Add or change an endpoint of `main`, at the address that it names. It may be the endpoint `reader`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ENDPOINT_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def endpoint(self) -> Global___CustomEndpoint: ...
+    def __init__(
+        self,
+        *,
+        endpoint: Global___CustomEndpoint | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PutEndpointAtRequest: _TypeAlias = PutEndpointAtRequest  # noqa: Y015
 
 @_typing.final
 class DropEndpointRequest(_message.Message):

@@ -21,7 +21,6 @@ from cluster.security.roles import CHANGES, Action
 from proto import clusters_pb2
 from proto import control_pb2 as pb
 from runtime import logs
-from volume.limits import TIER_DEFAULT
 
 log = logs.get_logger("console")
 
@@ -35,14 +34,12 @@ Answer = dict[str, Any]
 
 
 async def _add_reader(control: ControlClient, *, cluster: str, az: str = "") -> Answer:
-    added = await control.ask(
-        pb.AddInstanceRequest(cluster=cluster, az=az, tier=TIER_DEFAULT), pb.AddInstanceReply
-    )
+    added = await control.ask(clusters_pb2.AddReaderRequest(cluster=cluster, az=az), pb.AddInstanceReply)
     return {"instance": added.instance, "az": added.az}
 
 
 async def _remove_reader(control: ControlClient, *, instance: str) -> None:
-    await control.change(pb.RemoveInstanceRequest(instance=instance), SLOW_S_MAX)
+    await control.change(clusters_pb2.DropReaderRequest(name=instance), SLOW_S_MAX)
 
 
 async def _failover(control: ControlClient, *, cluster: str, to: str = "") -> Answer:
@@ -68,8 +65,8 @@ async def _clone(control: ControlClient, *, cluster: str, name: str, time_s: flo
 
 
 async def _snapshot(control: ControlClient, *, cluster: str, name: str, time_s: float = 0) -> None:
-    fork = pb.ForkVolumeRequest(volume=cluster, name=name, at=_moment(time_s))
-    await control.change(fork, SLOW_S_MAX)
+    request = clusters_pb2.MakeSnapshotAtRequest(source=cluster, name=name, at=_moment(time_s))
+    await control.change(request, SLOW_S_MAX)
 
 
 async def _backtrack(control: ControlClient, *, cluster: str, time_s: float) -> Answer:

@@ -114,7 +114,7 @@ _BY_ACTION: Final = {
         "Control": "ForkVolume SetWindow CreateCluster DeleteCluster Backtrack AddInstance RemoveInstance Failover"
         " SetEndpoint Drain RemoveNode Scrub SetWanted",
         "Clusters": "MakeCluster MakeSnapshot ChangeCluster MakeInstance ChangeInstance DropInstance PutEndpoint"
-        " DropEndpoint ResetCluster PutRecords FetchSoftware",
+        " DropEndpoint ResetCluster PutRecords FetchSoftware MakeSnapshotAt AddReader DropReader PutEndpointAt",
         "Capacities": "SetCapacity SetScaling",
         "Regions": "Switchover LimitLag Promote Leave",
         "Upgrades": "StartUpgrade CancelUpgrade",

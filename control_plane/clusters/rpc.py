@@ -26,7 +26,7 @@ from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
-from control_plane.routing.custom_endpoints import check_custom, put_custom
+from control_plane.routing.custom_endpoints import check_custom, check_not_cluster_endpoint, put_custom
 from control_plane.state import rules
 from control_plane.state.clusters import aurora, clones, cluster_specs
 from control_plane.state.clusters.imports import set_import
@@ -37,7 +37,7 @@ from control_plane.state.models.core import ApiRecord, Instance, WriterTerm
 from control_plane.state.state import Rule, State
 from control_plane.state.volumes.fork_points import RestorePoint
 from proto import clusters_pb2 as pb
-from proto.control_pb2 import BacktrackReply
+from proto.control_pb2 import AddInstanceReply, BacktrackReply, ForkVolumeReply
 from proto.instance_pb2 import FetchReply
 from runtime.clock import Clock
 from runtime.network.addresses import host_and_port
@@ -119,6 +119,10 @@ class ClusterHandlers:
         )
         return pb.MakeClusterReply(landed=moment_of(restore_point))
 
+    async def make_snapshot_at(self, request: pb.MakeSnapshotAtRequest) -> ForkVolumeReply:
+        snapshot = self._clusters.snapshot(request.source or MAIN_VOLUME, request.name, bound_of(request.at))
+        return ForkVolumeReply(landed=moment_of(await uninterrupted(snapshot)))
+
     async def reset_cluster(self, request: pb.ResetClusterRequest) -> BacktrackReply:
         state = await self._metadata.state()
         clones.check_resettable(state, request.name)
@@ -183,6 +187,12 @@ class ClusterHandlers:
     async def make_instance(self, request: pb.MakeInstanceRequest) -> None:
         await uninterrupted(self._make_instance(request))
 
+    async def add_reader(self, request: pb.AddReaderRequest) -> AddInstanceReply:
+        tier = request.tier if request.HasField("tier") else None
+        spec = pb.MakeInstanceRequest(cluster=request.cluster, az=request.az, tier=tier)
+        added = await uninterrupted(self._make_instance(spec))
+        return AddInstanceReply(instance=added.id, az=added.az, sql=added.sql)
+
     async def _make_instance(self, request: pb.MakeInstanceRequest) -> Instance:
         name = request.cluster or MAIN_VOLUME
         tier = request.tier if request.HasField("tier") else TIER_DEFAULT
@@ -220,6 +230,18 @@ class ClusterHandlers:
     async def drop_instance(self, request: pb.DropInstanceRequest) -> None:
         await uninterrupted(self._controller.drop(request.name))
 
+    async def drop_reader(self, request: pb.DropReaderRequest) -> None:
+        """Remove a reader. A retry completes a removal that was interrupted."""
+        id, state = request.name, await self._metadata.state()
+        if found := next((each for each in state.instances if each.id == id), None):
+            cluster_specs.check_not_idle(state, found.cluster)
+            async with self._clusters.awake(found.cluster, f"the removal of {id}"):
+                await uninterrupted(self._controller.drop(id, only_reader=True))
+        elif self._machines.has("instance", id):
+            await self._machines.remove(id)
+        else:
+            raise InvalidRequest(f"cannot remove {id}: there is no instance of that name")
+
     async def put_endpoint(self, request: pb.PutEndpointRequest) -> None:
         given, cluster = request.endpoint, request.cluster
         check_custom(given.name)
@@ -231,6 +253,13 @@ class ClusterHandlers:
             return with_records(put_custom(state, spec), request.record)
 
         await uninterrupted(self._controller.change(cluster, rule))
+
+    async def put_endpoint_at(self, request: pb.PutEndpointAtRequest) -> None:
+        given = request.endpoint
+        check_not_cluster_endpoint(given.name)
+        policy = parse_balancing_policy(given.spread)
+        spec = Endpoint(given.name, given.address, tuple(given.only), tuple(given.besides), spread=policy)
+        await uninterrupted(self._controller.change(MAIN_VOLUME, lambda state: put_custom(state, spec)))
 
     async def drop_endpoint(self, request: pb.DropEndpointRequest) -> None:
         check_custom(request.name)

@@ -11,6 +11,7 @@ from cluster.routing.endpoint import (
     BUILT_IN_ENDPOINTS,
     CUSTOM_ENDPOINTS_MAX,
     SAME_PORT_READER_ENDPOINT,
+    WRITER_ENDPOINT,
     Endpoint,
 )
 from control_plane.machines.placement_rules import advertised_machine, endpoint_at, free_ports, port_of
@@ -26,6 +27,11 @@ _FIRST_HOST: Final = 200
 def check_custom(name: str) -> None:
     if name in BUILT_IN_ENDPOINTS:
         raise InvalidRequest(f"the endpoint {name} is built in: choose another name")
+
+
+def check_not_cluster_endpoint(name: str) -> None:
+    if name in (WRITER_ENDPOINT, SAME_PORT_READER_ENDPOINT):
+        raise InvalidRequest("the cluster endpoint cannot be changed")
 
 
 def put_custom(state: State, spec: Endpoint) -> State:

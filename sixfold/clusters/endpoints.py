@@ -15,8 +15,13 @@ from cluster.routing.endpoint import (
 from cluster.routing.networks import parse_networks
 from cluster.routing.ports import CUSTOM_PORTS, READER_PORT
 from endpoints.balancing import rank_targets, readers_or_writer
-from proto import control_pb2 as pb
-from proto.clusters_pb2 import ChangeClusterRequest, CustomEndpoint, PutEndpointRequest
+from proto.clusters_pb2 import (
+    ChangeClusterRequest,
+    ChangeReply,
+    CustomEndpoint,
+    PutEndpointAtRequest,
+    PutEndpointRequest,
+)
 from runtime.network.addresses import host_and_port
 from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import console
@@ -93,15 +98,11 @@ def put_endpoint(client: ControlClient, spec: Endpoint) -> str:
     """
     known = _endpoints_of(client, spec.cluster)
     spec = replace(known.get(spec.name, spec), only=spec.only, besides=spec.besides)
-    if spec.cluster == MAIN_VOLUME:
-        address = spec.address or _free_address({name: each.address for name, each in known.items()})
-        # Only SetEndpoint takes an address.
-        endpoint = pb.Endpoint(
-            name=spec.name, address=address, only=spec.only, besides=spec.besides, spread=spec.spread
-        )
-        client.ask(pb.SetEndpointRequest(endpoint=endpoint), pb.SetEndpointReply)
-        return address
     custom = CustomEndpoint(name=spec.name, only=spec.only, besides=spec.besides, spread=spec.spread)
+    if spec.cluster == MAIN_VOLUME:
+        custom.address = spec.address or _free_address({name: each.address for name, each in known.items()})
+        client.ask(PutEndpointAtRequest(endpoint=custom), ChangeReply)
+        return custom.address
     client.change(PutEndpointRequest(cluster=spec.cluster, endpoint=custom))
     return _endpoints_of(client, spec.cluster)[spec.name].address
 

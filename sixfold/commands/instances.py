@@ -12,8 +12,8 @@ import typer
 
 from clients.as_json import json_object
 from launcher.data_directory import DataDirectory
-from proto.clusters_pb2 import ChangeInstanceRequest
-from proto.control_pb2 import AddInstanceReply, AddInstanceRequest, RemoveInstanceRequest
+from proto.clusters_pb2 import AddReaderRequest, ChangeInstanceRequest, DropReaderRequest
+from proto.control_pb2 import AddInstanceReply
 from sixfold.clusters.events import reporting_warnings
 from sixfold.clusters.lifecycle import check_not_stopped
 from sixfold.clusters.software import restart_instance
@@ -78,8 +78,7 @@ def add(
     started_s = time.monotonic()
     with connect(dir, control) as client:
         client.status()  # raises if the control plane is too old for this
-        # Unlike MakeInstance, AddInstance returns the name that the control plane chooses.
-        request = AddInstanceRequest(cluster=cluster, az=az or "", tier=tier)
+        request = AddReaderRequest(cluster=cluster, az=az or "", tier=tier)
         added = client.ask(request, AddInstanceReply, SLOW_S_MAX)
         status = wait_until_ready(DataDirectory(dir), added.instance, client, cluster)
     role = "writer" if status.writer == added.instance else "reader"
@@ -130,7 +129,7 @@ def remove(
         sixfold instances remove db2
     """
     with json_result(as_json, removed=instance), connect(dir, control) as client:
-        client.change(RemoveInstanceRequest(instance=instance))  # unlike DropInstance, it refuses the writer
+        client.change(DropReaderRequest(name=instance))
         console.out(f"Removed {instance}.")
 
 

@@ -12,6 +12,7 @@ from typing import Annotated
 import typer
 
 from proto import control_pb2 as pb
+from proto.clusters_pb2 import MakeSnapshotAtRequest
 from sixfold.clusters.catch_up import catch_up
 from sixfold.clusters.clones import explaining_early_times
 from sixfold.connections.control_client import SLOW_S_MAX
@@ -68,8 +69,7 @@ def create(
     """
     with connect(dir, control) as client, explaining_early_times(client, cluster):
         catch_up(client, cluster, at)
-        # MakeSnapshot has no point in time. An older control plane would ignore a new field for it.
-        request = pb.ForkVolumeRequest(volume=cluster, name=name, at=pb.Moment(time_us=parse_time_us(at)))
+        request = MakeSnapshotAtRequest(source=cluster, name=name, at=pb.Moment(time_us=parse_time_us(at)))
         restore_point = client.ask(request, pb.ForkVolumeReply, SLOW_S_MAX).landed.time_us
     with json_result(as_json, name=name, source=cluster, time_s=restore_point / 1e6):
         console.out(f"Created snapshot {name} of {cluster} as of {format_time_us(restore_point)}.")

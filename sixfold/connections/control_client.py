@@ -12,6 +12,7 @@ from google.protobuf.message import Message
 
 from clients.control import Routes, endpoints_after
 from clients.instance import INSTANCE
+from clients.older_methods import ask_any_release
 from clients.regions import region_state_from
 from clients.service import Reply, service_of
 from clients.versions import check_supported
@@ -96,8 +97,9 @@ class ControlClient:
 
         async def ask(transport: Transport) -> Reply:
             await check_supported(transport, self._address, request, timeout_s)
-            return await service_of(request).ask(
-                transport, address or self._address, request, reply, timeout_s
+            return await ask_any_release(
+                lambda it: service_of(it).ask(transport, address or self._address, it, reply, timeout_s),
+                request,
             )
 
         return self._run(ask)
@@ -125,7 +127,9 @@ class ControlClient:
 
         async def ask(transport: Transport) -> Reply:
             await check_supported(transport, self._address, request, timeout_s)
-            asking = service_of(request).ask(transport, self._address, request, reply, NO_DEADLINE_S)
+            asking = ask_any_release(
+                lambda it: service_of(it).ask(transport, self._address, it, reply, NO_DEADLINE_S), request
+            )
             try:
                 return await wait_while(asking, lambda: shuts_down(transport), timeout_s, QUICK_S_MAX)
             except TimeoutError:

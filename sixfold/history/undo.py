@@ -9,7 +9,8 @@ from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict
 from typing import Any
 
-from proto.control_pb2 import DeleteClusterRequest, ForkVolumeReply, ForkVolumeRequest
+from proto.clusters_pb2 import MakeClusterReply, MakeSnapshotRequest
+from proto.control_pb2 import DeleteClusterRequest
 from sixfold.comparison.compare import TableDifference, other_differences
 from sixfold.connections.client_programs import print_notice
 from sixfold.connections.control_client import SLOW_S_MAX
@@ -114,7 +115,7 @@ def _apply(past: Past, cluster: str, script: UndoScript) -> str:
     is_committing = False
     try:
         with engine.connect(past.writer_of(cluster)) as connection:
-            past.client.ask(ForkVolumeRequest(volume=cluster, name=snapshot), ForkVolumeReply, SLOW_S_MAX)
+            past.client.ask(MakeSnapshotRequest(source=cluster, name=snapshot), MakeClusterReply, SLOW_S_MAX)
             for statement in script.statements():
                 engine.execute(connection, statement)
             is_committing = True

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from launcher.data_directory import DataDirectory, DeploymentSpec
-from proto.control_pb2 import RemoveInstanceRequest
+from proto.clusters_pb2 import DropReaderRequest
 from sixfold.errors import CommandFailed
 from sixfold.local.api_files import changes_api_files, saved_api_files
 from sixfold.local.dns import dns_address, with_dns
@@ -73,7 +73,7 @@ class OptionRollback:
             elif self._settings.readers and not spec.is_group:
                 for each in spec.instances_of(MAIN_VOLUME):
                     if each.id not in self._earlier.ids:
-                        client.change(RemoveInstanceRequest(instance=each.id))
+                        client.change(DropReaderRequest(name=each.id))
 
     def undo(self) -> str:
         """Roll back, and return a sentence for the user, or "" if there was nothing to undo."""

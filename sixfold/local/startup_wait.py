@@ -8,7 +8,7 @@ from cluster.states import MachineState, RestorePhase
 from launcher import pids
 from launcher.data_directory import DataDirectory, DeploymentSpec, Stage
 from proto import status_pb2 as pb
-from proto.control_pb2 import AddInstanceRequest
+from proto.clusters_pb2 import AddReaderRequest
 from sixfold.connections.control_client import ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
@@ -28,7 +28,6 @@ from sixfold.local.readiness import (
 from sixfold.local.settings import Settings, is_taken
 from sixfold.options import connect
 from volume.ids import MAIN_VOLUME
-from volume.limits import TIER_DEFAULT
 
 READY_S_MAX: Final = 180.0
 ALONE_S_MAX: Final = 20.0
@@ -163,5 +162,5 @@ def _add_readers(client: ControlClient, status: pb.ClusterStatus, readers: int) 
     """Add the missing readers. Return False if none were missing."""
     missing = readers + 1 - len(status.instances) if readers else 0
     for _ in range(missing):
-        client.change(AddInstanceRequest(cluster=MAIN_VOLUME, tier=TIER_DEFAULT))
+        client.change(AddReaderRequest(cluster=MAIN_VOLUME))
     return missing > 0

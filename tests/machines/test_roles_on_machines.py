@@ -38,11 +38,11 @@ def test_tokens_and_the_audit_log_outlive_the_first_machine():
         after = json.loads(b.must("audit", "--json"))
         assert after[: len(before)] == before
         assert [(each["who"], each["what"].split()[0], each["result"]) for each in before[-6:]] == [
-            ("jane", "Control/ForkVolume", "done"),
+            ("jane", "Clusters/MakeSnapshotAt", "done"),
             ("jane", "Machines/MakeJoinToken", "refused"),
             ("", "Control/GetClusters", "refused"),  # `delete` checks the name first
             ("", "Control/DeleteCluster", "refused"),
             ("", "Machines/Join", "refused"),
-            ("jane", "Control/ForkVolume", "done"),
+            ("jane", "Clusters/MakeSnapshotAt", "done"),
         ]
         print(b.must("audit"))

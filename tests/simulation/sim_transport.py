@@ -189,7 +189,7 @@ class Host:
             return
         handler = host.handlers.unary.get(method)
         if handler is None:
-            self._reply(answer, host.name, InvalidRequest(f"{method} at {address}: no such method"))
+            self._reply(answer, host.name, InvalidRequest(f"no method is called {method!r}"))
             return
 
         async def serve() -> None:
