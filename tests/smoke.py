@@ -44,12 +44,12 @@ def drive(engine, work):
     try:
         run("up", "--detach", "--engine", engine, "--readers", "1", "--gateway", "--base-port", str(_PORT))
         run("sql", "CREATE TABLE t (a int PRIMARY KEY); INSERT INTO t VALUES (4700), (11)")
-        run("backup", backup)
+        run("backups", "enable", backup)
         run("failover")
         run("clone", "copy")
         assert "4711" in run("sql", "--cluster", "copy", rows)
         assert '"writer": "db2"' in run("status", "--json")
-        assert "name=copy" in run("audit", "--json")
+        assert "name=copy" in run("security", "audit", "--json")
         with urllib.request.urlopen(f"http://127.0.0.1:{_PORT + 17}/", timeout=60) as console:
             assert b"<html" in console.read()
         run("down")

@@ -102,4 +102,4 @@ def own_cluster(
         )
     own.until_available()
     yield own
-    cluster.must("delete", name)
+    cluster.must("clusters", "delete", name)

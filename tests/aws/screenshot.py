@@ -30,7 +30,7 @@ def _write(cluster: Cluster) -> None:
 def _prepare(cluster: Cluster) -> None:
     cluster.up("--readers", "2")
     cluster.must("sql", "CREATE TABLE orders (id serial PRIMARY KEY, note text)")
-    cluster.must("snapshot", "before-release")
+    cluster.must("snapshots", "create", "before-release")
     cluster.must("clone", "staging")
     _write(cluster)
     cluster.must("failover", "--to", "db2")

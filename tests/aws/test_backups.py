@@ -18,10 +18,10 @@ def test_a_restore_into_a_new_directory_keeps_master_user_parameters_and_tokens(
     backup, elsewhere = str(tmp_path / "backup"), Cluster(tmp_path)
     with own_cluster(cluster, rds, "saved", "aurora-postgresql", "aurora-postgresql17", instances=1) as own:
         own.sql("CREATE ROLE jane LOGIN PASSWORD 'her-password' IN ROLE rds_iam")
-        cluster.must("backup", backup, "--cluster", own.name, "--wait")
+        cluster.must("backups", "enable", backup, "--cluster", own.name, "--wait")
         own.choose(work_mem="9MB", **{"rds.force_ssl": "1"})
         own.modify(EnableIAMDatabaseAuthentication=True)
-        cluster.must("backup", "--cluster", own.name, "--wait")  # no commit tells of these changes
+        cluster.must("backups", "show", "--cluster", own.name, "--wait")  # no commit tells of these changes
     try:
         elsewhere.must("restore", "--from", backup, "again", "--base-port", str(elsewhere.port))
         again = OwnCluster(elsewhere, client_of(elsewhere, "rds"), "main", ["db1"])
@@ -54,10 +54,10 @@ def test_a_restored_mysql_has_the_gateway_that_its_tokens_need(cluster, rds, tmp
         cluster.must(
             "sql", "--cluster", own.name, "CREATE USER jane IDENTIFIED WITH AWSAuthenticationPlugin AS 'RDS'"
         )
-        cluster.must("backup", backup, "--cluster", own.name, "--wait")
+        cluster.must("backups", "enable", backup, "--cluster", own.name, "--wait")
     cluster.must("restore", "--from", backup, "my-again")
     wait(rds, "db_instance_available", DBInstanceIdentifier="my-again-db1")
     again = OwnCluster(cluster, rds, "my-again", ["my-again-db1"])
     assert current_user(again, "jane", _token(again)) == "jane@%"
     assert current_user(again, ADMIN, PASSWORD) == f"{ADMIN}@%"
-    cluster.must("delete", "my-again")
+    cluster.must("clusters", "delete", "my-again")

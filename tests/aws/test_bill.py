@@ -15,7 +15,7 @@ OF_CLUSTER = [{"Name": "DBClusterIdentifier", "Value": "billed"}]
 
 
 def billed(cluster, name="billed"):
-    (found,) = json.loads(cluster.must("bill", "--json", "--cluster", name))["clusters"]
+    (found,) = json.loads(cluster.must("clusters", "bill", name, "--json"))["clusters"]
     return found
 
 
@@ -49,7 +49,7 @@ def loaded(cluster):
     """The cluster `billed` exists, and has written ROWS rows."""
     clone_with_load(cluster, "billed")
     yield
-    cluster.must("delete", "billed")
+    cluster.must("clusters", "delete", "billed")
 
 
 @pytest.fixture(params=["json", "query"])
@@ -118,8 +118,8 @@ def test_the_bill_outlasts_the_control_plane_and_the_cluster(cluster, rds):
     cluster.up()
     after = billed(cluster, name)
     assert before["writes"] <= after["writes"] < before["writes"] + ROWS
-    cluster.must("delete", name)
+    cluster.must("clusters", "delete", name)
     last = billed(cluster, name)
     assert last["deleted"] and last["writes"] >= after["writes"] and last["instances"] == before["instances"]
     assert Decimal(last["projected"]["standard"]) == Decimal("0.04") + Decimal("0.09")
-    assert "invoiced (deleted)" in cluster.must("bill")
+    assert "invoiced (deleted)" in cluster.must("clusters", "bill")

@@ -144,8 +144,8 @@ def test_the_api_describes_and_modifies_a_cluster_of_the_command_line(cluster, r
     main = described(rds, "main")
     assert (main["Engine"], main["Endpoint"], main["Port"]) == (ENGINE, "127.0.0.1", cluster.port)
     rds.modify_db_cluster(DBClusterIdentifier="main", BackupRetentionPeriod=2)
-    assert "2 days" in cluster.must("window")
-    cluster.must("window", "1 day")
+    assert "2 days" in cluster.must("clusters", "show")
+    cluster.must("clusters", "set", "--retention", "1 day")
     assert described(rds, "main")["BackupRetentionPeriod"] == 1
     for resource in (main["DBClusterArn"], arn("db", main["DBClusterMembers"][0]["DBInstanceIdentifier"])):
         rds.add_tags_to_resource(ResourceName=resource, Tags=[{"Key": key, "Value": "<&>"} for key in "ab"])

@@ -111,7 +111,7 @@ def test_sql_on_postgres(do):
 
 
 def test_sql_on_mysql(cluster, do):
-    cluster.must("create", "console-my", "--engine", "mysql")
+    cluster.must("clusters", "create", "console-my", "--engine", "mysql")
     numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1000) SELECT * FROM n"
     check_sql(do, "console-my", f"{numbers} UNION ALL SELECT 0")
     with blocked_update(cluster, "console-my", "mysql") as statement:

@@ -19,7 +19,7 @@ def empty(cluster):
     """The name of a cluster without instances."""
     ControlPort(cluster).ask(pb.MakeClusterRequest(name="plane-empty"))
     yield "plane-empty"
-    cluster.must("delete", "plane-empty")
+    cluster.must("clusters", "delete", "plane-empty")
 
 
 def test_a_snapshot_with_an_outdated_record_is_refused(cluster, empty):
@@ -72,8 +72,8 @@ def test_a_cluster_keeps_its_data_and_address_while_its_instances_come_and_go(cl
     control_port.ask(pb.MakeInstanceRequest(cluster="plane-a", name="plane-last"))
     assert control_port.value(moved, "SELECT n FROM t") == 7
 
-    for name in ("plane-a", "plane-s"):
-        cluster.must("delete", name)
+    cluster.must("clusters", "delete", "plane-a")
+    cluster.must("snapshots", "delete", "plane-s")
     assert control_port.keys() == []
     told = control_port.ask(pb.GetEventsRequest(), pb.GetEventsReply).event
     assert {it.category for it in told if it.subject == "plane-a"} >= {"creation", "failover", "deletion"}
@@ -86,7 +86,7 @@ def test_a_stop_and_a_ttl_survive_a_restart_of_the_control_plane(cluster):
     endpoint = control_port.find("plane-b").endpoint
     with cluster.connect(endpoint) as connection:
         connection.execute("CREATE UNLOGGED TABLE plane_u AS SELECT 8 AS n")  # a crash would empty it
-    cluster.must("stop-cluster", "plane-b")
+    cluster.must("clusters", "stop", "plane-b")
     assert pids.search(cluster.folder, "plane-b-db1") is None
     assert "clusters start plane-b" in cluster.run("sql", "--cluster", "plane-b", "SELECT 1").stderr
     control_port.ask(pb.MakeClusterRequest(name="plane-c", source="plane-b", ttl_s=7200))
@@ -97,7 +97,7 @@ def test_a_stop_and_a_ttl_survive_a_restart_of_the_control_plane(cluster):
     listed = {each["name"]: each for each in json.loads(cluster.must("clusters", "--json"))}
     assert listed["plane-b"]["stopped"] and pids.search(cluster.folder, "plane-b-db1") is None
     assert listed["plane-c"]["expires_s"] == listed["plane-b"]["expires_s"]
-    cluster.must("start-cluster", "plane-b")
+    cluster.must("clusters", "start", "plane-b")
     assert control_port.value(endpoint, "SELECT n FROM plane_u") == 8
 
     started = "SELECT pg_postmaster_start_time()"
@@ -105,7 +105,7 @@ def test_a_stop_and_a_ttl_survive_a_restart_of_the_control_plane(cluster):
     control_port.ask(pb.ChangeInstanceRequest(name="plane-b-db1", restart=True))
     cluster.until(lambda: not control_port.find("plane-b").instance[0].restarting)
     assert control_port.value(endpoint, started) > before
-    assert len(cluster.must("events", "--cluster", "plane-b").splitlines()) == 1  # no failover
+    assert len(cluster.must("clusters", "events", "plane-b").splitlines()) == 1  # no failover
 
     control_port.ask(pb.ChangeClusterRequest(name="plane-b", ttl_s=1))
     cluster.until(lambda: not control_port.find("plane-b") and not control_port.find("plane-c"))
@@ -128,4 +128,4 @@ def test_the_next_control_plane_finishes_a_drop(cluster):
     cluster.start("control")
     control_port.serving("plane-d", 0)
     assert pids.has_exited(instance) and not cluster.folder.data_dir("plane-d-db1").exists()
-    cluster.must("delete", "plane-d")
+    cluster.must("clusters", "delete", "plane-d")

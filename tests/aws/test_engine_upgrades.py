@@ -18,7 +18,7 @@ def test_allow_major_version_upgrade_upgrades_the_cluster(cluster, rds):
         assert answer["DBCluster"]["Status"] == "upgrading"
         cluster.until(lambda: reported()[0] == "available")
 
-    cluster.must("create", "upgraded")
+    cluster.must("clusters", "create", "upgraded")
     with refused("InvalidParameterCombination", "AllowMajorVersionUpgrade"):
         rds.modify_db_cluster(**name, EngineVersion="18.1")
     with refused("InvalidParameterCombination", "Sixfold offers"):
@@ -34,4 +34,4 @@ def test_allow_major_version_upgrade_upgrades_the_cluster(cluster, rds):
     upgrade()
     assert reported() == ("available", "18.1")
     assert "PostgreSQL 18." in cluster.must("sql", "--cluster", "upgraded", "SELECT version()")
-    cluster.must("delete", "upgraded")
+    cluster.must("clusters", "delete", "upgraded")

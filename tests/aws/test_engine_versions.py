@@ -38,7 +38,7 @@ def test_the_version_selects_the_binaries_once(cluster, rds):
     status = start(cluster, rds, "v16")
     assert status["instances"][0]["engine_version"].startswith("16.") and not status["api_engine_version"]
     assert reported(rds, "v16") == "16.4"
-    cluster.must("snapshot", "v16-kept", "--cluster", "v16")
+    cluster.must("snapshots", "create", "v16-kept", "--cluster", "v16")
     (snapshot,) = rds.describe_db_cluster_snapshots(DBClusterSnapshotIdentifier="v16-kept")[
         "DBClusterSnapshots"
     ]
@@ -51,8 +51,9 @@ def test_the_version_selects_the_binaries_once(cluster, rds):
     status = start(cluster, rds, "v16-copy")
     assert status["instances"][0]["engine_version"].startswith("16.")
     assert reported(rds, "v16-copy") == status["api_engine_version"] == "15.4"
-    for name in ("v16-copy", "v16-kept", "v16"):
-        cluster.must("delete", name)
+    cluster.must("clusters", "delete", "v16-copy")
+    cluster.must("snapshots", "delete", "v16-kept")
+    cluster.must("clusters", "delete", "v16")
 
 
 @pytest.mark.long
@@ -61,7 +62,7 @@ def test_a_real_version_that_is_not_offered_runs_the_default(cluster, rds):
     assert start(cluster, rds, "v13")["instances"][0]["engine_version"].startswith("17.")
     assert "EngineVersion 13.12, but this cluster runs 17." in cluster.must("status", "--cluster", "v13")
     assert reported(rds, "v13") == "13.12"
-    cluster.must("delete", "v13")
+    cluster.must("clusters", "delete", "v13")
 
 
 @pytest.mark.long
@@ -69,17 +70,17 @@ def test_iam_authentication_never_breaks_a_version_that_cannot_check_tokens(clus
     tokens = {"EnableIAMDatabaseAuthentication": True}
     rds.create_db_cluster(DBClusterIdentifier="iam", EngineVersion="16.4", **tokens, **NEW)
     assert start(cluster, rds, "iam")["instances"][0]["engine_version"].startswith("17.")
-    cluster.must("create", "plain", "--engine-version", "16")
+    cluster.must("clusters", "create", "plain", "--engine-version", "16")
     with refused("InvalidParameterCombination", "IAM"):
         rds.modify_db_cluster(DBClusterIdentifier="plain", **tokens)
     with connect(cluster.folder.path) as client:
         client.change(ChangeClusterRequest(name="plain", tokens=True))
-    cluster.must("stop-cluster", "plain")
-    cluster.must("start-cluster", "plain")
+    cluster.must("clusters", "stop", "plain")
+    cluster.must("clusters", "start", "plain")
     cluster.until(lambda: "without LDAP" in cluster.must("status", "--json", "--cluster", "plain"))
     cluster.must("sql", "--cluster", "plain", "SELECT 1")
     for name in ("iam", "plain"):
-        cluster.must("delete", name)
+        cluster.must("clusters", "delete", name)
 
 
 @pytest.mark.long

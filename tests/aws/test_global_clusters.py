@@ -57,8 +57,16 @@ def test_a_cluster_of_the_api_gets_a_secondary_region_and_switches_over(cluster,
     with own_cluster(cluster, rds, "store", "aurora-postgresql", "aurora-postgresql17", instances=1) as store:
         own = store.described()["DBClusterArn"]
         rds.create_global_cluster(**named, SourceDBClusterIdentifier=own)
-        cluster.must("backup", backup, "--cluster", "store")
-        follow = ("follow", f"127.0.0.1:{cluster.port}", "--from", backup, "--base-port", str(west.port))
+        cluster.must("backups", "enable", backup, "--cluster", "store")
+        follow = (
+            "regions",
+            "follow",
+            f"127.0.0.1:{cluster.port}",
+            "--from",
+            backup,
+            "--base-port",
+            str(west.port),
+        )
         try:
             west.must(*follow, "--cluster", "store", "--name", "west")
             store.sql("CREATE TABLE numbers AS SELECT 1 AS n")

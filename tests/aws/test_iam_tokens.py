@@ -78,12 +78,12 @@ def test_everything_else_is_refused(own, aws):
 
 def test_a_users_access_key_needs_the_role_operate(own, cluster, aws):
     def token_of(name, right):
-        made = json.loads(cluster.must("token", "make", name, "--right", right, "--json"))
+        made = json.loads(cluster.must("tokens", "create", name, "--role", right, "--json"))
         return _token(own, rds=aws("rds", **{key: made[key] for key in made if key.startswith("aws_")}))
 
     assert not _admits(own, user="jane", password=token_of("tokens-looker", "look"))
     assert _admits(own, user="jane", password=(token := token_of("tokens-operator", "operate")))
-    cluster.must("token", "revoke", "tokens-operator")
+    cluster.must("tokens", "revoke", "tokens-operator")
     assert not _admits(own, user="jane", password=token)
 
 

@@ -108,7 +108,7 @@ def snapshot_copy(rds, shop):
 
 
 def test_snapshots_of_the_api_and_of_the_command_line_are_listed(rds, snapshot_copy, cluster):
-    cluster.must("snapshot", "ops-by-hand", "--cluster", NAME)
+    cluster.must("snapshots", "create", "ops-by-hand", "--cluster", NAME)
     found = rds.describe_db_cluster_snapshots(DBClusterIdentifier=NAME)["DBClusterSnapshots"]
     assert [
         (each["DBClusterSnapshotIdentifier"], each["MasterUsername"], each["TagList"]) for each in found
@@ -258,13 +258,13 @@ def test_the_api_and_the_command_line_change_the_members_of_an_endpoint(rds, sho
     changed = rds.modify_db_cluster_endpoint(DBClusterEndpointIdentifier="ops-any", ExcludedMembers=[writer])
     assert changed["Endpoint"] == everyone["Endpoint"]
     cluster.until(lambda: reached(shop, everyone["Endpoint"], 2) == {reader})
-    cluster.must("endpoints", "--cluster", NAME, "--add", "ops-any", "--only", writer)
+    cluster.must("endpoints", "add", "ops-any", "--cluster", NAME, "--only", writer)
     cluster.until(lambda: reached(shop, everyone["Endpoint"], 2) == {writer})
 
 
 def test_a_recreated_endpoint_has_no_tags(rds, cluster, endpoints):
     everyone, _ = endpoints
-    cluster.must("endpoints", "--cluster", NAME, "--remove", "ops-any")
+    cluster.must("endpoints", "remove", "ops-any", "--cluster", NAME)
     add_endpoint(rds, "ops-any", EndpointType="ANY")
     assert rds.list_tags_for_resource(ResourceName=everyone["DBClusterEndpointArn"])["TagList"] == []
 

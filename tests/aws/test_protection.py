@@ -16,7 +16,7 @@ def test_nothing_deletes_a_protected_cluster(cluster, rds):
     rds.create_branch(SourceDBClusterIdentifier="main", BranchName="guarded")
     rds.modify_db_cluster(DBClusterIdentifier=NAME, DeletionProtection=True)
 
-    by_command = cluster.run("delete", NAME)
+    by_command = cluster.run("clusters", "delete", NAME)
     assert by_command.returncode == 1 and HOW in " ".join(by_command.stderr.split())
     session = sign_in(cluster, link_of(cluster))
     assert HOW in send(cluster, "/console/do/delete", {"cluster": NAME}, session)[1]["error"]

@@ -14,7 +14,9 @@ def person(cluster, aws, monkeypatch):
     """Makes a token, which later commands use. Returns what makes the person's boto3 clients."""
 
     def make(name, right):
-        made = json.loads(cluster.must("token", "make", name, "--right", right, "--lifetime", "1h", "--json"))
+        made = json.loads(
+            cluster.must("tokens", "create", name, "--role", right, "--lifetime", "1h", "--json")
+        )
         monkeypatch.setenv("SIXFOLD_TOKEN", made["token"])
         keys = {key: value for key, value in made.items() if key.startswith("aws_")}
         return lambda service: aws(service, **keys)
@@ -31,7 +33,7 @@ def link_of(cluster):
 
 
 def lines_of(cluster, name):
-    lines = json.loads(cluster.must("audit", "--json", "--since", "1 hour"))
+    lines = json.loads(cluster.must("security", "audit", "--json", "--since", "1 hour"))
     return [(it["via"], it["what"].split()[0], it["result"]) for it in lines if it["who"] == name]
 
 
@@ -48,7 +50,7 @@ def test_the_role_look_changes_nothing_and_sees_no_secret(cluster, person, monke
         client("kms").list_keys()
     with refused("AccessDeniedException"):
         client("rds-data").execute_statement(resourceArn="a" * 20, secretArn="a" * 20, sql="SELECT 1")
-    assert "lea has the role viewer" in with_token(cluster, "snapshot", "leas").stderr
+    assert "lea has the role viewer" in with_token(cluster, "snapshots", "create", "leas").stderr
     assert "lea has the role viewer" in with_token(cluster, "load").stderr
     assert send(cluster, "/console/do/kill", {"target": "s1"}, sign_in(cluster, link_of(cluster)))[0] == 403
     link = link_of(cluster)
@@ -77,7 +79,7 @@ def test_an_operator_is_named_until_the_token_is_revoked(cluster, person, monkey
         ("console delete", "Control/DeleteCluster", "done"),
         ("console", "sql", "refused"),
     ]
-    cluster.must("token", "revoke", "otto")
+    cluster.must("tokens", "revoke", "otto")
     with refused("InvalidClientTokenId", "was revoked"):
         rds.describe_db_clusters()
     assert send(cluster, "/console/do/state", {}, session)[0] == 401

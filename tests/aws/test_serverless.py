@@ -21,7 +21,7 @@ def scale(rds, **scaling):
 
 
 def billed(cluster):
-    return json.loads(cluster.must("bill", "--json", "--cluster", NAME))["clusters"][0]
+    return json.loads(cluster.must("clusters", "bill", NAME, "--json"))["clusters"][0]
 
 
 def highest(cloudwatch, metric):
@@ -59,9 +59,9 @@ def test_a_copy_has_the_capacity_of_its_request(cluster, rds):
             rds.restore_db_cluster_to_point_in_time(**source, **{SCALING: scaling | wrong})
     rds.restore_db_cluster_to_point_in_time(**source, **{SCALING: scaling})
     assert described(rds, "sized")[SCALING] == scaling and SCALING not in described(rds, "main")
-    cluster.must("capacity", "--cluster", "sized", "--max", "4")
+    cluster.must("clusters", "set", "sized", "--max-acu", "4")
     assert described(rds, "sized")[SCALING]["MaxCapacity"] == 4
-    cluster.must("delete", "sized")
+    cluster.must("clusters", "delete", "sized")
 
 
 def test_a_paused_cluster_is_seen_without_waking_and_woken_by_the_data_api(cluster, aws, rds, tmp_path):

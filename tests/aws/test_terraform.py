@@ -52,7 +52,7 @@ def check_production_example(cluster, tmp_path):
     assert orders["arn"] == "arn:aws:rds:eu-west-1:000000000000:cluster:orders"
     assert orders["key"].startswith("arn:aws:kms:eu-west-1:000000000000:")
     assert sorted(orders["zones"]) == ["eu-west-1a", "eu-west-1b", "eu-west-1c"]
-    scaling = json.loads(cluster.must("autoscale", "--cluster", "orders", "--json"))["scaling"]
+    scaling = json.loads(cluster.must("clusters", "show", "orders", "--json"))["scaling"]
     assert (scaling["min_readers"], scaling["max_readers"], scaling["target"]) == (1, 3, 80)
     account = {"user": login["username"], "password": login["password"], "dbname": "orders"}
     with psycopg.connect(host=orders["proxy"], port=orders["port"], **account) as connection:

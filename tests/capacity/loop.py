@@ -271,8 +271,8 @@ def main() -> int:
     try:
         cluster.up("--readers", "1", *flags)
         for name, engine in zip(names[1:], engines[1:], strict=True):
-            cluster.must("create", name, "--engine", engine, *flags)
-            cluster.must("add-reader", "--cluster", name)
+            cluster.must("clusters", "create", name, "--engine", engine, *flags)
+            cluster.must("instances", "add", "--cluster", name)
         loop = Loop(cluster, arguments.events)
         with ThreadPoolExecutor() as pool:
             try:

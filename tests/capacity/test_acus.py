@@ -52,7 +52,7 @@ def test_limits_follow_load_and_range_without_a_restart_and_leave_nothing_behind
                 wait_until(lambda: quota_us(group) == "25000", "the maximum")
                 wait_until(lambda: "nr_throttled 0" not in (group / "cpu.stat").read_text(), "throttling")
                 wait_until(lambda: "db1 1 ACU" in cluster.run("status"), "the new capacity in the status")
-                cluster.run("capacity", "--max", "2")
+                cluster.run("clusters", "set", "--max-acu", "2")
                 wait_until(lambda: quota_us(group) == "50000", "the new maximum")
             metrics = DataDirectory(cluster.folder).load().process("db1").metrics
             assert b"sixfold_acus 2.0" in urllib.request.urlopen(f"http://{metrics}/metrics").read()
@@ -65,6 +65,6 @@ def test_limits_follow_load_and_range_without_a_restart_and_leave_nothing_behind
         wait_until(lambda: not group.exists(), "the removal of the killed instance's cgroup")
         group = cgroup_of(cluster, home)
         wait_until(lambda: quota_us(group) not in ("-1", "max"), "a limit")
-        cluster.run("capacity", "--max", "0")
+        cluster.run("clusters", "set", "--max-acu", "0")
         wait_until(lambda: quota_us(group) in ("-1", "max"), "the end of the limit")
     wait_until(lambda: not group.exists(), "the removal of the cgroup")

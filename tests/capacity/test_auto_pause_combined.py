@@ -66,8 +66,8 @@ def until_put_off(cluster, why):
 def test_copies_and_a_restart_of_everything_leave_it_paused(cluster):
     insert(cluster, 1)
     until_paused(cluster)
-    before, failovers = cluster.status(), cluster.run("events", "--all").count("failover")
-    cluster.run("snapshot", "kept")
+    before, failovers = cluster.status(), cluster.run("clusters", "events", "--all").count("failover")
+    cluster.run("snapshots", "create", "kept")
     with cluster.clone() as copy:
         assert ask(copy, "SELECT n FROM t WHERE n = 1") == [(1,)]
         assert copy.status()["capacity"] is None
@@ -80,23 +80,23 @@ def test_copies_and_a_restart_of_everything_leave_it_paused(cluster):
     assert cluster.status()["capacity"] == before["capacity"]
     assert ask(cluster, "SELECT n FROM t WHERE n = 1") == [(1,)]
     assert cluster.status()["writer"] == before["writer"]
-    assert cluster.run("events", "--all").count("failover") == failovers
+    assert cluster.run("clusters", "events", "--all").count("failover") == failovers
 
 
 def test_commands_and_the_reader_endpoint_wake_it(cluster):
     for words, who in (
         (["sql", "--reader", "SELECT 1"], "`sixfold sql`"),
         (["failover"], "a failover"),
-        (["add-reader"], "a new instance"),
-        (["remove-reader", "db3"], "the removal of db3"),
-        (["start-cluster", "main"], "`sixfold clusters start`"),
+        (["instances", "add"], "a new instance"),
+        (["instances", "remove", "db3"], "the removal of db3"),
+        (["clusters", "start", "main"], "`sixfold clusters start`"),
     ):
         until_paused(cluster)
         cluster.run(*words)
         assert cluster.status()["capacity"]["woken_by"] == who
     until_paused(cluster)
     assert ask(cluster, "SELECT 1", f"{cluster.host}:{cluster.port + 1}") == [(1,)]
-    assert "was woken by a failover" in cluster.run("events", "--all")
+    assert "was woken by a failover" in cluster.run("clusters", "events", "--all")
     with urlopen(f"http://{DataDirectory(cluster.folder).load().control.metrics}/metrics") as answer:
         assert 'sixfold_cluster_wakes_total{cluster="main"}' in answer.read().decode()
 
@@ -150,11 +150,11 @@ def test_a_paused_cluster_can_be_backtracked_and_stopped(cluster):
     cluster.backtrack(moment)
     assert ask(cluster, "SELECT n FROM t WHERE n IN (2, 3)") == [(2,)]
     until_paused(cluster)
-    cluster.run("stop-cluster", "main")
+    cluster.run("clusters", "stop", "main")
     with pytest.raises(DRIVERS[cluster.engine].no_writer):
         cluster.connect()
     assert not instance_pids(cluster.status())
-    cluster.run("start-cluster", "main")
+    cluster.run("clusters", "start", "main")
 
 
 def test_a_paused_clone_is_deleted(cluster):
@@ -164,7 +164,7 @@ def test_a_paused_clone_is_deleted(cluster):
         return {each["name"]: each["paused"] for each in json.loads(cluster.run("clusters", "--json"))}
 
     wait_until(lambda: paused()["idle"], "the clone's pause")
-    cluster.run("delete", "idle")
+    cluster.run("clusters", "delete", "idle")
     assert "idle" not in paused()
 
 
@@ -199,28 +199,28 @@ def test_a_statement_that_arrives_during_an_auto_pause_is_answered(cluster):
 
 def test_the_gateway_is_enabled_and_disabled_at_the_cluster_endpoint(cluster):
     with pytest.raises(CommandFailed, match="steps of"):
-        cluster.run("capacity", "--min", "0.3")
+        cluster.run("clusters", "set", "--min-acu", "0.3")
     until_paused(cluster)
-    assert "gateway is disabled" in cluster.run("capacity", "--min", "0.5")
+    assert "gateway is disabled" in cluster.run("clusters", "set", "--min-acu", "0.5")
     assert ask(cluster, "SELECT 1") == [(1,)]
-    cluster.run("capacity", "--gateway")
+    cluster.run("clusters", "set", "--gateway")
     with cluster.connect() as session:
         cluster.run("failover")
         assert rows(session, "SELECT 1") == [(1,)]
-    assert "gateway is disabled" in cluster.run("capacity", "--no-gateway")
+    assert "gateway is disabled" in cluster.run("clusters", "set", "--no-gateway")
     assert ask(cluster, "SELECT 1") == [(1,)]
-    cluster.run("capacity", *SOON)
+    cluster.run("clusters", "set", *SOON)
 
 
 def test_backup_scrub_and_the_move_of_a_copy_need_no_instance(cluster, tmp_path):
     until_paused(cluster)
     before = cluster.status()["capacity"]
-    cluster.run("backup", str(tmp_path / "backup"))
+    cluster.run("backups", "enable", str(tmp_path / "backup"))
     wait_until(lambda: cluster.status()["backup"]["restorable"], "the backup")
-    cluster.run("backup", "off")
-    cluster.run("scrub")
-    cluster.run("add-node", "--az", "az1")
-    cluster.run("drain", "s1")
+    cluster.run("backups", "disable")
+    cluster.run("nodes", "scrub")
+    cluster.run("nodes", "add", "--az", "az1")
+    cluster.run("nodes", "drain", "s1")
     wait_until(lambda: all(it["node"] != "s1" for it in cluster.status()["segments"]), "the move")
     assert cluster.status()["capacity"] == before
 
@@ -228,7 +228,7 @@ def test_backup_scrub_and_the_move_of_a_copy_need_no_instance(cluster, tmp_path)
 def test_a_session_lives_through_a_reboot_and_the_removal_of_its_writer(unshared):
     cluster = unshared
     until_paused(cluster)
-    cluster.run("capacity", "--min", "0.5", "--gateway")
+    cluster.run("clusters", "set", "--min-acu", "0.5", "--gateway")
     wait_until(lambda: all(it["state"] == "ok" for it in cluster.status()["instances"]), "the reader")
     writer = cluster.status()["writer"]
     with cluster.connect() as session, ThreadPoolExecutor() as pool:

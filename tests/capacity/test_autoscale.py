@@ -33,8 +33,8 @@ def reader_session(cluster):
 def test_an_added_reader_leaves_after_its_sessions_even_with_a_new_control_plane():
     with temporary_cluster("--readers", "1") as cluster, ExitStack() as first:
         with pytest.raises(CommandFailed, match="above the maximum"):
-            cluster.run("autoscale", "--min-readers", "3", "--max-readers", "2")
-        cluster.run("autoscale", "--max-readers", "2", "--target", "connections 3", *QUICKLY)
+            cluster.run("clusters", "set", "--min-readers", "3", "--max-readers", "2")
+        cluster.run("clusters", "set", "--max-readers", "2", "--target", "connections 3", *QUICKLY)
         for _ in range(4):
             first.enter_context(reader_session(cluster))
         until(cluster, "db3", "state", "ok")
@@ -52,22 +52,22 @@ def test_an_added_reader_leaves_after_its_sessions_even_with_a_new_control_plane
                 until(cluster, "db2", "connections", 2)
             assert rows(staying, "SELECT 1")
         wait_until(lambda: set(instances(cluster)) == {"db1", "db2"}, "the end of db3")
-        events = cluster.run("events", "--all")
+        events = cluster.run("clusters", "events", "--all")
         assert all(
             each in events for each in ("adds a reader", "lets db3 leave", "db3: its sessions have left")
         )
 
-        cluster.run("stop-cluster", "main")
-        cluster.run("autoscale", "--min-readers", "2")
-        assert json.loads(cluster.run("autoscale", "--json"))["added"] == []
-        cluster.run("start-cluster", "main")
+        cluster.run("clusters", "stop", "main")
+        cluster.run("clusters", "set", "--min-readers", "2")
+        assert json.loads(cluster.run("clusters", "show", "--json"))["added"] == []
+        cluster.run("clusters", "start", "main")
         until(cluster, "db3", "state", "ok")
-        assert "Auto scaling is disabled" in cluster.run("autoscale", "off")
+        assert "Auto scaling is disabled" in cluster.run("clusters", "set", "--no-autoscaling")
 
 
 def test_mysql_gets_its_first_reader_by_cpu_and_loses_it_again():
     with temporary_cluster("--engine", "mysql", "--readers", "0", "--max-acu", "1") as cluster:
-        cluster.run("autoscale", "--max-readers", "1", "--target", "cpu 50%", *QUICKLY)
+        cluster.run("clusters", "set", "--max-readers", "1", "--target", "cpu 50%", *QUICKLY)
         with load_on(cluster):
             until(cluster, "db2", "state", "ok")
         wait_until(lambda: set(instances(cluster)) == {"db1"}, "the end of db2")

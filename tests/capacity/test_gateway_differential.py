@@ -233,7 +233,7 @@ def test_a_backtrack_ends_sessions_also_in_a_paused_cluster(engine, tmp_path):
         assert cluster.value("SELECT count(*) FROM undone") == 0
 
     def pause():
-        cluster.must("capacity", "--min", "0", "--pause-after", "2s")
+        cluster.must("clusters", "set", "--min-acu", "0", "--pause-after", "2s")
         cluster.until(lambda: cluster.status()["paused"])
 
     with _running(engine, tmp_path) as cluster:

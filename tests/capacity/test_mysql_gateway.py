@@ -362,7 +362,7 @@ def test_a_session_outlives_a_pause_and_only_a_login_or_a_statement_wakes(cluste
 
     with cluster.session() as session:
         ask(session, "SET @kept = 7")
-        cluster.must("capacity", "--min", "0", "--pause-after", "2s", "--quiet-clients", "probe")
+        cluster.must("clusters", "set", "--min-acu", "0", "--pause-after", "2s", "--quiet-clients", "probe")
         cluster.until(is_paused)
         session.ping(reconnect=False)
         with socket.create_connection(("127.0.0.1", cluster.port)) as bare:
@@ -373,4 +373,4 @@ def test_a_session_outlives_a_pause_and_only_a_login_or_a_statement_wakes(cluste
         assert ask(session, "SELECT @kept") == [(7,)]
     cluster.until(is_paused)
     assert cluster.admin("SELECT 1") == [(1,)]
-    cluster.must("capacity", "--min", "0.5", "--gateway")  # the other tests need no auto-pause
+    cluster.must("clusters", "set", "--min-acu", "0.5", "--gateway")  # the other tests need no auto-pause

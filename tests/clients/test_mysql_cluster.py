@@ -215,14 +215,14 @@ def test_a_clone_has_its_own_uuid_and_runs_no_events(mysql) -> None:
         for each in (mysql.connect, mysql.writer_of("dev"))
     )
     assert (source[1], clone[1]) == ("ON", "OFF") and source[0] != clone[0]
-    mysql.must("delete", "dev")
+    mysql.must("clusters", "delete", "dev")
 
 
 @pytest.mark.long
 def test_a_reader_continues_with_the_next_writer(mysql) -> None:
     _ask(mysql.connect, "CREATE TABLE f (id int PRIMARY KEY)")
     to = _instance(mysql, "reader")["id"]
-    mysql.must("add-reader")
+    mysql.must("instances", "add")
     with mysql.instances_of()["db3"]() as session:
         mysql.must("failover", "--to", to)
         _ask(mysql.connect, "INSERT INTO f VALUES (1)")
@@ -232,7 +232,7 @@ def test_a_reader_continues_with_the_next_writer(mysql) -> None:
                 and session.execute("SELECT * FROM f").fetchall()
             )
         )
-    mysql.must("remove-reader", "db3")
+    mysql.must("instances", "remove", "db3")
 
 
 @pytest.mark.long

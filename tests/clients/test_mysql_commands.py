@@ -15,13 +15,17 @@ def test_both_engines_share_a_directory_and_keep_their_data(tmp_path: Path) -> N
     cluster = Cluster(tmp_path)
     try:
         cluster.must("up", "--detach", "--base-port", str(cluster.port), "--set", "work_mem=7MB")
-        assert "mysql://sixfold@127.0.1.1" in cluster.must("create", "shop", "--engine", "aurora-mysql")
+        assert "mysql://sixfold@127.0.1.1" in cluster.must(
+            "clusters", "create", "shop", "--engine", "aurora-mysql"
+        )
         cluster.must("sql", "--cluster", "shop", "CREATE TABLE t (n int PRIMARY KEY) SELECT 1 AS n")
         before = datetime.now(UTC).isoformat()
         cluster.must("sql", "--cluster", "shop", "UPDATE t SET n = 2")
         past = cluster.run("sql", "--cluster", "shop", "--at", before, "TABLE t; DELETE FROM t")
         assert past.stdout.split() == ["n", "1"] and "ERROR 1792" in past.stderr
-        assert "applies only to PostgreSQL" in cluster.run("reindex", "--cluster", "shop").stderr
+        assert (
+            "applies only to PostgreSQL" in cluster.run("extensions", "reindex", "--cluster", "shop").stderr
+        )
 
         cluster.must("down")
         cluster.up()
@@ -31,8 +35,8 @@ def test_both_engines_share_a_directory_and_keep_their_data(tmp_path: Path) -> N
         assert json.loads(cluster.must("status", "--cluster", "shop", "--json"))["engine"] == "mysql"
 
         backup = str(tmp_path / "backup")
-        cluster.must("backup", "--cluster", "shop", backup, "--wait")
-        assert "answered a query" in cluster.must("backup", "--cluster", "shop", "verify")
+        cluster.must("backups", "enable", backup, "--cluster", "shop", "--wait")
+        assert "answered a query" in cluster.must("backups", "verify", "--cluster", "shop")
         assert "mysql://sixfold@127.0.2.1" in cluster.must("restore", "--from", backup, "again")
     finally:
         cluster.down()

@@ -47,7 +47,7 @@ class Forks:
     def run_round(self) -> None:
         cluster = self._cluster
         noted, noted_s = self._contents(MAIN_VOLUME), time.time()
-        cluster.must("snapshot", "noted")
+        cluster.must("snapshots", "create", "noted")
         self._mark(MAIN_VOLUME)
         with under_load(self._ledger, self._rng):
             self._change_tables()
@@ -56,13 +56,13 @@ class Forks:
             cluster.must("clone", _COPY, "--at", as_typed(busy_s))
         self.compared += len(self._ledger.compare(cluster.writer_of(_COPY), busy_s))
         self._check(_COPY)
-        cluster.must("delete", _COPY)
+        cluster.must("clusters", "delete", _COPY)
         latest, latest_s = self._contents(MAIN_VOLUME), time.time()
         assert differences(noted, latest), "nothing has changed, so a fork would prove nothing"
 
         self._copy(noted, "clone", _COPY, "--at", as_typed(noted_s))
         self._copy(noted, "restore", "noted", _COPY)
-        cluster.must("delete", "noted")
+        cluster.must("snapshots", "delete", "noted")
         self._expect(MAIN_VOLUME, latest)  # what the copies wrote has stayed there
         self._backtrack(noted_s, noted)
         self._backtrack(latest_s, latest)
@@ -84,7 +84,7 @@ class Forks:
             cluster.must("clone", _COPY, "--at", as_typed(moment_s))
             self.compared += len(ledger.compare(cluster.writer_of(_COPY), moment_s))
             self._check(_COPY)
-            cluster.must("delete", _COPY)
+            cluster.must("clusters", "delete", _COPY)
         for moment_s in rng.sample(moments, len(moments)):
             cluster.must("backtrack", as_typed(moment_s))
             seen = ledger.compare(cluster.connect, moment_s)
@@ -113,9 +113,9 @@ class Forks:
         self._cluster.must(*command)
         self._expect(_COPY, expected)
         for _ in range(self._cluster.dialect.READERS):
-            self._cluster.must("add-reader", "--cluster", _COPY)
+            self._cluster.must("instances", "add", "--cluster", _COPY)
         self._check(_COPY)
-        self._cluster.must("delete", _COPY)
+        self._cluster.must("clusters", "delete", _COPY)
 
     def _backtrack(self, time_s: float, expected: Contents) -> None:
         self._cluster.must("backtrack", as_typed(time_s))

@@ -86,10 +86,10 @@ def is_healthy(cluster: Cluster, without: str = "") -> bool:
 
 def replace_node(cluster: Cluster, node: str, zone: str) -> None:
     cluster.kill(node)
-    cluster.must("add-node", "--az", zone)
-    cluster.must("drain", node)
+    cluster.must("nodes", "add", "--az", zone)
+    cluster.must("nodes", "drain", node)
     cluster.until(lambda: is_healthy(cluster, without=node))
-    cluster.must("remove-node", node)
+    cluster.must("nodes", "remove", node)
 
 
 def is_idle(cluster: Cluster) -> bool:
@@ -121,18 +121,20 @@ def time_operations(cluster: Cluster) -> dict[str, float]:
         cluster.must(*words)
         with cluster.writer_of(name)() as connection:
             connection.execute("SELECT max(aid) FROM accounts_1")
-        taken_s[words[0]] = time.monotonic() - began_s
+        taken_s[" ".join(words)] = time.monotonic() - began_s
 
     with cluster.connect() as connection:
         connection.execute("CHECKPOINT")
-    timed("add-reader")
+    timed("instances", "add")
     timed("failover")
     status = cluster.status()
     cluster.must(
-        "remove-reader", next(each["id"] for each in status["instances"] if each["id"] != status["writer"])
+        "instances",
+        "remove",
+        next(each["id"] for each in status["instances"] if each["id"] != status["writer"]),
     )
     timed("clone", "timed", name="timed")
-    cluster.must("delete", "timed")
+    cluster.must("clusters", "delete", "timed")
     timed("backtrack", "now")
     return taken_s
 
@@ -148,7 +150,7 @@ def compare_operations(large: Cluster, small: Cluster) -> None:
 
 def load_under_faults(cluster: Cluster, backup: Path, tables: int, rows: int) -> None:
     cluster.up("--readers", "1")
-    cluster.must("backup", str(backup), "--wait")
+    cluster.must("backups", "enable", str(backup), "--wait")
     for table in range(1, tables + 1):
         has_fault = table == (tables + 1) // 2
         with step(f"loaded table {table} of {tables}" + (", and killed az3" if has_fault else "")):
@@ -166,7 +168,7 @@ def load_under_faults(cluster: Cluster, backup: Path, tables: int, rows: int) ->
     with step("replaced s3"):
         replace_node(cluster, "s3", "az2")
     with step("the backup is complete"):
-        cluster.must("backup", "--wait")
+        cluster.must("backups", "show", "--wait")
 
 
 def verify_everywhere(cluster: Cluster, backup: Path, tables: int, rows: int) -> None:
@@ -176,27 +178,27 @@ def verify_everywhere(cluster: Cluster, backup: Path, tables: int, rows: int) ->
         )
         cluster.until(lambda: has_table(cluster, reader.sql, tables))
         verify_rows(cluster, reader.sql, tables, rows)
-    cluster.must("remove-reader", reader.id)
+    cluster.must("instances", "remove", reader.id)
     with step("verified the source"):
         verify(cluster, "main", tables, rows)
     with step("verified a clone"):
         cluster.must("clone", "cloned")
         verify(cluster, "cloned", tables, rows)
     check_memory(cluster)
-    cluster.must("delete", "cloned")
+    cluster.must("clusters", "delete", "cloned")
     with step("restored the backup"):
         cluster.must("restore", "--from", str(backup), "restored")
     with step("verified the restore"):
         verify(cluster, "restored", tables, rows)
     check_memory(cluster)
-    cluster.must("delete", "restored")
+    cluster.must("clusters", "delete", "restored")
 
 
 def run(large: Cluster, small: Cluster, backup: Path, tables: int, rows: int) -> None:
     load_under_faults(large, backup, tables, rows)
     verify_everywhere(large, backup, tables, rows)
     small.up()
-    small.must("backup", f"{backup}-small", "--wait")
+    small.must("backups", "enable", f"{backup}-small", "--wait")
     load(small, 1, rows)
     with step("compaction has finished"):
         large.until(lambda: is_idle(large))

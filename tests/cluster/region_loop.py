@@ -70,7 +70,7 @@ class Rounds:
 
     def _timed(self, region: RealRegion, command: str) -> None:
         began_s = time.monotonic()
-        region.must(command)
+        region.must("regions", command)
         self.seconds[command].append(time.monotonic() - began_s)
 
     def measure_lag(self, primary: RealRegion, secondary: RealRegion) -> None:
@@ -119,7 +119,7 @@ class Rounds:
         if opens_snapshot:
             old.must("restore", snapshot, "abandoned")
             assert lost <= old.numbers_in("--cluster", "abandoned")
-            old.must("delete", "abandoned")
+            old.must("clusters", "delete", "abandoned")
 
     def _come_back(self, old: RealRegion, new: RealRegion, lost: set[int], was_killed: bool) -> None:
         """A region that starts must never show a lost row. One that ran must not once its instances have their assignment."""

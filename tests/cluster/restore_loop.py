@@ -76,7 +76,7 @@ def check(cluster: Cluster) -> None:
     """The restored cluster is undamaged, and so are new readers of it."""
     assert not (damage := cluster.damage()), damage
     for _ in range(cluster.dialect.READERS):
-        cluster.must("add-reader")
+        cluster.must("instances", "add")
     assert not (unequal := cluster.unequal_readers()), unequal
 
 
@@ -86,7 +86,7 @@ def lose_everything(
     """Kill and erase the cluster under load, and restore it. Returns a summary line."""
     with under_load(ledger, rng):
         promised_s = time.time()
-        cluster.must("backup", str(backup), "--wait")
+        cluster.must("backups", "enable", str(backup), "--wait")
         pids = cluster.pids()
         time.sleep(load_s)
         archived = cluster.status()["backup"]["lsn"]
@@ -106,8 +106,8 @@ def make_history(
     cluster: Cluster, ledger: TimedLedger, backup: Path, rng: random.Random
 ) -> list[tuple[float, float]]:
     """Returns times with load: before a failover, across it, after it (a backtrack undoes this), after the backtrack."""
-    cluster.must("add-reader")
-    cluster.must("backup", str(backup), "--wait")
+    cluster.must("instances", "add")
+    cluster.must("backups", "enable", str(backup), "--wait")
     periods = []
     for period in range(4):
         if period == 3:
@@ -123,7 +123,7 @@ def make_history(
             periods.append((began_s, time.time()))
     cluster.start(killed)
     assert not (unequal := cluster.unequal_readers()), unequal
-    cluster.must("backup", "--wait")
+    cluster.must("backups", "show", "--wait")
     return periods
 
 

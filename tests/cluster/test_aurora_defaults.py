@@ -96,11 +96,11 @@ def test_rds_kill_ends_a_client_but_not_the_instance(mysql):
 
 def test_a_clone_has_the_defaults_and_another_cluster_does_not(mysql):
     mysql.must("clone", "copy")
-    mysql.must("create", "plain")
+    mysql.must("clusters", "create", "plain")
     is_strict = "SELECT @@sql_mode <> ''"
     assert [_value(mysql.writer_of(each), is_strict) for each in ("copy", "plain")] == [0, 1]
-    mysql.must("delete", "copy")
-    mysql.must("delete", "plain")
+    mysql.must("clusters", "delete", "copy")
+    mysql.must("clusters", "delete", "plain")
 
 
 def test_postgres_gets_the_defaults_only_when_a_cluster_is_created(tmp_path):
@@ -109,7 +109,7 @@ def test_postgres_gets_the_defaults_only_when_a_cluster_is_created(tmp_path):
         cluster.up("--require-passwords", "--readers", "1")
         assert "already running" in cluster.must("up", "--require-passwords")
         assert "only to a new cluster" in cluster.run("up", "--aurora-defaults").stderr
-        cluster.must("create", "shop", "--aurora-defaults")
+        cluster.must("clusters", "create", "shop", "--aurora-defaults")
         cluster.must(
             "sql", "--cluster", "shop", "CREATE ROLE app LOGIN PASSWORD 'right' IN ROLE rds_superuser"
         )

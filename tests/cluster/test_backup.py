@@ -35,13 +35,19 @@ def test_a_backup_survives_store_errors_and_a_kill_and_leaks_no_key(cluster: Clu
         for name, value in s3.environment.items():
             monkeypatch.setenv(name, value)
         s3.empty_pages, s3.delay_s = True, 0.05
-        shown = [cluster.must("backup", url, "--wait", "--control", cluster.spec().control.address)]
+        shown = [
+            cluster.must("backups", "enable", url, "--wait", "--control", cluster.spec().control.address)
+        ]
         assert "restorable from" in shown[0]
 
         s3.refuses = 403
         _write(cluster)
         cluster.until(lambda: "403" in cluster.status()["backup"]["held_by"])
-        shown += [cluster.must("status"), cluster.must("status", "--json"), cluster.run("backup", url).stderr]
+        shown += [
+            cluster.must("status"),
+            cluster.must("status", "--json"),
+            cluster.run("backups", "enable", url).stderr,
+        ]
         assert all("403" in each for each in shown[1:])
         with urllib.request.urlopen(f"http://{cluster.spec().control.metrics}/metrics") as answer:
             shown.append(answer.read().decode())
@@ -54,7 +60,7 @@ def test_a_backup_survives_store_errors_and_a_kill_and_leaks_no_key(cluster: Clu
             for name in s3.environment:
                 without_keys.delenv(name)
             cluster.up()
-        shown.append(cluster.must("backup", "--wait"))
+        shown.append(cluster.must("backups", "show", "--wait"))
         s3.loses_answers, s3.delay_s = False, 0
         for pid in cluster.pids().values():
             shown.append(Path(f"/proc/{pid}/cmdline").read_text())
@@ -70,28 +76,28 @@ def test_a_backup_survives_store_errors_and_a_kill_and_leaks_no_key(cluster: Clu
 
 
 def test_wait_includes_a_commit_made_just_before(cluster: Cluster, tmp_path: Path) -> None:
-    cluster.must("backup", backup := str(tmp_path / "backup"), "--wait")
+    cluster.must("backups", "enable", backup := str(tmp_path / "backup"), "--wait")
     for rounds in range(1, 4):
-        cluster.must("backup", "--wait")
+        cluster.must("backups", "show", "--wait")
         _write(cluster)
-        cluster.must("backup", "--wait")
+        cluster.must("backups", "show", "--wait")
         cluster.must("restore", "--from", backup, "copy")
         with cluster.writer_of("copy")() as copy:
             assert copy.execute("SELECT count(*) FROM t").fetchone() == (1000 * rounds,)
-        cluster.must("delete", "copy")
+        cluster.must("clusters", "delete", "copy")
 
 
 def test_wait_needs_no_write_quorum(cluster: Cluster, tmp_path: Path) -> None:
     _write(cluster)
-    cluster.must("backup", str(tmp_path / "backup"), "--wait")
+    cluster.must("backups", "enable", str(tmp_path / "backup"), "--wait")
     for node in ("s1", "s3", "s5"):
         cluster.kill(node)
-    assert json.loads(cluster.must("backup", "--wait", "--json"))["restorable"]
+    assert json.loads(cluster.must("backups", "show", "--wait", "--json"))["restorable"]
 
 
 def test_wait_fails_while_no_storage_node_can_send_the_last_commits(cluster: Cluster, tmp_path: Path) -> None:
     nodes = [f"s{number}" for number in range(1, 7)]
-    cluster.must("backup", backup := str(tmp_path / "backup"), "--wait")
+    cluster.must("backups", "enable", backup := str(tmp_path / "backup"), "--wait")
     cluster.pause("control")  # so that it uploads nothing
     _write(cluster)
     for node in nodes:
@@ -99,12 +105,12 @@ def test_wait_fails_while_no_storage_node_can_send_the_last_commits(cluster: Clu
     cluster.resume("control")
     cluster.until(lambda: (status := cluster.status())["vdl"] > status["backup"]["lsn"])
 
-    failed = cluster.run("backup", "--wait", timeout_s=180)
+    failed = cluster.run("backups", "show", "--wait", timeout_s=180)
     assert failed.returncode == 1 and "segments of pg0" in failed.stderr.splitlines()[-1]
 
     for node in nodes:
         cluster.start(node)
-    cluster.must("backup", "--wait")
+    cluster.must("backups", "show", "--wait")
     cluster.must("restore", "--from", backup, "copy")
     with cluster.writer_of("copy")() as copy:
         assert copy.execute("SELECT count(*) FROM t").fetchone() == (1000,)
@@ -112,7 +118,7 @@ def test_wait_fails_while_no_storage_node_can_send_the_last_commits(cluster: Clu
 
 def test_each_cluster_needs_its_own_backup_location(cluster: Cluster, tmp_path: Path) -> None:
     assert "No backup is configured" in cluster.must("status")
-    cluster.must("backup", "./first")
+    cluster.must("backups", "enable", "./first")
     cluster.must("clone", "dev")
     for place, words in (
         ("./first", "another cluster"),
@@ -120,14 +126,16 @@ def test_each_cluster_needs_its_own_backup_location(cluster: Cluster, tmp_path: 
         (".sixfold/x", "outside"),
         ("status", "neither a URL"),
     ):
-        assert words in cluster.run("backup", "--cluster", "dev", place).stderr
+        assert words in cluster.run("backups", "enable", place, "--cluster", "dev").stderr
     found = json.loads(
-        cluster.must("backup", "--cluster", "dev", "./second", "--rate", "20MB/s", "--wait", "--json")
+        cluster.must(
+            "backups", "enable", "./second", "--cluster", "dev", "--rate", "20MB/s", "--wait", "--json"
+        )
     )
-    cluster.must("delete", "dev")
+    cluster.must("clusters", "delete", "dev")
     assert asyncio.run(_archived_lsn(str(tmp_path / "second"))) >= found["lsn"]
     cluster.must("backtrack", "1 second ago")
     _write(cluster)
-    assert json.loads(cluster.must("backup", "--wait", "--json"))["gaps"] == 0
-    assert "was not deleted" in cluster.must("backup", "off")
+    assert json.loads(cluster.must("backups", "show", "--wait", "--json"))["gaps"] == 0
+    assert "was not deleted" in cluster.must("backups", "disable")
     assert cluster.status()["backup"] is None

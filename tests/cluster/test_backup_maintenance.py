@@ -19,7 +19,7 @@ pytestmark = pytest.mark.long
 
 
 def _backup(*words: str, status: int = 0) -> str:
-    done = subprocess.run([*SIXFOLD, "backup", *words], capture_output=True, text=True, timeout=300)
+    done = subprocess.run([*SIXFOLD, "backups", *words], capture_output=True, text=True, timeout=300)
     assert done.returncode == status, done.stdout + done.stderr
     return done.stdout + done.stderr
 
@@ -28,15 +28,17 @@ def test_backup_commands_work_without_the_cluster(tmp_path: Path) -> None:
     url = str(tmp_path / "backup")
     with temporary_cluster() as cluster, cluster.connect() as session:
         session.execute("CREATE TABLE t AS SELECT 'early' AS word")
-        cluster.run("snapshot", "first")
+        cluster.run("snapshots", "create", "first")
         assert (
-            json.loads(cluster.run("backup", url, "--keep", "2 days", "--wait", "--json"))["keep_s"]
+            json.loads(cluster.run("backups", "enable", url, "--keep", "2 days", "--wait", "--json"))[
+                "keep_s"
+            ]
             == 172_800
         )
         session.execute("UPDATE t SET word = 'late'")
-        cluster.run("backup", "--wait")
+        cluster.run("backups", "show", "--wait")
         wait_until(
-            lambda: json.loads(cluster.run("backup", "snapshots", "--json"))["snapshots"], "the snapshot"
+            lambda: json.loads(cluster.run("backups", "snapshots", "--json"))["snapshots"], "the snapshot"
         )
     assert "first" in _backup("snapshots", url)
     assert "answered a query" in _backup("verify", url)
@@ -58,7 +60,7 @@ def test_backup_commands_work_without_the_cluster(tmp_path: Path) -> None:
 
 
 def _status(commands, *options) -> dict:
-    return json.loads(commands.run("backup", *options, "--json"))
+    return json.loads(commands.run("backups", "set" if options else "show", *options, "--json"))
 
 
 def test_schedules_and_the_takeover_of_an_encrypted_backup(tmp_path: Path) -> None:
@@ -66,11 +68,20 @@ def test_schedules_and_the_takeover_of_an_encrypted_backup(tmp_path: Path) -> No
     with temporary_cluster(*key) as old, reserved_ports() as port, temporary_folder() as new:
         old.run("sql", stdin="CREATE TABLE t AS SELECT 'early' AS word;")
         old.run(
-            "backup", url, "--keep-daily", "7", "--keep-monthly", "12", "--verify-every", "7 days", "--wait"
+            "backups",
+            "enable",
+            url,
+            "--keep-daily",
+            "7",
+            "--keep-monthly",
+            "12",
+            "--verify-every",
+            "7 days",
+            "--wait",
         )
         wait_until(lambda: _status(old)["snapshot_schedule"]["last_s"], "the first scheduled snapshot")
         wait_until(lambda: _status(old)["verify_schedule"]["last_s"], "the first verification")
-        shown = old.run("backup", "--keep-weekly", "4", "--snapshot-at", "1:30")
+        shown = old.run("backups", "set", "--keep-weekly", "4", "--snapshot-at", "1:30")
         assert (
             "1 scheduled snapshot   keeps 7 daily, 4 weekly, 12 monthly" in shown and "problem" not in shown
         )
@@ -78,16 +89,16 @@ def test_schedules_and_the_takeover_of_an_encrypted_backup(tmp_path: Path) -> No
 
         with old.connect() as session, _writing(session), pytest.raises(CommandFailed, match="still writing"):
             new.run("restore", "--from", url, "--base-port", str(port), "--take-over", *key, "main")
-        old.run("backup", "off")
+        old.run("backups", "disable")
         new.run("sql", stdin="INSERT INTO t VALUES ('successor');")
-        new.run("backup", url, "--take-over", "--verify-every", "1 day", "--wait")
+        new.run("backups", "enable", url, "--take-over", "--verify-every", "1 day", "--wait")
         with pytest.raises(CommandFailed, match="another cluster"):
-            old.run("backup", url)
+            old.run("backups", "enable", url)
         old.run("down")
 
         wait_until(lambda: _status(new)["verify_schedule"]["last_s"], "the successor's verification")
         assert _status(new)["verify_schedule"]["problems"] == 0 and _status(new)["gaps"] == 1
-        (snapshot,) = json.loads(new.run("backup", "snapshots", "--json"))["snapshots"]
+        (snapshot,) = json.loads(new.run("backups", "snapshots", "--json"))["snapshots"]
         result = new.run("restore", "--from", url, snapshot["name"], "before")
         assert "off until you configure them again: scheduled snapshots" in result
         new.run("restore", "--from", url, "after")
@@ -99,7 +110,7 @@ def test_schedules_and_the_takeover_of_an_encrypted_backup(tmp_path: Path) -> No
         )
 
         shutil.rmtree(Path(url, "bases", "0"))
-        new.run("backup", "--verify-every", "1 day")
+        new.run("backups", "set", "--verify-every", "1 day")
         wait_until(lambda: "The last verification found" in new.run("status"), "the damage")
         assert _status(new, "--verify-every", "off")["verify_schedule"] is None
 

@@ -44,7 +44,7 @@ def cluster(
             stack.callback(made.down)
             made.up("--set", "ssl=on")
         for _ in range(2):
-            made.must("add-reader")
+            made.must("instances", "add")
         made.until(lambda: _both_readers_answer(made, sslmode))
         yield made
 

@@ -72,7 +72,7 @@ def test_a_clone_and_its_source_are_independent(cluster: Cluster) -> None:
     listed = cluster.must("clusters")
     assert "dev-db1" in listed
     assert "older-db1" in listed
-    cluster.must("delete", "dev")
+    cluster.must("clusters", "delete", "dev")
     assert "dev" not in cluster.must("clusters")
     assert _ids(cluster.dsn) == [1, 2, 4]
 
@@ -82,7 +82,7 @@ def test_a_backtrack_can_be_undone_and_readers_follow(cluster: Cluster) -> None:
     full = _now()
     _change(cluster.dsn, "DELETE FROM t")
     empty = _now()
-    cluster.must("add-reader")
+    cluster.must("instances", "add")
 
     assert "Would backtrack" in cluster.must("backtrack", full, "--dry-run")
     assert _ids(cluster.dsn) == []
@@ -95,7 +95,7 @@ def test_a_backtrack_can_be_undone_and_readers_follow(cluster: Cluster) -> None:
     cluster.must("backtrack", empty)
     assert _ids(cluster.dsn) == []
     cluster.until(lambda: _reads(reader, []))
-    cluster.must("remove-reader", "db2")
+    cluster.must("instances", "remove", "db2")
 
 
 def _reads(dsn: str, expected: list[int]) -> bool:
@@ -107,7 +107,7 @@ def _reads(dsn: str, expected: list[int]) -> bool:
 
 def test_a_snapshot_and_a_point_in_time_query_return_old_rows(cluster: Cluster) -> None:
     _change(cluster.dsn, "CREATE TABLE t AS SELECT 1 AS id")
-    cluster.must("snapshot", "sunday")
+    cluster.must("snapshots", "create", "sunday")
     before = _now()
     _change(cluster.dsn, "UPDATE t SET id = 2")
 
@@ -116,10 +116,10 @@ def test_a_snapshot_and_a_point_in_time_query_return_old_rows(cluster: Cluster) 
     assert refused.returncode == 1
     assert "read-only" in refused.stderr
     cluster.must("restore", "sunday", "again")
-    assert "retains 2 hours" in cluster.must("window", "2 hours")
+    assert "retains 2 hours" in cluster.must("clusters", "set", "--retention", "2 hours")
     assert _ids(_dsn(cluster, "again")) == [1]
     assert _ids(cluster.dsn) == [2]
-    assert "name=sunday" in cluster.must("audit", "--json")
+    assert "name=sunday" in cluster.must("security", "audit", "--json")
 
 
 @pytest.mark.long
@@ -158,7 +158,7 @@ def test_a_backtrack_fences_an_old_writer_that_the_control_plane_cannot_reach(cl
     with ControlClient(cluster.spec().control.address) as control, cluster.connect() as left_behind:
         control.change(_registration(old_writer, "127.0.0.11:1"))
         control.change(BacktrackRequest(time_us=parse_time_us(full)))
-        cluster.must("add-reader")
+        cluster.must("instances", "add")
         assert _ids(cluster.dsn) == [1, 2, 3]
         with pytest.raises(psycopg.OperationalError):
             left_behind.execute("SELECT count(*) FROM t")

@@ -105,11 +105,11 @@ def _use_and_delete(cluster: Cluster, names):
         cluster.must("clone", name, "--gateway", "--min-acu", "0.5", "--max-acu", "8")
         with cluster.writer_of(name)() as connection:
             connection.execute("CREATE TABLE t AS SELECT md5(i::text) FROM generate_series(1, 100000) AS i")
-    cluster.must("add-reader", "--cluster", names[0])
+    cluster.must("instances", "add", "--cluster", names[0])
     cluster.must("backtrack", "--cluster", names[0], time.strftime("%Y-%m-%d %H:%M:%S"))
     instance_pids = {str(find(cluster.folder, each.id).pid) for each in cluster.spec().instances}
     for name in names:
-        cluster.must("delete", name)
+        cluster.must("clusters", "delete", name)
     cluster.until(lambda: {each.name for each in cluster.folder.path.glob("s*/segments/*")} == {"1-0"})
     return instance_pids
 

@@ -27,7 +27,7 @@ def test_names_follow_a_failover_and_a_used_port_does_not_stop_the_endpoints():
     with temporary_cluster("--readers", "1", "--dns", str(port)) as cluster:
         assert "already running" in cluster.run("up", "--detach", "--dns", str(port))
         with pytest.raises(CommandFailed, match="up --listen"):
-            cluster.run("endpoints", "--allow", "10.0.0.0/8")
+            cluster.run("endpoints", "set", "--allow", "10.0.0.0/8")
         wait_until(lambda: names() == ["127.0.0.11", "127.0.0.12"], "the names")
         cluster.run("failover")
         wait_until(lambda: names() == ["127.0.0.12", "127.0.0.11"], "the names after the failover")

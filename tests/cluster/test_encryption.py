@@ -71,16 +71,16 @@ def test_text_of_a_table_is_only_in_plain_directories(tmp_path, clusters, engine
         "up", "--detach", "--engine", engine, "--base-port", str(cluster.port), "--readers", "1", *key
     )
     assert cluster.status()["encrypted"] is encrypted
-    cluster.must("backup", backup)
+    cluster.must("backups", "enable", backup)
     with closing(cluster.connect()) as connection:
         _fill(connection)
         assert not cluster.unequal_readers()
         _spill(cluster, connection)
         cluster.must("clone", "copy")
         assert _count(cluster.writer_of("copy")) == ROWS
-        cluster.must("backup", "--wait")
+        cluster.must("backups", "show", "--wait")
         found = places_with_mark(tmp_path, cluster)
-        cluster.must("delete", "copy")
+        cluster.must("clusters", "delete", "copy")
         cluster.kill_everything()
     found |= places_with_mark(tmp_path)
 
@@ -130,10 +130,10 @@ def rotated(tmp_path, clusters) -> Rotated:
     cluster.must("up", "--detach", "--base-port", str(cluster.port), *old)
     with closing(cluster.connect()) as connection:
         _fill(connection)
-    cluster.must("backup", backup, "--wait")
+    cluster.must("backups", "enable", backup, "--wait")
 
     before = cluster.status()["master_key"]
-    assert "needs the new key" in cluster.must("change-key", *new)
+    assert "needs the new key" in cluster.must("security", "rotate-key", *new)
     assert before != cluster.status()["master_key"] == cluster.status()["backup"]["master_key"]
     return Rotated(cluster, backup, old, new)
 
@@ -142,15 +142,15 @@ def rotated(tmp_path, clusters) -> Rotated:
 def test_a_backup_opens_only_with_the_new_key(rotated, clusters) -> None:
     (cluster, backup, old, new), other = rotated, clusters[1]
     assert "is encrypted: specify its master key" in _refused(other, "restore", "--from", backup, "main")
-    assert "wrong master key" in _refused(other, "backup", "verify", backup, *old)
-    follow = ("follow", f"postgresql://127.0.0.1:{cluster.port}", "--from", backup)
+    assert "wrong master key" in _refused(other, "backups", "verify", backup, *old)
+    follow = ("regions", "follow", f"postgresql://127.0.0.1:{cluster.port}", "--from", backup)
     assert "wrong master key" in _refused(other, *follow, *old)
     assert not other.folder.path.exists()
     other.must(*follow, "--base-port", str(other.port), *new)
     assert other.status()["encrypted"]
     other.must("down")
     cluster.must("down")
-    assert json.loads(other.must("backup", "verify", backup, "--json", *new))["restored_s"]
+    assert json.loads(other.must("backups", "verify", backup, "--json", *new))["restored_s"]
 
 
 @pytest.mark.parametrize("engine", [EngineName.POSTGRES])
@@ -179,7 +179,7 @@ def test_corrupt_encrypted_layers_are_repaired(rotated, tmp_path) -> None:
         layer = max(cluster.folder.data_dir(node).glob("segments/*/*.layer"), key=lambda p: p.stat().st_size)
         with layer.open("r+b") as damaged:
             os.pwrite(damaged.fileno(), bytes([os.pread(damaged.fileno(), 1, offset)[0] ^ 1]), offset)
-    told = cluster.run("scrub").stdout
+    told = cluster.run("nodes", "scrub").stdout
     assert told.count("replaced by a peer's layers") == 2, told
     assert _count(cluster.connect) == ROWS
     assert not places_with_mark(tmp_path, cluster)

@@ -45,16 +45,16 @@ def control(tmp_path):
 
 def test_a_machine_starts_restarts_and_removes_instances(control, tmp_path):
     commands, machine = Cluster(tmp_path), DataDirectory(tmp_path / "machine1")
-    wait_until(lambda: commands.run("add-reader", "--control", control).returncode == 0, "a writer")
+    wait_until(lambda: commands.run("instances", "add", "--control", control).returncode == 0, "a writer")
     with commands.connect(f"{_MACHINE_HOST}:5500") as writer:
         writer.execute("CREATE TABLE t AS SELECT 7 AS n")
 
-    assert f"{_MACHINE_HOST}:5503" in commands.must("add-reader", "--control", control)
+    assert f"{_MACHINE_HOST}:5503" in commands.must("instances", "add", "--control", control)
     crashed = pids.find(machine, "db2").pid
     commands.kill_at_once([crashed])
     wait_until(lambda: pids.find(machine, "db2"), "the restart of db2")
 
-    commands.must("remove-reader", "db2", "--control", control)
+    commands.must("instances", "remove", "db2", "--control", control)
     assert pids.find(machine, "db2") is None
     wait_until(lambda: not machine.data_dir("db2").exists(), "the removal of db2's directory")
     assert [each.id for each in machine.load().instances] == ["db1"]

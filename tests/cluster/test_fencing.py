@@ -12,7 +12,7 @@ def cluster(reused: Cluster) -> Cluster:
 
 
 def test_a_frozen_writer_serves_no_stale_read_and_commits_nothing(cluster: Cluster) -> None:
-    assert cluster.run("add-reader", "--az", "az2").returncode == 0
+    assert cluster.run("instances", "add", "--az", "az2").returncode == 0
     with cluster.connect() as setup:
         setup.execute("CREATE TABLE t (id int PRIMARY KEY)")
     reading, writing = cluster.connect(), psycopg.connect(cluster.dsn)

@@ -96,7 +96,7 @@ def test_an_import_under_load_survives_kills_and_ends_equal(shared_cluster, sour
         _kill_during_the_copy(cluster, start)
         assert "incomplete" in _refusal(cluster, "cut-over", name)
         wait_until(lambda: cluster.run(*start).returncode == 0, lambda: cluster.run(*start).stderr, 60)
-        cluster.must("add-reader", "--cluster", name)
+        cluster.must("instances", "add", "--cluster", name)
         _kill_writer(cluster, name)
         cluster.until(lambda: _report(cluster, name).get("phase") == "following")
         assert json.loads(cluster.must(*start[:4], "--json"))["follows"]
@@ -110,8 +110,8 @@ def test_an_import_under_load_survives_kills_and_ends_equal(shared_cluster, sour
         else:
             assert rows(session, _APPLIER) == []
         assert _report(cluster, "copy") == {}
-    cluster.must("delete", "copy")
-    assert PASSWORD_PART not in json.dumps(_status(cluster, name)) + cluster.must("audit")
+    cluster.must("clusters", "delete", "copy")
+    assert PASSWORD_PART not in json.dumps(_status(cluster, name)) + cluster.must("security", "audit")
     assert _files_with_password(cluster) - {"metadata.db-journal"} == {
         "metadata.db",
         *["import-passfile"] * is_postgres,
@@ -143,7 +143,7 @@ def test_an_import_under_load_survives_kills_and_ends_equal(shared_cluster, sour
                 cluster.until(lambda: rows(new, "SELECT @@event_scheduler") == [("ON",)])
     cluster.until(lambda: "import-passfile" not in _files_with_password(cluster))
     assert "nothing to cut over" in _refusal(cluster, "cut-over", name)
-    cluster.must("delete", name)
+    cluster.must("clusters", "delete", name)
 
 
 def test_errors_and_differences_stop_the_cut_over(shared_cluster, source, password_file):
@@ -173,7 +173,7 @@ def test_errors_and_differences_stop_the_cut_over(shared_cluster, source, passwo
             assert "index public.late" in _refusal(cluster, "cut-over", name)
             cluster.must(*start, "--restart")
             assert len(rows(old, _LEFT_AT_SOURCE)) == 3
-            cluster.must("delete", name)
+            cluster.must("clusters", "delete", name)
             assert rows(old, _LEFT_AT_SOURCE) == []
             return
         execute(old, f"CREATE EVENT later {_DAILY}")  # as root
@@ -187,7 +187,7 @@ def test_errors_and_differences_stop_the_cut_over(shared_cluster, source, passwo
         cluster.must("cut-over", name)
         assert rows(new, "SELECT DISTINCT status FROM information_schema.events") == [("ENABLED",)]
         assert rows(new, "SELECT user FROM mysql.user WHERE user = 'stranger'") == rows(new, _APPLIER) == []
-        cluster.must("delete", name)
+        cluster.must("clusters", "delete", name)
 
 
 def test_an_administrator_cannot_act_as_the_account_of_a_mysql_import(shared_cluster, password_file):
@@ -237,7 +237,7 @@ def test_an_administrator_cannot_act_as_the_account_of_a_mysql_import(shared_clu
             )
             with pytest.raises(pymysql.Error, match="does not exist"):
                 execute(new, "CALL lent()")
-        cluster.must("delete", "guarded")
+        cluster.must("clusters", "delete", "guarded")
 
 
 def test_a_single_copy_and_an_abandoned_import(shared_cluster, source, password_file):
@@ -247,13 +247,13 @@ def test_a_single_copy_and_an_abandoned_import(shared_cluster, source, password_
     with source.connect() as old:
         with _connect(cluster, source, "once") as new:
             assert contents(new) == contents(old)
-        cluster.must("delete", "once")
+        cluster.must("clusters", "delete", "once")
         cluster.must("import", "left", *start)
         execute(
             old, "ALTER USER owner " + ("NOLOGIN" if source.engine is EngineName.POSTGRES else "ACCOUNT LOCK")
         )
         if source.engine is EngineName.POSTGRES:
-            assert "--abandon" in _refusal(cluster, "delete", "left")
+            assert "--abandon" in _refusal(cluster, "clusters", "delete", "left")
             execute(
                 old,
                 *cluster.must("cut-over", "left", "--abandon")
@@ -265,4 +265,4 @@ def test_a_single_copy_and_an_abandoned_import(shared_cluster, source, password_
         else:
             cluster.must("cut-over", "left", "--abandon")
         cluster.until(lambda: _report(cluster, "left") == {})
-        cluster.must("delete", "left")
+        cluster.must("clusters", "delete", "left")

@@ -79,7 +79,7 @@ def moving(shared_cluster):
             try:
                 yield move
             finally:
-                shared_cluster.run("delete", move.name)
+                shared_cluster.run("clusters", "delete", move.name)
 
     return start
 
@@ -272,7 +272,7 @@ def test_what_works_at_the_source_is_followed(moving):
         move.cluster.until(lambda: psql(move.new, "SELECT count(*) FROM checked") == "2")
         move.cluster.must("clone", "copy", "--cluster", move.name)
         assert psql(move.url_of("copy"), paths) == ""
-        move.cluster.must("delete", "copy")
+        move.cluster.must("clusters", "delete", "copy")
 
         assert move.differences() == {}
         move.assert_same(paths, "TABLE notes", "TABLE links", "TABLE checked")
@@ -295,7 +295,7 @@ def test_a_truncate_is_followed_whatever_refers_to_the_table(moving, version):
             _wait_for_blocked_session(move.new)
             move.cluster.must("clone", "copy", "--cluster", move.name)
             assert [psql(url, has_triggers) for url in (move.new, move.url_of("copy"))] == ["f", "t"]
-            move.cluster.must("delete", "copy")
+            move.cluster.must("clusters", "delete", "copy")
             blocker.rollback()
         move.cluster.until(lambda: psql(move.new, has_triggers) == "t" and not move.error())
 
@@ -467,7 +467,7 @@ def test_event_triggers_fire_only_at_the_source_until_the_cut_over(moving):
             move.cluster.must("clone", f"{move.name}-copy", "--cluster", move.name)
             assert psql(move.url_of(f"{move.name}-copy"), modes) == psql(move.old, modes)
         finally:
-            move.cluster.run("delete", f"{move.name}-copy")
+            move.cluster.run("clusters", "delete", f"{move.name}-copy")
         psql(move.old, 'ALTER EVENT TRIGGER "Old one" DISABLE')
         logged = psql(move.old, "TABLE log ORDER BY id")
         assert move.differences() == {}

@@ -50,10 +50,10 @@ def _grow(cluster: Cluster, usable: Sequence[Run]) -> None:
         await volume.close()
         await transport.close()
 
-    cluster.must("stop-cluster", "main")
+    cluster.must("clusters", "stop", "main")
     cluster.until(lambda: "db1" not in cluster.pids())
     asyncio.run(fill())
-    cluster.must("start-cluster", "main")
+    cluster.must("clusters", "start", "main")
     cluster.until(cluster.answers)
 
 
@@ -98,7 +98,7 @@ def test_high_pages_survive_a_failover_a_clone_and_a_restore(
         ledger.set_up()
         _grow(cluster, [Run(WIDE_FIRST - 500, 1200), Run(2**32 - 500, 1000), _top(_RESERVE_PAGES + 2**20)])
         rows = _load(cluster)
-        cluster.must("add-reader")
+        cluster.must("instances", "add")
         assert not cluster.unequal_readers()
         with under_load(ledger, random.Random(1)):
             until_acknowledged(ledger, 300)

@@ -92,7 +92,7 @@ def test_only_root_and_the_owner_get_in_without_a_password(engine):
         os.chown(cluster.folder.path, _OWNER, _OWNER)
         try:
             cluster.up("--readers", "1")
-            cluster.must("backup", f"{folder}/backup")
+            cluster.must("backups", "enable", f"{folder}/backup")
             _check_ports(cluster)
             cluster.must("sql", "CREATE TABLE t AS SELECT 4711 AS n")
             assert cluster.unequal_readers() == []

@@ -79,9 +79,9 @@ def test_the_group_continues_without_the_control_plane(group):
 
 
 def test_single_writer_operations_are_refused(group):
-    for command in (["failover"], ["add-reader"], ["remove-reader", "db2"]):
+    for command in (["failover"], ["instances", "add"], ["instances", "remove", "db2"]):
         assert "single-writer copy with `sixfold clone NEW`" in " ".join(group.run(*command).stderr.split())
-    assert "cannot delete main" in group.run("delete", "main@db2").stderr
+    assert "cannot delete main" in group.run("clusters", "delete", "main@db2").stderr
     with group.fresh("db1") as connection:
         connection.execute("CREATE TABLE keyless (a int)")
         with pytest.raises(pymysql.Error, match="3098"):
@@ -135,11 +135,11 @@ def test_a_clone_has_the_commits_that_the_first_member_has_not_applied(group):
     with _holding_up(group, "db1", ["note"]):
         group.write("db2", "cloned")
         group.must("clone", "dev")
-    group.must("add-reader", "--cluster", "dev")
+    group.must("instances", "add", "--cluster", "dev")
     group.must("sql", "--cluster", "dev", "CREATE TABLE plain AS SELECT 1 AS no_key")
     assert "cloned" in _notes(group.writer_of("dev")())
     assert not group.unequal_readers("dev")
-    group.must("delete", "dev")
+    group.must("clusters", "delete", "dev")
 
 
 def test_a_backtrack_takes_all_members_back_and_forward(group):
@@ -154,9 +154,9 @@ def test_a_backtrack_takes_all_members_back_and_forward(group):
 
 
 def test_a_member_whose_log_is_gone_begins_as_a_clone_and_the_backup_continues(group, tmp_path):
-    group.must("backup", str(tmp_path / "backup"), "--wait")
+    group.must("backups", "enable", str(tmp_path / "backup"), "--wait")
     west = "--dir", str(tmp_path / "west"), "--base-port", str(free_ports(42))
-    refused = group.run("follow", group.spec().endpoint, "--from", str(tmp_path / "backup"), *west)
+    refused = group.run("regions", "follow", group.spec().endpoint, "--from", str(tmp_path / "backup"), *west)
     assert "cannot have secondary regions" in refused.stderr
     group.kill("db1")
     group.until(lambda: "volume of db1" in group.status()["backup"]["held_by"])
@@ -170,12 +170,12 @@ def test_a_member_whose_log_is_gone_begins_as_a_clone_and_the_backup_continues(g
             cursor.execute("PURGE BINARY LOGS TO %s", cursor.fetchone()[:1])
     group.start("db1")
     group.until_all_write()
-    assert "began as a copy" in group.must("events")
-    group.must("backup", "--wait")
+    assert "began as a copy" in group.must("clusters", "events")
+    group.must("backups", "show", "--wait")
     group.must("restore", "--from", str(tmp_path / "backup"), "again")
     assert "purged" in _notes(group.writer_of("again")())
-    group.must("delete", "again")
-    group.must("backup", "off")
+    group.must("clusters", "delete", "again")
+    group.must("backups", "disable")
 
 
 def test_the_group_waits_only_for_members_that_may_have_the_last_commit(group):

@@ -86,10 +86,10 @@ def test_a_region_follows_ordinary_migrations_under_load(tmp_path):
             _run(one.connect, *_ORDINARY)
             # This command warns unless the region has compared all tables.
             two.until(lambda: "secondary region" not in two.run("sql", "--at", "now", "DO 1").stderr)
-        two.must("switchover")
+        two.must("regions", "switchover")
         _run(two.connect, "ALTER TABLE busy FORCE")
         one.until(lambda: one.follows(two))
-        one.must("switchover")
+        one.must("regions", "switchover")
         assert "replication.mismatch" not in one.logs()["db1"] + two.logs()["db1"]
 
 
@@ -105,10 +105,12 @@ def test_a_region_stops_at_another_result_until_the_table_is_replaced(tmp_path):
             _run(one.connect, "DROP TABLE t")
 
         _number_rows_out_of_commit_order(one.connect)
-        refused = two.run("switchover")
+        refused = two.run("regions", "switchover")
         assert refused.returncode and "main.t" in refused.stderr
         for each in (one, two):
-            each.until(lambda it=each: "the rows of main.t" in " ".join(it.must("events").split()))
+            each.until(
+                lambda it=each: "the rows of main.t" in " ".join(it.must("clusters", "events").split())
+            )
         two.down()
         _run(one.connect, "DELETE FROM t WHERE name = 'first'")
         two.up()
@@ -128,9 +130,9 @@ def test_a_region_stops_at_another_result_until_the_table_is_replaced(tmp_path):
         with _writing(one.connect, "UPDATE t SET name = rand() WHERE id = 1"):
             _until_state_has(two, "the rows of main.t")
         cut([one, two])
-        refused = two.run("promote")
+        refused = two.run("regions", "promote")
         assert refused.returncode and "main.t" in refused.stderr
-        forced = two.run("promote", "--force")
+        forced = two.run("regions", "promote", "--force")
         assert not forced.returncode and "main.t" in forced.stderr
         two.add(1)
 
@@ -147,7 +149,7 @@ def test_a_member_with_another_result_serves_no_clients_until_the_table_is_repla
         _run(second, *_DIVISION)
         group.until(lambda: group.writing() == {"db1", "db3"})
         assert group.refuses_writes("db2")
-        group.until(lambda: "the rows of main.t" in " ".join(group.must("events").split()))
+        group.until(lambda: "the rows of main.t" in " ".join(group.must("clusters", "events").split()))
         _replace_with_copy(first)
         group.until_all_write()
         assert not group.problems()

@@ -34,7 +34,7 @@ def ledger(cluster: Cluster) -> Ledger:
 def test_a_lost_node_is_rebuilt_on_a_spare_that_a_scrub_repairs(cluster: Cluster, ledger: Ledger) -> None:
     with _under_load(cluster, ledger):
         holders, spare = _holders(cluster), f"s{max(int(id[1:]) for id in _health(cluster)) + 1}"
-        assert f"Added storage node {spare} in az1" in cluster.must("add-node", "--az", "az1")
+        assert f"Added storage node {spare} in az1" in cluster.must("nodes", "add", "--az", "az1")
 
         cluster.kill("s1")
         cluster.until(lambda: spare in _holders(cluster) and not cluster.status()["changes"])
@@ -59,18 +59,18 @@ def test_a_lost_node_is_rebuilt_on_a_spare_that_a_scrub_repairs(cluster: Cluster
 @pytest.mark.long
 def test_a_node_is_drained_and_removed(cluster: Cluster, ledger: Ledger) -> None:
     with _under_load(cluster, ledger):
-        stuck = cluster.run("drain", "s4")
+        stuck = cluster.run("nodes", "drain", "s4")
         assert (stuck.returncode, "no other node has room" in stuck.stderr) == (1, True), stuck.stdout
         holders, nodes = _holders(cluster), set(_health(cluster))
-        cluster.must("add-node", "--az", "az2")
+        cluster.must("nodes", "add", "--az", "az2")
         (spare,) = set(_health(cluster)) - nodes
-        drained = cluster.run("drain", "s4")
+        drained = cluster.run("nodes", "drain", "s4")
         assert drained.returncode == 0, drained.stdout + drained.stderr
         assert "Drained s4" in drained.stdout
         assert _holders(cluster) == holders - {"s4"} | {spare}
-        refused = cluster.run("remove-node", "s5")
+        refused = cluster.run("nodes", "remove", "s5")
         assert (refused.returncode, "run `sixfold nodes drain" in refused.stderr) == (1, True), refused.stdout
-        removed = cluster.run("remove-node", "s4")
+        removed = cluster.run("nodes", "remove", "s4")
         assert (removed.returncode, removed.stdout) == (0, "Removed s4.\n")
         assert "s4" not in {
             each["id"] for each in [*cluster.status()["nodes"], *cluster.status()["processes"]]
@@ -91,7 +91,7 @@ def _corrupt_and_scrub(cluster: Cluster, ledger: Ledger, node: str) -> None:
             (byte,) = file.read(1)
             file.seek(5_000)
             file.write(bytes([byte ^ 4]))
-        scrubbed = cluster.run("scrub", "--node", node)
+        scrubbed = cluster.run("nodes", "scrub", "--node", node)
         assert scrubbed.returncode == 0, scrubbed.stdout + scrubbed.stderr
         assert f"layer {layer.name}: checksum differs" in scrubbed.stdout
         assert "on 1 node: 1 corrupt, 1 repaired" in scrubbed.stdout

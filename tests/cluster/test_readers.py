@@ -32,7 +32,7 @@ def _reader_endpoint_has_reader(cluster: Cluster) -> bool:
 def test_a_reader_follows_takes_over_and_is_behind_the_reader_endpoint(cluster: Cluster) -> None:
     with cluster.connect() as writer:
         writer.execute("CREATE TABLE t AS SELECT generate_series(1, 1000) AS id")
-        cluster.must("add-reader", "--az", "az2")
+        cluster.must("instances", "add", "--az", "az2")
         assert _ask(cluster, "db2", "SELECT count(*) FROM t") == [(1000,)]
         writer.execute("INSERT INTO t VALUES (0)")
         cluster.until(lambda: _ask(cluster, "db2", "SELECT min(id) FROM t") == [(0,)])
@@ -56,16 +56,16 @@ def test_a_reader_follows_takes_over_and_is_behind_the_reader_endpoint(cluster: 
 
 
 def test_an_operator_chooses_the_writer(cluster: Cluster) -> None:
-    earlier = cluster.must("events").splitlines()
-    cluster.must("add-reader", "--tier", "0")
-    cluster.must("add-reader")
+    earlier = cluster.must("clusters", "events").splitlines()
+    cluster.must("instances", "add", "--tier", "0")
+    cluster.must("instances", "add")
     cluster.must("failover", "--to", "db3")
     assert cluster.status()["writer"] == "db3"
     cluster.until(lambda: _serves(cluster, "db1", "reader") and _serves(cluster, "db2", "reader"))
     cluster.must("failover")
     assert cluster.status()["writer"] == "db2"
-    reasons = cluster.must("events").splitlines()
+    reasons = cluster.must("clusters", "events").splitlines()
     assert len(reasons) == len(earlier) + 2
     assert "an operator asked for it" in reasons[-1]
-    cluster.must("remove-reader", "db3")
+    cluster.must("instances", "remove", "db3")
     assert {each["id"] for each in cluster.status()["instances"]} == {"db1", "db2"}

@@ -23,14 +23,14 @@ def test_switchover_promotion_and_the_failback(tmp_path: Path) -> None:
     with global_database(tmp_path, 2) as (one, two):
         two.add(1)  # reaches the primary
         one.must("sql", "CREATE SUBSCRIPTION s CONNECTION '' PUBLICATION p WITH (connect = false)")
-        assert "Switched over to region2" in two.must("switchover")
+        assert "Switched over to region2" in two.must("regions", "switchover")
         assert two.status()["instances"][0]["disabled"] == []
         two.add(2)
         one.until_it_has({1, 2})
 
         cut([one, two])
         two.add(3)
-        promoted = one.must("promote")
+        promoted = one.must("regions", "promote")
         assert "everything that region2 committed up to" in promoted and "Disabled subscription s" in promoted
         one.add(4)
         cut([one, two], is_cut=False)
@@ -42,8 +42,11 @@ def test_switchover_promotion_and_the_failback(tmp_path: Path) -> None:
 @each_engine
 def test_a_third_region_follows_each_primary(tmp_path: Path, engine) -> None:
     with global_database(tmp_path, 3, engine=engine) as (one, two, three):
-        assert "specify one of its secondary regions (region2, region3)" in one.run("switchover").stderr
-        three.must("switchover", "--to", "region2")
+        assert (
+            "specify one of its secondary regions (region2, region3)"
+            in one.run("regions", "switchover").stderr
+        )
+        three.must("regions", "switchover", "--to", "region2")
         three.add(1)
         for each in (one, three):
             each.until_it_has({1})
@@ -53,10 +56,10 @@ def test_a_third_region_follows_each_primary(tmp_path: Path, engine) -> None:
         three.until_it_has({1, 2})  # it is ahead of the region that will be promoted
         two.kill_everything()
         one.up()
-        one.must("promote")
+        one.must("regions", "promote")
         one.add(3)
         three.until_it_has({1, 3})
-        three.must("switchover")
+        three.must("regions", "switchover")
         two.up()  # it has missed two changes
         assert 2 not in (two.numbers() or ())
         two.add(4)
@@ -64,9 +67,9 @@ def test_a_third_region_follows_each_primary(tmp_path: Path, engine) -> None:
             each.until_it_has({1, 3, 4})
         two.must("restore", "lost-4", "old")
         assert two.numbers_in("--cluster", "old") == {1, 2}
-        assert "region1 became the primary: promoted" in two.must("events")
+        assert "region1 became the primary: promoted" in two.must("clusters", "events")
 
-        three.must("leave", "region1")
+        three.must("regions", "remove", "region1")
         one.until(lambda: "removed" in one.regions()["trouble"])
 
 
@@ -89,10 +92,10 @@ def test_five_secondary_regions_follow_a_switchover_and_a_promotion(tmp_path: Pa
         ledger, seventh = Rounds(), RealRegion(tmp_path / "region7", 0.0, engine)
         seventh.relay.close()
         source = (ahead.url, "--from", str(tmp_path / "backup"), "--base-port", str(seventh.port))
-        assert "at most 5 secondary regions" in seventh.run("follow", *source).stderr
-        behind.must("regions", "--max-lag", "60s")  # a new primary starts with its commits blocked
+        assert "at most 5 secondary regions" in seventh.run("regions", "follow", *source).stderr
+        behind.must("regions", "set", "--max-lag", "60s")  # a new primary starts with its commits blocked
         with ledger.load(ahead), ledger.load(behind):
-            new.must("switchover", "--to", old.name)
+            new.must("regions", "switchover", "--to", old.name)
             ledger.until_written(old)
         _until_all_follow(old, regions, ledger)
 
@@ -110,7 +113,7 @@ def test_five_secondary_regions_follow_a_switchover_and_a_promotion(tmp_path: Pa
         new.up()
         behind.up()
         assert behind.numbers() < kept
-        new.must("promote")
+        new.must("regions", "promote")
         ledger.acknowledged = dict.fromkeys(kept, 0.0)
         with ledger.load(new):
             for each in (old, ahead_and_down, behind_and_down):
@@ -157,7 +160,7 @@ class TestAfterFailovers:
 
     def test_a_promotion_is_refused_while_the_primary_answers(self, regions) -> None:
         _, two = regions
-        assert "`sixfold regions switchover`, which loses no data" in two.run("promote").stderr
+        assert "`sixfold regions switchover`, which loses no data" in two.run("regions", "promote").stderr
 
     def test_the_lag_is_a_metric(self, regions) -> None:
         _, two = regions
@@ -177,7 +180,7 @@ class TestAfterFailovers:
 @each_engine
 def test_a_lag_limit_blocks_commits_only_until_the_region_leaves(tmp_path: Path, engine) -> None:
     with ThreadPoolExecutor() as pool, _after_failovers(tmp_path, engine) as (one, two):
-        two.must("regions", "--max-lag", "1s")
+        two.must("regions", "set", "--max-lag", "1s")
         cut([one, two])
         pool.submit(one.add, 3)
         # Commits may also have been blocked for a moment before the cut, and the status may still say so.
@@ -199,7 +202,9 @@ def test_a_lag_limit_blocks_commits_only_until_the_region_leaves(tmp_path: Path,
                     "rows=1" in two.must("sql", "--reader", "SELECT 'rows=' || count(*) FROM pg_subscription")
                 )
             )
-        assert ("Its slot belongs to the source" in two.must("leave")) == (engine is EngineName.POSTGRES)
+        assert ("Its slot belongs to the source" in two.must("regions", "remove")) == (
+            engine is EngineName.POSTGRES
+        )
         for number, region in ((5, one), (6, two)):
             region.add(number)
             region.until_it_has({1, 2, 3, 4, number})
@@ -213,7 +218,7 @@ def test_an_interrupted_switchover_leaves_one_primary(tmp_path: Path) -> None:
     with ThreadPoolExecutor() as pool, global_database(tmp_path, 2, one_way_s=0.4) as (one, two):
         for number, kills in enumerate((True, False), 1):
             control = one.pids()["control"]
-            switching = pool.submit(one.run, "switchover")
+            switching = pool.submit(one.run, "regions", "switchover")
             one.until(lambda: "handing over" in one.status()["instances"][0]["state"])
             cut([one, two])
             if kills:
@@ -223,7 +228,7 @@ def test_an_interrupted_switchover_leaves_one_primary(tmp_path: Path) -> None:
             one.must("up", "--detach")
             one.until(lambda: two.follows(one) or one.follows(two))
             if one.follows(two):  # the interruption came after the decision
-                one.must("switchover")
+                one.must("regions", "switchover")
             one.add(number)
             two.add(10 * number)
         for each in (one, two):
@@ -266,5 +271,5 @@ def test_a_secondary_that_needs_deleted_log_says_how_to_replace_it(tmp_path: Pat
         two.down()
         shutil.rmtree(two.folder.path)
         own = ("--own-url", two.url, "--base-port", str(two.port))
-        two.must("follow", one.url, "--from", str(tmp_path / "backup"), *own)
+        two.must("regions", "follow", one.url, "--from", str(tmp_path / "backup"), *own)
         two.until_it_has({1})

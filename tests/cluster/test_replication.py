@@ -157,7 +157,7 @@ def test_one_command_rebuilds_the_indexes_that_status_names(cluster: Cluster) ->
     cluster.must("failover")
     cluster.until(lambda: _instance(cluster, "writer").get("stale_indexes"))
     assert "main.public.marks_pkey" in cluster.must("status")
-    assert re.search(r"Rebuilt \S*marks_pkey", cluster.must("reindex"))
+    assert re.search(r"Rebuilt \S*marks_pkey", cluster.must("extensions", "reindex"))
     cluster.until(lambda: _instance(cluster, "writer").get("stale_indexes") == [])
 
 
@@ -177,7 +177,7 @@ def test_a_live_subscription_receives_nothing_in_a_clone(cluster: Cluster) -> No
         inbox.execute(
             f"CREATE SUBSCRIPTION s CONNECTION '{cluster.dsn}' PUBLICATION p WITH (create_slot = false, copy_data = false)"
         )
-        cluster.must("snapshot", "subscribed")
+        cluster.must("snapshots", "create", "subscribed")
         inbox.execute("ALTER SUBSCRIPTION s DISABLE")  # the slot is free, so a clone could take the next row
         cluster.until(lambda: _sql(cluster, "SELECT active FROM pg_replication_slots") == [(False,)])
         _sql(cluster, "INSERT INTO news VALUES (1)")
@@ -189,7 +189,7 @@ def test_a_live_subscription_receives_nothing_in_a_clone(cluster: Cluster) -> No
         inbox.execute("DROP SUBSCRIPTION s")
     with psycopg.connect(url, dbname="inbox") as clone:
         assert clone.execute("TABLE news").fetchall() == []
-    cluster.must("delete", "dev")
+    cluster.must("clusters", "delete", "dev")
 
 
 @pytest.mark.long

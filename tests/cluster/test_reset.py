@@ -48,13 +48,13 @@ def _now():
 def test_a_reset_brings_the_newest_data_to_the_same_address(cluster):
     _set_emails(cluster, "first")
     address = json.loads(cluster.must("clone", "dev", "--json"))["endpoint"]
-    cluster.must("add-reader", "--cluster", "dev")
+    cluster.must("instances", "add", "--cluster", "dev")
     cluster.must("sql", "--cluster", "dev", "UPDATE people SET email = 'own'")
     before = _now()
     _set_emails(cluster, "second")
     if cluster.engine is EngineName.POSTGRES:
         cluster.must("sql", "SELECT pg_create_physical_replication_slot('of_main')")
-    printed = json.loads(cluster.must("reset", "dev", "--json"))
+    printed = json.loads(cluster.must("clusters", "reset", "dev", "--json"))
     assert printed["endpoint"] == address and _query(cluster, "dev") == ["second"]
     if cluster.engine is EngineName.POSTGRES:
         assert [each["name"] for each in printed["disabled"]] == ["of_main"]
@@ -62,8 +62,8 @@ def test_a_reset_brings_the_newest_data_to_the_same_address(cluster):
     assert cluster.unequal_readers("dev") == [] and _query(cluster, "main") == ["second"]
     cluster.must("backtrack", before, "--cluster", "dev")
     assert _query(cluster, "dev") == ["own"]
-    assert "not a clone" in cluster.run("reset", "main").stderr
-    cluster.must("delete", "dev")
+    assert "not a clone" in cluster.run("clusters", "reset", "main").stderr
+    cluster.must("clusters", "delete", "dev")
 
 
 def test_nobody_sees_the_data_before_the_script(cluster, tmp_path):
@@ -80,7 +80,7 @@ def test_nobody_sees_the_data_before_the_script(cluster, tmp_path):
         else "SELECT histogram->>'$.buckets[0][0]' FROM information_schema.column_statistics"
     )
     assert _query(cluster, "masked", statistics)[0].endswith(("{masked}", "bWFza2Vk"))
-    cluster.must("snapshot", "kept", "--cluster", "masked")
+    cluster.must("snapshots", "create", "kept", "--cluster", "masked")
     for name in ("masked", "kept"):
         early = cluster.run("clone", "never", "--cluster", name, "--at", unmasked)
         assert early.returncode == 1 and ("earliest" in early.stderr or "begins after" in early.stderr)
@@ -88,13 +88,13 @@ def test_nobody_sees_the_data_before_the_script(cluster, tmp_path):
 
     _set_emails(cluster, "secret", "secret", "secret")
     script.write_text("UPDATE people SET email = 'half'; SELECT no_such_column;")
-    for words in (("reset", "masked"), ("clone", "never")):
+    for words in (("clusters", "reset", "masked"), ("clone", "never")):
         assert "nothing was changed" in cluster.run(*words, "--prepare", str(script)).stderr
     assert _query(cluster, "masked") == ["masked"] * 2
-    cluster.must("reset", "masked")
+    cluster.must("clusters", "reset", "masked")
     assert _query(cluster, "masked") == ["masked"] * 3
     assert _names(cluster) == set()
-    cluster.must("delete", "masked")
+    cluster.must("clusters", "delete", "masked")
 
 
 def test_only_administrators_reach_the_script_and_a_kill_leaves_nothing(cluster, tmp_path):

@@ -33,11 +33,11 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
     try:
         source.must("up", "--detach", "--base-port", str(source.port), "--set", "work_mem=13MB")
         source.must("sql", "CREATE TABLE t AS SELECT 555 AS n")
-        source.must("snapshot", "monday")
-        source.must("backup", str(folder / "backup"), "--wait")
+        source.must("snapshots", "create", "monday")
+        source.must("backups", "enable", str(folder / "backup"), "--wait")
         source.until(lambda: "snapshot monday" in source.must("restore", "--from", str(folder / "backup")))
         source.must("sql", "UPDATE t SET n = 777")
-        source.must("backup", "--wait")
+        source.must("backups", "show", "--wait")
     finally:
         remove(source)
     return folder / "backup"
@@ -81,7 +81,7 @@ def test_restored_clusters_and_their_clones_outlive_the_backup(empty: Cluster, b
     assert "13MB" in empty.must("sql", "SHOW work_mem")
     for name, value in {"again": "777", "copy": "777", "old": "555"}.items():
         empty.until(lambda: value in empty.run("sql", "--cluster", name, "TABLE t").stdout)  # noqa: B023
-    empty.must("scrub")
+    empty.must("nodes", "scrub")
 
 
 @pytest.mark.long
@@ -145,11 +145,11 @@ def test_an_incomplete_backup_is_refused_before_anything_starts(empty: Cluster, 
 
 @pytest.mark.long
 def test_a_lost_quorum_offers_the_restore_first(cluster: Cluster, tmp_path: Path) -> None:
-    cluster.must("backup", str(tmp_path / "backup"), "--wait")
+    cluster.must("backups", "enable", str(tmp_path / "backup"), "--wait")
     cluster.kill("az1")
     cluster.kill("az2")
     assert "sixfold restore --from" in cluster.must("status")
-    assert "sixfold restore --from" in cluster.run("accept-loss", "pg0", stdin="no\n").stdout
+    assert "sixfold restore --from" in cluster.run("nodes", "accept-loss", "pg0", stdin="no\n").stdout
 
 
 @pytest.mark.long
@@ -164,7 +164,7 @@ def test_bulk_data_comes_back_from_s3_and_the_keys_are_forgotten(
     with s3_server() as s3:
         for name, value in s3.environment.items():
             monkeypatch.setenv(name, value)
-        cluster.must("backup", url, "--wait")
+        cluster.must("backups", "enable", url, "--wait")
         remove(cluster)
         s3.delay_s = 0.02
         print(cluster.must("restore", "--from", url, "--base-port", str(cluster.port), "again"))

@@ -17,7 +17,7 @@ _OTHER_POSTGRES = Path("/usr/lib/postgresql/15/bin")
 def _restored(region: RealRegion, *source: str) -> set[int]:
     region.must("restore", *source, "copy")
     numbers = region.numbers_in("--cluster", "copy")
-    region.must("delete", "copy")
+    region.must("clusters", "delete", "copy")
     return numbers
 
 
@@ -25,30 +25,30 @@ def _restored(region: RealRegion, *source: str) -> set[int]:
 def test_copies_of_a_region_have_its_rows_after_each_change_of_role(tmp_path: Path, engine) -> None:
     first, second = (("--from", str(tmp_path / name)) for name in ("backup", "second"))
     with global_database(tmp_path, 2, engine=engine) as (one, two):
-        assert "region2 has no backup" in one.run("switchover").stderr
+        assert "region2 has no backup" in one.run("regions", "switchover").stderr
         two.add(1)
-        one.must("backup", "--wait")
+        one.must("backups", "show", "--wait")
         assert _restored(one, *first) == {1}
 
         one.must("clone", "dev")  # its WAL is on a timeline that its control file does not name yet
         assert one.numbers_in("--cluster", "dev") == {1}
-        one.must("delete", "dev")
+        one.must("clusters", "delete", "dev")
 
-        two.must("backup", second[1], "--wait")
+        two.must("backups", "enable", second[1], "--wait")
         cut([one, two])
         two.add(2)
-        assert "may lack" in one.run("snapshot", "behind").stderr
-        promoted = one.run("promote")
+        assert "may lack" in one.run("snapshots", "create", "behind").stderr
+        promoted = one.run("regions", "promote")
         assert promoted.returncode == 0 and "no backup" not in promoted.stderr
         one.add(3)
-        one.must("backup", "--wait")
+        one.must("backups", "show", "--wait")
         assert _restored(one, *first) == {1, 3}
 
         cut([one, two], is_cut=False)
         two.until_it_has({1, 3})
         one.add(4)
-        two.must("snapshot", "back")
-        two.must("backup", "--wait")
+        two.must("snapshots", "create", "back")
+        two.must("backups", "show", "--wait")
         assert _restored(two, "back") == _restored(two, *second) == {1, 3, 4}
         assert two.numbers_in("--at", "now") == {1, 3, 4}
         assert _restored(two, "lost-3") == {1, 2}
@@ -59,44 +59,44 @@ def test_a_snapshot_of_a_mysql_secondary_waits_for_its_relay_log(tmp_path: Path)
         with two.instances_of()["db1"]() as blocker:
             blocker.execute("LOCK TABLES numbers READ")  # the instance disconnects it after a while
             one.add(1)
-            warning = two.run("snapshot", "late").stderr
+            warning = two.run("snapshots", "create", "late").stderr
         assert _restored(two, "late") == {1} or "may lack" in warning
 
 
 def test_a_copy_that_cannot_replay_its_whole_wal_does_not_serve(tmp_path: Path) -> None:
     with temporary_cluster("--set", "checkpoint_timeout=1h") as cluster, cluster.connect() as session:
-        cluster.run("backup", str(tmp_path / "backup"))
+        cluster.run("backups", "enable", str(tmp_path / "backup"))
         session.execute("CREATE TABLE t (n int)")
         files = []
         for number in range(3):
             session.execute("INSERT INTO t VALUES (%s)", [number])
             files += session.execute("SELECT pg_walfile_name(pg_switch_wal())").fetchone()
         session.execute(f"COPY (SELECT WHERE false) TO PROGRAM 'rm pg_wal/{files[1]} && sync pg_wal'")
-        cluster.run("backup", "--wait")
-        for command in (["clone", "dev"], ["backup", "verify"]):
+        cluster.run("backups", "show", "--wait")
+        for command in (["clone", "dev"], ["backups", "verify"]):
             with pytest.raises(CommandFailed, match="ended recovery before the last WAL record"):
                 cluster.run(*command)
 
 
 def test_verify_notices_that_the_newest_log_is_missing(tmp_path: Path) -> None:
     with temporary_cluster() as cluster, cluster.connect() as session:
-        cluster.run("backup", str(tmp_path / "backup"), "--wait")
+        cluster.run("backups", "enable", str(tmp_path / "backup"), "--wait")
         session.execute("CREATE TABLE t (n int)")
-        cluster.run("backup", "--wait")
-        cluster.run("stop-cluster", "main")
-        cluster.run("backup", "--wait")
+        cluster.run("backups", "show", "--wait")
+        cluster.run("clusters", "stop", "main")
+        cluster.run("backups", "show", "--wait")
         for piece in (tmp_path / "backup").glob("log/*/*"):
             piece.unlink()
         with pytest.raises(CommandFailed, match="the cluster has uploaded commits up to"):
-            cluster.run("backup", "verify", "--no-restore")
+            cluster.run("backups", "verify", "--no-restore")
 
 
 @pytest.mark.skipif(not _OTHER_POSTGRES.exists(), reason="needs Debian's PostgreSQL 15")
 def test_restores_use_the_binaries_of_the_deployment(tmp_path: Path) -> None:
     url = str(tmp_path / "backup")
     with temporary_cluster("--postgres", str(_OTHER_POSTGRES)) as cluster:
-        cluster.run("backup", url, "--wait")
-        assert "answered a query" in cluster.run("backup", "verify")
+        cluster.run("backups", "enable", url, "--wait")
+        assert "answered a query" in cluster.run("backups", "verify")
         with reserved_ports() as port, temporary_folder() as new:
             cluster.run("restore", "--from", url, "--dir", str(new.folder), "--base-port", str(port), "main")
             assert " 15." in new.run("sql", "SHOW server_version")

@@ -77,7 +77,7 @@ def test_lower_case_table_names_follows_the_volume_into_copies(new_deployment, t
     source.must("clone", "copy")
     assert _value(source, "TABLE mIXED", "--cluster", "copy") == "7"
     assert _value(source, "TABLE mIXED", "--instance", "db2") == "7"
-    source.must("backup", backup)
+    source.must("backups", "enable", backup)
     source.down()
 
     other = ("--set", "lower_case_table_names=0")
@@ -126,7 +126,7 @@ def test_an_upgrade_of_mysql_leaves_a_snapshot_that_the_old_version_opens(new_de
 
     assert "cannot downgrade" in cluster.run("up", "--detach", "--mysql", old).stderr
     assert "upgrading its data" not in cluster.run("up", "--detach").stderr
-    cluster.must("stop-cluster", "main")
+    cluster.must("clusters", "stop", "main")
     cluster.down()
     cluster.up("--mysql", old)
     cluster.must("restore", snapshot, "earlier")

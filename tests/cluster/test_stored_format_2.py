@@ -78,7 +78,7 @@ def test_the_past_can_be_read(stored: Cluster) -> None:
 
 
 def test_the_clone_keeps_its_deletion_protection_and_its_tag(stored: Cluster) -> None:
-    refused = stored.run("delete", "dev")
+    refused = stored.run("clusters", "delete", "dev")
     assert refused.returncode != 0 and "protect" in refused.stderr
     keys = configparser.ConfigParser()
     keys.read(stored.folder.path / "api" / "credentials")

@@ -80,7 +80,7 @@ def test_the_snapshot_can_be_restored(stored: Cluster) -> None:
 
 def test_the_prepared_clone_is_masked_before_and_after_a_reset(stored: Cluster) -> None:
     assert _ask(stored, "masked", "SELECT DISTINCT name FROM item") == "masked\n"
-    stored.must("reset", "masked")
+    stored.must("clusters", "reset", "masked")
     assert _ask(stored, "masked", "SELECT DISTINCT name FROM item") == "masked\n"
 
 
@@ -89,7 +89,7 @@ def test_the_upgraded_cluster_is_stopped_and_starts_with_the_new_version(
 ) -> None:
     (old,) = (each for each in json.loads(stored.must("clusters", "--json")) if each["name"] == "old")
     assert old["stopped"]
-    stored.must("start-cluster", "old")
+    stored.must("clusters", "start", "old")
     assert _ask(stored, "old", _MAJOR_AND_TABLE) == "17|v\n"
     if commit == "20b907d":
         assert _ask(stored, "old", "SHOW lock_timeout") == "77s\n"
@@ -106,7 +106,7 @@ def test_the_token_is_listed_until_it_expires(stored: Cluster) -> None:
     if datetime.now(UTC) >= datetime(2027, 12, 1, tzinfo=UTC):
         pytest.skip("the stored token expires in December 2027")
     (token,) = (
-        each for each in json.loads(stored.must("token", "list", "--json")) if each["name"] == "deploy"
+        each for each in json.loads(stored.must("tokens", "list", "--json")) if each["name"] == "deploy"
     )
     assert token["right"] == "operate"
     assert f"{datetime.fromtimestamp(float(token['ends_s']), UTC):%Y-%m}" == "2027-12"

@@ -110,7 +110,7 @@ def test_diff_and_undo_of_a_cascade(deployment: Cluster, session) -> None:
 
 
 def test_a_dropped_table_is_found_and_restored(deployment: Cluster, session) -> None:
-    deployment.must("snapshot", "intact")
+    deployment.must("snapshots", "create", "intact")
     intact = _now()
     deployment.must("restore-table", "orders", "--at", intact, "--as", "old_orders")
     assert rows(session, "SELECT count(*) FROM old_orders") == [(3,)]

@@ -64,7 +64,7 @@ def test_every_time_around_an_upgrade_can_be_read_restored_and_backtracked_to(tm
     with _deployment(tmp_path, engine, "--readers", "1", "--gateway") as cluster:
         backup = str(tmp_path / "backup")
         cluster.must("sql", "CREATE TABLE marks (n int PRIMARY KEY); INSERT INTO marks VALUES (1)")
-        cluster.must("backup", backup, "--wait")
+        cluster.must("backups", "enable", backup, "--wait")
         before_s = time.time()
         with cluster.connect() as session:
             session.execute("INSERT INTO marks VALUES (2)")
@@ -72,7 +72,7 @@ def test_every_time_around_an_upgrade_can_be_read_restored_and_backtracked_to(tm
             session.execute("INSERT INTO marks VALUES (3)")  # the gateway has kept the session
         after_s = time.time()
         cluster.must("sql", "INSERT INTO marks VALUES (4)")
-        cluster.must("backup", "--wait")
+        cluster.must("backups", "show", "--wait")
         assert cluster.unequal_readers() == []
         switched_s = done["switched_s"]
         for at_s, expected in (
@@ -85,10 +85,10 @@ def test_every_time_around_an_upgrade_can_be_read_restored_and_backtracked_to(tm
             assert _state(cluster, "--at", at) == expected
             cluster.must("restore", "--from", backup, "--at", at, "restored")
             assert _state(cluster, "--cluster", "restored") == expected
-            cluster.must("delete", "restored")
+            cluster.must("clusters", "delete", "restored")
             cluster.must("backtrack", at)
             assert _state(cluster) == expected
-        cluster.must("backup", "verify", backup)
+        cluster.must("backups", "verify", backup)
 
 
 def test_postgresql_keeps_its_statistics_settings_roles_and_extensions(tmp_path):
@@ -97,7 +97,7 @@ def test_postgresql_keeps_its_statistics_settings_roles_and_extensions(tmp_path)
         assert "Nothing was changed" in cluster.must("upgrade", "18", "--dry-run")
         cluster.must("clone", "try", "--upgrade", "18")
         assert (_state(cluster), _state(cluster, "--cluster", "try")) == ((17, 0), (18, 0))
-        cluster.must("delete", "try")
+        cluster.must("clusters", "delete", "try")
 
         reader = next(it for id, it in cluster.instances_of().items() if id != cluster.status()["writer"])
         with ThreadPoolExecutor(1) as pool, reader() as session:
@@ -177,7 +177,7 @@ def test_mysql_moves_one_series_at_a_time_and_keeps_its_accounts(tmp_path):
         assert _names(cluster) == ["main"]
         cluster.must("sql", "ALTER USER app IDENTIFIED WITH caching_sha2_password BY 'secret'")
         cluster.must("clone", "try", "--upgrade", "8.4")
-        cluster.must("add-reader", "--cluster", "try")
+        cluster.must("instances", "add", "--cluster", "try")
         assert _value(cluster, "SELECT version() FROM marks", "--cluster", "try").startswith("8.4.")
         assert (
             _value(cluster, "SELECT count(*) FROM mysql.user WHERE user = 'app'", "--cluster", "try") == "1"

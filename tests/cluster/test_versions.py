@@ -67,10 +67,10 @@ def test_a_version_serves_through_the_gateway_and_follows_its_data(new, tmp_path
             assert session.execute("SELECT count(*) FROM aurora_replica_status()").fetchone() == (2,)
             session.execute("CREATE EXTENSION vector")
     assert not cluster.unequal_readers()
-    cluster.must("snapshot", "kept")
+    cluster.must("snapshots", "create", "kept")
     cluster.must("restore", "kept", "copy")
     assert _versions(cluster, "copy") == {release}
-    cluster.must("backup", str(tmp_path / "backup"), "--wait")
+    cluster.must("backups", "enable", str(tmp_path / "backup"), "--wait")
     remove(cluster)
     restore(cluster, tmp_path / "backup")
     assert _versions(cluster) == {release}
@@ -92,7 +92,7 @@ def test_postgis_reaches_readers_copies_and_a_machine_that_lacks_it(new, tmp_pat
     for name in ("main", "copy"):
         assert _value(cluster.writer_of(name), _DISTANCE) == 111319
         assert _value(cluster.writer_of(name), "SELECT count(*) FROM pg_stat_statements") > 0
-    cluster.must("backup", str(tmp_path / "backup"), "--wait")
+    cluster.must("backups", "enable", str(tmp_path / "backup"), "--wait")
     remove(cluster)
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "downloads"))
     restore(cluster, tmp_path / "backup")
@@ -134,5 +134,5 @@ def test_extensions_of_the_distribution(new):
         changes = "SELECT string_agg(data, '') FROM pg_logical_slot_peek_changes('changes', NULL, NULL)"
         cluster.until(lambda: '"table":"events_p0"' in (session.execute(changes).fetchone()[0] or ""))
     assert "AUDIT: SESSION" in (cluster.folder.data_dir("db2") / "log/postgresql.log").read_text()
-    cluster.must("create", "newer", "--engine-version", "18")
+    cluster.must("clusters", "create", "newer", "--engine-version", "18")
     assert _versions(cluster, "newer").pop().startswith("18.")

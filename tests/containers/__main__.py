@@ -79,7 +79,7 @@ def control_from_host() -> dict[str, str]:
     """The variables with which the command line on the host reaches the cluster."""
     if not has_machines():
         return {"SIXFOLD_CONTROL": "172.28.0.10:5450"}
-    make = ("token", "make", "compose-test", "--right", "administer", "--lifetime", "1 hour", "--json")
+    make = ("tokens", "create", "compose-test", "--role", "administer", "--lifetime", "1 hour", "--json")
     token = json.loads(compose("exec", "-T", "machine1", "sixfold", *make))["token"]
     return {"SIXFOLD_CONTROL": ",".join(_HOSTS), "SIXFOLD_TOKEN": token}
 

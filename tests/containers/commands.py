@@ -20,20 +20,21 @@ def try_commands(variables: dict[str, str]) -> None:
         return sixfold("sql", *where, "TABLE said").split()[2]
 
     sixfold("sql", "DROP TABLE IF EXISTS said; CREATE TABLE said AS SELECT 'old' AS word")
-    sixfold("snapshot", "kept")
+    sixfold("snapshots", "create", "kept")
     before = datetime.now(UTC).isoformat()
     sixfold("sql", "UPDATE said SET word = 'new'")
     sixfold("clone", "dev")
-    sixfold("add-reader", "--cluster", "dev")
+    sixfold("instances", "add", "--cluster", "dev")
     assert word("--cluster", "dev", "--reader") == "new"
     sixfold("failover", "--cluster", "dev")
     sixfold("restore", "kept", "again")
     assert word("--cluster", "again") == word("--at", before) == "old"
-    reader = sixfold("add-reader", "--az", "az3").removeprefix("Added reader ").split()[0]
+    reader = sixfold("instances", "add", "--az", "az3").removeprefix("Added reader ").split()[0]
     assert word("--instance", reader) == "new"
-    sixfold("remove-reader", reader)
+    sixfold("instances", "remove", reader)
     sixfold("backtrack", before)
     assert (word(), word("--cluster", "dev")) == ("old", "new")
-    for name in ("dev", "again", "kept"):
-        sixfold("delete", name)
+    for name in ("dev", "again"):
+        sixfold("clusters", "delete", name)
+    sixfold("snapshots", "delete", "kept")
     assert "dev" not in sixfold("clusters")

@@ -75,7 +75,18 @@ def _build_image(work: Path) -> Path:
     _run("chroot", root, "useradd", "--uid", owner.uid, "--gid", owner.gid, "--create-home", "dba")
     _run("chroot", root, "chown", "-R", "dba:", DATA)
     with (root / "etc/systemd/system/sixfold.service").open("w") as unit:
-        printing = ("chroot", root, sys.executable, "-m", "sixfold", "service", "print", "--dir", DATA)
+        printing = (
+            "chroot",
+            root,
+            sys.executable,
+            "-m",
+            "sixfold",
+            "machines",
+            "service",
+            "print",
+            "--dir",
+            DATA,
+        )
         subprocess.run(printing, stdout=unit, check=True)
     _run("chroot", root, "systemctl", "enable", "sixfold")
     (root / "etc/systemd/system/checks.service").write_text(_UNIT)

@@ -71,7 +71,19 @@ def main() -> None:
         _run("systemctl", "poweroff")
     else:
         _run(*_psql("CREATE TABLE notes AS SELECT 'before the reboot'"))
-        _run(sys.executable, "-m", "sixfold", "capacity", "--min", "0.5", "--max", "1", "--dir", str(DATA))
+        _run(
+            sys.executable,
+            "-m",
+            "sixfold",
+            "clusters",
+            "set",
+            "--min-acu",
+            "0.5",
+            "--max-acu",
+            "1",
+            "--dir",
+            str(DATA),
+        )
         _check_limits(0.5)
         _check_throttling()
         _REBOOTED.touch()

@@ -92,7 +92,7 @@ def test_a_service_starts_at_boot_waits_for_its_address_and_never_creates_a_depl
         machine.sixfold("doctor")
         machine.sixfold("up", "--detach", "--listen", ADDRESS, "--postgres", str(POSTGRES))
         machine.sixfold("sql", "CREATE TABLE notes AS SELECT 'before the reboot'")
-        assert "runs outside the service" in machine.sixfold("service", "install", user="root")
+        assert "runs outside the service" in machine.sixfold("machines", "service", "install", user="root")
         machine.sixfold("down")
         machine.must("systemctl", "start", "sixfold")  # returns once the database is ready
         assert "before the reboot" in machine.sixfold("sql", "TABLE notes")
@@ -116,5 +116,5 @@ def test_a_service_starts_at_boot_waits_for_its_address_and_never_creates_a_depl
         assert machine.run("systemctl", "start", "sixfold").returncode != 0
         assert machine.must("ls", "-A", DATA) == ""
 
-        assert "The data is kept" in machine.sixfold("service", "remove", user="root")
+        assert "The data is kept" in machine.sixfold("machines", "service", "remove", user="root")
         assert not list((tmp_path / "units").rglob("sixfold*"))

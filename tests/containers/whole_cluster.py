@@ -128,7 +128,7 @@ def test_mysql_keeps_its_data_and_password(tmp_path: Path, user: str) -> None:
             assert rows(session, "TABLE t") == [(1,), (2,)]
             with pytest.raises(pymysql.OperationalError, match="denied"):
                 rows(session, "DELETE FROM mysql.global_grants")
-        box.cluster.run("create", "other", "--engine", "postgres")
+        box.cluster.run("clusters", "create", "other", "--engine", "postgres")
         with pytest.raises(psycopg.OperationalError, match="password"):
             psycopg.connect(
                 host=box.cluster.host, port=box.get_exposed_port(5501), user="sixfold", dbname="main"
@@ -138,5 +138,5 @@ def test_mysql_keeps_its_data_and_password(tmp_path: Path, user: str) -> None:
 def test_a_mysql_cluster_beside_postgres_admits_nobody_without_a_password() -> None:
     with SixfoldContainer(_IMAGE).with_command("--readers 0") as box:
         assert box.exec(["sh", "/opt/sixfold/deploy/container/health.sh"]).exit_code == 0
-        box.cluster.run("create", "other", "--engine", "mysql")
+        box.cluster.run("clusters", "create", "other", "--engine", "mysql")
         _check_mysql_needs_a_password(box.cluster.host, box.get_exposed_port(5501))

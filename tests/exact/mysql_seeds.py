@@ -160,7 +160,7 @@ def commands(cluster, source, seed):
             with session_in(cluster, name) as new:
                 judge.assert_same(expected, judge.describe(new, definitions=False), "the upgrade")
     finally:
-        cluster.run("delete", name)
+        cluster.run("clusters", "delete", name)
 
 
 def _repair(cluster, name, session, database):

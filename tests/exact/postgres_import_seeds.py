@@ -85,7 +85,7 @@ def import_seed(cluster: Cluster, seed: int) -> None:
             ]
             assert not wrong, f"after the import: {wrong}\n{named}"
         finally:
-            cluster.run("delete", name)
+            cluster.run("clusters", "delete", name)
 
 
 @contextmanager

@@ -92,7 +92,7 @@ def upgrade(folder: Path, seeds: range) -> None:
         before = [_observe(cluster, each, new) for each in workloads]
         output = _run(cluster, "upgrade", new)
         if "sixfold extensions reindex" in output:
-            _run(cluster, "reindex")
+            _run(cluster, "extensions", "reindex")
         for workload, state in zip(workloads, before, strict=True):
             wrong = differences(state, _observe(cluster, workload, new))
             wrong += wrong_searches(cluster.dsn, workload.database, workload.searches)

@@ -63,7 +63,7 @@ def test_postgres(cluster, tmp_path):
     psql(new, _MISTAKE)
     _undo(cluster, name, since_s)
     assert differences(expected, observe_import(new, "shop")) == []
-    cluster.must("delete", name)
+    cluster.must("clusters", "delete", name)
 
 
 def test_mysql(cluster, tmp_path):

@@ -130,7 +130,7 @@ def deployment(tmp_path_factory):
 @pytest.fixture
 def cluster(deployment):
     yield deployment
-    deployment.run("delete", "shop")
+    deployment.run("clusters", "delete", "shop")
 
 
 def _prepare_source(url, version, attributes):

@@ -59,7 +59,7 @@ def test_the_advice_works_and_a_refused_cut_over_changes_nothing(cluster):
             assert judge.query(session, "SELECT n FROM t ORDER BY n") == [(1,), (2,), (51,)]
             assert judge.settings(session)["event_scheduler"] == "OFF"
             assert judge.query(session, "SELECT user FROM mysql.user WHERE user = 'app'") == []
-    cluster.must("delete", "shop")
+    cluster.must("clusters", "delete", "shop")
 
 
 def _xa(name, *tables):
@@ -108,7 +108,7 @@ def test_triggers_and_xa_transactions_are_followed(cluster, version):
             run(old, "XA COMMIT 'open'")
             cluster.must("cut-over", name)
             judge.assert_same(*(judge.describe(it, definitions=False) for it in (old, new)), "the import")
-    cluster.must("delete", name)
+    cluster.must("clusters", "delete", name)
 
 
 def test_an_upgrade_names_what_it_would_break(cluster):
@@ -160,4 +160,4 @@ def test_names_come_from_a_server_that_ignores_their_case(cluster):
         assert result("diff", *past, "--table", "Orders")["tables"][0]["deleted"] == 3
         assert result("restore-table", "ORDERS", *past, "--as", "Orders")["table"] == "orders"
         assert judge.query(session, "TABLE shop.orders") == [(1,), (2,), (3,)]
-    cluster.must("delete", "folded")
+    cluster.must("clusters", "delete", "folded")

@@ -124,16 +124,16 @@ class Cluster:
         self.run("down")
 
     def kill(self, target: str) -> None:
-        self.must("kill", target)
+        self.must("faults", "kill", target)
 
     def pause(self, target: str) -> None:
-        self.must("pause", target)
+        self.must("faults", "freeze", target)
 
     def resume(self, target: str) -> None:
-        self.must("resume", target)
+        self.must("faults", "thaw", target)
 
     def start(self, target: str) -> None:
-        self.must("start", target)
+        self.must("faults", "restart", target)
 
     def kill_everything(self, pids: dict[str, int] | None = None) -> None:
         """kill -9, all at once. `pids`: as they were found before, when there is no time to ask."""

@@ -126,11 +126,11 @@ def global_database(
             )  # they share a machine
             if regions:
                 own = ("--own-url", region.url, "--base-port", str(region.port))
-                region.must("follow", regions[0].url, "--from", backup, *own, *options)
+                region.must("regions", "follow", regions[0].url, "--from", backup, *own, *options)
             else:
                 region.up(*options)
                 with region.writing() as rows:
                     rows.create()
-                region.must("backup", backup)
+                region.must("backups", "enable", backup)
             regions.append(region)
         yield regions

@@ -36,17 +36,18 @@ def reset(cluster: Cluster) -> Cluster:
     """Run all processes, and leave only the empty cluster `main`, with db1 as its only instance."""
     _start_processes(cluster)
     with ControlClient(cluster.spec().control.address) as control:
-        copies = [each.name for each in control.describe() if each.name != MAIN_VOLUME]
-    for name in copies:
-        if (done := cluster.run("delete", name)).returncode:
+        copies = [each for each in control.describe() if each.name != MAIN_VOLUME]
+    for copy in copies:
+        group, name = "snapshots" if copy.is_snapshot else "clusters", copy.name
+        if (done := cluster.run(group, "delete", name)).returncode:
             assert "protect" in done.stderr, done.stderr
             cluster.must("clusters", "set", name, "--no-deletion-protection")
-            cluster.must("delete", name)
+            cluster.must("clusters", "delete", name)
     if cluster.status()["writer"] != "db1":
         cluster.until(lambda: all(each["state"] == "ok" for each in cluster.status()["instances"]))
         cluster.must("failover", "--to", "db1")
     for reader in cluster.instances_of().keys() - {"db1"}:
-        cluster.must("remove-reader", reader)
+        cluster.must("instances", "remove", reader)
     _empty_database(cluster)
     return cluster
 

@@ -59,6 +59,10 @@ class Host:
         """The command line that runs a program on this host."""
         return ["ip", "netns", "exec", self._namespace, *_NAMED, self.name, *words]
 
+    @property
+    def runs_this_release(self) -> bool:
+        return self.code == _ROOT
+
     def run(
         self, *arguments: str, stdin: str = "", env: Mapping[str, str] | None = None
     ) -> subprocess.CompletedProcess[str]:

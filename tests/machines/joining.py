@@ -13,8 +13,11 @@ def create_deployment(first: Host, *options: str) -> str:
 
 
 def join(first: Host, new: Host, az: str, *options: str) -> str:
-    token = first.must("invite").strip()
-    return new.must("join", first.address, "--az", az, "--detach", *options, env={"SIXFOLD_TOKEN": token})
+    group = ["machines"] if first.runs_this_release else []  # older releases have no groups of commands
+    token = first.must(*group, "invite").strip()
+    return new.must(
+        *group, "join", first.address, "--az", az, "--detach", *options, env={"SIXFOLD_TOKEN": token}
+    )
 
 
 def is_settled(host: Host, machines: int) -> bool:

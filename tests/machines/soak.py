@@ -62,8 +62,8 @@ class SoakCluster(ThreeMachines):
     def start(self) -> None:
         super().start()
         self.backup = str(self._path / "backup")
-        self.hosts[0].must("window", _WINDOW)
-        self.hosts[0].must("backup", self.backup, "--keep", _WINDOW)
+        self.hosts[0].must("clusters", "set", "--retention", _WINDOW)
+        self.hosts[0].must("backups", "enable", self.backup, "--keep", _WINDOW)
 
     def sql_address(self, instance: str) -> tuple[str, int]:
         host, port = super().sql_address(instance)
@@ -89,7 +89,7 @@ class SoakCluster(ThreeMachines):
         restored = Cluster(folder, engine=self.engine)
         try:
             totals = soak_load.totals(self.connect)
-            self.hosts[0].must("backup", "--wait")
+            self.hosts[0].must("backups", "show", "--wait")
             self._stop()
             restored.must(
                 "restore", "--from", self.backup, "main", f"--base-port={restored.port}", *self._key
@@ -159,7 +159,7 @@ class Cloner(threading.Thread):
     def _is_deleted(self, name: str) -> bool:
         """Try once to delete the clone."""
         try:
-            self._cluster.hosts[0].run("delete", name)
+            self._cluster.hosts[0].run("clusters", "delete", name)
             listed = self._cluster.hosts[0].run("clusters", "--json")
         except subprocess.TimeoutExpired:
             return False

@@ -21,7 +21,7 @@ def test_it_pauses_only_when_no_machine_has_a_busy_client(tmp_path):
                 it["pid"] for it in status["processes"] if it["role"] == "instance"
             )
 
-        b.must("capacity", "--min", "0", "--pause-after", "2s")
+        b.must("clusters", "set", "--min-acu", "0", "--pause-after", "2s")
         wait_until(is_paused, "the first pause")
         with psycopg.connect(**usual, host=b.address) as session:
             session.execute("SET work_mem = '7MB'")
@@ -31,6 +31,6 @@ def test_it_pauses_only_when_no_machine_has_a_busy_client(tmp_path):
             assert session.execute("SHOW work_mem").fetchone() == ("7MB",)
         wait_until(is_paused, "the third pause")
         assert "42" in a.must("sql", "SELECT 42")
-        assert "gateway is disabled" in a.must("capacity", "--min", "0.5")
+        assert "gateway is disabled" in a.must("clusters", "set", "--min-acu", "0.5")
         with psycopg.connect(**usual, host=a.address) as session:
             assert session.execute("SELECT 1").fetchone() == (1,)

@@ -56,16 +56,18 @@ def test_clients_and_readers_verify_the_engine(engine, tmp_path):
         assert "our certificate is not from its deployment" in refused.stderr
         assert "accepts only TLS" in b.run("status", "--control", a.address).stderr
         wait_until(
-            lambda: "its certificate is not from this deployment" in a.must("audit"), "the refusal's line", 30
+            lambda: "its certificate is not from this deployment" in a.must("security", "audit"),
+            "the refusal's line",
+            30,
         )
-        assert "m1, m2" in b.must("secure")
+        assert "m1, m2" in b.must("security", "require-tls")
         assert not a.status()["accepts_plain"]
-        a.must("certificate", "m2", str(b.folder / "tls"))
+        a.must("security", "certificate", "--out", str(b.folder / "tls"), "m2")
         assert b.status()["writer"]
 
 
 def _token(host):
-    return json.loads(host.must("token", "make", "region", "--right", "administer", "--json"))["token"]
+    return json.loads(host.must("tokens", "create", "region", "--role", "administer", "--json"))["token"]
 
 
 def _has_met(host):
@@ -76,30 +78,40 @@ def test_regions_with_different_cas_switch_over(tmp_path):
     backup = str(tmp_path / "backup")
     with hosts(2, tmp_path / "logs") as (east, west):
         password = create_deployment(east, "--readers", "0")
-        east.must("backup", backup)
-        follow = ("follow", east.address, "--from", backup, "--own-url", west.address, "--name", "west")
+        east.must("backups", "enable", backup)
+        follow = (
+            "regions",
+            "follow",
+            east.address,
+            "--from",
+            backup,
+            "--own-url",
+            west.address,
+            "--name",
+            "west",
+        )
         assert "requires SIXFOLD_TOKEN" in west.run(*follow).stderr
         token = _token(east)
         west.must(
             *follow, "--primary-name", "east", env={"SIXFOLD_TOKEN": token, "SIXFOLD_PASSWORD": password}
         )
-        west.must("region-token", "east", stdin=token)
+        west.must("regions", "token", "east", stdin=token)
         assert create_deployment(west) == password
         wait_until(lambda: "regions token west" in east.must("regions", "--json"), "the hint", 60)
-        east.must("region-token", "west", stdin=_token(west))
+        east.must("regions", "token", "west", stdin=_token(west))
         wait_until(lambda: _has_met(east) and _has_met(west), "the regions to meet", 60)
         with connect([east], password) as connection:
             connection.execute("CREATE TABLE t AS SELECT 1 AS n")
-        west.must("switchover")
+        west.must("regions", "switchover")
         with wait_until(lambda: _writer(west, password), "the new primary", 60) as connection:
             assert connection.execute("INSERT INTO t SELECT n + 1 FROM t RETURNING n").fetchone() == (2,)
         wait_until(lambda: _has_met(east), "the old primary to follow", 60)
 
-        assert "other regions log in" in east.run("rotate-passwords").stderr
-        new_hash = json.loads(east.must("rotate-ca", "--json"))["ca_hash"]
-        west.must("region-token", "east", stdin=f"{token.partition('.')[0]}.{new_hash}")
+        assert "other regions log in" in east.run("security", "rotate-passwords").stderr
+        new_hash = json.loads(east.must("security", "rotate-ca", "--json"))["ca_hash"]
+        west.must("regions", "token", "east", stdin=f"{token.partition('.')[0]}.{new_hash}")
         wait_until(lambda: _has_met(east) and _has_met(west), "the regions to meet again", 60)
-        east.must("switchover")
+        east.must("regions", "switchover")
         wait_until(lambda: _writer(east, password), "the first primary", 60).close()
 
 

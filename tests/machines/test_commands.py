@@ -43,30 +43,31 @@ def test_sql_and_status_work_without_the_first_machine(degraded) -> None:
 
 def test_the_audit_log_names_the_address_of_the_caller(degraded) -> None:
     a, b, c = degraded
-    c.must("snapshot", "monday")
-    token = c.must("token", "make", "jane", "--json")
+    c.must("snapshots", "create", "monday")
+    token = c.must("tokens", "create", "jane", "--json")
     for each in (b, c):  # one of them stands by
         a.run(
-            "snapshot",
+            "snapshots",
+            "create",
             "no",
             "--control",
             f"{each.address}:5450",
             env={"SIXFOLD_TOKEN": json.loads(token)["token"]},
         )
-    lines = json.loads(c.must("audit", "--json"))
+    lines = json.loads(c.must("security", "audit", "--json"))
     assert {line["address"] for line in lines if line["who"] == "jane"} == {a.address}
 
 
 def test_a_process_of_another_machine_is_killed_and_started(degraded) -> None:
     *_, c = degraded
-    assert c.must("kill", "api@m2") == "api@m2 killed\n"
-    c.must("start", "m2")
+    assert c.must("faults", "kill", "api@m2") == "api@m2 killed\n"
+    c.must("faults", "restart", "m2")
 
 
 def test_the_console_and_the_bill_work_without_the_first_machine(degraded) -> None:
     *_, c = degraded
     assert "/#code=" in c.must("console", "--print")
-    c.must("bill")
+    c.must("clusters", "bill")
 
 
 def test_all_machines_stop_and_start_with_new_credentials_and_one_leaves() -> None:
@@ -77,7 +78,7 @@ def test_all_machines_stop_and_start_with_new_credentials_and_one_leaves() -> No
         keys = (c.folder / "api/credentials").read_text()
         (c.folder / "password").write_text("new\n")
         (c.folder / "api/credentials").unlink()
-        alone = c.must("join", a.address, "--az", "az3", "--detach")
+        alone = c.must("machines", "join", a.address, "--az", "az3", "--detach")
         assert "still waiting for" in alone and "Sixfold is running" not in alone
         assert (c.folder / "api/credentials").read_text() != keys
         for other in (b, a):
@@ -87,8 +88,8 @@ def test_all_machines_stop_and_start_with_new_credentials_and_one_leaves() -> No
         with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
             connect([a, b, c], password)
 
-        assert "last machine of az3" in c.run("leave").stderr
-        left = c.must("leave", "--stand-ins")
+        assert "last machine of az3" in c.run("machines", "remove").stderr
+        left = c.must("machines", "remove", "--temporary-nodes")
         assert "Removed m3" in left and "sixfold security rotate-passwords" in left
         assert not c.pids() and "was removed" in c.run("up").stderr
         with connect([c, b], "new") as session:

@@ -115,17 +115,17 @@ def test_another_machine_takes_the_etcd_member_of_a_leader_that_leaves(unshared)
     leader = four.until_led("m2")
     others = [name for name in four.hosts if name != leader]
     join(four.hosts[others[0]], four.hosts["m4"], f"az{leader[1]}")  # through one that stands by
-    four.hosts[leader].must("leave")
+    four.hosts[leader].must("machines", "remove")
     four.until_members(*others)
     assert not four.probe.lost()
 
 
 def test_one_machine_takes_over_when_two_are_lost(unshared):
     four, lost, last = unshared, ["m1", "m2"], "m3"
-    refused = four.hosts[last].run("take-over", *lost, "--yes")
+    refused = four.hosts[last].run("machines", "take-over", *lost, "--yes")
     assert refused.returncode == 1 and "still has a leader" in refused.stderr
     for name in lost:
         four.hosts[name].kill()
     wait_until(lambda: not four.metadata(last), "the end of the last leader")
-    four.hosts[last].must("take-over", *lost, "--yes")
+    four.hosts[last].must("machines", "take-over", *lost, "--yes")
     assert four.metadata(last) == {"store": "etcd", "leader": last, "members": [last], "joining": []}

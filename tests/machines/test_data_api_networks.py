@@ -33,7 +33,7 @@ def test_the_data_api_and_the_console_check_the_clients_network():
             ("192.0.2.0/24", "outside the allowed networks", 403),
             ("0.0.0.0/0", "HttpEndpoint is not enabled", 200),
         ):
-            a.must("endpoints", "--allow", network)
+            a.must("endpoints", "set", "--allow", network)
             with pytest.raises(ClientError, match=error):
                 data.execute_statement(**call)
             assert _console_status(a) == status

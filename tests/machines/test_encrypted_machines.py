@@ -30,9 +30,9 @@ def test_machines_join_with_the_key_and_change_it_one_by_one(tmp_path) -> None:
         password = create_deployment(a, "--master-key-file", str(old))
         with connect([a], password) as connection:
             connection.execute("CREATE TABLE secret AS SELECT %s::text AS note", [MARK])
-        a.must("backup", backup)
-        token = {"SIXFOLD_TOKEN": a.must("invite").strip()}
-        joining = ("join", a.address, "--az", "az2", "--detach")
+        a.must("backups", "enable", backup)
+        token = {"SIXFOLD_TOKEN": a.must("machines", "invite").strip()}
+        joining = ("machines", "join", a.address, "--az", "az2", "--detach")
         assert "is encrypted" in b.run(*joining, env=token).stderr
         assert "wrong master key" in b.run(*joining, "--master-key-file", str(new), env=token).stderr
         b.must(*joining, "--master-key-command", f"cat {old}", env=token)
@@ -41,18 +41,18 @@ def test_machines_join_with_the_key_and_change_it_one_by_one(tmp_path) -> None:
             lambda: is_settled(a, 3) and a.status()["metadata"]["store"] == "etcd", "etcd", interval_s=2.0
         )
 
-        b.must("change-key", "--master-key-file", str(new))
+        b.must("security", "rotate-key", "--master-key-file", str(new))
         wait_until(lambda: "rotate-key" in a.must("status"), "a warning about different keys")
-        c.must("change-key", "--master-key-file", str(new))
+        c.must("security", "rotate-key", "--master-key-file", str(new))
         wait_until(
             lambda: len(a.status()["metadata"]["members"]) == 3, "three control planes", interval_s=2.0
         )
         a.kill()
         wait_until(lambda: _can_insert([b, c], password), "a writer")
-        b.must("backup", "--wait")
+        b.must("backups", "show", "--wait")
         wait_until(
             lambda: (now := b.status())["backup"]["master_key"] == now["master_key"], "the backup's new key"
         )
-        checked = c.must("backup", "verify", backup, "--no-restore", "--json")
+        checked = c.must("backups", "verify", backup, "--no-restore", "--json")
         assert not json.loads(checked)["problems"]
         assert not places_with_mark(a.home.parent) | places_with_mark(tmp_path)

@@ -77,7 +77,7 @@ def two_machines(shared):
 def test_every_machine_has_every_endpoint(two_machines):
     a, b, password = two_machines
     b.must("clone", "new")
-    b.must("endpoints", "--add", "reports", "--only", "db2")
+    b.must("endpoints", "add", "reports", "--only", "db2")
     for host in (a, b):
         for cluster in ("main", "old", "new"):
             assert (
@@ -86,46 +86,46 @@ def test_every_machine_has_every_endpoint(two_machines):
             )
         for port in (SQL_PORT + 1, SQL_PORT + 2):
             wait_until(partial(ask, host, password, port, "SELECT pg_is_in_recovery()"), "a reader")
-    a.must("stop-cluster", "old")
+    a.must("clusters", "stop", "old")
     assert status_of(b, "old")["idle"]
-    b.must("delete", "old")
+    b.must("clusters", "delete", "old")
     wait_until(lambda: not (a.folder / "old-db1").exists(), "the clone's folder to go")
 
 
 def test_commands_kill_and_freeze_the_processes_of_another_machine(two_machines):
     a, b, _ = two_machines
-    a.must("kill", "az2")
+    a.must("faults", "kill", "az2")
     assert {processes(a)[id]["state"] for id in ("s7", "s8", "db2")} == {"killed"}
-    a.must("start", "m2")
-    b.must("pause", "s1")
+    a.must("faults", "restart", "m2")
+    b.must("faults", "freeze", "s1")
     assert processes(a)["s1"]["state"] == "paused"
-    b.must("resume", "s1")
+    b.must("faults", "thaw", "s1")
 
 
 def test_a_node_is_added_and_removed_on_the_machine_of_its_zone(two_machines):
     a, b, _ = two_machines
-    a.must("add-node", "--az", "az2")
+    a.must("nodes", "add", "--az", "az2")
     assert processes(a)["s9"]["machine"] == "m2"
-    a.must("drain", "s9")
-    a.must("remove-node", "s9")
+    a.must("nodes", "drain", "s9")
+    a.must("nodes", "remove", "s9")
     wait_until(lambda: not (b.folder / "s9").exists(), "the node's folder to go")
 
 
 def test_a_backup_is_restored_for_both_machines(two_machines, tmp_path):
     (a, b, password), folder = two_machines, tmp_path / "backup"
-    b.must("backup", str(folder))
+    b.must("backups", "enable", str(folder))
     wait_until(
         lambda: b.run("restore", "--from", str(folder), "restored").returncode == 0, "a restore", interval_s=3
     )
     assert ask(a, password, port_of(a, "restored"), "SELECT n FROM t") == 7
-    a.must("delete", "restored")
+    a.must("clusters", "delete", "restored")
 
 
 def test_a_second_machine_in_a_zone_takes_over(tmp_path):
     with _grown(tmp_path) as (a, b, c, _):
-        b.must("delete", "old")
+        b.must("clusters", "delete", "old")
         b.must("clone", "new")
-        refused = a.run("leave", "m2")
+        refused = a.run("machines", "remove", "m2")
         assert refused.returncode and "last machine of az2" in refused.stderr
         join(a, c, "az2")
         wait_until(lambda: is_settled(a, 3), "a copy to move", interval_s=1.0)
@@ -134,7 +134,7 @@ def test_a_second_machine_in_a_zone_takes_over(tmp_path):
             each["node"] for each in a.status()["segments"] if each["az"] == "az2" and not each["reason"]
         ]
         assert sorted(machine_of[each] for each in voters) == ["m2", "m3"]
-        b.must("leave")
+        b.must("machines", "remove")
         assert [each["name"] for each in c.status()["machines"]] == ["m1", "m3"]
         wait_until(lambda: not b.pids(), "the end of the machine that has left")
         wait_until(
@@ -152,9 +152,9 @@ def test_mysql_continues_when_a_machine_is_lost_for_good(tmp_path):
         wait_until(lambda: b.run("failover").returncode == 0, "a failover")
         b.must("clone", "copy")
         a.must("sql", "INSERT INTO t VALUES (2)")
-        assert "is not lost" in a.run("leave", "m2", "--lost", "--stand-ins").stderr
+        assert "is not lost" in a.run("machines", "remove", "m2", "--lost", "--temporary-nodes").stderr
         b.kill()
-        a.must("leave", "m2", "--lost", "--stand-ins")
+        a.must("machines", "remove", "m2", "--lost", "--temporary-nodes")
         wait_until(lambda: is_settled(a, 1), "new copies", interval_s=1.0)
         for cluster, total in (("main", "3"), ("copy", "1")):
             words = "sql", "--cluster", cluster, "SELECT concat('sum=', sum(n)) FROM t"

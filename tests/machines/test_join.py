@@ -14,8 +14,8 @@ def test_a_machine_joins_and_has_the_row() -> None:
         password = create_deployment(a)
         with connect([a], password) as session:
             session.execute("CREATE TABLE t AS SELECT 'first' AS word")
-        token = a.must("invite").strip()
-        joining = ("join", a.address, "--az", "az2", "--detach")
+        token = a.must("machines", "invite").strip()
+        joining = ("machines", "join", a.address, "--az", "az2", "--detach")
 
         wrong = b.run(*joining, env={"SIXFOLD_TOKEN": f"x{token}"})
         assert wrong.returncode == 1 and "token" in wrong.stderr and not (b.folder / "cluster.json").exists()

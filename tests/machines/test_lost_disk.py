@@ -39,11 +39,11 @@ def test_the_first_of_three_machines_is_replaced_at_its_address():
         b.must("sql", "CREATE TABLE t AS SELECT 'first' AS word")
         assert "belongs to a machine of its own deployment" in boot_with_empty_disk(a)
         assert c.status()["foreign_hosts"] == [a.address]
-        assert "already contains a deployment" in a.run("join", b.address, "--az", "az1").stderr
+        assert "already contains a deployment" in a.run("machines", "join", b.address, "--az", "az1").stderr
 
         steps = b.must(*advised(r"To replace it, run `sixfold (machines remove .*?)`", b.must("status")))
         shutil.rmtree(a.folder)
-        a.must(*advised(r"sixfold (machines join .*?) #", steps), stdin=b.must("invite"))
+        a.must(*advised(r"sixfold (machines join .*?) #", steps), stdin=b.must("machines", "invite"))
         wait_until(lambda: is_settled(b, 3), "the copies to move", interval_s=2.0)
         wait_until(
             lambda: len(b.status()["metadata"]["members"]) == 3, "three control planes", interval_s=2.0

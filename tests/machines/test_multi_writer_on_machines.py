@@ -156,11 +156,11 @@ def test_a_writer_rejoins_after_a_partition_and_moves_to_the_replacement_of_its_
         with group.loaded():
             c.kill()
             shutil.rmtree(c.folder)
-            a.must("leave", "m3", "--lost")
+            a.must("machines", "remove", "m3", "--lost")
             until_acknowledged(group.ledger, 20)
             join(a, c, "az3")
         assert "fixes the number of writers" in a.run("up", "--detach", "--writers", "5").stderr
-        assert "neither readers nor failover" in b.run("add-reader").stderr
+        assert "neither readers nor failover" in b.run("instances", "add").stderr
 
 
 def test_an_encrypted_group_is_copied_backed_up_and_backtracked(tmp_path):
@@ -168,12 +168,12 @@ def test_an_encrypted_group_is_copied_backed_up_and_backtracked(tmp_path):
     with _on_three_machines(tmp_path / "logs", *key) as group:
         a, b, c = group.machines
         b.must("clone", "copy")
-        b.must("backup", backup, "--wait")
+        b.must("backups", "enable", backup, "--wait")
         b.must("restore", "--from", backup, *key, "restored")
         for name in ("copy", "restored"):
             count = c.must("sql", "--cluster", name, "SELECT concat('rows=', count(*), '.') FROM ledger")
             assert f"rows={len(group.ledger.acknowledged)}." in count
-            c.must("delete", name)
+            c.must("clusters", "delete", name)
         before = datetime.now(UTC).isoformat()
         c.must("sql", "DROP TABLE ledger")
         a.must("backtrack", before)

@@ -43,8 +43,8 @@ def test_only_allowed_clients_connect_and_names_follow_the_writer(tmp_path):
 
         ports = [SQL_PORT + each for each in (0, READER_PORT, GATEWAY_PORT)]
         with psycopg.connect(url(b, SQL_PORT)) as earlier:
-            assert "invalid network" in b.run("endpoints", "--allow", "10.1.2.3/16").stderr
-            b.must("endpoints", "--allow", f"{client.address},fd00::/8")
+            assert "invalid network" in b.run("endpoints", "set", "--allow", "10.1.2.3/16").stderr
+            b.must("endpoints", "set", "--allow", f"{client.address},fd00::/8")
             wait_until(
                 lambda: not any(admitted(host, port) for host in (a, b) for port in ports), "the refusals"
             )
@@ -61,9 +61,9 @@ def test_only_allowed_clients_connect_and_names_follow_the_writer(tmp_path):
         with urlopen(f"http://{b.address}:{SQL_PORT + GATEWAY_METRICS_PORT}/metrics", timeout=20) as reply:
             assert b'sixfold_endpoint_refused_total{cluster="main"}' in reply.read()
 
-        a.must("snapshot", "kept")
+        a.must("snapshots", "create", "kept")
         a.must("restore", "kept", "copy")
-        a.must("endpoints", "--allow", "all")
+        a.must("endpoints", "set", "--allow", "all")
         copy = json.loads(a.must("status", "--json", "--cluster", "copy"))
         assert copy["allowed_networks"] == [f"{client.address}/32", "fd00::/8"]
         wait_until(lambda: all(admitted(b, port) for port in ports), "the end of the refusals")
@@ -73,7 +73,7 @@ def test_only_allowed_clients_connect_and_names_follow_the_writer(tmp_path):
         (address,) = _resolved(b, "cluster.copy.sixfold")
         port = copy["instances"][0]["sql_address"].rpartition(":")[2]
         verified = {"sslmode": "verify-full", "sslrootcert": str(a.folder / "tls/authority.crt")}
-        a.must("endpoints", "--allow", "all", "--cluster", "copy")
+        a.must("endpoints", "set", "--allow", "all", "--cluster", "copy")
         wait_until(lambda: admitted({a.address: a, b.address: b}[address], port), "the copy's instance")
         psycopg.connect(url(a, port), host="cluster.copy.sixfold", hostaddr=address, **verified).close()
 

@@ -44,9 +44,9 @@ def test_a_machine_joins_and_its_reader_follows(tmp_path, engine):
     (plain_key := tmp_path / "plain-key").write_text(text.strip())
     with hosts(2, tmp_path / "logs") as (a, b):
         _create(a, engine, "--master-key-file", str(key))
-        token.write_text(a.must("invite").replace("\n", "\r\n"), "utf-16")
+        token.write_text(a.must("machines", "invite").replace("\n", "\r\n"), "utf-16")
         files = ("--token-file", str(token), "--master-key-file", str(plain_key))
-        b.must("join", a.address, "--az", "az2", "--detach", *files)
+        b.must("machines", "join", a.address, "--az", "az2", "--detach", *files)
         b.must("sql", "CREATE TABLE t AS SELECT 4711 AS n")
         wait_until(
             lambda: "4711" in b.run("sql", "--reader", "SELECT n FROM t").stdout, "the reader", interval_s=1.0
@@ -80,9 +80,17 @@ def test_a_region_follows(tmp_path, engine):
     backup = str(tmp_path / "backup")
     with hosts(2, tmp_path / "logs") as (east, west):
         _create(east, engine, "--readers", "0")
-        east.must("backup", backup)
-        token = json.loads(east.must("token", "make", "region", "--right", "administer", "--json"))["token"]
-        follow = ("follow", f"{east.address}:{SQL_PORT}", "--from", backup, "--own-url", west.address)
+        east.must("backups", "enable", backup)
+        token = json.loads(east.must("tokens", "create", "region", "--role", "administer", "--json"))["token"]
+        follow = (
+            "regions",
+            "follow",
+            f"{east.address}:{SQL_PORT}",
+            "--from",
+            backup,
+            "--own-url",
+            west.address,
+        )
         west.must(*follow, "--name", "west", env={"SIXFOLD_TOKEN": f"\ufeff{token}\r", **_GIVEN})
         west.must("sql", "--reader", "SELECT 1")
         east.must("sql", "CREATE TABLE t AS SELECT 4711 AS n")

@@ -44,8 +44,8 @@ def test_readiness_sizing_names_and_a_chosen_password(tmp_path):
         nodes = [
             it["id"] for it in a.status()["processes"] if (it["role"], it["machine"]) == ("storage", "m3")
         ]
-        a.must("kill", nodes[0])
+        a.must("faults", "kill", nodes[0])
         wait_until(lambda: nodes[0] in _why_not_ready(c), "the probe to miss a copy")
         assert not _why_not_ready(b)
-        a.must("start", nodes[0])
+        a.must("faults", "restart", nodes[0])
         wait_until(lambda: not _why_not_ready(c), "the copy to count again")

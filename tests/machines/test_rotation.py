@@ -109,18 +109,18 @@ def _copy_certificates(three, to):
 
 def test_the_ca_is_replaced_without_a_failover(three, tmp_path):
     a, b, _ = three.hosts
-    old, before = _copy_certificates(three, tmp_path / "old"), a.must("events")
-    token = json.loads(a.must("token", "make", "jane", "--json"))["token"]
+    old, before = _copy_certificates(three, tmp_path / "old"), a.must("clusters", "events")
+    token = json.loads(a.must("tokens", "create", "jane", "--json"))["token"]
     with closing(three.connect()) as session:
-        new_hash = json.loads(b.must("rotate-ca", "--json"))["ca_hash"]
+        new_hash = json.loads(b.must("security", "rotate-ca", "--json"))["ca_hash"]
         _check_only_new_cas(three, old)
         _until_readers_follow(three, "t")
         assert session.execute("SELECT n FROM t").fetchone() == (1,)
-    assert a.must("events") == before
+    assert a.must("clusters", "events") == before
     status = "status", "--control", f"{a.address}:{three.sql_address(a.name)[1] + CONTROL_PORT}"
     assert "rotate-ca" in b.run(*status, env={"SIXFOLD_TOKEN": token}).stderr
     b.must(*status, env={"SIXFOLD_TOKEN": f"{token.partition('.')[0]}.{new_hash}"})
-    assert a.must("invite").strip().endswith(new_hash)
+    assert a.must("machines", "invite").strip().endswith(new_hash)
     a.must("failover")
     _until_readers_follow(three, "u")
 
@@ -133,11 +133,11 @@ def test_a_rotation_waits_for_a_machine_and_survives_kills(three, tmp_path):
     def rotation():
         return (three.status() or {}).get("rotation") or {}
 
-    assert not json.loads(a.must("rotate-ca", "--prepare", "--json"))["complete"]
+    assert not json.loads(a.must("security", "rotate-ca", "--prepare", "--json"))["complete"]
     assert _ask(three, three.sql_address(a.name), authority=old / "authority.crt")
-    assert "during a rotation" in a.run("invite").stderr
+    assert "during a rotation" in a.run("machines", "invite").stderr
     with ThreadPoolExecutor() as pool:
-        pool.submit(a.run, "rotate-ca")
+        pool.submit(a.run, "security", "rotate-ca")
         wait_until(lambda: rotation().get("pending") == ["m2", "m3"], "m1's new certificates")
         with three.down([c]):
             wait_until(lambda: "m3 is unreachable" in a.run("status").stdout, "the reason", interval_s=1)
@@ -148,7 +148,7 @@ def test_a_rotation_waits_for_a_machine_and_survives_kills(three, tmp_path):
         wait_until(lambda: (it := three.status()) and not it.get("rotation"), "the end", interval_s=1)
     _check_only_new_cas(three, old)
     _until_readers_follow(three, "t")
-    a.must("rotate-passwords")
+    a.must("security", "rotate-passwords")
     old_password, three.password = three.password, (c.folder / "password").read_text().strip()
     _until_readers_follow(three, "u")
     assert not _ask(three, three.sql_address(a.name), password=old_password)
@@ -158,15 +158,15 @@ def test_passwords_are_replaced_and_older_copies_open(three, tmp_path):
     a, b, c = three.hosts
     is_mysql, old = three.engine is EngineName.MYSQL, three.password
     old_key = (a.folder / "api/credentials").read_text()
-    a.must("backup", str(tmp_path / "backup"))
-    a.must("snapshot", "before")
+    a.must("backups", "enable", str(tmp_path / "backup"))
+    a.must("snapshots", "create", "before")
     before = datetime.now(UTC).isoformat()
     for _ in range(1 + is_mysql):  # the test cannot know the first password of MySQL's replicas
         first_replica_password = (c.folder / "replica-password").read_text().strip()
         if first_replica_password:
             marked = f"CREATE USER iam IDENTIFIED WITH caching_sha2_password AS '{token_verifier_of(first_replica_password)}'"
             a.must("sql", marked)
-        b.must("rotate-passwords")
+        b.must("security", "rotate-passwords")
         (three.password,) = {(each.folder / "password").read_text().strip() for each in three.hosts}
     assert len({(each.folder / "api/credentials").read_text() for each in three.hosts} - {old_key}) == 1
     _until_readers_follow(three, "t")
@@ -182,7 +182,7 @@ def test_passwords_are_replaced_and_older_copies_open(three, tmp_path):
     _until_readers_follow(three, "u")
 
     a.must("restore", "before", "copy")
-    a.must("add-reader", "--cluster", "copy")
+    a.must("instances", "add", "--cluster", "copy")
     a.must("sql", "--cluster", "copy", "CREATE TABLE v AS SELECT 4711 AS n")
     wait_until(
         lambda: "4711" in a.run("sql", "--cluster", "copy", "--reader", "TABLE v").stdout, "the copy", 90, 1
@@ -201,11 +201,11 @@ def test_passwords_are_replaced_and_older_copies_open(three, tmp_path):
 
 def _check_restore_elsewhere(three, folder):
     """A new deployment knows none of the rotated passwords, and its reader follows all the same."""
-    three.hosts[0].must("backup", "--wait")
+    three.hosts[0].must("backups", "show", "--wait")
     restored = Cluster(folder, engine=three.engine)
     try:
         restored.must("restore", "--from", str(folder / "backup"), "main", f"--base-port={restored.port}")
-        restored.must("add-reader")
+        restored.must("instances", "add")
         restored.must("sql", "CREATE TABLE w AS SELECT n FROM t")
         assert restored.unequal_readers() == []
     finally:

@@ -77,8 +77,11 @@ def test_a_lost_machine(tmp_path):
 
         printed = _run(b.inside(*_script("A lost machine", {})), b.home)
         token = re.search(r"SIXFOLD_TOKEN=(\S+)", printed)[1]
-        for name, given, problem in (("m2", token, "not lost"), ("m1", b.must("invite"), "access token")):
-            assert problem in a.run("join", b.address, "--replace", name, stdin=given).stderr
+        for name, given, problem in (
+            ("m2", token, "not lost"),
+            ("m1", b.must("machines", "invite"), "access token"),
+        ):
+            assert problem in a.run("machines", "join", b.address, "--replace", name, stdin=given).stderr
         _run(a.inside(*_script("A lost machine", {"10.0.0.2": b.address}, 1)), a.home, SIXFOLD_TOKEN=token)
         wait_until(lambda: is_settled(b, 3), "the copies to be rebuilt", interval_s=1.0)
         assert {each["az"] for each in b.status()["machines"]} == {"az1", "az2", "az3"}
@@ -102,23 +105,31 @@ def test_a_total_loss(cluster, other, tmp_path):
     url = str(tmp_path / "backup")
     cluster.up()
     cluster.must("sql", _CREATE)
-    cluster.must("backup", url, "--wait")
+    cluster.must("backups", "enable", url, "--wait")
     cluster.kill_everything()
     changes = {"s3://bucket/shop": url, " main\n": f" main --base-port {other.port}\n"}
     assert "Took over the backup" in _run(
         _script("A total loss", changes), tmp_path, SIXFOLD_DIR=other.folder.path
     )
     assert "before+after" in other.must("sql", _CHECK)
-    assert json.loads(other.must("backup", "--json", "--wait"))["snapshot_schedule"]["monthly"] == 12
+    assert json.loads(other.must("backups", "show", "--json", "--wait"))["snapshot_schedule"]["monthly"] == 12
 
 
 def test_a_lost_region(cluster, other, tmp_path):
     url = str(tmp_path / "backup")
     cluster.up()
     cluster.must("sql", _CREATE)
-    cluster.must("backup", url, "--wait")
+    cluster.must("backups", "enable", url, "--wait")
     other.must(
-        "follow", f"127.0.0.1:{cluster.port}", "--from", url, "--base-port", str(other.port), "--name", "west"
+        "regions",
+        "follow",
+        f"127.0.0.1:{cluster.port}",
+        "--from",
+        url,
+        "--base-port",
+        str(other.port),
+        "--name",
+        "west",
     )
     cluster.kill_everything()
     _run(_script("A lost region", {"s3://bucket/shop": url}), tmp_path, SIXFOLD_DIR=other.folder.path)

@@ -112,7 +112,7 @@ class OldCluster(Processes):
 
     def certificate(self, name: str) -> Path:
         folder = self.path / "tls" / name
-        self.must("certificate", name, str(folder))
+        self.must("security", "certificate", "--out", str(folder), name)
         return folder
 
     def reader_endpoint_answers(self) -> bool:
@@ -222,7 +222,7 @@ def final_findings(
 
 
 def _secure(cluster: OldCluster) -> None:
-    cluster.must("secure", tls=cluster.admin)
+    cluster.must("security", "require-tls", tls=cluster.admin)
     folders = [cluster.path / "tls" / name for name in cluster.machines]
     wait_until(
         lambda: not any(read_policy(each).accepts_plain for each in folders), "all to refuse plain", 90

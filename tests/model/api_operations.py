@@ -94,7 +94,7 @@ def proxy(world: World) -> None:
         )
         cluster.proxy = made["DBProxy"]["Endpoint"]
     if world.rng.random() < 0.5:
-        region.succeed("capacity", "--cluster", name, "--no-gateway")
+        region.succeed("clusters", "set", name, "--no-gateway")
     world.write(region, name)
 
 

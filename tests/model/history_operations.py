@@ -78,7 +78,7 @@ def undo(world: World) -> None:
     if not snapshots:
         raise Violation("no snapshot", "undo has changed rows without a snapshot")
     for each in snapshots:
-        region.succeed("delete", each)
+        region.succeed("snapshots", "delete", each)
 
 
 @operation(1, LONG_WEIGHTS)

@@ -68,7 +68,7 @@ def _create(world: World, region: Deployment, rows: Rows, *arguments: str) -> st
     """Run a command that takes the name of a new cluster."""
     if len(region.ledger.clusters) >= _CLUSTERS_MAX:
         oldest = list(region.ledger.clusters)[1]
-        region.succeed("delete", oldest)
+        region.succeed("clusters", "delete", oldest)
         del region.ledger.clusters[oldest]
     new = world.new_name("copy")
     world.command(region, *arguments, new, done=lambda: region.listed().get(new) == "cluster")
@@ -117,7 +117,14 @@ def snapshot(world: World) -> None:
     at, rows = _now_or_past(world, cluster)
     new = world.new_name("snapshot")
     world.command(
-        region, "snapshot", new, "--cluster", name, *at, done=lambda: region.listed().get(new) == "snapshot"
+        region,
+        "snapshots",
+        "create",
+        new,
+        "--cluster",
+        name,
+        *at,
+        done=lambda: region.listed().get(new) == "snapshot",
     )
     region.ledger.snapshots[new] = rows
 
@@ -154,7 +161,7 @@ def reset(world: World) -> None:
         clones[name].source = MAIN_VOLUME
     world.write(region, name)
     world.write(region, MAIN_VOLUME)
-    world.command(region, "reset", name)
+    world.command(region, "clusters", "reset", name)
     clones[name].rows, clones[name].paused = region.ledger.main.rows, False
 
 
@@ -177,7 +184,7 @@ def import_once(world: World) -> None:
         region.succeed("extensions", "add", "postgis", "--cluster", new)
     world.command(region, *words, done=lambda: "already the name" in region.execute(*words).stdout)
     compare("the imported cluster", region.ledger.main.rows, region.rows(new))
-    region.succeed("delete", new)
+    region.succeed("clusters", "delete", new)
 
 
 @operation(1.5)
@@ -194,7 +201,8 @@ def delete(world: World) -> None:
     region = world.rng.choice(world.regions)
     if names := [*list(region.ledger.clusters)[1:], *region.ledger.snapshots]:
         name = world.rng.choice(names)
-        world.command(region, "delete", name, done=lambda: name not in region.listed())
+        group = "snapshots" if name in region.ledger.snapshots else "clusters"
+        world.command(region, group, "delete", name, done=lambda: name not in region.listed())
         region.ledger.clusters.pop(name, None)
         region.ledger.snapshots.pop(name, None)
 
@@ -204,14 +212,14 @@ def delete(world: World) -> None:
 
 def back_up(world: World, region: Deployment, name: str) -> BackupModel:
     """Start the cluster's backup unless it has one, and wait until it has all commits."""
-    cluster, location = region.ledger.clusters[name], []
+    cluster, verb = region.ledger.clusters[name], ["show"]
     if cluster.backup is None:
         cluster.backup = BackupModel(
             world.folder / world.new_name("backup"), region.key, len(cluster.history)
         )
         region.ledger.backups.append(cluster.backup)
-        location = [str(cluster.backup.location)]
-    world.command(region, "backup", *location, "--wait", "--cluster", name)
+        verb = ["enable", str(cluster.backup.location)]
+    world.command(region, "backups", *verb, "--wait", "--cluster", name)
     world.check_region(region)
     cluster.backup.points = cluster.backup.inherited + cluster.history[cluster.backup.first :]
     return cluster.backup
@@ -261,7 +269,7 @@ def restore(world: World) -> None:
 @operation(0.5)
 def verify(world: World) -> None:
     region, chosen, _ = _any_backup(world)
-    world.command(region, "backup", "verify", str(chosen.location), *key_option(chosen))
+    world.command(region, "backups", "verify", str(chosen.location), *key_option(chosen))
 
 
 @operation(1, LONG_WEIGHTS)
@@ -271,7 +279,7 @@ def schedule_backup(world: World) -> None:
     chosen = back_up(world, region, name)
 
     def status() -> dict:
-        return json.loads(region.succeed("backup", "--json", "--cluster", name))
+        return json.loads(region.succeed("backups", "show", "--json", "--cluster", name))
 
     def has_run() -> dict:
         found = status()
@@ -281,15 +289,15 @@ def schedule_backup(world: World) -> None:
 
     if status()["snapshot_schedule"] or chosen.inherited:  # it may have a former owner's snapshots
         return
-    world.command(region, "backup", "--keep-daily", "2", "--verify-every", "1 day", "--cluster", name)
+    world.command(region, "backups", "set", "--keep-daily", "2", "--verify-every", "1 day", "--cluster", name)
     if problem := eventually("the schedules do not run", has_run)["verify_schedule"]["first_problem"]:
         raise Violation("a verification fails", problem)
-    listed = json.loads(region.succeed("backup", "snapshots", "--json", "--cluster", name))["snapshots"]
+    listed = json.loads(region.succeed("backups", "snapshots", "--json", "--cluster", name))["snapshots"]
     snapshot = next(each["name"] for each in listed if each["name"].startswith("scheduled:"))
     world.check_region(region)
     region.succeed("restore", "--from", str(chosen.location), *key_option(chosen), snapshot, "scheduled")
     compare(f"the snapshot {snapshot}", cluster.rows, region.rows("scheduled"))
-    region.succeed("delete", "scheduled")
+    region.succeed("clusters", "delete", "scheduled")
 
 
 @operation(1, LONG_WEIGHTS)
@@ -300,18 +308,18 @@ def take_over_backup(world: World) -> None:
     world.write(region, name)
     chosen = back_up(world, region, name)
     source = ("restore", "--from", str(chosen.location), *key_option(chosen))
-    region.succeed("delete", name)
+    region.succeed("clusters", "delete", name)
     rows = region.ledger.clusters.pop(name).rows
     new = _create(world, region, rows, *source, "--take-over")
     if world.step.interrupt:  # the restore may have finished without the takeover
-        region.succeed("backup", str(chosen.location), "--take-over", "--cluster", new)
+        region.succeed("backups", "enable", str(chosen.location), "--take-over", "--cluster", new)
     chosen.inherited, chosen.first = chosen.points[:-1], 0  # the last point may be after the last upload
     region.ledger.clusters[new].backup = chosen
     world.write(region, new)
     back_up(world, region, new)
     region.succeed(*source, "--at", (point := world.rng.choice(chosen.inherited)).time, "earlier")
     compare(f"the former owner at {point.time}", point.rows, region.rows("earlier"))
-    region.succeed("delete", "earlier")
+    region.succeed("clusters", "delete", "earlier")
 
 
 @operation(1.5)
@@ -321,7 +329,7 @@ def change_key(world: World) -> None:
         return
     region.key = world.folder / world.new_name("key")
     with _maybe_load(world, region, name):
-        world.command(region, "change-key", "--master-key-file", str(region.key))
+        world.command(region, "security", "rotate-key", "--master-key-file", str(region.key))
     for cluster in region.ledger.clusters.values():
         if cluster.backup:
             cluster.backup.key = region.key
@@ -334,7 +342,7 @@ def change_key(world: World) -> None:
 def failover(world: World) -> None:
     region, name, cluster = _any_cluster(world)
     if len(region.spec().instances_of(name)) < 2:
-        region.succeed("add-reader", "--cluster", name)
+        region.succeed("instances", "add", "--cluster", name)
     with _maybe_load(world, region, name):
         world.command(region, "failover", "--cluster", name)
     cluster.paused = False
@@ -382,10 +390,10 @@ def kill(world: World) -> None:
         [f"s{world.rng.randint(1, 6)}", *(it for i in instances for it in (i.id, i.az))]
     )
     with world.under_load(region, name):
-        region.succeed("kill", target)
+        region.succeed("faults", "kill", target)
         if any(target not in (each.id, each.az) for each in instances):
             region.rows(name)  # another instance takes over
-        world.command(region, "start", target)
+        world.command(region, "faults", "restart", target)
 
 
 @operation(1)
@@ -402,12 +410,12 @@ def auto_pause(world: World) -> None:
     region, name, cluster = _any_cluster(world)
     if world.is_global(name):
         return
-    world.command(region, "capacity", "--cluster", name, "--min", "0", "--pause-after", "1 s")
+    world.command(region, "clusters", "set", name, "--min-acu", "0", "--pause-after", "1 s")
 
     def check_paused() -> None:
         if not (found := region.json("status", "--cluster", name))["paused"]:
             raise NotYet(found["capacity"])
 
     eventually("no auto-pause", check_paused)
-    region.succeed("capacity", "--cluster", name, "--pause-after", "1 day")
+    region.succeed("clusters", "set", name, "--pause-after", "1 day")
     cluster.paused = True

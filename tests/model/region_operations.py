@@ -27,10 +27,17 @@ def follow(world: World) -> None:
     if len(world.regions) > 1:
         return
     primary, secondary = world.primary, world.new_deployment("region")
-    primary.succeed("capacity", "--min", "0.5", "--no-gateway")  # a region can have neither
+    primary.succeed("clusters", "set", "--min-acu", "0.5", "--no-gateway")  # a region can have neither
     world.write(primary, MAIN_VOLUME)
     source = back_up(world, primary, MAIN_VOLUME)
-    arguments = ["follow", f"127.0.0.1:{primary.port}", "--from", str(source.location), *key_option(source)]
+    arguments = [
+        "regions",
+        "follow",
+        f"127.0.0.1:{primary.port}",
+        "--from",
+        str(source.location),
+        *key_option(source),
+    ]
     arguments += ["--name", secondary.name, "--primary-name", primary.name, *secondary.first_options]
     arguments += ["--readers", str(int(world.configuration.reader))]
 
@@ -52,7 +59,9 @@ def switchover(world: World) -> None:
     follow(world)
     secondary, asked = world.regions[1], world.rng.choice(world.regions)
     with world.under_load(world.rng.choice(world.regions), MAIN_VOLUME):
-        world.command(asked, "switchover", "--to", secondary.name, done=lambda: _is_primary(secondary))
+        world.command(
+            asked, "regions", "switchover", "--to", secondary.name, done=lambda: _is_primary(secondary)
+        )
     world.regions.reverse()
     _wait_for_regions(world)
 
@@ -62,10 +71,11 @@ def follow_copy(world: World) -> None:
     """A cluster other than `main` gets a secondary region, switches over and back, and loses that region again."""
     home, name, other = world.primary, a_copy(world), world.new_deployment("region")
     of_copy = ("--cluster", name)
-    home.succeed("capacity", *of_copy, "--min", "0.5", "--no-gateway")
+    home.succeed("clusters", "set", name, "--min-acu", "0.5", "--no-gateway")
     world.write(home, name)
     source = back_up(world, home, name)
     arguments = [
+        "regions",
         "follow",
         f"127.0.0.1:{home.port}",
         *of_copy,
@@ -79,6 +89,7 @@ def follow_copy(world: World) -> None:
         with world.under_load(home, name):
             world.command(
                 home,
+                "regions",
                 "switchover",
                 *of_copy,
                 "--to",
@@ -88,7 +99,7 @@ def follow_copy(world: World) -> None:
         world.write(home, name)
         other.wait_for_instances(MAIN_VOLUME, home.ledger.clusters[name].rows)
         world.check_region(home)
-    other.succeed("leave")
+    other.succeed("regions", "remove")
     world.erase(other)
 
 
@@ -107,7 +118,7 @@ def promote(world: World) -> None:
     old.crash(Interrupt.KILL_ALL)
     if loses_commits:
         new.succeed("up", "--detach")
-    world.command(new, "promote", done=lambda: _is_primary(new))
+    world.command(new, "regions", "promote", done=lambda: _is_primary(new))
     world.regions.reverse()
     world.expect(new, MAIN_VOLUME, replicated)
     world.write(new, MAIN_VOLUME)

@@ -79,4 +79,4 @@ def _check_load(region: Deployment) -> None:
 def _check_restore(region: Deployment, expected: Rows, *source: str) -> None:
     region.succeed("restore", *source, "check")
     compare(f"the result of `restore {' '.join(source)}`", expected, region.rows("check"))
-    region.succeed("delete", "check")
+    region.succeed("clusters", "delete", "check")

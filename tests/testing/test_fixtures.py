@@ -50,7 +50,7 @@ def test_a_clone_goes_back_and_forward_and_its_reader_takes_over() -> None:
                 clone.backtrack(moment)
                 with clone.connect() as session:
                     assert session.execute("TABLE t").fetchall() == [(expected,)]
-            clone.run("add-reader")
+            clone.run("instances", "add")
             old = clone.writer()["pid"]
             clone.kill_writer(wait=False)
             clone.wait_for_writer()

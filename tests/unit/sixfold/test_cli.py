@@ -72,14 +72,14 @@ class Run:
         ["up", "--base-port", "65530"],
         ["up", "--readers", "-1"],
         ["up", "--readers", "16"],
-        ["kill"],
+        ["faults", "kill"],
         ["status", "--yaml"],
         ["sql", "SELECT 1", "SELECT 2"],
-        ["add-node", "--id", "s7"],
-        ["add-node", "--id", "s7", "--az", "az1", "--address", "h:1"],
-        ["add-node", "--id", "s9", "--control", "h:1"],
-        ["drain"],
-        ["accept-loss"],
+        ["nodes", "add", "--id", "s7"],
+        ["nodes", "add", "--id", "s7", "--az", "az1", "--address", "h:1"],
+        ["nodes", "add", "--id", "s9", "--control", "h:1"],
+        ["nodes", "drain"],
+        ["nodes", "accept-loss"],
         ["faults"],
         ["clusters", "set"],
         ["clusters", "set", "--set", "work_mem"],
@@ -110,16 +110,19 @@ def test_wrong_usage_is_status_2(sixfold: Run, words: list[str]) -> None:
     [
         (["sql", "--at", "now", "SELECT 1"], "no deployment in"),
         (["status"], "no deployment in"),
-        (["kill", "s1"], "no deployment in"),
+        (["faults", "kill", "s1"], "no deployment in"),
         (["sql", "--instance", "db1", "SELECT 1"], "no deployment in"),
-        (["add-node"], "no deployment in"),
-        (["drain", "s1"], "no deployment in"),
-        (["scrub"], "no deployment in"),
-        (["accept-loss", "pg0"], "no deployment in"),
-        (["accept-loss", "s1"], "'s1' is not a protection group"),
-        (["drain", "s1", "--control", "127.0.0.1:9"], "the control plane is not responding"),
-        (["scrub", "--control", "127.0.0.1:9"], "the control plane is not responding"),
-        (["accept-loss", "pg0", "--yes", "--control", "127.0.0.1:9"], "the control plane is not responding"),
+        (["nodes", "add"], "no deployment in"),
+        (["nodes", "drain", "s1"], "no deployment in"),
+        (["nodes", "scrub"], "no deployment in"),
+        (["nodes", "accept-loss", "pg0"], "no deployment in"),
+        (["nodes", "accept-loss", "s1"], "'s1' is not a protection group"),
+        (["nodes", "drain", "s1", "--control", "127.0.0.1:9"], "the control plane is not responding"),
+        (["nodes", "scrub", "--control", "127.0.0.1:9"], "the control plane is not responding"),
+        (
+            ["nodes", "accept-loss", "pg0", "--yes", "--control", "127.0.0.1:9"],
+            "the control plane is not responding",
+        ),
     ],
     ids=lambda value: value if isinstance(value, str) else " ".join(value),
 )
@@ -210,16 +213,16 @@ def test_json_leaves_only_the_result_on_standard_output(sixfold: Run, folder: Da
 
 
 def test_the_help_of_accept_loss_says_what_is_lost(sixfold: Run) -> None:
-    told = " ".join(sixfold("accept-loss", "--help").out.split())
+    told = " ".join(sixfold("nodes", "accept-loss", "--help").out.split())
     assert "Acknowledged commits may be missing" in told
     assert "cannot be undone" in told
 
 
 def test_no_node_is_stored_that_no_control_plane_would_start(sixfold: Run, folder: DataDirectory) -> None:
     before = folder.load()
-    ran = sixfold("add-node", "--dir", str(folder.path))
+    ran = sixfold("nodes", "add", "--dir", str(folder.path))
     assert (ran.status, "the control plane is not responding" in ran.err) == (1, True)
-    ran = sixfold("add-node", "--az", "az9", "--dir", str(folder.path))
+    ran = sixfold("nodes", "add", "--az", "az9", "--dir", str(folder.path))
     assert "unknown zone 'az9'; choose one of az1, az2, az3" in ran.err
     assert folder.load() == before
 
@@ -249,7 +252,7 @@ def test_status_shows_the_processes_without_a_control_plane(sixfold: Run, folder
 
 
 def test_a_fault_is_stored_when_the_control_plane_is_down(sixfold: Run, folder: DataDirectory) -> None:
-    ran = sixfold("kill", "az1", "--dir", str(folder.path))
+    ran = sixfold("faults", "kill", "az1", "--dir", str(folder.path))
     assert (ran.status, ran.out) == (0, "s1 killed\ns2 killed\ndb1 killed\n")
     assert "done directly" in ran.err
     wanted = {each.id: each.wanted for each in folder.load().processes}
@@ -257,7 +260,9 @@ def test_a_fault_is_stored_when_the_control_plane_is_down(sixfold: Run, folder: 
     assert wanted["s3"] is DesiredState.RUNNING
 
 
-@pytest.mark.parametrize("words", [["kill", "s1"], ["status"], ["up", "--detach"], ["down"], ["add-node"]])
+@pytest.mark.parametrize(
+    "words", [["faults", "kill", "s1"], ["status"], ["up", "--detach"], ["down"], ["nodes", "add"]]
+)
 def test_a_corrupt_spec_is_reported_in_one_line(
     sixfold: Run, folder: DataDirectory, words: list[str]
 ) -> None:
@@ -269,14 +274,14 @@ def test_a_corrupt_spec_is_reported_in_one_line(
 
 def test_a_failed_write_is_reported_in_one_line(sixfold: Run, folder: DataDirectory) -> None:
     folder.spec_file.with_suffix(".new").mkdir()  # has the effect of a full disk
-    ran = sixfold("kill", "control", "--dir", str(folder.path))
+    ran = sixfold("faults", "kill", "control", "--dir", str(folder.path))
     assert (ran.status, ran.err.count("\n")) == (1, 1)
     assert ran.err.startswith("sixfold: ")
     assert "cluster.new" in ran.err
 
 
 def test_an_unknown_target_is_named_with_the_known_ones(sixfold: Run, folder: DataDirectory) -> None:
-    ran = sixfold("pause", "s7", "--dir", str(folder.path))
+    ran = sixfold("faults", "freeze", "s7", "--dir", str(folder.path))
     assert ran.status == 1
     assert "'s7'" in ran.err
     assert "s6" in ran.err

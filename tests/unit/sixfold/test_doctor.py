@@ -39,7 +39,7 @@ def test_doctor_warns_before_a_certificate_expires(tmp_path, days, level):
 
 
 def test_a_service_needs_an_existing_deployment(tmp_path):
-    done = _sixfold("service", "print", "--dir", tmp_path)
+    done = _sixfold("machines", "service", "print", "--dir", tmp_path)
     assert (done.returncode, done.stdout) == (1, "") and "cluster.json is missing" in done.stderr
 
 
