@@ -1,4 +1,4 @@
-"""The data directory and the backups that commit 03c5d28 stored open whole, as their README describes."""
+"""The data directory and the backups that commit 03c5d28 stored open whole, as tests/stored/README.md describes."""
 
 import configparser
 import os
@@ -14,21 +14,21 @@ import pytest
 from tests.harness.own_network import own_network_or_skip
 from tests.harness.postgres_database import Database
 from tests.harness.real_cluster import Cluster
-from tests.harness.stored import unpack
+from tests.harness.sample_writer import STORED
+from tests.harness.stored import sample_of, unpack
 
-_STORED: Final = Path(__file__).parents[3] / "shared" / "stored"
+_COMMIT: Final = "03c5d28"
 
 pytestmark = [
-    pytest.mark.skipif(not _STORED.is_dir(), reason=f"{_STORED} is missing"),
     pytest.mark.skipif(os.geteuid() != 0, reason="only root can run as the user who owns the stored files"),
-    pytest.mark.timeout(400),
+    pytest.mark.timeout(900),  # the first test may have to write the sample
 ]
 
 
 @pytest.fixture(scope="module")
 def unpacked(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     folder = tmp_path_factory.mktemp("format2")
-    unpack(_STORED / "03c5d28.tar.xz", folder)
+    unpack(sample_of(_COMMIT).archive, folder)
     yield folder
     shutil.rmtree(folder, ignore_errors=True)
 
@@ -49,7 +49,7 @@ def _ask(cluster: Cluster, name: str, script: str) -> str:
 
 
 def test_main_has_its_data_and_its_reader_follows(stored: Cluster) -> None:
-    check, expected = ((_STORED / name).read_text() for name in ("check.sql", "03c5d28-main.txt"))
+    check, expected = (STORED / "check.sql").read_text(), sample_of(_COMMIT).main
     assert _ask(stored, "main", check) == expected
     with stored.connect() as writer:
         writer.execute("CREATE DATABASE written_later")
@@ -73,7 +73,7 @@ def test_the_snapshot_can_be_restored(stored: Cluster) -> None:
 
 
 def test_the_past_can_be_read(stored: Cluster) -> None:
-    printed = stored.must("sql", "--at", "2026-12-26 04:41:10 UTC", "SELECT sum(price) FROM item")
+    printed = stored.must("sql", "--at", sample_of(_COMMIT).past, "SELECT sum(price) FROM item")
     assert " 250012500.00\n" in printed
 
 

@@ -1,4 +1,4 @@
-"""The data directories and backups that commits e43732c and 20b907d stored open whole, as their README describes.
+"""The data directories and backups that commits e43732c and 20b907d stored open whole, as tests/stored/README.md describes.
 
 Every process was killed after the last commit, so the first start recovers the hot logs and PostgreSQL's WAL.
 """
@@ -19,15 +19,14 @@ from tests.harness.own_network import own_network_or_skip
 from tests.harness.postgres_database import Database
 from tests.harness.postgres_sources import binaries
 from tests.harness.real_cluster import Cluster
-from tests.harness.stored import unpack
+from tests.harness.sample_writer import STORED
+from tests.harness.stored import sample_of, unpack
 
-_STORED: Final = Path(__file__).parents[3] / "shared" / "stored"
 _MAJOR_AND_TABLE: Final = "SELECT current_setting('server_version_num')::int / 10000, to_regclass('v')"
 
 pytestmark = [
-    pytest.mark.skipif(not _STORED.is_dir(), reason=f"{_STORED} is missing"),
     pytest.mark.skipif(os.geteuid() != 0, reason="only root can run as the user who owns the stored files"),
-    pytest.mark.timeout(400),
+    pytest.mark.timeout(900),  # the first test may have to write the sample
 ]
 
 
@@ -39,7 +38,7 @@ def commit(request: pytest.FixtureRequest) -> str:
 @pytest.fixture(scope="module")
 def unpacked(commit: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     folder = tmp_path_factory.mktemp(commit)
-    unpack(_STORED / f"{commit}.tar.xz", folder)
+    unpack(sample_of(commit).archive, folder)
     yield folder
     shutil.rmtree(folder, ignore_errors=True)
 
@@ -60,7 +59,7 @@ def _ask(cluster: Cluster, name: str, script: str) -> str:
 
 
 def test_main_has_its_data_and_its_last_commits(stored: Cluster, commit: str) -> None:
-    check, expected = ((_STORED / name).read_text() for name in ("check.sql", f"{commit}-main.txt"))
+    check, expected = (STORED / "check.sql").read_text(), sample_of(commit).main
     assert _ask(stored, "main", check) == expected
     assert _ask(stored, "main", "SELECT count(*) FROM last_commits") == "200\n"
 
@@ -102,14 +101,15 @@ def test_the_snapshot_before_the_upgrade_runs_the_old_version(stored: Cluster) -
     assert _ask(stored, "older", _MAJOR_AND_TABLE) == "16|v\n"
 
 
-def test_the_token_is_listed_until_it_expires(stored: Cluster) -> None:
-    if datetime.now(UTC) >= datetime(2027, 12, 1, tzinfo=UTC):
-        pytest.skip("the stored token expires in December 2027")
+def test_the_token_is_listed_until_it_expires(stored: Cluster, commit: str) -> None:
+    month = sample_of(commit).token_expires
+    if f"{datetime.now(UTC):%Y-%m}" >= month:
+        pytest.skip(f"the stored token expires in {month}")
     (token,) = (
         each for each in json.loads(stored.must("tokens", "list", "--json")) if each["name"] == "deploy"
     )
     assert token["right"] == "operate"
-    assert f"{datetime.fromtimestamp(float(token['ends_s']), UTC):%Y-%m}" == "2027-12"
+    assert f"{datetime.fromtimestamp(float(token['ends_s']), UTC):%Y-%m}" == month
 
 
 def test_the_backup_can_be_restored(stored: Cluster, unpacked: Path) -> None:

@@ -40,6 +40,7 @@ from tests.harness.chaos.runner import print_finding
 from tests.harness.chaos.setup import Load, is_complete, run_with_cluster, start
 from tests.harness.dialects import ERRORS
 from tests.harness.ledger import Ledger
+from tests.harness.old_releases import source_of
 from tests.harness.waiting import wait_until
 from tests.machines.write_probe import WriteProbe
 
@@ -51,21 +52,12 @@ _READER_PORT: Final = 5441
 _LOGS: Final = ROOT / "build" / "upgrade-logs"
 
 
-def unpack(commit: str, folder: Path) -> Path:
-    """Return a source tree of this commit, below the folder."""
-    code, packed = folder / "release", str(folder / "release.tar")
-    code.mkdir()
-    command("git", "-C", str(ROOT), "archive", "--output", packed, commit)
-    command("tar", "-xf", packed, "-C", str(code))
-    return code
-
-
 class OldCluster(Processes):
     """A cluster of the old release whose processes can be replaced one by one."""
 
     def __init__(self, prefix: str, undoing: ExitStack) -> None:
         super().__init__(prefix, undoing, EngineName.POSTGRES, _NODES, INSTANCES, _ENDPOINTS)
-        code = unpack(RELEASE, self.path)
+        code = source_of(RELEASE, self.path)
         for machine in self.machines.values():
             machine.code = code
         self.admin: Path | None = None

@@ -22,13 +22,13 @@ from tests.harness.chaos.checks import Finding
 from tests.harness.chaos.clients import Gate
 from tests.harness.chaos.history import History
 from tests.harness.chaos.machine import ROOT
-from tests.harness.chaos.network import command
 from tests.harness.chaos.setup import Load, run_with_cluster, start
 from tests.harness.ledger import Ledger
+from tests.harness.old_releases import build_c_modules, source_of
 from tests.harness.waiting import wait_until
 from tests.machines.hosts import DEADLINE_S, Host
 from tests.machines.three_machines import ThreeMachines
-from tests.machines.upgrade import final_findings, report, unpack
+from tests.machines.upgrade import final_findings, report
 from tests.machines.write_probe import WriteProbe
 
 RELEASES: Final = {"03c5d28": OLDER, "e43732c": "0.2.0.dev0"}
@@ -51,8 +51,8 @@ class MachineUpgrade:
         self.keep_logs = self.cluster.keep_logs
         self._hosts, folder = self.cluster.hosts, self.cluster.hosts[0].home.parent
         self._backup = str(folder / "backup")
-        old = unpack(release, folder)
-        command("env", "-C", str(old), sys.executable, "setup.py", "build_ext", "--inplace")
+        old = source_of(release, folder)
+        build_c_modules(old)
         for host in self._hosts:
             host.code = old
 

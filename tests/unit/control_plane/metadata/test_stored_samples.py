@@ -17,16 +17,14 @@ from control_plane.state.clusters.software import known_version
 from control_plane.state.legacy_records import to_format_8
 from control_plane.state.state import State
 from control_plane.state.volumes.history_starts import history_start
+from tests.harness.stored import sample_of
 
 pytestmark = pytest.mark.long
 
 _TESTS: Final = Path(__file__).parents[3]
-_SHARED: Final = _TESTS.parents[1] / "shared" / "stored"
 
 
 def _extracted(archive: Path, pattern: str) -> bytes:
-    if not archive.exists():
-        pytest.skip(f"{archive} is missing")
     with tarfile.open(archive) as packed:
         return packed.extractfile(next(it for it in packed if it.size and re.search(pattern, it.name))).read()
 
@@ -49,7 +47,7 @@ async def test_format_1_has_its_clusters(tmp_path):
 
 
 async def test_format_2_keeps_its_deletion_protection_and_its_tag(tmp_path):
-    _, state = await _migrated(_SHARED / "03c5d28.tar.xz", tmp_path)
+    _, state = await _migrated(sample_of("03c5d28").archive, tmp_path)
     assert [name for name in state.named() if state.spec(name).deletion_protection] == ["dev"]
     assert any("billing" in each.json for each in state.api_records.values())
 
@@ -63,7 +61,7 @@ async def test_format_3_becomes_typed_and_is_written_again_as_it_was(tmp_path):
             for key, it in found.items()
         }
 
-    before, state = await _migrated(_SHARED / "e43732c.tar.xz", tmp_path)
+    before, state = await _migrated(sample_of("e43732c").archive, tmp_path)
     assert "masked" in state.spec("masked").prepare_script and state.source_of("masked") == "main"
     assert history_start(state, state.volume("masked").id) and state.clock.now_s
     assert [known_version(state, name)[:2] for name in ("old", "before-upgrade")] == ["17", "16"]
@@ -72,5 +70,5 @@ async def test_format_3_becomes_typed_and_is_written_again_as_it_was(tmp_path):
 
 @pytest.mark.parametrize("commit", ["03c5d28", "e43732c", "20b907d"])
 def test_a_backups_index_is_written_again_as_it_was(commit):
-    stored = _extracted(_SHARED / f"{commit}.tar.xz", r"(^|/)backup/.*index/\w+")
+    stored = _extracted(sample_of(commit).archive, r"(^|/)backup/.*index/\w+")
     assert wrap(unwrap(BackupIndex, stored, "the index"), INDEX_FORMAT) == stored
