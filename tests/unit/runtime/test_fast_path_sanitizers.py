@@ -5,6 +5,7 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
@@ -29,6 +30,9 @@ _TESTS: Final = (
     "tests/unit/test_native_reads.py",
     "tests/unit/test_native_writes.py",
 )
+
+_THREAD_TESTS: Final = ("tests/unit/db_instance/test_table_twin.py",)
+"""The tests in which several threads run C. They also run under ThreadSanitizer."""
 
 _PYTEST_WITH_MODULES_OF: Final = f"""
 import importlib, sys, pytest, db_instance, storage_node, volume_client
@@ -68,8 +72,9 @@ def _compile(folder: Path, headers: str, *flags: str) -> None:
         subprocess.run([*words, "-o", folder / f"{Path(module).name}.abi3.so"], cwd=_ROOT, check=True)
 
 
-def _run_twins(folder: Path, plugins: str, settings: dict[str, str]) -> None:
-    command = [sys.executable, "-c", plugins + _PYTEST_WITH_MODULES_OF, folder, "-x", "--capture=no", *_TESTS]
+def _run_twins(folder: Path, plugins: str, settings: dict[str, str], tests: Iterable[str] = ()) -> None:
+    tests = tests or dict.fromkeys(_TESTS + _THREAD_TESTS)
+    command = [sys.executable, "-c", plugins + _PYTEST_WITH_MODULES_OF, folder, "-x", "--capture=no", *tests]
     ran = subprocess.run(command, cwd=_ROOT, env=os.environ | settings, capture_output=True, text=True)
     assert ran.returncode == 0, ran.stdout[-3000:] + ran.stderr[:5000]
 
@@ -93,3 +98,14 @@ def test_sanitizers_find_nothing(tmp_path: Path) -> None:
     # Python does not free everything at its exit. The tests look for leaks themselves.
     settings = {"LD_PRELOAD": libasan, "PYTHONMALLOC": "malloc", "ASAN_OPTIONS": "detect_leaks=0"}
     _run_twins(tmp_path, "plugins = []", settings)
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not shutil.which("gcc"), reason="needs gcc")
+def test_threads_have_no_data_race(tmp_path: Path) -> None:
+    libtsan = subprocess.check_output(["gcc", "-print-file-name=libtsan.so"], text=True).strip()
+    settings = {"LD_PRELOAD": libtsan, "TSAN_OPTIONS": "halt_on_error=1 report_thread_leaks=0"}
+    if subprocess.run([sys.executable, "-c", ""], env=os.environ | settings, capture_output=True).returncode:
+        pytest.skip("this ThreadSanitizer does not support the kernel's address space layout")
+    _compile(tmp_path, sysconfig.get_path("include"), "-O1", "-g", "-fsanitize=thread")
+    _run_twins(tmp_path, "plugins = []", settings, _THREAD_TESTS)
