@@ -5,6 +5,7 @@
  *
  * A function that returns false has either set an exception, or found corruption, which the Python fallback will report.
  */
+#pragma once
 #include "page_reply.h"
 
 enum { ENTRY_CRC = 4, ENTRY_OFFSET = 8, ENTRY_LSN = 16, ENTRY_SIZE = 24, ENTRY_MASK = 28, ENTRY_BYTES = 32 }; /* layer_file.py */
@@ -53,6 +54,11 @@ typedef struct {
     int change_count, block_count;
     PyObject *kept; /* the objects that own the blobs */
 } Search;
+
+static void begin_search(Search *search) {
+    memset(search->pages, 0, (size_t)search->asked.count * sizeof(Page));
+    search->change_count = search->block_count = 0;
+}
 
 static void list_wanted(Search *search) {
     search->wanted.count = 0;
@@ -132,16 +138,23 @@ static bool take_blob(Search *search, const Layer *layer, const Entry *entry) {
     return true;
 }
 
-/* Reads the blobs of the entries. Blobs that are close together share one read. */
+/* Returns how many of the first entries, at least one, have blobs that are close enough to share one read. */
+static int count_close_blobs(const Search *search, const Entry *entries, int count) {
+    u64 start = entries->offset, end = start + entries->size;
+    int after = 1;
+    for (; after < count && entries[after].offset - end <= search->gap_bytes && end - start < search->read_bytes; after++)
+        end = entries[after].offset + entries[after].size;
+    return after;
+}
+
 static bool read_blobs(Search *search, const Layer *layer, Entry *entries, int count) {
     for (int at = 0, after; at < count; at = after) {
-        u64 start = entries[at].offset, end = start;
+        after = at + count_close_blobs(search, entries + at, count - at);
+        u64 start = entries[at].offset, end = entries[after - 1].offset + entries[after - 1].size;
         if (start > INT64_MAX / 2) return false;
-        for (after = at; after < count && entries[after].offset - end <= search->gap_bytes && end - start < search->read_bytes; after++)
-            end = entries[after].offset + entries[after].size;
         PyObject *bytes = PyObject_CallFunction(layer->read, "KK", start, end - start);
         Input data;
-        if (!append_new(search->kept, bytes) || !open_input(bytes, &data) || data.left != end - start || after == at) return false;
+        if (!append_new(search->kept, bytes) || !open_input(bytes, &data) || data.left != end - start) return false;
         for (Entry *entry = entries + at; entry < entries + after; entry++) {
             entry->blob = (Input){data.at + (entry->offset - start), entry->size};
             if (!take_blob(search, layer, entry)) return false;
@@ -151,6 +164,10 @@ static bool read_blobs(Search *search, const Layer *layer, Entry *entries, int c
 }
 
 /* The index of a layer */
+
+static Entry entry_at(const u8 *at) {
+    return (Entry){get32(at), get32(at + ENTRY_CRC), get32(at + ENTRY_SIZE), get32(at + ENTRY_MASK), get64(at + ENTRY_OFFSET), get64(at + ENTRY_LSN), {NULL, 0}};
+}
 
 /* Counts the items whose key is at most `key`. The keys are the first 4 or 8 bytes of each item, and ascend. */
 static size_t count_up_to(Input items, size_t item_bytes, u64 key) {
@@ -187,7 +204,7 @@ static bool find_entry(Search *search, const Layer *layer, Input entries, size_t
     if (!place) return false;
     const u8 *at = entries.at + (place - 1) * ENTRY_BYTES;
     if (get32(at) == key) {
-        Entry entry = {key, get32(at + ENTRY_CRC), get32(at + ENTRY_SIZE), get32(at + ENTRY_MASK), get64(at + ENTRY_OFFSET), get64(at + ENTRY_LSN), {NULL, 0}};
+        Entry entry = entry_at(at);
         bool has_page = layer->blobs != BLOBS_BLOCKS || entry.mask >> (page - key) & 1;
         if (has_page && !(*count && found[*count - 1].page == key)) found[(*count)++] = entry;
         return true;
@@ -330,8 +347,7 @@ static PyObject *search_and_encode(Search *search, PyObject *args, Encode encode
                           &search->hole_pages, &read_singly) ||
         !open_input(annulled, &search->annulled) || !parse_pages(pages, &search->asked))
         return NULL;
-    memset(search->pages, 0, (size_t)search->asked.count * sizeof(Page));
-    search->change_count = search->block_count = 0;
+    begin_search(search);
     if (!complete_with(search, known) || !begin_with(search, newer)) return NULL;
     list_wanted(search);
     return look_in_all(search, layers) && complete_unusual(search, read_singly) ? encode(search, target) : NULL;

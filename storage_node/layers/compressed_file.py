@@ -11,11 +11,12 @@ index and checksums apply unchanged.
 """
 
 import struct
+import threading
 from array import array
-from collections.abc import Iterator, Set
-from functools import cache, lru_cache
+from collections.abc import Callable, Iterator, Set
+from functools import lru_cache
 from itertools import accumulate
-from typing import Final
+from typing import Final, NamedTuple
 
 import zstandard
 
@@ -38,6 +39,16 @@ _CACHED_CHUNKS: Final = 32
 _HEADER: Final = struct.Struct("<10s2xI")
 _FOOTER: Final = struct.Struct("<QIII")
 _U32: Final = 4
+
+
+class ChunkTable(NamedTuple):
+    """What a thread needs to read a compressed file itself."""
+
+    size: int
+    chunk_bytes: int
+    starts: bytes
+    """The offset of each stored chunk, and the end of the last one."""
+    expand: Callable[[int, bytes], bytes]
 
 
 class CompressedFile:
@@ -76,8 +87,14 @@ class CompressedFile:
         return data[skip : skip + end - offset]
 
     def chunk(self, number: int) -> bytes:
+        return self._expand(number, self._read(self._starts[number], self._starts[number + 1]))
+
+    def chunk_table(self) -> ChunkTable:
+        return ChunkTable(self.size, self._chunk_bytes, self._starts.tobytes(), self._expand)
+
+    def _expand(self, number: int, stored: bytes) -> bytes:
+        """Return the original bytes of a stored chunk. Any thread may call this."""
         size = min(self._chunk_bytes, self.size - number * self._chunk_bytes)
-        stored = self._read(self._starts[number], self._starts[number + 1])
         if len(stored) == size:
             return stored
         self.expanded_bytes += size
@@ -85,7 +102,7 @@ class CompressedFile:
             # zstd would allocate whatever size a corrupt frame declares.
             if zstandard.frame_content_size(stored) != size:
                 raise self._damaged(f"chunk {number} has the wrong size")
-            return _decompressor().decompress(stored)
+            return _per_thread.decompressor.decompress(stored)
         except zstandard.ZstdError as error:
             raise self._damaged(f"chunk {number}: {error}") from None
 
@@ -104,7 +121,15 @@ class CompressedFile:
 _cached_chunk: Final = lru_cache(_CACHED_CHUNKS)(CompressedFile.chunk)
 """Adjacent blobs are often read in sequence. All files share this cache, because a node has thousands of them."""
 
-_decompressor: Final = cache(zstandard.ZstdDecompressor)
+
+class _PerThread(threading.local):
+    """Threads cannot share a decompressor."""
+
+    def __init__(self) -> None:
+        self.decompressor = zstandard.ZstdDecompressor()
+
+
+_per_thread: Final = _PerThread()
 
 
 def original_of(file: Readable, name: str) -> Readable:

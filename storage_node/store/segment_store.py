@@ -76,6 +76,7 @@ class SegmentStore:
         """The layers that could not be opened. The manifest lists them until a peer's layers replace them; otherwise
         the segment would appear complete after the next restart."""
         self.lock = asyncio.Lock()
+        self._watcher: Callable[[bool], None] | None = None
 
     @property
     def failed(self) -> str | None:
@@ -95,6 +96,17 @@ class SegmentStore:
     def count_lookups(self, count: int) -> None:
         self.layer_lookups += count
 
+    def watch(self, watcher: Callable[[bool], None] | None) -> None:
+        """Set the function that learns of every change other than new log, before anybody else does.
+
+        Its argument is True if the segment has failed or is closed.
+        """
+        self._watcher = watcher
+
+    def _on_change(self, *, is_final: bool = False) -> None:
+        if self._watcher is not None:
+            self._watcher(is_final)
+
     def check_intact(self) -> None:
         if self.failed is not None:
             raise SegmentFailed(f"use {self.id}: {self.failed}")
@@ -107,6 +119,7 @@ class SegmentStore:
 
     async def save(self) -> None:
         """Write the manifest durably. If that fails, the segment fails."""
+        self._on_change()
         self.check_not_dropped()
         flushed, timeline = self.flushed_lsn, self.chain.timeline.epoch
         try:
@@ -149,6 +162,7 @@ class SegmentStore:
         """Mark the segment as failed. From now on it rejects all requests: reads, log and promises."""
         if self.condition.may_become(health):
             self.condition = Condition(health, why, is_disk_error(cause))
+            self._on_change(is_final=True)
             if health is not SegmentHealth.DROPPED:
                 events.error("segment.failed", segment=str(self.id), volume=self.volume, reason=why)
 
@@ -399,4 +413,5 @@ class SegmentStore:
             raise SegmentFailed(f"use {self.id}: {self.failed}")
 
     def close(self) -> None:
+        self._on_change(is_final=True)
         self.layers.folder.close()

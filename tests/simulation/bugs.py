@@ -552,6 +552,20 @@ def half_a_rename() -> None:
     Tree.remove_name = remove_and_commit  # type: ignore[method-assign]
 
 
+def stale_view_serves_a_newer_read() -> None:
+    """A view serves reads that require more log than it has."""
+    from storage_node.store.read_views import ReadView
+
+    serves = ReadView.serves
+    ReadView.serves = lambda self, request: serves(self._replace(scl=request.required_scl), request)  # type: ignore[method-assign]
+
+
+def new_view_has_the_log_from_before_a_flush() -> None:
+    from storage_node.store.read_views import _SegmentViews
+
+    _SegmentViews._follow_memory_table = lambda self: None  # type: ignore[method-assign]
+
+
 def fast_path_acknowledges_before_the_sync() -> None:
     from tests.simulation.append_twin import AppendTwin
 
@@ -717,6 +731,8 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     clean_stop_forgets_what_looks_half_written,
     unlogged_acknowledged_by_scl,
     whole_page_of_an_earlier_lsn,
+    stale_view_serves_a_newer_read,
+    new_view_has_the_log_from_before_a_flush,
     fast_path_acknowledges_before_the_sync,
     grant_outlives_a_promise,
     three_acknowledgements_counted_as_four,

@@ -34,12 +34,14 @@ import storage_node.node
 import storage_node.repair.copying
 import storage_node.repair.gossip
 import storage_node.repair.scrub
+import storage_node.rpc.read_stream
 import storage_node.rpc.server
 import storage_node.segment.chain
 import storage_node.segment.hot_pages
 import storage_node.segment.memory_table
 import storage_node.store.flusher
 import storage_node.store.leases
+import storage_node.store.read_views
 import storage_node.store.segment_host
 import storage_node.store.volume_retention
 import volume.frame
@@ -69,6 +71,7 @@ from tests.simulation.process import Process
 from tests.simulation.sim_append import SimAppend
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
+from tests.simulation.sim_reads import SimReads
 from tests.simulation.sim_transport import Host
 
 PIN_S: Final = 1.0
@@ -134,6 +137,8 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     storage_node.segment.hot_pages: {"_PAGES_MAX": 4},
     storage_node.segment.memory_table: {"_FRAMES_PER_STEP": 3},
     storage_node.repair.scrub: {"_SLICE_BYTES": 4_000, "_SLICE_STEPS": 4},
+    storage_node.store.read_views: {"_TICK_S": 0.5, "_UNUSED_TICKS": 2, "_SEGMENTS_MAX": 4, "_VIEWS_MAX": 2},
+    storage_node.rpc.read_stream: {"_THREADS_MAX": 3, "_RETRY_S": 0.2},
     storage_node.rpc.server: {"LAYER_CHUNK_BYTES": 2_000},
     storage_node.repair.gossip: {"GOSSIP_REPLY_BYTES_MAX": 10_000},
     storage_node.repair.copying: {"_SYNC_BYTES": 4_000, "_SYNC_AHEAD_BYTES": 8_000},
@@ -216,6 +221,7 @@ async def start_node(
     keyring: Keyring | None = None,
     key: Key | None = None,
     run_append: SimAppend | None = None,
+    read_threads: SimReads | None = None,
 ) -> StorageNode:
     """Start a node as storage_node/__main__.py does."""
     disk.faults.quick = rng.choice((0.0, 0.0, 0.5))
@@ -225,7 +231,7 @@ async def start_node(
         if run_append is not None:
             run_append.node = node
         await node.open()
-        await host.serve(f"{name}:1", StorageService(node).handlers())
+        await host.serve(f"{name}:1", StorageService(node, read_threads).handlers())
         node.start()
         return node
 

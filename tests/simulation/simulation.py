@@ -82,6 +82,7 @@ class Outcome:
     hedges: int
     bulk_files: int
     groups_written: int
+    thread_reads: int
 
     def check_something_happened(self) -> None:
         """Fail a run that has tested nothing."""
@@ -176,6 +177,7 @@ async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
         *(world.counts[kind] for kind in ("preallocations", "hedges")),
         len(world.watch.bulk_files),
         sum(map(bool, volume.read_point().group_ends.values())),
+        world.counts["thread_reads"],
     )
     outcome.check_something_happened()
     await check_corrupt_layers(world, volume)

@@ -56,6 +56,7 @@ _FAULTS_MIN: Final = {
     "preallocations": 10,
     "hedges": 100,
     "bulk_files": 100,
+    "thread_reads": 100,
 }
 """How often all seeds together must cover each kind of fault."""
 

@@ -46,9 +46,10 @@ async def copy_layers(
     for info in source.layers.layers:
         name = target.layers.folder.new_name("copied", LSN_ZERO, LSN_ZERO)
         file = target.layers.folder.create(name)
-        data = source.layers.folder.open_file(info.name).read(0, info.size_bytes)
+        data = source.disk.read_all(source.layers.folder.path(info.name))
         assert checksum(data) == info.crc
         file.append(data)
         await file.sync()
+        file.close()
         copied[name] = LayerAttributes(info.crc, *info.commit, info.emptied)
     return copied

@@ -1,0 +1,100 @@
+"""Implements the read threads (rpc/read_stream.py) and their views with _page_search.c, on real sockets and files."""
+
+import _hashlib
+import errno
+import resource
+from typing import Any, Final, NamedTuple
+
+from runtime.fast_path import FileContent
+from runtime.files.disk import content_of
+from runtime.rpc.socket_stream import SocketStream
+from runtime.rpc.transport import Stream
+from storage_node.layers import layer_file
+from storage_node.layers.compressed_file import ChunkTable, CompressedFile
+from storage_node.layers.layer_file import LayerReader
+from storage_node.rpc.read_stream import ReadThread, ReadThreads
+from storage_node.rpc.read_thread import NativeReadThread
+from storage_node.store.read_views import ReadView
+from volume.ids import Lsn, PageNumber
+
+native: Any
+try:
+    from storage_node import _page_search as native  # type: ignore[attr-defined, no-redef]
+except ImportError:
+    native = None
+else:
+    native.bind_aes(getattr(_hashlib, "__file__", None))  # without it, the event loop reads encrypted layers
+
+_LAYERS_MAX: Final = 16_384
+_DESCRIPTORS_SHARE: Final = 8
+"""A shared layer has a descriptor of its own. Together they take at most an eighth of the process's limit."""
+
+
+class LayerDescription(NamedTuple):
+    """What C needs to search a layer without its LayerReader."""
+
+    content: FileContent
+    chunks: ChunkTable | None
+    blobs: object
+    sparse: object
+    index_offset: int
+    block_bytes: int
+    lsn_from: Lsn
+    first_page: PageNumber
+    last_page: PageNumber
+
+
+class NativeReads:
+    """The `ReadThreads` of one node, in C."""
+
+    def __init__(self) -> None:
+        self.table: Final = native.new_view_table()
+        self.layers_max = min(
+            _LAYERS_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // _DESCRIPTORS_SHARE
+        )
+
+    async def start(self, stream: Stream, request: bytes) -> ReadThread | None:
+        if not isinstance(stream, SocketStream):
+            return None
+        thread = NativeReadThread(native, self.table, stream)
+        return thread if await thread.start(request) else None
+
+    def share_layer(self, reader: LayerReader) -> object:
+        if (content := content_of(reader.file)) is None:
+            raise OSError(errno.ENOTSUP, f"only Python can read layer {reader.name}")
+        _, blobs, sparse, *_ = reader.search_handle
+        description = LayerDescription(
+            content=content,
+            chunks=reader.content.chunk_table() if isinstance(reader.content, CompressedFile) else None,
+            blobs=blobs,
+            sparse=sparse,
+            index_offset=reader.index_offset,
+            block_bytes=layer_file._BLOCK_BYTES,
+            lsn_from=reader.lsn_from,
+            first_page=reader.first_page,
+            last_page=reader.last_page,
+        )
+        return native.share_layer(description)
+
+    def share_log(self, frames: list[bytes]) -> object:
+        return native.share_log(frames)
+
+    def index_log(self, log: object) -> bool:
+        return bool(native.index_log(log))
+
+    def publish(self, view: ReadView) -> object:
+        return native.publish_view(self.table, view)
+
+    def withdraw(self, handle: object) -> None:
+        native.withdraw_view(self.table, handle)
+
+    def take_page_count(self, handle: object) -> int:
+        return int(native.take_page_count(handle))
+
+    def pages_served(self) -> int:
+        return int(native.pages_served(self.table))
+
+
+def native_reads() -> ReadThreads | None:
+    """Return the native read threads, or None without the C extension."""
+    return NativeReads() if native else None
