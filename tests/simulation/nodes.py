@@ -71,7 +71,7 @@ from tests.simulation.process import Process
 from tests.simulation.sim_append import SimAppend
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
-from tests.simulation.sim_reads import SimReads
+from tests.simulation.sim_read_threads import SimReadThreads
 from tests.simulation.sim_transport import Host
 
 PIN_S: Final = 1.0
@@ -221,7 +221,7 @@ async def start_node(
     keyring: Keyring | None = None,
     key: Key | None = None,
     run_append: SimAppend | None = None,
-    read_threads: SimReads | None = None,
+    read_threads: SimReadThreads | None = None,
 ) -> StorageNode:
     """Start a node as storage_node/__main__.py does."""
     disk.faults.quick = rng.choice((0.0, 0.0, 0.5))

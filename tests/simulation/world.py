@@ -31,7 +31,7 @@ from tests.simulation.sim_cache import LeftoverCaches
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import KEY, SimDisk
 from tests.simulation.sim_mount import SimMount
-from tests.simulation.sim_reads import SimReads
+from tests.simulation.sim_read_threads import SimReadThreads
 from tests.simulation.sim_transport import Network
 from tests.simulation.trace import Trace
 from volume.errors import VolumeError
@@ -299,7 +299,7 @@ class World:
                 node.keyring,
                 self.key,
                 SimAppend(process, node.disk, self.rng, self.counts) if self.has_fast_paths else None,
-                SimReads(process, self.rng, self.counts) if self.has_fast_paths else None,
+                SimReadThreads(process, self.rng, self.counts) if self.has_fast_paths else None,
             )
         except (OSError, VolumeError, asyncio.CancelledError) as error:
             faults = node.disk.faults

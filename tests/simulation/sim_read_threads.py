@@ -25,7 +25,7 @@ _WAITS_FOR_DISK: Final = 0.1
 _DISK_S: Final = 0.005
 
 
-class SimReads(ReadTwin):
+class SimReadThreads(ReadTwin):
     """The simulation's implementation of storage_node.rpc.read_stream.ReadThreads."""
 
     def __init__(self, process: Process, rng: random.Random, counts: Counter[str]) -> None:
@@ -45,7 +45,7 @@ class SimReads(ReadTwin):
 class _Thread:
     """The simulation's storage_node.rpc.read_stream.ReadThread."""
 
-    def __init__(self, owner: SimReads, stream: Stream) -> None:
+    def __init__(self, owner: SimReadThreads, stream: Stream) -> None:
         self._owner = owner
         self._stream = stream
         self._steps = asyncio.Queue[Callable[[], Awaitable[None]]]()
