@@ -7,40 +7,43 @@
 #pragma once
 #include "native.h"
 
-static inline bool get_object(PyObject *tuple, const char *name, PyObject **value) {
-    if (!(*value = PyObject_GetAttrString(tuple, name))) return false;
+static inline bool get_object(PyObject *tuple, PyObject *name, PyObject **value) {
+    if (!name || !(*value = PyObject_GetAttr(tuple, name))) return false;
     bool is_stored = Py_REFCNT(*value) > 1;
     Py_DECREF(*value);
-    return is_stored || PyErr_Format(PyExc_TypeError, "%s is computed, so it cannot be borrowed", name);
+    return is_stored || PyErr_Format(PyExc_TypeError, "%U is computed, so it cannot be borrowed", name);
 }
 
-static inline bool get_u64(PyObject *tuple, const char *name, u64 *value) {
+static inline bool get_u64(PyObject *tuple, PyObject *name, u64 *value) {
     PyObject *field;
     return get_object(tuple, name, &field) && ((*value = PyLong_AsUnsignedLongLong(field)) != (u64)-1 || !PyErr_Occurred());
 }
 
-static inline bool get_int(PyObject *tuple, const char *name, int *value) {
+static inline bool get_int(PyObject *tuple, PyObject *name, int *value) {
     PyObject *field;
     return get_object(tuple, name, &field) && PyArg_Parse(field, "i", value);
 }
 
-static inline bool get_double(PyObject *tuple, const char *name, double *value) {
+static inline bool get_double(PyObject *tuple, PyObject *name, double *value) {
     PyObject *field;
     return get_object(tuple, name, &field) && PyArg_Parse(field, "d", value);
 }
 
-static inline bool get_bool(PyObject *tuple, const char *name, bool *value) {
+static inline bool get_bool(PyObject *tuple, PyObject *name, bool *value) {
     PyObject *field;
     int truth = get_object(tuple, name, &field) ? PyObject_IsTrue(field) : -1;
     *value = truth > 0;
     return truth >= 0;
 }
 
-static inline bool get_input(PyObject *tuple, const char *name, Input *value) {
+static inline bool get_input(PyObject *tuple, PyObject *name, Input *value) {
     PyObject *field;
     return get_object(tuple, name, &field) && open_input(field, value);
 }
 
+/* A new string for each lookup would miss Python's cache of attributes, and displace its entries. NULL after an exception. */
+#define INTERNED(text) ({ static PyObject *interned; interned ?: (interned = PyUnicode_InternFromString(text)); })
+
 #define GET_FIELD(tuple, into, name)                                                                               \
     _Generic((into)->name, u64: get_u64, int: get_int, double: get_double, bool: get_bool, Input: get_input, \
-             PyObject *: get_object)(tuple, #name, &(into)->name)
+             PyObject *: get_object)(tuple, INTERNED(#name), &(into)->name)
