@@ -81,7 +81,7 @@ static bool parse_view(PyObject *tuple, PyObject *layers, View *view) {
         if (!(view->layers[view->layer_count] = PyCapsule_GetPointer(PyTuple_GetItem(layers, view->layer_count), "layer"))) return false;
     return GET_FIELD(tuple, view, volume) && GET_FIELD(tuple, view, group) && GET_FIELD(tuple, view, promised) &&
            GET_FIELD(tuple, view, timeline_epoch) && GET_FIELD(tuple, view, scl) && GET_FIELD(tuple, view, lsn_min) &&
-           GET_FIELD(tuple, view, lsn_max) && GET_FIELD(tuple, view, annulled) && get_object(tuple, "log", &log) &&
+           GET_FIELD(tuple, view, lsn_max) && GET_FIELD(tuple, view, annulled) && get_object(tuple, INTERNED("log"), &log) &&
            (view->log = PyCapsule_GetPointer(log, "log"));
 }
 
@@ -89,7 +89,7 @@ static bool parse_view(PyObject *tuple, PyObject *layers, View *view) {
 static PyObject *publish_view(PyObject *Py_UNUSED(module), PyObject *args) {
     ViewTable *table;
     PyObject *tuple, *layers;
-    if (!PyArg_ParseTuple(args, "O&O", parse_view_table, &table, &tuple) || !get_object(tuple, "layers", &layers) || PyTuple_Size(layers) < 0) return NULL;
+    if (!PyArg_ParseTuple(args, "O&O", parse_view_table, &table, &tuple) || !get_object(tuple, INTERNED("layers"), &layers) || PyTuple_Size(layers) < 0) return NULL;
     View *view = calloc(1, sizeof *view + (size_t)PyTuple_Size(layers) * sizeof *view->layers);
     PyObject *capsule = view ? PyCapsule_New(view, "view", free_view) : PyErr_NoMemory();
     if (!capsule) return free(view), NULL;
