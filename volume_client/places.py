@@ -1,11 +1,14 @@
-"""Where a fast path finds the newest committed content of pages without asking storage (db_instance/volume_io/fast_tables.py)."""
+"""Where a fast path finds the newest committed content of pages (db_instance/volume_io/fast_tables.py)."""
 
 from collections.abc import Mapping, MutableSequence, Sequence
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from runtime.fast_path import NO_PAGE_FILE, PageFile
 from volume.ids import PageNumber
 from volume_client.versions import Version
+
+if TYPE_CHECKING:
+    from volume_client.reading.storage_access import StorageAccess
 
 
 class LentCache(NamedTuple):
@@ -22,7 +25,7 @@ NO_CACHE: Final = LentCache(NO_PAGE_FILE, 0, bytearray(), bytearray(), bytearray
 
 
 class PagePlaces(NamedTuple):
-    """The places of pages. The overlay comes first, then memory, then the local cache. The mappings are dictionaries."""
+    """The places of pages. The overlay comes first, then memory, then the local cache, then storage. The mappings are dictionaries."""
 
     memory: Mapping[PageNumber, Version]
     overlay: Mapping[PageNumber, int]
@@ -32,6 +35,8 @@ class PagePlaces(NamedTuple):
     shared: Sequence[tuple[int, int, int]] | None = None
     """For a reader: a sorted list of runs of its pages (the first one, its number in memory and the cache, the length).
     A page that is neither there nor in the overlay holds zeros."""
+    storage: "StorageAccess | None" = None
+    """None if only the general path may read from storage."""
 
 
 NO_PLACES: Final = PagePlaces({}, {}, NO_PAGE_FILE, NO_CACHE)

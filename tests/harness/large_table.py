@@ -13,14 +13,15 @@ _ROWS_A_COMMIT: Final = 8
 class LargeTable:
     """Remembers the version of each row that was acknowledged."""
 
-    def __init__(self) -> None:
+    def __init__(self, rows: int = _ROWS) -> None:
+        self._rows = rows
         self.commits = 0
-        self._versions = [0] * _ROWS
+        self._versions = [0] * self._rows
         self._in_doubt: list[int] = []
 
     def set_up(self, connection: Connection) -> None:
         connection.execute("CREATE TABLE large (id bigint PRIMARY KEY, version bigint, filler text)")
-        for first in range(0, _ROWS, _BATCH):
+        for first in range(0, self._rows, _BATCH):
             rows = (f"({row}, 0, repeat('{row:05}', 180))" for row in range(first, first + _BATCH))
             connection.execute(f"INSERT INTO large VALUES {', '.join(rows)}")
 
@@ -29,7 +30,7 @@ class LargeTable:
         try:
             with connect() as connection:
                 while True:
-                    self._in_doubt = rng.sample(range(_ROWS), _ROWS_A_COMMIT)
+                    self._in_doubt = rng.sample(range(self._rows), _ROWS_A_COMMIT)
                     connection.execute(
                         f"UPDATE large SET version = version + 1 WHERE id IN {tuple(self._in_doubt)}"
                     )
@@ -48,8 +49,8 @@ class LargeTable:
         found = [
             version for (version,) in connection.execute("SELECT version FROM large ORDER BY id").fetchall()
         ]
-        if len(found) != _ROWS:
-            return [f"large has {len(found)} rows instead of {_ROWS}"]
+        if len(found) != self._rows:
+            return [f"large has {len(found)} rows instead of {self._rows}"]
         self._settle(any(found[row] != self._versions[row] for row in self._in_doubt))
-        wrong = [row for row in range(_ROWS) if found[row] != self._versions[row]]
+        wrong = [row for row in range(self._rows) if found[row] != self._versions[row]]
         return [f"{len(wrong)} rows of large have another version, first {wrong[:3]}"] if wrong else []

@@ -11,12 +11,15 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import pytest
+import uvloop
 
 from db_instance.engines.postgres.files.file_names import FILE_NAMES
+from db_instance.files.file_names import FileNames
 from db_instance.mount import mounting
 from db_instance.mount.server import Mount
 from db_instance.volume_io.local_pages import LocalPages
 from db_instance.volume_io.volume_files import VolumeFiles
+from runtime.rpc.socket_transport import SocketTransport
 from tests.harness.small_storage import SmallStorage
 from volume.limits import MIB
 from volume_client.volume import Volume
@@ -58,9 +61,19 @@ class MountedVolume:
     Do not map its files into the test's process: a page fault would hold the GIL that the server needs.
     """
 
-    def __init__(self, folder: Path, cache_bytes: int = 64 * MIB, *, write_back: bool = False) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        cache_bytes: int = 64 * MIB,
+        *,
+        write_back: bool = False,
+        sockets: SocketTransport | None = None,
+        file_names: FileNames = FILE_NAMES,
+    ) -> None:
+        """With `sockets`, storage listens on loopback, and the mount has its fast paths."""
         self.folder = folder / "mounted"
-        self.storage = SmallStorage()
+        self.storage = SmallStorage(sockets=sockets)
+        self._file_names = file_names
         self.volume: Volume
         self.files: VolumeFiles
         self.mount: Mount
@@ -70,7 +83,7 @@ class MountedVolume:
         self.local_folder.mkdir(parents=True, exist_ok=True)
         self._local = LocalPages(self.local_folder)
         self._flushing: asyncio.Task[None]
-        self._loop = asyncio.new_event_loop()
+        self._loop = uvloop.new_event_loop() if sockets else asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
 
     def __enter__(self) -> "MountedVolume":
@@ -114,7 +127,7 @@ class MountedVolume:
 
     async def _open(self) -> None:
         self.volume = await self.storage.open(self._cache_bytes)
-        self.files = VolumeFiles(self.volume, self.storage.clock, self._local, FILE_NAMES)
+        self.files = VolumeFiles(self.volume, self.storage.clock, self._local, self._file_names)
         await self.files.open(os.getuid(), os.getgid())
         self._flushing = asyncio.ensure_future(self.files.run())
         self.mount = Mount(self.folder, self.files, self.storage.clock, self._cache_bytes, self._write_back)

@@ -1,7 +1,7 @@
 """Six storage nodes and a control plane in the test's own process and on its own event loop.
 
 They are the real ones, on the simulated disks and the simulated network of tests/simulation without delays.
-For tests that need real time: a real mount, a real database engine.
+For tests that need real time: a real mount, a real database engine. The fast paths also need real sockets.
 """
 
 import random
@@ -20,6 +20,8 @@ from control_plane.state.models.core import Node, NodeId
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.forks import Forks
 from runtime.clock import RealClock
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.rpc.transport import Handlers, Server, Transport
 from storage_node.node import StorageNode
 from storage_node.rpc.server import StorageService
 from tests.harness.machines import no_machines
@@ -29,6 +31,7 @@ from tests.simulation.sim_transport import Network
 from volume.limits import LEASE_S, MIB
 from volume.quorum import COPIES, WRITE_QUORUM
 from volume_client.control_client import VolumeControl
+from volume_client.view import ReadSnapshot
 from volume_client.volume import Volume, VolumeSettings
 
 ZONES: Final = {"s1": "az1", "s2": "az1", "s3": "az2", "s4": "az2", "s5": "az3", "s6": "az3"}
@@ -53,7 +56,10 @@ class SkippingClock(RealClock):
 class SmallStorage:
     """The storage nodes and the control plane of one volume."""
 
-    def __init__(self, *, group_bytes: int = 64 * MIB) -> None:
+    def __init__(self, *, group_bytes: int = 64 * MIB, sockets: SocketTransport | None = None) -> None:
+        """With `sockets`, loopback replaces the simulated network."""
+        self.servers: dict[str, Server] = {}
+        self._sockets = sockets
         self.clock = SkippingClock()
         self.rng = random.Random(1)
         self._group_bytes = group_bytes
@@ -75,17 +81,35 @@ class SmallStorage:
         await self._volumes.close()
         await self._poller.close()
         await self._metadata.close()
+        if self._sockets:
+            await self._sockets.close()
+            for server in self.servers.values():
+                await server.stop()
         assert not self._network.bugs, self._network.bugs
 
     async def open(self, cache_bytes: int = 64 * MIB) -> Volume:
         """Another writer opens the volume. The one before is fenced, and its lease over."""
         self._writers += 1
         name = f"w{self._writers}"
-        host = self._network.host(name, Process(name))
-        control = VolumeControl(host, _CONTROL, name)
+        control = self._control_of(name)
         self.clock.let_pass(LEASE_S)
         settings = VolumeSettings(az="az1", cache_bytes=cache_bytes)
         return await Volume.open(control, self.clock, self.rng, settings)
+
+    async def open_snapshot(self, volume: Volume) -> ReadSnapshot:
+        """Open a read snapshot of the volume's current state, with the smallest page cache."""
+        return await ReadSnapshot.open(
+            self._control_of("reader"), self.clock, self.rng, volume.read_point(), "az2", 0
+        )
+
+    def _control_of(self, name: str) -> VolumeControl:
+        return VolumeControl(self._host(name), self.servers["control"].address, name)
+
+    def _host(self, name: str) -> Transport:
+        return self._sockets or self._network.host(name, Process(name))
+
+    async def _serve(self, host: Transport, name: str, handlers: Handlers) -> None:
+        self.servers[name] = await host.serve("127.0.0.1:0" if self._sockets else f"{name}:1", handlers)
 
     def lose_the_write_quorum(self) -> None:
         """The writer and three of the six no longer hear each other: no commit is acknowledged."""
@@ -100,18 +124,20 @@ class SmallStorage:
     async def _start_node(self, name: str) -> None:
         disk = SimDisk(self.rng)
         disk.faults.sync_s = (0.0, 0.0)
-        host = self._network.host(name, Process(name))
+        host = self._host(name)
         node = self._nodes[name] = StorageNode(name, ZONES[name], disk, host, self.clock, self.rng)
         await node.open()
-        await host.serve(f"{name}:1", StorageService(node).handlers())
+        await self._serve(host, name, StorageService(node).handlers())
         node.start()
 
     async def _start_control(self) -> None:
         """Without its supervisor: nothing is replaced that a test has cut off."""
-        host = self._network.host("control", Process("control"))
+        host = self._host("control")
         self._metadata = Metadata(SqliteStore(Path(":memory:")))
         await self._metadata.change(
-            rules.put_nodes, [Node(NodeId(name), az, f"{name}:1") for name, az in ZONES.items()], []
+            rules.put_nodes,
+            [Node(NodeId(name), az, self.servers[name].address) for name, az in ZONES.items()],
+            [],
         )
         rpc_clients = RpcClients(host)
         self._poller = NodePoller(rpc_clients, self._metadata, self.clock)
@@ -130,8 +156,9 @@ class SmallStorage:
             no_machines(),
             lambda: None,
         )
-        await host.serve(
-            _CONTROL,
+        await self._serve(
+            host,
+            "control",
             server.handlers(
                 ClusterController(self._metadata, clusters, no_machines(), self._poller.deployment_clock)
             ),

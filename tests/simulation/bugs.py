@@ -372,6 +372,23 @@ def evicted_above_the_vdl() -> None:
     PageCache.trim = trim_all  # type: ignore[method-assign]
 
 
+def required_lsn_too_low() -> None:
+    """A read overlooks the last records of the pages that were evicted."""
+    from volume_client.page_cache import PageCache
+
+    last_written = PageCache.last_written_lsn
+    PageCache.last_written_lsn = lambda self, pages: max(0, last_written(self, pages) - 200)  # type: ignore[method-assign]
+
+
+def fast_path_caches_what_a_commit_has_overtaken() -> None:
+    from volume_client.reading.storage_access import StorageAccess
+
+    def keep(self: Any, read_lsn: Any, singles: Any, large: Any) -> None:
+        self._cache.add_absent(singles)
+
+    StorageAccess.keep = keep  # type: ignore[method-assign]
+
+
 def old_content_arrives_over_new() -> None:
     """A read from storage overwrites a page that a commit has changed in the meantime."""
     from volume_client.page_cache import PageCache
@@ -710,6 +727,8 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     lease_ignored,
     commits_answered_at_once,
     evicted_above_the_vdl,
+    required_lsn_too_low,
+    fast_path_caches_what_a_commit_has_overtaken,
     old_content_arrives_over_new,
     commit_leaves_a_run_current,
     local_cache_trusted_after_a_restart,

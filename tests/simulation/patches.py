@@ -22,7 +22,7 @@ _ROOT: Final = Path(__file__).parents[2]
 _PACKAGES: Final = {file.parent.name for file in _ROOT.glob("*/__init__.py")} - {"tests", "bench", "proto"}
 _TWINS: Final = {
     f"tests.simulation.{name}": _ROOT / f"tests/simulation/{name}.py"
-    for name in ("append_twin", "commit_twin", "table_twin")
+    for name in ("append_twin", "commit_twin", "table_twin", "remote_twin")
 }
 """They replace the C loops, so bugs of those loops are injected into them."""
 _ABSENT: Final = object()

@@ -19,21 +19,28 @@ from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
 from db_instance.mount.protocol import ANSWER_HEADER_BYTES, HEADER_BYTES, Operation
 from db_instance.volume_io.fast_commit import CommitGrant, FastCommit
-from db_instance.volume_io.fast_tables import FastTables
+from db_instance.volume_io.fast_tables import FastTables, TableGrant
+from db_instance.volume_io.remote_reads import RemoteReads
 from runtime.clock import Clock
 from runtime.fast_path import PageFile
 from tests.simulation.commit_twin import CommitTwin, Outcome, fuse_request
 from tests.simulation.open_files import OpenFiles
 from tests.simulation.process import Process
+from tests.simulation.sim_reads import SimReads
 from tests.simulation.sim_transport import LentStream
 from tests.simulation.table_twin import TableTwin
 from volume.ids import Lsn
 from volume_client.local.cache import LocalCache
 from volume_client.local.index import hash_pages
+from volume_client.page_cache import BYTES_PER_PAGE
+from volume_client.places import NO_CACHE
 from volume_client.writing import send_queue
 
 _ENDS: Final = 0.03
 """The chance that a run ends after a step."""
+
+_WITHOUT_CACHE: Final = 0.5
+"""The chance that a grant lacks the local cache, which would leave few reads for storage."""
 
 _SPLITS: Final = 0.05
 _PIECE_BYTES: Final = 512
@@ -74,11 +81,18 @@ class SimMount:
         self._check_durable = check_durable
         self._fast = FastCommit(self._tree, self._volume.fast_log) if has_fast_path else None
         self._fast_tables = FastTables(self._volume_files)
-        self._tables = TableTwin(self._fast_tables.grant, self._book_tables, self._load, self._answer)
+        threads = SimReads(process, self._answer, self._book_remote)
+        self._remote = RemoteReads(
+            self._volume_files, threads, self._take_back, lambda _: None, misses_to_connect=1
+        )
+        self._tables = TableTwin(
+            self._grant_table, self._book_tables, self._load, self._answer, threads, self._remote.route
+        )
         self._loop = asyncio.get_running_loop()
         self._uniques = itertools.count(1)
-        self._answers: dict[int, asyncio.Future[bytes | Lsn]] = {}
-        """By `unique`. An LSN means that the run has ended, and the fdatasync must wait for that LSN."""
+        self._answers: dict[int, asyncio.Future[bytes | Lsn | None]] = {}
+        """By `unique`. An LSN means that the run has ended, and the fdatasync must wait for that LSN.
+        None returns a read to the general path."""
         self._request = b""
         self._twin: CommitTwin | None = None
         self._grant: CommitGrant
@@ -127,6 +141,20 @@ class SimMount:
         body = struct.pack("<8xI4x", data_only)
         await self._ask(Operation.FSYNC, ino, body, partial(self._files.sync, ino, data_only=data_only))
 
+    async def evict(self, ino: int, size: int) -> None:
+        """Evict a file's pages from the instance's memory, as the use of many other pages would."""
+
+        async def general() -> None:
+            runs = await self._volume_files.call(self._tree.runs_in, ino, 0, size)
+            cache = self._volume.runs.cache
+            for page in (pages := sorted(cache.present(itertools.chain(*runs)))):
+                cache._pages.move_to_end(page, last=False)
+            usual, cache._pages_max = cache._pages_max, cache.size_bytes // BYTES_PER_PAGE - len(pages)
+            cache.trim()
+            cache._pages_max = usual
+
+        await self._process.spawn(general)
+
     async def _ask(self, operation: int, ino: int, body: bytes, general: Callable[[], Awaitable[Any]]) -> Any:
         await asyncio.sleep(self._rng.uniform(0, _REQUEST_S))
         self._check_local_cache()
@@ -142,6 +170,8 @@ class SimMount:
             return await self._process.spawn(general)
         if isinstance(found := await answer, bytes):
             return found
+        if found is None:
+            return await self._process.spawn(general)
         await self._process.spawn(partial(self._volume.durable, found))
         return self._check_durable(found)
 
@@ -162,6 +192,24 @@ class SimMount:
         is_served = self._fast is not None and self._tables.serve(self._request) != Outcome.REFUSED
         self._tables.book()
         return is_served
+
+    def _grant_table(self, ino: int) -> TableGrant | None:
+        grant = self._fast_tables.grant(ino)
+        if grant is None or self._rng.random() >= _WITHOUT_CACHE:
+            return grant
+        return grant._replace(places=grant.places._replace(cache=NO_CACHE))
+
+    def _book_remote(self) -> None:
+        before = self._volume_files.remote_reads
+        self._remote.book()
+        self._counts["fast_remote_reads"] += self._volume_files.remote_reads - before
+
+    def _take_back(self, request: bytes) -> None:
+        self._resolve(protocol.decode_header(request).unique, None)
+
+    def _resolve(self, unique: int, result: bytes | None) -> None:
+        if not (answer := self._answers.pop(unique)).cancelled():  # else its program was killed
+            answer.set_result(result)
 
     def _book_tables(self, written: list, reads: int, writes: int, cached_pages: int) -> None:
         self._fast_tables.book(written, reads, writes, cached_pages)
@@ -241,7 +289,7 @@ class SimMount:
         (unique,) = protocol.NUMBER.unpack_from(message, 8)
         if self._twin is not None and unique == self._twin.waiting_sync:
             self._check_durable(self._twin.last_lsn)
-        self._answers.pop(unique).set_result(payload)
+        self._resolve(unique, payload)
 
     def _serve_other(self) -> Outcome:
         """Serve a table on its fast path, or else write to a file that is not a log, if that needs no waiting."""

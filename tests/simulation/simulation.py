@@ -78,6 +78,7 @@ class Outcome:
     fast_commits: int
     fast_table_writes: int
     fast_cached_pages: int
+    fast_remote_reads: int
     preallocations: int
     hedges: int
     bulk_files: int
@@ -174,7 +175,7 @@ async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
             world.counts[kind]
             for kind in ("fast_appends", "fast_commits", "fast_table_writes", "fast_cached_pages")
         ),
-        *(world.counts[kind] for kind in ("preallocations", "hedges")),
+        *(world.counts[kind] for kind in ("fast_remote_reads", "preallocations", "hedges")),
         len(world.watch.bulk_files),
         sum(map(bool, volume.read_point().group_ends.values())),
         world.counts["thread_reads"],

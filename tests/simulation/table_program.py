@@ -68,22 +68,44 @@ class TableProgram:
         self._ino = 0
 
     async def step(self) -> None:
-        model, mount, size = self.model, self._mount, self.model.file_names.block_bytes
-        self._ino = self._ino or await mount.open(_PATH, _BYTES)
-        block = self._rng.randrange(len(model.written))
-        found = await mount.read(self._ino, block * size, size)
+        model, rng = self.model, self._rng
+        self._ino = self._ino or await self._mount.open(_PATH, _BYTES)
+        block = rng.randrange(len(model.written))
+        if rng.random() < 0.3:
+            await self._rewrite_without_memory(block)
+        await self._read(block)
+        if rng.random() < 0.7:
+            await self._write(block)
+        if rng.random() < 0.25:
+            await self._sync(is_barrier=bool(model.file_names.order) and rng.random() < 0.5)
+
+    async def _rewrite_without_memory(self, block: int) -> None:
+        """Read a block from storage as soon as it is durable, when some nodes still lack it, and change it again."""
+        for reads in 3, 1:
+            await self._write(block)
+            await self._sync(is_barrier=False)
+            for _ in range(reads):
+                await self._mount.evict(self._ino, _BYTES)
+                await self._read(block)
+
+    async def _read(self, block: int) -> None:
+        model, size = self.model, self.model.file_names.block_bytes
+        found = await self._mount.read(self._ino, block * size, size)
         assert found == model.content(block, model.done[block]), (
             f"block {block} of {_PATH} reads {found[:8]!r} instead of version {model.done[block]}"
         )
-        if self._rng.random() < 0.7:
-            model.written[block] += 1
-            await mount.write(self._ino, block * size, model.content(block, model.written[block]))
-            model.done[block] = model.written[block]
-        if self._rng.random() < 0.25:
-            is_barrier = bool(model.file_names.order) and self._rng.random() < 0.5
-            await mount.sync(self._ino, data_only=is_barrier or not model.file_names.order)
-            if not is_barrier:
-                model.synced(model.done)
+
+    async def _write(self, block: int) -> None:
+        model = self.model
+        model.written[block] += 1
+        content = model.content(block, model.written[block])
+        await self._mount.write(self._ino, block * len(content), content)
+        model.done[block] = model.written[block]
+
+    async def _sync(self, *, is_barrier: bool) -> None:
+        await self._mount.sync(self._ino, data_only=is_barrier or not self.model.file_names.order)
+        if not is_barrier:
+            self.model.synced(self.model.done)
 
 
 async def read_back(files: OpenFiles) -> bytes:

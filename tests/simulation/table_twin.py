@@ -1,8 +1,9 @@
-"""The Python twin of db_instance/table_io.h: the fast path of tables, without I/O and without threads."""
+"""The Python twin of db_instance/table_io.h and table_misses.h: the fast path of tables, without I/O and without threads."""
 
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable
+from itertools import pairwise
 from typing import Final
 
 from xxhash import xxh3_64_intdigest
@@ -11,12 +12,15 @@ from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
 from db_instance.mount.protocol import HEADER_BYTES, Operation
 from db_instance.volume_io.fast_tables import TableGrant
+from db_instance.volume_io.remote_reads import Route
 from runtime.fast_path import PageFile
 from tests.simulation.commit_twin import Outcome
+from tests.simulation.remote_twin import SMALL_READ_PAGES, RemoteTwin
+from volume.limits import READ_PAGES_MAX
 from volume.page import ZERO_PAGE
 
 _DATA_AT: Final = HEADER_BYTES + protocol.READ.size
-_READ_PAGES_MAX: Final = 16
+_ROUTES_MAX: Final = 16
 _TABLES_MAX: Final = 8
 
 
@@ -31,9 +35,23 @@ def _find_in(extents, block: int) -> int:
     return 0
 
 
+def _is_cached(grant: TableGrant, page: int) -> bool:
+    _, slots, tags, _, _ = grant.places.cache
+    return bool(slots) and page % slots < len(tags) and tags[page % slots] == page // slots + 1
+
+
+def _fits_one_request(grant: TableGrant, pages: list[int], *, is_large: bool) -> bool:
+    cached = [is_large and _is_cached(grant, page) for page in pages]
+    return 2 * sum(cached) < len(pages) and not cached[0] and all(low < high for low, high in pairwise(pages))
+
+
+def _leads_to(route: Route, page: int) -> bool:
+    return route.first_page <= page <= route.last_page and 0 <= page - route.page_base < 2**32
+
+
 def _cached_slot(grant: TableGrant, page: int) -> int | None:
-    _, slots, tags, _, used = grant.places.cache
-    if not slots or page % slots >= len(tags) or tags[page % slots] != page // slots + 1:
+    _, slots, _, _, used = grant.places.cache
+    if not _is_cached(grant, page):
         return None
     used[page % slots] = 1
     return page % slots
@@ -48,9 +66,13 @@ class TableTwin:
         book: Callable[[list, int, int, int], None],
         load: Callable[[PageFile, int], bytes | None],
         answer: Callable[[bytes], None],
+        remote: RemoteTwin | None = None,
+        route: Callable[[object, int], Route | None] | None = None,
     ) -> None:
         """`load` returns the page in a slot of a local file, or None if it cannot."""
         self._grant, self._book, self._load, self._send_answer = grant, book, load, answer
+        self._remote, self._route = remote, route
+        self._routes: list[Route] = []
         self._grants: dict[int, TableGrant | None] = {}
         self._written: dict[int, tuple[int, list[int]]] = {}
         self._totals = Counter[str]()
@@ -60,7 +82,7 @@ class TableTwin:
         if totals["reads"] or totals["writes"]:
             written = [(ino, *self._written[ino]) for ino in self._grants if ino in self._written]
             self._book(written, totals["reads"], totals["writes"], totals["cached_pages"])
-        self._grants, self._written, self._totals = {}, {}, Counter()
+        self._grants, self._written, self._totals, self._routes = {}, {}, Counter(), []
 
     def serve(self, request: bytes) -> Outcome:
         if len(request) < _DATA_AT:
@@ -69,7 +91,7 @@ class TableTwin:
         _, offset, size = protocol.READ.unpack_from(request, HEADER_BYTES)
         is_read = header.operation == Operation.READ
         fits = (
-            size <= _READ_PAGES_MAX * PAGE
+            size <= READ_PAGES_MAX * PAGE
             if is_read
             else header.operation == Operation.WRITE and size == len(data)
         )
@@ -79,7 +101,7 @@ class TableTwin:
             return Outcome.REFUSED
         blocks = range(offset // PAGE, (offset + size) // PAGE)
         if is_read:
-            return self._read(grant, header.unique, blocks)
+            return self._read(grant, request[:_DATA_AT], blocks)
         if not grant.write_alignment or offset % grant.write_alignment or size % grant.write_alignment:
             return Outcome.REFUSED
         return self._write(grant, header, blocks, data)
@@ -91,11 +113,15 @@ class TableTwin:
             self._grants[ino] = self._grant(ino)
         return self._grants[ino]
 
-    def _read(self, grant: TableGrant, unique: int, blocks: range) -> Outcome:
+    def _read(self, grant: TableGrant, request: bytes, blocks: range) -> Outcome:
+        if len(blocks) > SMALL_READ_PAGES:
+            return self._miss(grant, request, blocks)
         found = []
         for block in blocks:
-            if (place := self._find(grant, block)) is None:
-                return Outcome.REFUSED
+            if isinstance(place := self._find(grant, block), int):
+                place = _cached_slot(grant, place)
+            if place is None:
+                return self._miss(grant, request, blocks)
             found.append(place)
         cache = grant.places.cache
         slots = {at: slot for at, slot in enumerate(found) if isinstance(slot, int)}
@@ -103,12 +129,36 @@ class TableTwin:
             found[at] = self._load(cache.file, slot)
             if found[at] is None or xxh3_64_intdigest(found[at]) != cache.hashes[slot]:
                 return Outcome.REFUSED
-        self._answer(unique, b"".join(found))
+        self._answer(protocol.decode_header(request).unique, b"".join(found))
         self._totals.update(reads=1, cached_pages=len(slots))
         return Outcome.DONE
 
+    def _miss(self, grant: TableGrant, request: bytes, blocks: range) -> Outcome:
+        remote = self._remote
+        if remote is None or grant.places.storage is None or not remote.has_room(len(blocks)):
+            return Outcome.REFUSED
+        places = [self._find(grant, block) for block in blocks]
+        pages = [each for each in places if isinstance(each, int)]
+        if not _fits_one_request(grant, pages, is_large=len(blocks) > SMALL_READ_PAGES):
+            return Outcome.REFUSED
+        if remote.continues_scan(protocol.decode_header(request).node, blocks):
+            return Outcome.REFUSED
+        route = self._route_to(grant, pages[0])
+        if route is None or not _leads_to(route, pages[-1]) or (route.expects and route.expects(pages[0])):
+            return Outcome.REFUSED
+        if None in places or not remote.send(request, places, route):
+            return Outcome.REFUSED
+        self._totals.update(reads=1)
+        return Outcome.DONE
+
+    def _route_to(self, grant: TableGrant, page: int) -> Route | None:
+        route = next((each for each in self._routes if _leads_to(each, page)), None)
+        if route is None and (route := self._route(grant.places.storage, page)):
+            self._routes[_ROUTES_MAX - 1 :] = [route]
+        return route
+
     def _find(self, grant: TableGrant, block: int) -> bytes | int | None:
-        """Return a block's content, or its slot in the local cache."""
+        """Return a block's content, or its page if that is in the local cache or in storage. None if the overlay fails."""
         places = grant.places
         if content := grant.file.written.get(block) or grant.file.frozen.get(block):
             return content
@@ -118,7 +168,7 @@ class TableTwin:
             return self._load(places.overlay_file, places.overlay[page])
         if places.shared is not None and not (page := _find_in(places.shared, page)):
             return ZERO_PAGE
-        return places.memory[page].data if page in places.memory else _cached_slot(grant, page)
+        return places.memory[page].data if page in places.memory else page
 
     def _write(self, grant: TableGrant, header: protocol.Header, blocks: range, data: bytes) -> Outcome:
         holes = [block for block in blocks if not _page_of(grant, block)]
@@ -134,7 +184,7 @@ class TableTwin:
         self._written[header.node] = added_before + added, holes_before + holes
         self._totals.update(writes=1, added=added, holes=len(holes))
         self._answer(header.unique, protocol.WRITTEN.pack(len(data)))
-        for block in blocks if grant.needs_old_content and len(blocks) <= _READ_PAGES_MAX else ():
+        for block in blocks if grant.needs_old_content and len(blocks) <= SMALL_READ_PAGES else ():
             page = _page_of(grant, block)
             if not page or page in grant.places.memory or _cached_slot(grant, page) is None:
                 break

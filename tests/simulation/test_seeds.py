@@ -53,6 +53,7 @@ _FAULTS_MIN: Final = {
     "fast_commits": 100,
     "fast_table_writes": 100,
     "fast_cached_pages": 10,
+    "fast_remote_reads": 10,
     "preallocations": 10,
     "hedges": 100,
     "bulk_files": 100,

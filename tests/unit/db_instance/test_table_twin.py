@@ -222,7 +222,7 @@ class _ColdCache:
 
     def read(self):
         reports = []
-        calls = (
+        calls = TableCalls(
             self.device.near.fileno(),
             self.returns,
             lambda ino: self.grant,

@@ -1,0 +1,75 @@
+"""Fills the local cache around the reads that the fast path has sent to storage, at the rate that idle CPU allows."""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from db_instance.mount.read_ahead import FilePart, MissedParts
+from db_instance.volume_io.remote_reads import Miss
+from db_instance.volume_io.volume_files import VolumeFiles
+from runtime.system.idle_cpu import idle_cpu_s
+from volume.limits import READ_PAGES_MAX
+
+_STEP_S: Final = 0.02
+
+_PARTS_MIN: Final = 2
+"""A step fetches this many parts even without idle CPU, because a part costs less than the misses that it prevents."""
+
+_PARTS_MAX: Final = 12
+_PART_CPU_S: Final = 0.004
+"""About what a part costs the instance and its storage node, which may share their cores."""
+
+_ATTEMPTS_MAX: Final = 32
+"""A step examines at most this many parts. Those for which the cache has no free slots are dropped."""
+
+_WAITING_MAX: Final = 1024
+
+
+class CacheFill:
+    """The parts of files that wait to be fetched, and the timer that paces them."""
+
+    def __init__(
+        self, files: VolumeFiles, missed_parts: MissedParts, idle_s: Callable[[], float] = idle_cpu_s
+    ) -> None:
+        self._files = files
+        self._missed_parts = missed_parts
+        self._idle_s = idle_s
+        self._waiting: dict[tuple[int, FilePart], None] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    def on_misses(self, misses: Iterable[Miss]) -> None:
+        for miss in misses:
+            if len(self._waiting) >= _WAITING_MAX:
+                break
+            if part := self._missed_parts.before_read(*miss) or self._missed_parts.on_miss(*miss):
+                self._waiting[miss[0], part] = None
+        if self._timer is None:
+            self._step(_PARTS_MIN)
+
+    def _step(self, parts: float) -> None:
+        """Begin to fetch waiting parts, until this many are in flight."""
+        self._timer = None
+        if (storage := self._files.volume.runs.places().storage) is None:
+            self._waiting.clear()  # a rebase is under way
+            return
+        for _ in range(_ATTEMPTS_MAX):
+            if not self._waiting or storage.batcher.pages_in_flight >= int(parts) * READ_PAGES_MAX:
+                break
+            ino, part = oldest = next(iter(self._waiting))
+            del self._waiting[oldest]
+            self._files.fill_local_cache(ino, *part)
+        if self._waiting:
+            self._timer = asyncio.get_running_loop().call_later(
+                _STEP_S, self._on_timer, parts, self._idle_s()
+            )
+
+    def _on_timer(self, parts: float, idle_before_s: float) -> None:
+        """Add the parts for which the idle time since the last step would have sufficed. Without any, halve the rate."""
+        idle_s = self._idle_s() - idle_before_s
+        self._step(
+            min(_PARTS_MAX, parts + idle_s / _PART_CPU_S) if idle_s > 0 else max(_PARTS_MIN, parts / 2)
+        )
+
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()

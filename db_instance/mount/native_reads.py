@@ -1,0 +1,79 @@
+"""Performs the reads of volume_io/remote_reads.py with remote_reads.h: one thread for each connection to a storage node."""
+
+import mmap
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from typing import Any, NamedTuple
+
+from db_instance.volume_io.remote_reads import REPORT_S, Report
+from runtime.rpc.link import OwnedSocket
+from runtime.rpc.socket_stream import PEER_TIMEOUT_S, SocketStream
+from runtime.rpc.transport import Stream
+from runtime.system.memory import scan_buffers
+from volume.errors import PeerUnavailable
+
+
+class ReadSettings(NamedTuple):
+    """What C needs to answer reads."""
+
+    device: int
+    report_s: float
+    take_buffer: Callable[[int], memoryview | None]
+
+
+def _take_buffer(size: int) -> memoryview | None:
+    """Return memory for a large read, if there is any. It is aligned, so the local cache can write it with O_DIRECT."""
+    with suppress(OSError):
+        return scan_buffers.take(size) or memoryview(
+            mmap.mmap(-1, size, mmap.MAP_PRIVATE | mmap.MAP_POPULATE)
+        )
+    return None
+
+
+class NativeReads:
+    """The `ReadThreads` of a real mount. The descriptor `timer` is readable while a report is due."""
+
+    def __init__(self, native: Any, device: int) -> None:
+        self._native = native
+        self.capsule, self.timer = native.new_remote_reads(ReadSettings(device, REPORT_S, _take_buffer))
+
+    @asynccontextmanager
+    async def connection(self, node: str, stream: Stream) -> AsyncIterator[object]:
+        if not isinstance(stream, SocketStream) or not (
+            socket := await stream.hand_over(PEER_TIMEOUT_S, PEER_TIMEOUT_S)
+        ):
+            raise PeerUnavailable(f"read from {node}: no connection that a thread can use")
+        with self.serving(node, socket) as connection:
+            yield connection
+
+    @contextmanager
+    def serving(self, node: str, socket: OwnedSocket) -> Iterator[object]:
+        """Serve the replies on this socket in a thread, and close it afterwards. Raises PeerUnavailable."""
+        with closing(socket):
+            connection = self._native.new_read_connection(self.capsule, node, socket.link)
+            thread = threading.Thread(
+                target=self._native.serve_read_connection,
+                args=[connection],
+                name=f"reads from {node}",
+                daemon=True,
+            )
+            try:
+                thread.start()
+            except RuntimeError as error:
+                raise PeerUnavailable(f"read from {node}: {error}") from error
+            try:
+                yield connection
+            finally:
+                socket.shut_down()
+                thread.join()  # it waits only for this socket
+
+    def request_report(self) -> None:
+        self._native.request_report(self.capsule)
+
+    def collect(self, *, cancel: bool) -> Report:
+        return Report(**self._native.collect_reads(self.capsule, cancel))
+
+    def close(self) -> None:
+        """Close the timer. A mount is in reference cycles, and Python collects those rarely."""
+        self._native.close_report_timer(self.capsule)

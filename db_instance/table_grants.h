@@ -1,0 +1,174 @@
+/* The grants of the fast path of tables (fast_tables.py), and how a run finds the blocks of a file in them. */
+#pragma once
+#include "local_reads.h"
+#include "remote_reads.h"
+
+enum { TABLES_MAX = 8, ROUTES_MAX = 16 };
+
+/* fast_tables.TableGrant, and what the run has done with it */
+typedef struct {
+    u64 ino;
+    PyObject *grant; /* None if the file is not granted. It owns the other objects. */
+    u64 size, write_alignment, blocks_max, holes_max;
+    int precedes_log, needs_old_content;
+    PyObject *extents, *written, *frozen;
+    PyObject *memory, *overlay, *shared, *storage;
+    PageFile overlay_file, cache_file;
+    u64 slots;
+    PyObject *tags, *hashes, *used;
+    PyObject *holes; /* the blocks without a page that were written; NULL before the first write */
+    u64 added;       /* how much the write buffer has grown */
+} Table;
+
+/* remote_reads.Route */
+typedef struct {
+    PyObject *owner; /* it owns the other objects */
+    u64 group, first_page, last_page, page_base, read_lsn, required;
+    Input common_fields;
+    PyObject *connections, *expects;
+    double hedge_s, hedge_s_per_page;
+} Route;
+
+typedef struct {
+    int device, returns;
+    PyObject *grant, *book; /* borrowed; None if there is no such fast path */
+    Table files[TABLES_MAX];
+    int count;
+    RemoteReads *remote; /* NULL if no read is sent to storage */
+    PyObject *route;     /* borrowed */
+    Route routes[ROUTES_MAX];
+    int route_count;
+    struct { u64 added, holes, reads, writes, cached_pages, waits; } totals;
+} Tables;
+
+/* native_tables.TableCalls */
+static int parse_tables(PyObject *tuple, void *into) {
+    Tables *tables = into;
+    PyObject *remote;
+    tables->count = tables->route_count = 0;
+    tables->remote = NULL;
+    memset(&tables->totals, 0, sizeof tables->totals);
+    return PyArg_Parse(tuple, "(iiOOOO)", &tables->device, &tables->returns, &tables->grant, &tables->book, &remote, &tables->route) &&
+           (remote == Py_None || (tables->remote = PyCapsule_GetPointer(remote, READS_CAPSULE)));
+}
+
+/* Reports what was done, and gives up the grants and routes. Call this before Python may change the file system. */
+static bool book_tables(Tables *tables) {
+    send_batch(tables->remote);
+    while (tables->route_count) Py_DECREF(tables->routes[--tables->route_count].owner);
+    bool has_served = tables->totals.reads || tables->totals.writes;
+    PyObject *written = has_served && !PyErr_Occurred() ? PyList_New(0) : NULL;
+    for (Table *file = tables->files; file < tables->files + tables->count; file++) {
+        if (written && file->holes && !append_new(written, Py_BuildValue("(KKO)", file->ino, file->added, file->holes))) Py_CLEAR(written);
+        Py_XDECREF(file->holes);
+        Py_DECREF(file->grant);
+    }
+    if (written)
+        Py_XDECREF(PyObject_CallFunction(tables->book, "NKKKK", written, tables->totals.reads, tables->totals.writes, tables->totals.cached_pages,
+                                         tables->totals.waits));
+    tables->count = 0;
+    memset(&tables->totals, 0, sizeof tables->totals);
+    return !PyErr_Occurred();
+}
+
+static bool parse_table(Table *it) {
+    return PyArg_Parse(it->grant, "((KO!O!O!)KKKpp(O!O!O&(O&KOOO)OO))", &it->size, &PyList_Type, &it->extents, &PyDict_Type, &it->written,
+                       &PyDict_Type, &it->frozen, &it->write_alignment, &it->blocks_max, &it->holes_max, &it->precedes_log, &it->needs_old_content,
+                       &PyDict_Type, &it->memory, &PyDict_Type, &it->overlay, parse_page_file, &it->overlay_file, parse_page_file,
+                       &it->cache_file, &it->slots, &it->tags, &it->hashes, &it->used, &it->shared, &it->storage) &&
+           (it->shared == Py_None || PyList_Check(it->shared) || PyErr_Format(PyExc_TypeError, "the shared pages are no list"));
+}
+
+/* Returns the file's grant, for which it asks Python once. Returns NULL if there is none. */
+static Table *table_of(Tables *tables, u64 ino) {
+    Table *file = tables->files;
+    while (file < tables->files + tables->count && file->ino != ino) file++;
+    if (file == tables->files + TABLES_MAX) {
+        if (!book_tables(tables)) return NULL;
+        file = tables->files;
+    }
+    if (file == tables->files + tables->count) {
+        *file = (Table){.ino = ino, .grant = PyObject_CallFunction(tables->grant, "K", ino)};
+        if (!file->grant) return NULL;
+        tables->count++;
+        if (file->grant != Py_None && !parse_table(file)) return NULL;
+    }
+    return file->grant == Py_None ? NULL : file;
+}
+
+/* Finding pages. After an exception these functions find nothing. */
+
+/* Returns a borrowed reference, or NULL. */
+static PyObject *item(PyObject *dict, u64 number) {
+    if (!PyDict_Size(dict) || PyErr_Occurred()) return NULL;
+    PyObject *key = PyLong_FromUnsignedLongLong(number), *value = key ? PyDict_GetItemWithError(dict, key) : NULL;
+    Py_XDECREF(key);
+    return value;
+}
+
+static u64 number_in(PyObject *tuple, Py_ssize_t index) {
+    PyObject *number = PyErr_Occurred() ? NULL : PyTuple_GetItem(tuple, index);
+    return number ? PyLong_AsUnsignedLongLong(number) : 0;
+}
+
+/* Extents.find. Returns 0 for a hole. */
+static u64 find_in(PyObject *extents, u64 block) {
+    for (Py_ssize_t low = 0, high = PyList_Size(extents); low < high;) {
+        Py_ssize_t middle = (low + high) / 2;
+        PyObject *extent = PyList_GetItem(extents, middle);
+        u64 first = number_in(extent, 0);
+        if (block < first) high = middle;
+        else if (block - first >= number_in(extent, 2)) low = middle + 1;
+        else return number_in(extent, 1) + block - first;
+    }
+    return 0;
+}
+
+static u64 page_of(const Table *file, u64 block) {
+    return find_in(file->extents, block);
+}
+
+/* Copies an array's item to `value`, or with `stores` from it. Returns false if the array is shorter. */
+static bool access_item(PyObject *array, u64 index, void *value, size_t size, bool stores) {
+    Py_buffer view;
+    if (PyErr_Occurred() || PyObject_GetBuffer(array, &view, PyBUF_WRITABLE) < 0) return false;
+    bool has = index < (u64)view.len / size;
+    if (has && stores) memcpy((u8 *)view.buf + index * size, value, size);
+    else if (has) memcpy(value, (u8 *)view.buf + index * size, size);
+    PyBuffer_Release(&view);
+    return has;
+}
+
+/* CacheIndex.has */
+static bool is_cached(const Table *file, u64 page) {
+    u32 tag;
+    return file->cache_file.fd >= 0 && file->slots && access_item(file->tags, page % file->slots, &tag, 4, false) && tag == page / file->slots + 1;
+}
+
+/* Where the newest content of a block is. At most one member is set; a block without any holds zeros. */
+typedef struct {
+    PyObject *content, *overlay_slot; /* borrowed */
+    u64 page;                         /* in the local cache, or else in storage */
+} Place;
+
+/* Newer content comes first, as on the general path. The result is void after an exception. */
+static Place place_of(const Table *file, u64 block) {
+    PyObject *found = item(file->written, block) ?: item(file->frozen, block);
+    u64 page = found ? 0 : page_of(file, block);
+    if (!page) return (Place){.content = found};
+    if ((found = item(file->overlay, page))) return (Place){.overlay_slot = found};
+    if (file->shared != Py_None) page = find_in(file->shared, page);
+    if (page && (found = item(file->memory, page))) return (Place){.content = PyTuple_GetItem(found, 1)};
+    return (Place){.page = page};
+}
+
+/* Copies a block whose place has no `page`. */
+static bool copy_block(const Table *file, Place place, u8 *to) {
+    if (place.overlay_slot) {
+        u64 slot = PyLong_AsUnsignedLongLong(place.overlay_slot);
+        return !PyErr_Occurred() && load_slots(file->overlay_file, slot, 1, to, 0) == LOADED;
+    }
+    if (place.content && (!PyBytes_Check(place.content) || PyBytes_Size(place.content) != PAGE)) return false;
+    memcpy(to, place.content ? (const u8 *)PyBytes_AsString(place.content) : ZERO_PAGE, PAGE);
+    return true;
+}

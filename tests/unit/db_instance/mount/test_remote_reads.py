@@ -1,0 +1,155 @@
+"""Reads through a real mount that the fast path sends to real storage nodes, over loopback."""
+
+import mmap
+import os
+import random
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+
+from db_instance.engines.mysql.files.file_names import FILE_NAMES as MYSQL_NAMES
+from db_instance.mount.native_commit import HAS_FAST_PATH
+from db_instance.mount.server import Mount
+from db_instance.overlay.rebase import evict_from_kernel, rebase
+from db_instance.overlay.store import LocalOverlay
+from db_instance.volume_io.local_pages import LocalPages
+from db_instance.volume_io.volume_files import VolumeFiles
+from runtime.encryption.ciphers import Key
+from runtime.rpc.socket_transport import SocketTransport
+from tests.harness import tls_peers
+from tests.harness.mounted_volume import MountedVolume, needs_mount
+from tests.harness.waiting import wait_until
+from tests.simulation.sim_cache import until_checked
+from volume.limits import GIB, KIB, MIB, PAGE_SIZE_BYTES
+from volume_client.local import cache
+from volume_client.local.encrypted_files import EncryptedCacheFiles
+from volume_client.local.files import CacheDirectory
+
+pytestmark = [needs_mount, pytest.mark.skipif(not HAS_FAST_PATH, reason="no C extensions")]
+
+_BLOCK = 16 * KIB
+_BYTES = 2 * MIB
+_POSTGRES_TABLE = "data/base/1/16384"
+
+
+class _Table:
+    """A file of random blocks, and what it must contain."""
+
+    def __init__(self, path: Path) -> None:
+        self.path, self._rng = path, random.Random(1)
+        self.content = bytearray().join(self._new_block() for _ in range(_BYTES // _BLOCK))
+        path.parent.mkdir(parents=True)
+        path.write_bytes(self.content)
+
+    def _new_block(self) -> bytes:
+        return self._rng.randbytes(64) * (_BLOCK // 64)
+
+    def rewrite(self, blocks: int, *, syncs: bool = True) -> None:
+        with self.path.open("r+b", buffering=0) as file:
+            for at in self._rng.sample(range(0, _BYTES, _BLOCK), blocks):
+                self.content[at : at + _BLOCK] = block = self._new_block()
+                os.pwrite(file.fileno(), block, at)
+            if syncs:
+                os.fsync(file.fileno())
+
+    def check(self, size: int = _BLOCK, flags: int = 0) -> None:
+        """Read all of it in pieces of this size, in random order, past the kernel's cache."""
+        with open(os.open(self.path, os.O_RDONLY | flags), "rb") as file, mmap.mmap(-1, size) as piece:
+            for advice in os.POSIX_FADV_DONTNEED, os.POSIX_FADV_RANDOM:
+                os.posix_fadvise(file.fileno(), 0, 0, advice)
+            for at in self._rng.sample(range(0, _BYTES, size), _BYTES // size):
+                assert os.preadv(file.fileno(), [piece], at) == size
+                assert (piece[:] == self.content[at : at + size]) is True, f"wrong content at {at}"
+
+    def check_on_the_fast_path(self, mounted: MountedVolume, files: VolumeFiles, **how) -> None:
+        """Connections open in the background, so the first reads take the general path."""
+        before = files.remote_reads
+
+        def has_read() -> bool:
+            self.check(**how)
+            mounted.call(mounted.mount.take_back_reads)
+            return files.remote_reads > before
+
+        wait_until(has_read, "a read on the fast path", interval_s=0.01)
+
+
+@pytest.mark.parametrize("engine", ["postgres", "mysql with TLS and O_DIRECT"])
+def test_a_writer_reads_the_newest_content(tmp_path, engine):
+    is_mysql = engine != "postgres"
+    tls = tls_peers.World(tmp_path, None).machine("m") if is_mysql else None
+    names, flags = ({"file_names": MYSQL_NAMES}, os.O_DIRECT) if is_mysql else ({}, 0)
+    with MountedVolume(tmp_path, cache_bytes=256 * KIB, sockets=SocketTransport(tls), **names) as mounted:
+        table = _Table(mounted.folder / ("data/db/t.ibd" if is_mysql else _POSTGRES_TABLE))
+        mounted.reopen()
+        for size in _BLOCK, MIB, 256 * KIB:
+            table.check_on_the_fast_path(mounted, mounted.files, size=size, flags=flags)
+            table.rewrite(20)
+            table.rewrite(5, syncs=False)
+        assert mounted.volume.traffic()[0] >= 2 * _BYTES // PAGE_SIZE_BYTES
+        for node in "s1", "s2":
+            mounted.run(mounted.storage.servers.pop(node).stop())
+        table.check_on_the_fast_path(mounted, mounted.files, flags=flags)
+
+
+def test_fetched_pages_enter_an_encrypted_local_cache(tmp_path, monkeypatch):
+    monkeypatch.setattr(cache, "FREE_BYTES_MIN", 0)
+    with MountedVolume(tmp_path, cache_bytes=0, sockets=SocketTransport()) as mounted:
+        table = _Table(mounted.folder / _POSTGRES_TABLE)
+        mounted.reopen()
+        mounted.mount.fills_cache = False
+        table.check_on_the_fast_path(mounted, mounted.files)
+        local = cache.LocalCache(EncryptedCacheFiles(CacheDirectory(tmp_path / "cache"), Key.random()), GIB)
+        mounted.call(lambda: mounted.volume.use(local))
+        mounted.run(until_checked(local))
+        table.check(256 * KIB)
+        mounted.call(mounted.mount.take_back_reads)
+        assert local.size_bytes >= _BYTES // 2 and local.misses >= _BYTES // 2 // PAGE_SIZE_BYTES
+        wait_until(lambda: table.check() or local.hits, "a hit of the local cache")
+
+
+@contextmanager
+def _reader(mounted, folder):
+    """Yield the overlay, the files and the mount of a reader of the writer's current state."""
+    clock = mounted.storage.clock
+    overlay = LocalOverlay(
+        mounted.run(mounted.storage.open_snapshot(mounted.volume)), mounted.local_folder, encrypted=True
+    )
+    files = VolumeFiles(overlay, clock, LocalPages(mounted.local_folder), mounted.files.tree.file_names)
+    mounted.run(files.open(os.getuid(), os.getgid()))
+    with ExitStack() as stack:
+        stack.callback(overlay.close)
+        stack.callback(lambda: mounted.run(overlay.snapshot.close()))
+        mount = mounted.call(lambda: Mount(folder, files, clock, 0, write_back=True))
+        stack.callback(lambda: mounted.run(mount.close()))
+        yield overlay, files, mount
+
+
+def test_a_reader_reads_its_snapshot_and_its_overlay_before_and_after_a_rebase(tmp_path):
+    async def evict(paths):
+        mount.take_back_reads()
+        await evict_from_kernel(mount.folder, paths)
+
+    async def move():
+        old, new = overlay.snapshot, await mounted.storage.open_snapshot(mounted.volume)
+        with overlay.marked():
+            await rebase(files, overlay, new, evict, mounted.storage.clock)
+        await old.close()
+
+    with MountedVolume(tmp_path, sockets=SocketTransport()) as mounted:
+        table = _Table(mounted.folder / _POSTGRES_TABLE)
+        mounted.run(mounted.files.flush())
+        with _reader(mounted, tmp_path / "reader") as (overlay, files, mount):
+            old_content = table.content.copy()
+            table.rewrite(60)
+            new_content, table.content, table.path = (
+                table.content,
+                old_content,
+                mount.folder / _POSTGRES_TABLE,
+            )
+            table.check_on_the_fast_path(mounted, files)
+            mounted.run(move())
+            table.content = new_content
+            table.check_on_the_fast_path(mounted, files)
+            table.rewrite(10)
+            table.check_on_the_fast_path(mounted, files, size=MIB)

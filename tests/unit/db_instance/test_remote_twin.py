@@ -1,0 +1,373 @@
+"""The fast path's reads from storage: C matches its twin, and its threads answer each read at most once."""
+
+import os
+import random
+import select
+import socket
+import tempfile
+import threading
+import time
+from array import array
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from functools import cache, partial
+
+import pytest
+
+from db_instance.files.extents import Extent
+from db_instance.files.file import LentFile
+from db_instance.files.pages import PAGE
+from db_instance.mount import protocol
+from db_instance.mount.native_reads import NativeReads
+from db_instance.mount.native_tables import TableCalls, native
+from db_instance.mount.protocol import Operation
+from db_instance.volume_io.fast_tables import TableGrant
+from db_instance.volume_io.remote_reads import Outcome, Route
+from proto import storage_pb2 as pb
+from runtime.fast_path import PageFile
+from runtime.rpc import link
+from runtime.rpc.storage_messages import pages_message
+from runtime.rpc.stream_format import HEAD, PING
+from tests.harness.lent_sockets import EventLoop, Link, Wire, drain, leaked_bytes, packet
+from tests.simulation import commit_twin
+from tests.simulation.remote_twin import RemoteTwin, TwinConnection
+from tests.simulation.table_twin import TableTwin
+from volume.packed_pages import PackedPages
+from volume.page import checksum, pack_page
+from volume.page_parts import PageParts
+from volume_client.places import NO_CACHE, NO_PLACES, LentCache, PagePlaces
+from volume_client.versions import Version
+
+pytestmark = pytest.mark.skipif(native is None, reason="no C extensions")
+
+_COMMON_FIELDS = pb.ReadPagesRequest(volume=7, epoch=3, takes_blocks=True).SerializeToString()
+_NEVER_S = 3600.0
+_GROUP_PAGES = 20_000
+_EXTENT = 24
+_BLOCKS = 6 * _EXTENT
+
+
+def _content(number):
+    return number.to_bytes(8) * (PAGE // 8)
+
+
+def _read(unique, block, count, ino=1):
+    return commit_twin.fuse_request(
+        Operation.READ, unique, ino, protocol.READ.pack(0, block * PAGE, count * PAGE)
+    )
+
+
+@cache
+def _parts(number):
+    image = pack_page(_content(number))
+    return PageParts(number + 5, image, checksum(image))
+
+
+def _reply(asked, fault=""):
+    singles = {number: _parts(number) for number in asked.page}
+    reply = pages_message(asked.id + 1000 * (fault == "other id"), PackedPages([], [], singles), asked.page)
+    reply.image_crc[-1] ^= fault == "corrupt"
+    return (pb.ReadPagesReply(id=asked.id, error="behind") if fault == "error" else reply).SerializeToString()
+
+
+def _messages(data):
+    while data:
+        end = HEAD.size + HEAD.unpack_from(data)[0]
+        yield data[HEAD.size : end]
+        data = data[end:]
+
+
+def _grant(extents, places, written=None):
+    return TableGrant(LentFile(2**30, extents, written or {}, {}), 0, 0, 0, False, False, places)
+
+
+class _InC:
+    """A mount's reads in C. A connection's replies are served in the calling thread."""
+
+    def __init__(self, stack, grant, route):
+        self.device = Wire(stack, Link(), print)
+        self.reads = NativeReads(native, self.device.near.fileno())
+        self._stack, self._loop = stack, EventLoop(stack, [self.device]).state._replace(idle_ms=0)
+        self._calls = TableCalls(
+            self.device.near.fileno(), -1, grant, lambda *_: None, self.reads.capsule, route
+        )
+        self._wires = {}
+        stack.callback(self.reads.collect, cancel=True)
+
+    def connect(self, node):
+        wire = Wire(self._stack, Link(kind=socket.SOCK_STREAM), print)
+        connection = native.new_read_connection(self.reads.capsule, node, link.Link(wire.near.fileno()))
+        self._wires[connection] = wire
+        return connection
+
+    def run(self, first, *others):
+        """Serve requests until one is refused, and return that one."""
+        for request in others:
+            self.device.feed(request)
+        unserved = native.run_tables(self._loop, self._calls, buffer := bytearray(first), len(first))
+        drain(self.device.near)
+        return bytes(buffer[:unserved])
+
+    def asked(self, connection):
+        return list(_messages(b"".join(self._wires[connection].sent())))
+
+    def reply_and_close(self, connection, replies):
+        self._wires[connection].feed(packet(b"", PING).join(map(packet, replies)))
+        native.serve_read_connection(connection)
+        return self.device.sent()
+
+
+class _InTwin:
+    """The same interface for the twin."""
+
+    def __init__(self, stack, grant, route):
+        self._answers, self._asked = [], {}
+        self.reads = RemoteTwin(self._answers.append, time.monotonic, float)
+        self._tables = TableTwin(grant, lambda *_: None, self._load, self._answers.append, self.reads, route)
+
+    def _load(self, file, slot):
+        return os.pread(file.fd, PAGE, slot * PAGE) or None
+
+    def connect(self, node):
+        self._asked[node] = []
+        return TwinConnection(node, self._asked[node].append)
+
+    def run(self, *requests):
+        refused = next(
+            (each for each in requests if self._tables.serve(each) == commit_twin.Outcome.REFUSED), b""
+        )
+        self._tables.book()
+        return refused
+
+    def asked(self, connection):
+        return self._asked[connection.node]
+
+    def reply_and_close(self, connection, replies):
+        for reply in replies:
+            self.reads.on_reply(connection, reply)
+        self.reads.on_closed(connection)
+        answers, self._answers[:] = list(self._answers), []
+        return answers
+
+
+def _random_grant(stack, rng, base):
+    firsts = [
+        base + rng.choice([1, 16_380, _GROUP_PAGES - 60]) + block for block in range(0, _BLOCKS, _EXTENT)
+    ]
+    extents = [Extent(at * _EXTENT, first, _EXTENT - rng.choice([0, 2])) for at, first in enumerate(firsts)]
+    pages = [first + at for first in firsts for at in range(_EXTENT)]
+    file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+    os.write(file.fileno(), rng.randbytes(8) * (PAGE // 2))
+    slots, tags, share = 4096, array("I", [0]) * 4096, rng.choice([0.1, 0.5])
+    for page in pages:
+        tags[page % slots] = (page // slots + 1) * (rng.random() < share)
+    local = LentCache(PageFile(file.fileno()), slots, tags, array("Q"), bytearray(slots))
+    places = PagePlaces(
+        {page: Version(1, _content(2**50 + page)) for page in rng.sample(pages, 12)},
+        {page: slot for slot, page in enumerate(rng.sample(pages, 5))},
+        PageFile(file.fileno()),
+        rng.choice([local, NO_CACHE, NO_CACHE]),
+        rng.choice([None, sorted((first, first + 8, _EXTENT - 1) for first in firsts)]),
+        "storage" if rng.random() < 0.97 else None,
+    )
+    return _grant(
+        extents, places, {block: _content(2**51 + block) for block in rng.sample(range(_BLOCKS), 8)}
+    )
+
+
+def _random_reads(rng, sizes):
+    """Their answers fit into the device's buffer."""
+    block, left = 0, 60
+    for unique in range(1, 16):
+        block, count = rng.choice([block, rng.randrange(_BLOCKS)]), rng.choice(sizes)
+        if (left := left - count) >= 0:
+            yield _read(unique, block, count)
+        block += count
+
+
+def _without_times(report):
+    answered, returned = (
+        [(node, *rest) for node, _, *rest in each] for each in (report.answered, report.returned)
+    )
+    large = [(pages, lsns, bytes(data)) for pages, lsns, data in report.large]
+    return report._replace(answered=answered, returned=returned, large=large)
+
+
+def _observe(seed, kind):
+    rng, seen = random.Random(seed), []
+    base = rng.choice([0, 2**21 * _GROUP_PAGES])
+
+    def route(storage, page):
+        seen.append((storage, page))
+        group, hedge_s = (page - 1) // _GROUP_PAGES, rng.choice([0.0, *[_NEVER_S] * 6])
+        before, lsn = group * _GROUP_PAGES, rng.getrandbits(60)
+        expects = rng.choice([None, lambda page: page % 9 == 0])
+        place = group, before + 1, before + _GROUP_PAGES, before if base else 0
+        found = Route(*place, _COMMON_FIELDS, connections, hedge_s, 0.0, lsn, lsn // 2, expects)
+        return found if rng.random() < 0.95 else None
+
+    with ExitStack() as stack:
+        grant = _random_grant(stack, rng, base)
+        mount = kind(stack, lambda ino: grant, route)
+        connections, reports = (mount.connect("a"), mount.connect("b")), []
+        requests = list(
+            _random_reads(rng, [1, 2, 2, 2, 4, 4, 16, 30] if grant.places.cache is NO_CACHE else [17, 26])
+        )
+        while requests:
+            count = rng.choice([1, 1, 3, 12])
+            seen.append(mount.run(*requests[:count]))
+            reports.append(mount.reads.collect(cancel=rng.random() < 0.05))
+            del requests[:count]
+        for connection in connections:
+            asked = list(map(pb.ReadPagesRequest.FromString, mount.asked(connection)))
+            faults = [*[""] * 9, "corrupt", "error", "other id"]
+            replies = [
+                _reply(each, rng.choice(faults)) for each in rng.sample(asked * 2, 3 * len(asked) // 2)
+            ]
+            seen += asked, mount.reply_and_close(connection, replies)
+        reports.append(mount.reads.collect(cancel=False))
+        return seen, list(map(_without_times, reports))
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("seeds", [150, pytest.param(5000, marks=pytest.mark.long)])
+def test_c_and_twin_agree(seeds):
+    met = Counter()
+    for seed in range(seeds):
+        seen = _, reports = _observe(seed, _InC)
+        assert seen == _observe(seed, _InTwin), f"seed {seed}"
+        for report in reports:
+            met.update(Outcome(outcome).name for _, _, outcome, _ in report.returned)
+            met.update(small=bool(report.pages), large=bool(report.large))
+            met.update(mixed=any(pages * PAGE < size for _, pages, (_, _, size) in report.answered))
+    assert len(met) == 6 and min(met.values()) >= seeds // 50, met
+
+
+def test_no_memory_leaks():
+    assert leaked_bytes(partial(_observe, kind=_InC), range(20)) < 500
+
+
+class _OneFile(_InC):
+    """A file whose block n is page n + 1, and is only in storage."""
+
+    def __init__(self, stack):
+        grant = _grant([Extent(0, 1, 2**18)], NO_PLACES._replace(storage="storage"))
+        super().__init__(stack, lambda ino: grant, lambda storage, page: self.route)
+        self.route = Route(0, 1, 2**18, 0, _COMMON_FIELDS, (), _NEVER_S, 0.0, 9, 8, None)
+
+    def add(self, connection):
+        self.route = self.route._replace(connections=(*self.route.connections, connection))
+
+    def add_thread(self, node):
+        """Return the node's end of a connection that a thread serves."""
+        near, far = map(self._stack.enter_context, socket.socketpair())
+        self.add(
+            self._stack.enter_context(
+                self.reads.serving(node, link.OwnedSocket(near.fileno(), None, b"", 600, 600))
+            )
+        )
+        return far
+
+    def next_report(self):
+        assert select.select([self.reads.timer], [], [], 60)[0]
+        return self.reads.collect(cancel=False)
+
+
+@pytest.fixture
+def mount():
+    with ExitStack() as stack:
+        yield _OneFile(stack)
+
+
+def _next_request(node):
+    head = node.recv(HEAD.size, socket.MSG_WAITALL)
+    return (
+        pb.ReadPagesRequest.FromString(node.recv(HEAD.unpack(head)[0], socket.MSG_WAITALL)) if head else None
+    )
+
+
+def _answer(unique, block, count):
+    return protocol.answer_header(unique, count * PAGE) + b"".join(
+        _content(block + 1 + at) for at in range(count)
+    )
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"connections": []},
+        {"connections": (5,)},
+        {"common_fields": bytes(65)},
+        {"required": -1},
+        {"expects": 5},
+    ],
+)
+def test_a_route_of_other_types_is_an_error(mount, changes):
+    mount.add(connection := mount.connect("a"))
+    mount.route = mount.route._replace(**changes)
+    with pytest.raises((TypeError, ValueError, OverflowError)):
+        mount.run(_read(1, 0, 2))
+    assert not mount.asked(connection)
+
+
+@pytest.mark.parametrize(("pages", "reads_max"), [(1, 64), (256, 32)])
+def test_reads_in_flight_and_their_memory_are_bounded(mount, pages, reads_max):
+    mount.add(mount.connect("a"))
+    assert sum(not mount.run(_read(unique, 0, pages)) for unique in range(70)) == reads_max
+    assert len(mount.reads.collect(cancel=True).returned) == reads_max
+    assert not mount.run(_read(70, 0, pages))
+
+
+def test_a_late_read_is_never_answered_and_its_node_gets_no_reads_until_it_replies(mount):
+    node = mount.add_thread("a")
+    assert not mount.run(_read(1, 0, 2))
+    patient, mount.route = mount.route, mount.route._replace(hedge_s=0.001)
+    assert not mount.run(late := _read(2, 10, 2))
+    assert _without_times(mount.next_report()).returned == [("a", 2, Outcome.LATE, late)]
+    mount.route = patient
+    assert mount.run(_read(3, 20, 2))
+    first, second = _next_request(node), _next_request(node)
+    node.sendall(packet(_reply(second)) + packet(_reply(first)))
+    assert mount.next_report().pages == [1, 2]
+    assert mount.device.sent() == [_answer(1, 0, 2)]
+    assert not mount.run(_read(4, 30, 2))
+
+
+def test_a_closed_connection_returns_its_reads(mount):
+    node = mount.add_thread("a")
+    assert not mount.run(request := _read(1, 0, 2))
+    node.close()
+    assert _without_times(mount.next_report()).returned == [("a", 2, Outcome.FAILED, request)]
+    assert mount.run(request)
+
+
+def _serve_as_node(node, replied):
+    with suppress(OSError):
+        while asked := _next_request(node):
+            node.sendall(packet(_reply(asked, "" if asked.id % 17 else "corrupt")))
+            replied.set()
+
+
+def test_each_read_is_answered_or_returned_exactly_once_while_threads_race_with_reports():
+    rng, replied = random.Random(1), threading.Event()
+    with ThreadPoolExecutor(2) as pool, ExitStack() as stack:
+        mount = _OneFile(stack)
+        for name in "ab":
+            pool.submit(_serve_as_node, mount.add_thread(name), replied)
+        for turn in range(200):
+            reads = {
+                unique: (100 * rng.randrange(300), rng.choice([2, 2, 18]))
+                for unique in range(3 * turn, 3 * turn + 3)
+            }
+            replied.clear()
+            mount.run(*(_read(unique, *part) for unique, part in reads.items()))
+            assert replied.wait(60)
+            reports = [mount.reads.collect(cancel=False) if turn % 20 else mount.next_report()]
+            reports.append(mount.reads.collect(cancel=True))
+            for *_, request in (each for report in reports for each in report.returned):
+                del reads[protocol.decode_header(request).unique]
+            assert sorted(mount.device.sent()) == sorted(
+                _answer(unique, *part) for unique, part in reads.items()
+            )
+            assert sum(len(report.answered) for report in reports) == len(reads)
