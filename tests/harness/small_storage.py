@@ -22,6 +22,7 @@ from control_plane.volumes.forks import Forks
 from runtime.clock import RealClock
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Handlers, Server, Transport
+from storage_node.native_reads import native_reads
 from storage_node.node import StorageNode
 from storage_node.rpc.server import StorageService
 from tests.harness.machines import no_machines
@@ -127,7 +128,9 @@ class SmallStorage:
         host = self._host(name)
         node = self._nodes[name] = StorageNode(name, ZONES[name], disk, host, self.clock, self.rng)
         await node.open()
-        await self._serve(host, name, StorageService(node).handlers())
+        # Threads cannot read simulated files, so they serve a segment only until its first flush.
+        threads = native_reads() if self._sockets else None
+        await self._serve(host, name, StorageService(node, threads).handlers())
         node.start()
 
     async def _start_control(self) -> None:

@@ -31,7 +31,12 @@ _TESTS: Final = (
     "tests/unit/test_native_writes.py",
 )
 
-_THREAD_TESTS: Final = ("tests/unit/db_instance/test_table_twin.py",)
+_THREAD_TESTS: Final = (
+    "tests/unit/storage_node/test_read_twin.py",
+    "tests/unit/storage_node/rpc/test_read_thread.py",
+    "tests/unit/db_instance/test_table_twin.py",
+    "tests/unit/db_instance/test_remote_twin.py",
+)
 """The tests in which several threads run C. They also run under ThreadSanitizer."""
 
 _PYTEST_WITH_MODULES_OF: Final = f"""
