@@ -42,6 +42,7 @@ PROTO_EDGES: Final = {
     "storage_node/rpc/status_report.py",
     "storage_node/rpc/connected_writer.py",
     "storage_node/repair/gossip.py",
+    "storage_node/rpc/read_stream.py",
     "storage_node/repair/copying.py",
     "db_instance/server.py",
     "db_instance/load/rpc.py",

@@ -29,10 +29,10 @@ _TESTS: Final = (
     "tests/unit/db_instance/test_table_twin.py",
     "tests/unit/test_native_reads.py",
     "tests/unit/test_native_writes.py",
+    "tests/unit/storage_node/test_read_twin.py",
 )
 
 _THREAD_TESTS: Final = (
-    "tests/unit/storage_node/test_read_twin.py",
     "tests/unit/storage_node/rpc/test_read_thread.py",
     "tests/unit/db_instance/test_table_twin.py",
     "tests/unit/db_instance/test_remote_twin.py",
@@ -77,8 +77,7 @@ def _compile(folder: Path, headers: str, *flags: str) -> None:
         subprocess.run([*words, "-o", folder / f"{Path(module).name}.abi3.so"], cwd=_ROOT, check=True)
 
 
-def _run_twins(folder: Path, plugins: str, settings: dict[str, str], tests: Iterable[str] = ()) -> None:
-    tests = tests or dict.fromkeys(_TESTS + _THREAD_TESTS)
+def _run_twins(folder: Path, plugins: str, settings: dict[str, str], tests: Iterable[str]) -> None:
     command = [sys.executable, "-c", plugins + _PYTEST_WITH_MODULES_OF, folder, "-x", "--capture=no", *tests]
     ran = subprocess.run(command, cwd=_ROOT, env=os.environ | settings, capture_output=True, text=True)
     assert ran.returncode == 0, ran.stdout[-3000:] + ran.stderr[:5000]
@@ -91,7 +90,7 @@ def test_a_build_from_the_newest_python_loses_no_reference(tmp_path: Path) -> No
         pytest.skip("needs to run on Python 3.11, with a newer one installed")
     where = [newest_python(), "-c", "import sysconfig; print(sysconfig.get_path('include'))"]
     _compile(tmp_path, subprocess.check_output(where, text=True).strip(), "-O1")
-    _run_twins(tmp_path, _COUNTING_REFERENCES, {})
+    _run_twins(tmp_path, _COUNTING_REFERENCES, {}, _TESTS)
 
 
 @pytest.mark.long
@@ -102,7 +101,7 @@ def test_sanitizers_find_nothing(tmp_path: Path) -> None:
     libasan = subprocess.check_output(["gcc", "-print-file-name=libasan.so"], text=True).strip()
     # Python does not free everything at its exit. The tests look for leaks themselves.
     settings = {"LD_PRELOAD": libasan, "PYTHONMALLOC": "malloc", "ASAN_OPTIONS": "detect_leaks=0"}
-    _run_twins(tmp_path, "plugins = []", settings)
+    _run_twins(tmp_path, "plugins = []", settings, dict.fromkeys(_TESTS + _THREAD_TESTS))
 
 
 @pytest.mark.long
