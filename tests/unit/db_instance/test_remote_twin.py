@@ -343,7 +343,7 @@ def test_a_closed_connection_returns_its_reads(mount):
 
 
 def _serve_as_node(node, replied):
-    with suppress(OSError):
+    with node, suppress(OSError):
         while asked := _next_request(node):
             node.sendall(packet(_reply(asked, "" if asked.id % 17 else "corrupt")))
             replied.set()
@@ -354,7 +354,7 @@ def test_each_read_is_answered_or_returned_exactly_once_while_threads_race_with_
     with ThreadPoolExecutor(2) as pool, ExitStack() as stack:
         mount = _OneFile(stack)
         for name in "ab":
-            pool.submit(_serve_as_node, mount.add_thread(name), replied)
+            pool.submit(_serve_as_node, mount.add_thread(name).dup(), replied)
         for turn in range(200):
             reads = {
                 unique: (100 * rng.randrange(300), rng.choice([2, 2, 18]))
