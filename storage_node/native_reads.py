@@ -19,7 +19,7 @@ from volume.ids import Lsn, PageNumber
 
 native: Any
 try:
-    from storage_node import _page_search as native  # type: ignore[attr-defined, no-redef]
+    from storage_node import _page_search as native  # type: ignore[attr-defined, no-redef, unused-ignore]
 except ImportError:
     native = None
 else:
