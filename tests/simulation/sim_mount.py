@@ -39,7 +39,7 @@ from volume_client.writing import send_queue
 _ENDS: Final = 0.03
 """The chance that a run ends after a step."""
 
-_WITHOUT_CACHE: Final = 0.5
+_WITHOUT_CACHE: Final = 0.6
 """The chance that a grant lacks the local cache, which would leave few reads for storage."""
 
 _SPLITS: Final = 0.05
@@ -142,7 +142,7 @@ class SimMount:
         await self._ask(Operation.FSYNC, ino, body, partial(self._files.sync, ino, data_only=data_only))
 
     async def evict(self, ino: int, size: int) -> None:
-        """Evict a file's pages from the instance's memory, as the use of many other pages would."""
+        """Evict a file's pages from the instance's memory, and connect to the nodes, as many reads of other pages would."""
 
         async def general() -> None:
             runs = await self._volume_files.call(self._tree.runs_in, ino, 0, size)
@@ -152,6 +152,9 @@ class SimMount:
             usual, cache._pages_max = cache._pages_max, cache.size_bytes // BYTES_PER_PAGE - len(pages)
             cache.trim()
             cache._pages_max = usual
+            for run in runs[:1] if self._fast else ():
+                candidates = self._volume._nodes.candidates(self._volume.fast_log.group_of(run.start))
+                self._remote._connections.want([each.member for each in candidates], self._loop.time())
 
         await self._process.spawn(general)
 

@@ -6,11 +6,13 @@ A block's content follows from its number and its version, and differs little be
 - After a crash each block is whole, and at least as new as it was before the last sync that was more than a barrier.
 """
 
+import asyncio
 import random
 from typing import Final
 
 from db_instance.files.file_names import FileNames
 from db_instance.files.pages import PAGE
+from db_instance.volume_io.remote_reads import REPORT_S
 from tests.simulation.open_files import OpenFiles
 from tests.simulation.sim_mount import SimMount
 
@@ -71,7 +73,7 @@ class TableProgram:
         model, rng = self.model, self._rng
         self._ino = self._ino or await self._mount.open(_PATH, _BYTES)
         block = rng.randrange(len(model.written))
-        if rng.random() < 0.3:
+        if rng.random() < 0.4:
             await self._rewrite_without_memory(block)
         await self._read(block)
         if rng.random() < 0.7:
@@ -80,13 +82,17 @@ class TableProgram:
             await self._sync(is_barrier=bool(model.file_names.order) and rng.random() < 0.5)
 
     async def _rewrite_without_memory(self, block: int) -> None:
-        """Read a block from storage as soon as it is durable, when some nodes still lack it, and change it again."""
-        for reads in 3, 1:
+        """Read a block from storage as soon as it is durable, when some nodes still lack it, and change it again.
+
+        The next read then shows whether the report of the last one has cached the old version.
+        """
+        for is_last in False, False, True:
             await self._write(block)
             await self._sync(is_barrier=False)
-            for _ in range(reads):
-                await self._mount.evict(self._ino, _BYTES)
+            await self._mount.evict(self._ino, _BYTES)
+            if not is_last:
                 await self._read(block)
+        await asyncio.sleep(REPORT_S)
 
     async def _read(self, block: int) -> None:
         model, size = self.model, self.model.file_names.block_bytes
