@@ -34,6 +34,7 @@ from control_plane.state.clusters.software import misleading_label
 from control_plane.state.models.core import Node, NodeId, PlacedVolume, segments_by_node
 from control_plane.state.models.machines import LOOPBACK
 from control_plane.state.state import State
+from control_plane.state.volumes.ancestors import ancestors_of
 from control_plane.status.cluster_status import StatusSources, describe
 from control_plane.status.machine_status import add_machines, add_metadata, add_rotation
 from control_plane.upgrades.rpc import UpgradeHandlers
@@ -45,10 +46,22 @@ from runtime.rpc.transport import Handlers
 from runtime.uninterrupted import uninterrupted
 from volume.errors import InvalidRequest, VolumeError
 from volume.ids import MAIN_VOLUME, Epoch, GroupId
+from volume.read_point import Ancestor
 from volume.typed_json import as_object
 
 STATUS_POLL_S: Final = 0.3
 """How long `status` waits for storage nodes. For slower ones, it shows their last report."""
+
+
+def _ancestor_message(ancestor: Ancestor) -> pb.Ancestor:
+    return pb.Ancestor(
+        volume=ancestor.volume,
+        first_opened_us=ancestor.first_opened_us,
+        lsn=ancestor.point.lsn,
+        timeline_epoch=ancestor.point.timeline_epoch,
+        group=ancestor.point.group_ends.keys(),
+        group_end=ancestor.point.group_ends.values(),
+    )
 
 
 class ControlServer:
@@ -109,7 +122,8 @@ class ControlServer:
         return await self._message_of(await self._volumes.add_group(name, group, Epoch(request.epoch)))
 
     async def _message_of(self, volume: PlacedVolume) -> pb.Volume:
-        nodes = {node.id: node for node in (await self._metadata.state()).nodes}
+        state = await self._metadata.state()
+        nodes = {node.id: node for node in state.nodes}
         return pb.Volume(
             volume=volume.id,
             name=volume.name,
@@ -117,6 +131,7 @@ class ControlServer:
             writer=volume.writer,
             segment_size=volume.segment_size,
             first_opened_us=volume.first_opened_us,
+            ancestor=map(_ancestor_message, ancestors_of(state, volume)),
             clock_s=self._volumes.clock.now(),
             group=[
                 pb.Group(

@@ -60,6 +60,7 @@ class Volume(_message.Message):
     LEASE_LEFT_MS_FIELD_NUMBER: _builtins.int
     FIRST_OPENED_US_FIELD_NUMBER: _builtins.int
     CLOCK_S_FIELD_NUMBER: _builtins.int
+    ANCESTOR_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     name: _builtins.str
     epoch: _builtins.int
@@ -76,6 +77,10 @@ class Volume(_message.Message):
     """the deployment's time, in seconds since 1970; the writer stamps its commits by it"""
     @_builtins.property
     def group(self) -> _containers.RepeatedCompositeFieldContainer[Global___Group]: ...
+    @_builtins.property
+    def ancestor(self) -> _containers.RepeatedCompositeFieldContainer[Global___Ancestor]:
+        """for a fork: its source, that one's source, and so on; perhaps not all"""
+
     def __init__(
         self,
         *,
@@ -88,14 +93,55 @@ class Volume(_message.Message):
         lease_left_ms: _builtins.int = ...,
         first_opened_us: _builtins.int = ...,
         clock_s: _builtins.float = ...,
+        ancestor: _abc.Iterable[Global___Ancestor] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["clock_s", b"clock_s", "epoch", b"epoch", "first_opened_us", b"first_opened_us", "group", b"group", "lease_left_ms", b"lease_left_ms", "name", b"name", "segment_size", b"segment_size", "volume", b"volume", "writer", b"writer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestor", b"ancestor", "clock_s", b"clock_s", "epoch", b"epoch", "first_opened_us", b"first_opened_us", "group", b"group", "lease_left_ms", b"lease_left_ms", "name", b"name", "segment_size", b"segment_size", "volume", b"volume", "writer", b"writer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Volume: _TypeAlias = Volume  # noqa: Y015
+
+@_typing.final
+class Ancestor(_message.Message):
+    """A volume that another one descends from, and the read point at which it was forked."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOLUME_FIELD_NUMBER: _builtins.int
+    FIRST_OPENED_US_FIELD_NUMBER: _builtins.int
+    LSN_FIELD_NUMBER: _builtins.int
+    TIMELINE_EPOCH_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    GROUP_END_FIELD_NUMBER: _builtins.int
+    volume: _builtins.int
+    first_opened_us: _builtins.int
+    lsn: _builtins.int
+    timeline_epoch: _builtins.int
+    @_builtins.property
+    def group(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def group_end(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """the last record of each of these groups at or below the LSN"""
+
+    def __init__(
+        self,
+        *,
+        volume: _builtins.int = ...,
+        first_opened_us: _builtins.int = ...,
+        lsn: _builtins.int = ...,
+        timeline_epoch: _builtins.int = ...,
+        group: _abc.Iterable[_builtins.int] | None = ...,
+        group_end: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_opened_us", b"first_opened_us", "group", b"group", "group_end", b"group_end", "lsn", b"lsn", "timeline_epoch", b"timeline_epoch", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Ancestor: _TypeAlias = Ancestor  # noqa: Y015
 
 @_typing.final
 class OpenVolumeRequest(_message.Message):

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from volume.ids import Epoch, GroupId, Lsn
+from volume.ids import Epoch, GroupId, Lsn, VolumeId
 
 
 @dataclass(frozen=True, slots=True)
@@ -16,3 +16,12 @@ class ReadPoint:
     """A segment with an older timeline must not serve the read: it may hold annulled records at or below `lsn`."""
     group_ends: Mapping[GroupId, Lsn]
     """Each group's last record at or below `lsn`. A segment whose SCL has reached that record can serve the read."""
+
+
+@dataclass(frozen=True, slots=True)
+class Ancestor:
+    """A volume that another one descends from, and the read point at which it was forked."""
+
+    volume: VolumeId
+    first_opened_us: int
+    point: ReadPoint

@@ -9,9 +9,10 @@ from clients.control import CONTROL
 from proto import control_pb2
 from runtime.rpc.storage_messages import membership_of
 from runtime.rpc.transport import Transport
-from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
+from volume.ids import MAIN_VOLUME, Epoch, GroupId, Lsn, VolumeId
 from volume.limits import CALL_TIMEOUT_S, PAGE_SIZE_BYTES
 from volume.quorum_set import QuorumSet
+from volume.read_point import Ancestor, ReadPoint
 
 _TIMEOUT_S: Final = 10.0
 """Creating a group's six segments takes several disk syncs on each of six nodes."""
@@ -32,6 +33,8 @@ class VolumeLayout:
     """Distinguishes this volume from another deployment's volume with the same ID. 0 if unknown."""
     clock_s: float = 0.0
     """The deployment's time when the control plane responded. 0 if unknown."""
+    ancestors: tuple[Ancestor, ...] = ()
+    """For a fork: its source, that one's source, and so on. The list may end early."""
 
 
 class VolumeControl:
@@ -84,4 +87,12 @@ def _layout(volume: control_pb2.Volume) -> VolumeLayout:
         volume.lease_left_ms / 1000,
         volume.first_opened_us,
         volume.clock_s,
+        ancestors=tuple(map(_ancestor, volume.ancestor)),
+    )
+
+
+def _ancestor(it: control_pb2.Ancestor) -> Ancestor:
+    ends = {GroupId(group): Lsn(end) for group, end in zip(it.group, it.group_end, strict=True)}
+    return Ancestor(
+        VolumeId(it.volume), it.first_opened_us, ReadPoint(Lsn(it.lsn), Epoch(it.timeline_epoch), ends)
     )
