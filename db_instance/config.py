@@ -15,6 +15,7 @@ from runtime.rpc.leader_discovery import control_argument
 from runtime.tls.directory import Tls, add_tls_option
 from volume.errors import InvalidRequest
 from volume.limits import LOCAL_CACHE_BYTES, LOCAL_CACHE_BYTES_MAX, MIB
+from volume_client.local.size import default_bytes_in
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +49,7 @@ class InstanceConfig:
     deployment: str = ""
     password_file: Path | None = None
     rotated_password_file: Path | None = None
+    has_default_local_cache: bool = False
 
     @property
     def bindir(self) -> Path | None:
@@ -61,7 +63,8 @@ def parse_arguments(arguments: list[str] | None = None) -> InstanceConfig:
     cache_mib = found.pop("cache_mib")
     if cache_mib < 1:
         parser.error("--cache-mib must be above zero")
-    local_cache_bytes = found.pop("local_cache_mib") * MIB
+    local_mib = found.pop("local_cache_mib")
+    local_cache_bytes = default_bytes_in(found["dir"].resolve()) if local_mib is None else local_mib * MIB
     if not 0 <= local_cache_bytes <= LOCAL_CACHE_BYTES_MAX:
         parser.error(f"--local-cache-mib must be from 0 to {LOCAL_CACHE_BYTES_MAX // MIB}")
     try:
@@ -70,6 +73,7 @@ def parse_arguments(arguments: list[str] | None = None) -> InstanceConfig:
         parser.error(f"argument --password-file: {error}")
     found |= {
         "local_cache_bytes": local_cache_bytes,
+        "has_default_local_cache": local_mib is None,
         "dir": found["dir"].resolve(),
         "settings": dict(found["settings"]),
         "cache_bytes": cache_mib * MIB,
@@ -158,8 +162,7 @@ def _add_cache_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--local-cache-mib",
         type=int,
-        default=LOCAL_CACHE_BYTES // MIB,
-        help="disk space in --dir for pages that were read or written; 0 turns the cache off (default %(default)s)",
+        help="disk space in --dir for pages that were read or written; 0 turns the cache off (default: by the disk)",
     )
 
 

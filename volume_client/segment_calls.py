@@ -71,6 +71,10 @@ class SegmentCalls:
         """Open the stream that carries the log for all segments of a node."""
         return self._node(address).open_stream(pb.AppendRequest)
 
+    def of_volume(self, volume: VolumeId) -> "SegmentCalls":
+        """Return a client for those RPCs of any volume that need no epoch."""
+        return SegmentCalls(self._transport, volume)
+
     async def changed_pages(
         self, address: str, group: GroupId, since: Lsn, at: ReadPoint
     ) -> list[PageNumber]:

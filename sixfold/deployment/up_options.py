@@ -22,7 +22,7 @@ from sixfold.local.settings import Settings
 from sixfold.parsing.hosts import own_address, parse_address, parse_zone
 from volume.limits import (
     GIB,
-    LOCAL_CACHE_BYTES,
+    LOCAL_CACHE_AUTO,
     LOCAL_CACHE_BYTES_MAX,
     MIB,
     PAGE_SIZE_BYTES,
@@ -50,13 +50,15 @@ def _segment_size(text: str) -> int:
 
 
 def _local_cache_mib(text: str) -> int:
+    if text.strip().lower() == "auto":
+        return LOCAL_CACHE_AUTO
     try:
         size = 0 if text.strip().lower() == "off" else parse_size(text)
     except ValueError as error:
-        raise typer.BadParameter(f"{error}, or off") from error
+        raise typer.BadParameter(f"{error}, auto, or off") from error
     if size and not MIB <= size <= LOCAL_CACHE_BYTES_MAX:
         raise typer.BadParameter(
-            f"invalid size {text}: choose from 1MiB to {LOCAL_CACHE_BYTES_MAX // GIB}GiB, or off"
+            f"invalid size {text}: choose from 1MiB to {LOCAL_CACHE_BYTES_MAX // GIB}GiB, auto, or off"
         )
     return size // MIB
 
@@ -99,7 +101,7 @@ LocalCache = Annotated[
     _storage_option(
         parser=_local_cache_mib,
         metavar="SIZE",
-        help=f"Size of each instance's page cache on local disk, or off. It is saved. Default: {LOCAL_CACHE_BYTES // GIB}GiB.",
+        help="Size of each instance's page cache on local disk, or off. It is saved. Default: auto, by the size of the disk.",
     ),
 ]
 Listen = Annotated[

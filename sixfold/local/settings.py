@@ -26,7 +26,7 @@ from sixfold.local.layout import cluster_spec, listeners, moved, with_api, with_
 from sixfold.local.stop import running
 from sixfold.multi_writer import check_writers, writers_of
 from volume.ids import MAIN_VOLUME
-from volume.limits import SEGMENT_SIZE_BYTES
+from volume.limits import LOCAL_CACHE_AUTO, SEGMENT_SIZE_BYTES
 
 
 @dataclass(frozen=True, slots=True)
@@ -234,6 +234,7 @@ def _with_settings(before: DeploymentSpec, settings: Settings) -> DeploymentSpec
         here = moved(before, settings.base_port or before.base_port)
         here = with_readers(here, max(settings.readers, writers - 1))
     here = with_dns(with_api(here, settings.api), settings.dns)
+    cache_mib = before.local_cache_mib if settings.local_cache_mib is None else settings.local_cache_mib
     here = replace(
         here,
         is_group=writers > 1,
@@ -243,9 +244,7 @@ def _with_settings(before: DeploymentSpec, settings: Settings) -> DeploymentSpec
         ),
         postgres=before.postgres if settings.postgres is None else settings.postgres,
         mysql=before.mysql if settings.mysql is None else settings.mysql,
-        local_cache_mib=before.local_cache_mib
-        if settings.local_cache_mib is None
-        else settings.local_cache_mib,
+        local_cache_mib=None if cache_mib == LOCAL_CACHE_AUTO else cache_mib,
         settings=_merged(before.engine, before.settings, settings.engine_settings),
     )
     is_same = (here.settings, here.local_cache_mib) == (before.settings, before.local_cache_mib)

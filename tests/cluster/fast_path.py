@@ -13,9 +13,13 @@ needs_fast_path = pytest.mark.skipif(
 
 
 def counter(cluster: Cluster, process: str, name: str) -> float:
+    return metric(cluster, process, f"{name}_total")
+
+
+def metric(cluster: Cluster, process: str, name: str) -> float:
     with urllib.request.urlopen(f"http://{cluster.spec().process(process).metrics}/metrics") as page:
         lines = page.read().decode().splitlines()
-    return next(float(line.split()[1]) for line in lines if line.startswith(f"sixfold_{name}_total "))
+    return next(float(line.split()[1]) for line in lines if line.startswith(f"sixfold_{name} "))
 
 
 def insert_on_the_fast_path(cluster: Cluster, connection, first: int = 0) -> int:

@@ -7,6 +7,7 @@ import asyncio
 import dataclasses
 import sys
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any, Final
 
 from tests.simulation.failovers import simulate
@@ -78,6 +79,26 @@ def local_cache_trusted_in_a_new_role() -> None:
     CacheSource._ask = nothing  # type: ignore[method-assign]
 
 
+def promoted_reader_keeps_tracked_changes() -> None:
+    from volume_client.local.tracking import TrackedChanges
+
+    TrackedChanges.portions = lambda self: iter(())  # type: ignore[method-assign]
+
+
+def siblings_index_is_trusted() -> None:
+    from volume_client.local.borrowing import BorrowedPages
+
+    open_sibling = BorrowedPages._open
+    careless = SimpleNamespace(validate=lambda *_: asyncio.sleep(0, True))
+    BorrowedPages._open = lambda self, files, source: open_sibling(self, files, careless)  # type: ignore[method-assign]
+
+
+def borrowed_pages_ignore_commits() -> None:
+    from volume_client.local.borrowing import BorrowedPages
+
+    BorrowedPages.forget = lambda self, pages: None  # type: ignore[method-assign]
+
+
 def rebase_before_the_checkpoint() -> None:
     """The reader drops blocks that the writer has only in its buffers."""
     from db_instance.roles.rebasing import Rebasing
@@ -100,6 +121,9 @@ FAILOVER_BUGS: Final[tuple[Callable[[], None], ...]] = (
     a_writer_stays_on_the_volume_that_was_left,
     timelines_used_again,
     local_cache_trusted_in_a_new_role,
+    promoted_reader_keeps_tracked_changes,
+    siblings_index_is_trusted,
+    borrowed_pages_ignore_commits,
     rebase_before_the_checkpoint,
     rebase_before_the_replay,
 )

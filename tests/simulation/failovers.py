@@ -30,6 +30,7 @@ import db_instance.roles.role
 import db_instance.roles.writer
 import storage_node.store.flusher
 import storage_node.store.leases
+import volume_client.local.tracking
 import volume_client.writing.lease
 import volume_client.writing.lease_renewal
 from control_plane.state.models import core as model
@@ -88,9 +89,11 @@ class FailoverWorld(UncheckedWorld):
         super().__init__(seed, trace)
         folder = Path(self.control._folder.name)
         self.machines = [
-            Machine(name, az, 5432 + number, folder / name, SimCacheFiles(self.caches.rng))
+            Machine(name, az, 5432 + number, folder / name, self.caches.new_files())
             for number, (name, az) in enumerate(_INSTANCES.items())
         ]
+        for each in self.machines if seed % 2 else ():
+            each.cache_files.on_same_disk = [other.cache_files for other in self.machines]
         self.control.instances = [
             model.Instance(each.name, each.az, f"{each.name}:1", f"{each.name}:{each.port}", tier)
             for tier, each in enumerate(self.machines)
@@ -145,7 +148,13 @@ class FailoverWorld(UncheckedWorld):
         )
         host = self.network.host(machine.name, machine.process)
         machine.instance = DbInstance(
-            config, host, machine.clock, self.rng, self.site.kind, self.site.mount, machine.cache_files
+            config,
+            host,
+            machine.clock,
+            self.rng,
+            self.site.kind,
+            self.site.mount,
+            machine.cache_files.for_instance(),
         )
         await host.serve(config.listen, InstanceService(machine.instance).handlers())
         watching = asyncio.create_task(self._watch_cache(machine, machine.instance.local_cache))
@@ -435,6 +444,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "_RETRY_S": 0.5,
         "evict_from_kernel": lambda *_: asyncio.sleep(0.05),
     },
+    volume_client.local.tracking: {"_STEP_LSNS": 3, "_CHUNK_PAGES": 16},
     db_instance.roles.role: {"_ACTIVITY_S": 0.3},
     db_instance.roles.writer: {"LEASE_S": _LEASE_S},
     **{module: {"LEASE_S": _LEASE_S} for module in _WITH_LEASES},

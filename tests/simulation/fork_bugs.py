@@ -149,15 +149,45 @@ def lsns_of_the_source_used_again() -> None:
 
 
 def local_cache_of_another_volume() -> None:
-    """Storage cannot list the changes since an LSN of another volume, and that counts as no change."""
+    """The index of another volume is used as it is."""
     from volume_client.local.source import CacheSource
 
-    changed_since = CacheSource.changed_since
+    validate = CacheSource.validate
 
-    async def careless(self: Any, stamp: Any) -> Any:
-        return await changed_since(self, stamp) if stamp.volume == self.layout.volume else set()
+    async def careless(self: Any, index: Any, cached: Any, tracked: Any) -> Any:
+        return cached[0].volume != self.layout.volume or await validate(self, index, cached, tracked)
 
-    CacheSource.changed_since = careless  # type: ignore[method-assign]
+    CacheSource.validate = careless  # type: ignore[method-assign]
+
+
+def local_cache_keeps_pages_from_after_the_fork() -> None:
+    from volume_client.local.index import CacheIndex
+
+    CacheIndex.rewind = lambda self, slots, lsn: None  # type: ignore[method-assign]
+
+
+def local_cache_misses_changes_before_the_fork() -> None:
+    """Only the fork is asked for its changes, although the index is older than the fork point."""
+    from volume_client.local.source import CacheSource
+
+    logs_after = CacheSource._logs_after
+
+    def own_log(self: Any, common: Any) -> Any:
+        return (each for each in logs_after(self, common) if each[0].volume == self.layout.volume)
+
+    CacheSource._logs_after = own_log  # type: ignore[method-assign]
+
+
+def siblings_disk_is_trusted() -> None:
+    """The sibling has overwritten a page since it saved its index."""
+    from volume_client.local.index import CacheIndex
+    from volume_client.versions import Versions
+
+    def unverified(self: Any, run: Any, data: Any) -> Any:
+        lsns = [self._lsns[page % self.slots] for page in run] if self.has(run) else []
+        return [(run, Versions(lsns, data))] if lsns else []
+
+    CacheIndex.verified_parts = unverified  # type: ignore[method-assign]
 
 
 FORK_BUGS: Final[tuple[Callable[[], None], ...]] = (
@@ -175,6 +205,9 @@ FORK_BUGS: Final[tuple[Callable[[], None], ...]] = (
     deleting_a_volume_clears_what_forks_share,
     lsns_of_the_source_used_again,
     local_cache_of_another_volume,
+    local_cache_keeps_pages_from_after_the_fork,
+    local_cache_misses_changes_before_the_fork,
+    siblings_disk_is_trusted,
 )
 
 

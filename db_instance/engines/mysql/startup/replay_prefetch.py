@@ -21,7 +21,7 @@ from volume.limits import KIB, MIB
 events = get_logger("instance")
 
 _PAGES_MAX: Final = 65_536
-"""1 GiB, a quarter of the default local cache. The server reads further pages itself."""
+"""1 GiB, a quarter of the least default local cache. The server reads further pages itself."""
 
 _SCAN_BYTES: Final = MIB
 """How much of the log is searched at a time. The event loop waits meanwhile."""

@@ -20,7 +20,7 @@ from volume.limits import KIB, MIB
 events = get_logger("instance")
 
 _BLOCKS_MAX: Final = 131_072
-"""1 GiB, a quarter of the default local cache. The server reads further blocks itself."""
+"""1 GiB, a quarter of the least default local cache. The server reads further blocks itself."""
 
 _WAL_BYTES_PER_BLOCK_MAX: Final = 16 * KIB
 """The scan stops at WAL that names fewer blocks to read, such as that of a bulk load. It would cost more than it saves."""

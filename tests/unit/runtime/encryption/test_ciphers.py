@@ -140,7 +140,7 @@ async def test_cached_pages_are_reencrypted_and_only_for_their_slot(tmp_path) ->
     first = (tmp_path / "pages").read_bytes()
     await files.write([(4096, 2 * page)])
     assert b"table" not in first != (tmp_path / "pages").read_bytes()
-    await files.save_index([b"in", b"dex"])
+    await files.save_index([b"in", b"dex"], b"")
     assert await files.read(0, 3 * 4096) == bytes(4096) + 2 * page
     assert await files.load_index() == b"index"
     assert await EncryptedCacheFiles(CacheDirectory(tmp_path), Key.random()).load_index() == b""

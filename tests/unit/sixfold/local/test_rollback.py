@@ -14,6 +14,7 @@ from sixfold.local.rollback import OptionRollback
 from sixfold.local.settings import Settings, newer_mysql, prepare
 from sixfold.local.starting import start
 from tests.harness.ports import free_ports
+from volume.limits import LOCAL_CACHE_AUTO
 
 _SAVED = Settings(base_port=7000, engine=EngineName.MYSQL, engine_settings=("a=1", "b=2"), mysql="/old")
 _NEW = Settings(
@@ -100,3 +101,11 @@ def test_the_time_limit_does_not_run_during_an_upgrade(monkeypatch, capsys):
     now_s += 181
     deadline.watch([pb.Instance(id="db1")])
     assert deadline.has_passed
+
+
+def test_auto_removes_the_saved_size_of_the_local_cache_unless_the_start_fails(tmp_path):
+    folder, auto = DataDirectory(tmp_path), Settings(local_cache_mib=LOCAL_CACHE_AUTO)
+    prepare(folder, Settings(local_cache_mib=5))
+    _fail_after_start(folder, auto)
+    assert folder.load().local_cache_mib == 5
+    assert prepare(folder, auto).local_cache_mib is None
