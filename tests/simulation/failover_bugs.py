@@ -93,6 +93,18 @@ def siblings_index_is_trusted() -> None:
     BorrowedPages._open = lambda self, files, source: open_sibling(self, files, careless)  # type: ignore[method-assign]
 
 
+def siblings_disk_is_trusted() -> None:
+    """The sibling has overwritten a page since it saved its index."""
+    from volume_client.local.index import CacheIndex
+    from volume_client.versions import Versions
+
+    def unverified(self: Any, run: Any, data: Any) -> Any:
+        lsns = [self._lsns[page % self.slots] for page in run] if self.has(run) else []
+        return [(run, Versions(lsns, data))] if lsns else []
+
+    CacheIndex.verified_parts = unverified  # type: ignore[method-assign]
+
+
 def borrowed_pages_ignore_commits() -> None:
     from volume_client.local.borrowing import BorrowedPages
 
@@ -123,6 +135,7 @@ FAILOVER_BUGS: Final[tuple[Callable[[], None], ...]] = (
     local_cache_trusted_in_a_new_role,
     promoted_reader_keeps_tracked_changes,
     siblings_index_is_trusted,
+    siblings_disk_is_trusted,
     borrowed_pages_ignore_commits,
     rebase_before_the_checkpoint,
     rebase_before_the_replay,

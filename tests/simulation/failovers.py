@@ -47,7 +47,7 @@ from tests.simulation.lineage import Append, Lineage, VolumeHistory
 from tests.simulation.log_server import LogServer, ServerGone, SimEnvironment, lsn_of
 from tests.simulation.nodes import replaced, small_limits
 from tests.simulation.process import Process
-from tests.simulation.sim_cache import SimCacheFiles, compare_with_storage
+from tests.simulation.sim_cache import SimCacheFiles, compare_borrowed, compare_with_storage
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.trace import Trace, stop_capturing
 from tests.simulation.virtual_loop import run
@@ -162,7 +162,7 @@ class FailoverWorld(UncheckedWorld):
         await machine.instance.run(asyncio.Event())
 
     async def _watch_cache(self, machine: Machine, cache: LocalCache) -> None:
-        """Check the cache once for each mount.
+        """Check the cache once for each mount, and its borrowed pages all the time.
 
         The server itself has read its few pages before the cache is ready.
         """
@@ -170,12 +170,15 @@ class FailoverWorld(UncheckedWorld):
         while True:
             await asyncio.sleep(0.3)
             mount = self.site.mounts.get(machine.folder / "volume")
-            if mount is not None and mount is not judged and cache.state is CacheState.OK:
+            if mount is None or cache.state is not CacheState.OK:
+                continue
+            store = mount.store.snapshot if isinstance(mount.store, LocalOverlay) else mount.store
+            if store.runs.local is cache and mount is not judged:
                 judged = mount
-                store = mount.store.snapshot if isinstance(mount.store, LocalOverlay) else mount.store
-                if store.runs.local is cache:
-                    with suppress(VolumeError):
-                        await compare_with_storage(cache, store)
+                with suppress(VolumeError):
+                    await compare_with_storage(cache, store)
+            if store.runs.local is cache:
+                await compare_borrowed(cache, store)
 
     async def stop_writer(self, machine: Machine) -> None:  # type: ignore[override]
         """Kill the instance, as with SIGKILL. The watchdog then kills its server."""

@@ -178,18 +178,6 @@ def local_cache_misses_changes_before_the_fork() -> None:
     CacheSource._logs_after = own_log  # type: ignore[method-assign]
 
 
-def siblings_disk_is_trusted() -> None:
-    """The sibling has overwritten a page since it saved its index."""
-    from volume_client.local.index import CacheIndex
-    from volume_client.versions import Versions
-
-    def unverified(self: Any, run: Any, data: Any) -> Any:
-        lsns = [self._lsns[page % self.slots] for page in run] if self.has(run) else []
-        return [(run, Versions(lsns, data))] if lsns else []
-
-    CacheIndex.verified_parts = unverified  # type: ignore[method-assign]
-
-
 FORK_BUGS: Final[tuple[Callable[[], None], ...]] = (
     fork_opened_with_empty_segments,
     the_sources_later_records_count_in_the_fork,
@@ -207,7 +195,6 @@ FORK_BUGS: Final[tuple[Callable[[], None], ...]] = (
     local_cache_of_another_volume,
     local_cache_keeps_pages_from_after_the_fork,
     local_cache_misses_changes_before_the_fork,
-    siblings_disk_is_trusted,
 )
 
 
