@@ -243,7 +243,7 @@ class ForkWorld(UncheckedWorld):
             pages[page] = (text * (PAGE_SIZE_BYTES // len(text) + 1))[:PAGE_SIZE_BYTES]
             if len(pages) > 2:
                 pages[page] = ZERO_PAGE  # like the pages of a deleted file
-        lsn = volume.commit(pages)
+        lsn = volume.commit(pages, keep=pages)
         past.commits[lsn] = pages
         past.made_s[lsn] = SimClock().monotonic()
         volume.when_durable(lsn, lambda: past.acknowledged.setdefault(lsn, volume.epoch))
