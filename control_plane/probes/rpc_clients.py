@@ -11,6 +11,7 @@ from clients.storage import StorageClient
 from cluster.engine import UpgradeCheck
 from cluster.engines.software import Download, Software
 from control_plane.probes.reports import MembershipAck
+from control_plane.probes.request_queues import RequestQueues
 from control_plane.state.models.core import (
     Fill,
     Group,
@@ -45,6 +46,7 @@ class RpcClients:
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
+        self._queues = RequestQueues(transport)
         self._status_cache: dict[str, tuple[Sequence[pb.SegmentStatus], tuple[SegmentReport, ...]]] = {}
         """By node address: its last segment statuses and their translation.
 
@@ -59,7 +61,7 @@ class RpcClients:
     ) -> None:
         """Create a segment: an empty one, or for a fork one with the source's layers. Idempotent."""
         request = _segment_request(volume, group, member, nodes)
-        await self._node(nodes[member.node].address).ask(request, pb.CreateSegmentReply)
+        await self._queues.ask(nodes[member.node].address, volume.id, request, pb.CreateSegmentReply)
 
     async def restore_segment(
         self,
@@ -78,7 +80,8 @@ class RpcClients:
             lsn=restore_plan.mark.lsn,
             timeline=restore_plan.timeline.encode(),
         )
-        return (await self._node(nodes[member.node].address).ask(request, pb.RestoreSegmentReply)).made
+        reply = await self._queues.ask(nodes[member.node].address, volume.id, request, pb.RestoreSegmentReply)
+        return reply.made
 
     async def set_keys(self, access: ObjectStoreAccess, address: str) -> None:
         request = pb.SetKeysRequest(access=ObjectAccess(url=access.url, keys=access.keys))
@@ -87,7 +90,7 @@ class RpcClients:
     async def tell_tail(self, volume: VolumeId, group: GroupId, address: str) -> SegmentTail:
         """Return the log tail of the segment at this address."""
         request = pb.TellTailRequest(volume=volume, group=group)
-        reply = await self._node(address).ask(request, pb.TellTailReply)
+        reply = await self._queues.ask(address, volume, request, pb.TellTailReply)
         return tail_of(group, reply.slot, reply.tail)
 
     async def look_back(
@@ -102,7 +105,7 @@ class RpcClients:
             timeline=timeline.encode(),
             wants_next=bound.wants_next,
         )
-        reply = await self._node(address).ask(request, pb.LookBackReply)
+        reply = await self._queues.ask(address, volume, request, pb.LookBackReply)
         return CommitLookup(
             reply.slot,
             Lsn(reply.scl),

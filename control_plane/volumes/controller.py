@@ -41,7 +41,7 @@ With fewer nodes, some copies are missing at first, and are repaired later.
 """
 
 INCOMPLETE_FORK_S: Final = 120.0
-"""How long a fork may lack segments before it is deleted. The command that creates it gives up earlier."""
+"""How long a fork may lack segments, without getting one, before it is deleted. The command that creates it gives up earlier."""
 
 CREATE_AT_ONCE_MAX: Final = 64
 """How many segments one reconcile round creates. A node that was unreachable for long may lack hundreds."""
@@ -69,10 +69,10 @@ class Volumes:
         self.clock: Final = clock
         self._first_engine = first_engine
         self._incomplete_since_s: dict[VolumeId, float] = {}
-        """For each fork that lacks segments, and so cannot be opened: when that was first seen."""
+        """For each fork that lacks segments, and so cannot be opened: when that was first seen after it last got one."""
         self.leases: Final = ExtendedLeases(metadata, clock)
         self._started_s = clock.monotonic()
-        self._creating: dict[tuple[VolumeId, GroupId, SlotHolder], asyncio.Task[bool]] = {}
+        self._creating: dict[tuple[VolumeId, GroupId], dict[SlotHolder, asyncio.Task[bool]]] = {}
 
     async def open(self, name: str, instance: str) -> PlacedVolume:
         """Grant a new epoch. Nothing is granted while a group has too few segments to be written."""
@@ -153,7 +153,7 @@ class Volumes:
         now = self.clock.monotonic()
         incomplete = {volume.id: volume for volume in volumes if is_incomplete_fork(volume)}
         self._incomplete_since_s = {id: self._incomplete_since_s.get(id, now) for id in incomplete}
-        for id, since_s in self._incomplete_since_s.items():
+        for id, since_s in list(self._incomplete_since_s.items()):
             if now - since_s > INCOMPLETE_FORK_S:
                 events.warning("fork.given_up", volume=incomplete[id].name, after_s=round(now - since_s))
                 await self._metadata.change(rules.delete_volume, incomplete[id].name)
@@ -163,7 +163,7 @@ class Volumes:
 
         If so, it may appear at any moment.
         """
-        return any((volume, group, node) == (v, g, member.node) for v, g, member in self._creating)
+        return any(member.node == node for member in self._creating.get((volume, group), ()))
 
     async def _place(self, volume: PlacedVolume, group: GroupId) -> None:
         state = await self._metadata.state()
@@ -221,14 +221,21 @@ class Volumes:
 
     def _begin(self, wanted: CreateSegment, nodes: dict[NodeId, Node]) -> asyncio.Task[bool]:
         """Ask a node to create a segment, unless the same request is pending."""
-        key = wanted.volume.id, wanted.group.id, wanted.member
-        if key not in self._creating:
-            task = self._creating[key] = asyncio.create_task(self._create_one(wanted, nodes))
-            task.add_done_callback(lambda _: self._creating.pop(key))
-        return self._creating[key]
+        key = wanted.volume.id, wanted.group.id
+        pending = self._creating.setdefault(key, {})
+
+        def on_done(_: object) -> None:
+            del pending[wanted.member]
+            if not pending:
+                del self._creating[key]
+
+        if wanted.member not in pending:
+            pending[wanted.member] = asyncio.create_task(self._create_one(wanted, nodes))
+            pending[wanted.member].add_done_callback(on_done)
+        return pending[wanted.member]
 
     async def close(self) -> None:
-        await cancel_and_wait(*self._creating.values())
+        await cancel_and_wait(*(task for pending in self._creating.values() for task in pending.values()))
 
     async def _create_one(self, wanted: CreateSegment, nodes: dict[NodeId, Node]) -> bool:
         """Create one segment. Returns True if the node has confirmed it."""
@@ -254,6 +261,8 @@ class Volumes:
             )
             return False
         self._node_poller.forget_refusal(member.node)
+        if not member.filling:
+            self._incomplete_since_s.pop(volume.id, None)
         events.info("segment.created", node=member.node, group=group.id, slot=member.slot)
         return True
 

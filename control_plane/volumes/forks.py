@@ -32,6 +32,7 @@ from control_plane.state.volumes.history_starts import check_readable, inherit_h
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.restore_points import RestorePointFinder
 from runtime.logs import get_logger
+from runtime.loops import wait_while
 from volume.commit_stamps import JUMP_S, period_of
 from volume.errors import InvalidRequest, LsnCollected, QuorumLost, VolumeBusy, VolumeError
 from volume.ids import Epoch, GroupId
@@ -41,7 +42,7 @@ from volume.quorum import WRITE_QUORUM
 events = get_logger("control.forks")
 
 _CREATE_TIMEOUT_S: Final = 20.0
-"""A fork is deleted if its segments are not created in this time."""
+"""A fork is deleted if none of its remaining groups gets a write quorum of segments in this time."""
 
 _RETRY_S: Final = 0.1
 _CATCH_UP_S: Final = 10.0
@@ -163,17 +164,29 @@ class Forks:
     async def _create(self, forked: PlacedVolume) -> None:
         """Create the fork's segments, and return once it can be opened. On a timeout, delete the fork."""
         reason = QuorumLost(f"cannot create {forked.name}: creating its segments timed out")
+        left = {group.id for group in forked.groups}
+        count = len(left)
+
+        async def create(group: GroupId) -> None:
+            nonlocal reason
+            try:
+                await self._volumes.ensure_created(forked, group)
+                left.remove(group)
+            except QuorumLost as error:
+                reason = error
+
+        async def create_all() -> None:
+            while left:
+                await asyncio.gather(*map(create, sorted(left)))
+                await asyncio.sleep(_RETRY_S if left else 0)
+
+        def progresses() -> bool:
+            nonlocal count
+            before, count = count, len(left)
+            return count < before
+
         try:
-            async with asyncio.timeout(_CREATE_TIMEOUT_S):
-                while True:
-                    try:
-                        await asyncio.gather(
-                            *(self._volumes.ensure_created(forked, group.id) for group in forked.groups)
-                        )
-                        return
-                    except QuorumLost as error:
-                        reason = error
-                    await asyncio.sleep(_RETRY_S)
+            await wait_while(create_all(), progresses, _CREATE_TIMEOUT_S)
         except TimeoutError:
             await self._metadata.change(rules.delete_volume, forked.name)
             raise reason from None

@@ -172,8 +172,14 @@ class RepairController:
             and (report := inputs.reports.get((volume.id, group.id, voter.node))) is not None
             and report.id.slot == voter.slot
         ]
-        for volume, group, voter in found:
-            await self._metadata.change(rules.mark_created, volume.name, group.id, voter.slot, voter.node)
+
+        def note(state: State) -> State:
+            for volume, group, voter in found:
+                state = rules.mark_created(state, volume.name, group.id, voter.slot, voter.node)
+            return state
+
+        if found:
+            await self._metadata.change(note)
         return bool(found)
 
     async def _execute(self, step: Step, nodes: dict[NodeId, Node]) -> None:

@@ -40,6 +40,10 @@ _POINT_S: Final = 5.0
 _SEARCH_S: Final = 20.0
 """The limit for a whole search. Each backward clock jump adds lookups, for which nodes read whole layers."""
 
+_GROUP_S: Final = 0.03
+"""Each protection group adds this to the first limit, and in proportion to the second, because its segments are asked
+one by one. That is several times what they need."""
+
 _POLL_S: Final = 0.02
 
 
@@ -59,13 +63,14 @@ class RestorePointFinder:
         """
         reason: VolumeError = VolumeBusy("its last commit is not on four of six disks yet")
         loop = asyncio.get_running_loop()
-        latest_s = loop.time() + _SEARCH_S
+        point_s = _POINT_S + _GROUP_S * (len(volume.groups) - 1)
+        latest_s = loop.time() + _SEARCH_S * point_s / _POINT_S
 
         def on_progress() -> None:
-            deadline.reschedule(min(loop.time() + _POINT_S, latest_s))
+            deadline.reschedule(min(loop.time() + point_s, latest_s))
 
         try:
-            async with asyncio.timeout(_POINT_S) as deadline:
+            async with asyncio.timeout(point_s) as deadline:
                 while True:
                     try:
                         end = end_of_log(await self._ask_for_tails(volume), [g.id for g in volume.groups])

@@ -103,13 +103,10 @@ def end_of_log(tails: Sequence[SegmentTail], groups: Sequence[GroupId]) -> LogEn
     newest = max((tail.timeline for tail in tails), key=lambda each: each.epoch, default=EMPTY_TIMELINE)
     found = recover(tails, groups, Epoch(newest.epoch + 1))
     runs = [(tail.group, run) for tail in tails for whole in tail.runs for run in newest.kept(*whole)]
-    ends = {
-        group: max(
-            (min(last, found.vdl) for of, (first, last) in runs if of == group and first <= found.vdl),
-            default=LSN_ZERO,
-        )
-        for group in groups
-    }
+    ends = dict.fromkeys(groups, LSN_ZERO)
+    for group, (first, last) in runs:
+        if first <= found.vdl:
+            ends[group] = max(ends[group], min(last, found.vdl))
     above = {group: end if end > found.known_vdl else LSN_ZERO for group, end in ends.items()}
     written = max([found.vdl, *(tail.scl for tail in tails), *(last for _, (_, last) in runs)])
     return LogEnd(found.vdl, newest, above, written)
