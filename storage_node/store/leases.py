@@ -36,8 +36,8 @@ class Leases:
 
     def forget_expired(self) -> None:
         """Forget the expired leases of volumes that have no segment here."""
-        hosted, now_s = {volume for volume, _ in self._host.segments}, self._host.clock.monotonic()
-        self._granted = {id: last for id, last in self._granted.items() if id in hosted or last[1] > now_s}
+        hosted, now_s = self._host.segments_of, self._host.clock.monotonic()
+        self._granted = {id: last for id, last in self._granted.items() if hosted(id) or last[1] > now_s}
 
     def _last(self, volume: VolumeId) -> tuple[Epoch, float]:
         """Return the last lease's epoch and expiry. After a restart, assume that the longest
