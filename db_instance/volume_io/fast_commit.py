@@ -9,6 +9,7 @@ A request that does not fit stops the run. The general path serves it, and compl
 """
 
 from contextlib import suppress
+from itertools import takewhile
 from typing import Final, NamedTuple
 
 from db_instance.files import FileSystem, PagesMissing, VolumeTooSmall
@@ -137,11 +138,11 @@ class FastCommit:
             return None
         current = position // self._block_bytes * self._block_bytes // PAGE
         first = min([current, *written])
-        pages = self._pages(inode, file, first)
+        pages = self._in_one_group(self._pages(inode, file, first))
         if not pages or any(block >= first + len(pages) for block in written):
             return None
         grows = file.body.size < (first + len(pages)) * PAGE or file.size != file.body.size
-        used = [min(pages), max(pages), *([ino] if grows else ())]
+        used = [pages[0], *([ino] if grows else ())]
         if len({*map(self._log.group_of, used), *(() if group is None else (group,))}) > 1:
             return None
         blocks = {*range(current, min(current + self._block_bytes // PAGE, first + len(pages))), *written}
@@ -159,10 +160,25 @@ class FastCommit:
         if inode.purpose is not Purpose.SECOND_LOG:  # only MySQL's binary log grows while it is used
             end = min(end, file.size // PAGE)
         if len(pages) < min(_WINDOW_PAGES_MIN, end - first):
-            with suppress(PagesMissing, VolumeTooSmall, OSError):
-                self._tree.preallocate(inode.ino, first, end)
+            self._preallocate(inode.ino, first, end)
             return []
         return [] if pages and space.is_far(max(pages)) and space.has_room_to_move(len(pages)) else pages
+
+    def _preallocate(self, ino: int, first: int, end: int) -> None:
+        try:
+            with suppress(PagesMissing, OSError):
+                self._tree.preallocate(ino, first, end)
+        except (
+            VolumeTooSmall
+        ) as small:  # the general path needs fewer pages, so it would not grow the volume yet
+            self._tree.space.size_pages = self._log.grow_soon(small.pages)
+
+    def _in_one_group(self, pages: list[PageNumber]) -> list[PageNumber]:
+        """Return the pages before the first one that lies in another protection group."""
+        group_of = self._log.group_of
+        if not pages or group_of(min(pages)) == group_of(max(pages)):
+            return pages
+        return list(takewhile(lambda page: group_of(page) == group_of(pages[0]), pages))
 
     def _known(self, page: PageNumber, written: bytes | None) -> KnownPage:
         lsn, committed = self._log.version_of(page) or (LSN_ZERO, None)

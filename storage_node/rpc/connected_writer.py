@@ -6,8 +6,9 @@ that may have to wait: memberships, failed segments, full memory, and a writer t
 """
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Collection
 from functools import partial
+from typing import Final
 
 from proto import storage_pb2 as pb
 from runtime.rpc.log_messages import encode_ack, read_heartbeat, read_log
@@ -20,6 +21,9 @@ from storage_node.store.segment_store import SegmentStore
 from volume.errors import VolumeError
 from volume.frame import HEADER_SIZE, FrameHeader, split_frames
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
+
+_SINGLE_ACKS_MAX: Final = 2
+"""Up to this many acknowledgements are cheaper one by one, because both sides handle those without a task."""
 
 
 class ConnectedWriter:
@@ -167,15 +171,16 @@ class ConnectedWriter:
             self._awaits_sync = True
             self._host.sync_segments_later(segments, partial(self._on_synced, segments))
 
-    def _on_synced(self, segments: Iterable[SegmentStore]) -> None:
+    def _on_synced(self, segments: Collection[SegmentStore]) -> None:
         self._awaits_sync = False
         if self._serves:
             self._answer(segments)
             self._sync_and_acknowledge()
 
-    def _answer(self, segments: Iterable[SegmentStore]) -> None:
+    def _answer(self, segments: Collection[SegmentStore]) -> None:
+        """Acknowledge the segments of one sync. Several share a reply: a commit of tables may change hundreds of groups."""
         for segment in segments:
-            if self.stream.has_room and self._is_ordinary(segment):
+            if len(segments) <= _SINGLE_ACKS_MAX and self.stream.has_room and self._is_ordinary(segment):
                 self.stream.send_nowait(encode_ack(segment.id.group, segment.chain.durable_scl))
                 self._node.acks_sent += 1
             else:

@@ -64,6 +64,10 @@ class Process:
         context = (self.outside if outside else self._inside).copy()
         return asyncio.get_running_loop().create_task(body(), context=context)
 
+    def call(self, function: Callable[[], T]) -> T:
+        """Call this now. The tasks that it starts are work for the process's event loop."""
+        return self._inside.copy().run(function)
+
     def call_soon(self, callback: Callable[[], object]) -> None:
         """Call this in the process's event loop."""
         asyncio.get_running_loop().call_later(0, callback, context=self._inside.copy())

@@ -226,7 +226,7 @@ class SimMount:
             return False
         _, offset, size = protocol.READ.unpack_from(body) if operation == Operation.WRITE else (0, None, 0)
         dirty_bytes = self._tree.dirty_bytes
-        grant = self._fast.grant(ino, offset)
+        grant = self._process.call(partial(self._fast.grant, ino, offset))
         self._counts["preallocations"] += self._tree.dirty_bytes > dirty_bytes
         if offset is not None:
             self._fast.on_written(ino, offset + size)

@@ -90,7 +90,9 @@ class FastLog:
         cache: PageCache,
         lifetime: Lifetime,
         on_committed: Callable[[Iterable[PageNumber]], object],
+        grow_soon: Callable[[int], int],
     ) -> None:
+        self.grow_soon = grow_soon
         self.version_of = cache.get
         self._opened = opened
         self._log = log
