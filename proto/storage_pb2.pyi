@@ -688,6 +688,7 @@ class InstallTimelineRequest(_message.Message):
     MEMBERSHIP_EPOCH_FIELD_NUMBER: _builtins.int
     SLOT_FIELD_NUMBER: _builtins.int
     FILLING_FIELD_NUMBER: _builtins.int
+    WANTED_SCL_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     group: _builtins.int
     epoch: _builtins.int
@@ -697,6 +698,8 @@ class InstallTimelineRequest(_message.Message):
     slot: _builtins.int
     """as in PromiseRequest"""
     filling: _builtins.bool
+    wanted_scl: _builtins.int
+    """a hint: the group's log reaches this LSN, so gossip should prefer a segment that lacks it"""
     def __init__(
         self,
         *,
@@ -708,10 +711,11 @@ class InstallTimelineRequest(_message.Message):
         membership_epoch: _builtins.int = ...,
         slot: _builtins.int = ...,
         filling: _builtins.bool = ...,
+        wanted_scl: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "filling", b"filling", "group", b"group", "membership_epoch", b"membership_epoch", "slot", b"slot", "timeline", b"timeline", "vdl", b"vdl", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "filling", b"filling", "group", b"group", "membership_epoch", b"membership_epoch", "slot", b"slot", "timeline", b"timeline", "vdl", b"vdl", "volume", b"volume", "wanted_scl", b"wanted_scl"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

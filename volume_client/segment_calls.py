@@ -1,20 +1,43 @@
 """An instance's RPCs to storage nodes, other than page reads."""
 
-from typing import Final, NamedTuple
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, NamedTuple, TypeVar
 
 from clients.storage import StorageClient
 from proto import storage_pb2 as pb
+from runtime.loops import cancel_and_wait
 from runtime.rpc.storage_messages import tail_of
 from runtime.rpc.transport import Stream, Transport
-from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId
+from volume.errors import DeadlineExceeded, PeerUnavailable, VolumeError
+from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, PageNumber, VolumeId
 from volume.limits import CALL_TIMEOUT_S
 from volume.quorum_set import Member
 from volume.read_point import ReadPoint
 from volume.recovery import SegmentTail
 from volume.timeline import Timeline
 
+T = TypeVar("T")
+
 NO_EPOCH: Final = Epoch(0)
 """The epoch of a read snapshot. It needs none, because it only reads, and no writer can change its read point."""
+
+_CALLS_AT_ONCE: Final = 16
+"""A node gets this many requests about single segments at a time, so that none waits there until its deadline."""
+
+
+class AskedSegment(NamedTuple):
+    """A segment as the writer knows it. A node refuses the request if its segment is another one."""
+
+    group: GroupId
+    member: Member
+    membership: int
+    wanted_scl: Lsn = LSN_ZERO
+    """The end of the group's log, if it is known."""
+
+
+OnReply = Callable[[AskedSegment, T | VolumeError], None]
+"""Receives a segment's reply, or its refusal. If it raises an error, no more segments are asked."""
 
 
 class TimelineInstalled(NamedTuple):
@@ -34,6 +57,26 @@ class SegmentCalls:
         self._volume = volume
         self._epoch = epoch
 
+    async def promise_all(
+        self, segments: Sequence[AskedSegment], on_reply: OnReply[SegmentTail | None]
+    ) -> None:
+        """`promise` for segments of one node. Raises PeerUnavailable or DeadlineExceeded if the node does not respond."""
+        await _ask_each(segments, lambda it: self.promise(it.member, it.group, it.membership), on_reply)
+
+    async def install_all(
+        self,
+        timeline: Timeline,
+        vdl: Lsn,
+        segments: Sequence[AskedSegment],
+        on_reply: OnReply[TimelineInstalled],
+    ) -> None:
+        """`install_timeline` for segments of one node. It raises the same errors as `promise_all`."""
+
+        def install(it: AskedSegment) -> Awaitable[TimelineInstalled]:
+            return self.install_timeline(it.member, it.group, it.membership, timeline, vdl, it.wanted_scl)
+
+        await _ask_each(segments, install, on_reply)
+
     async def promise(self, member: Member, group: GroupId, membership: int) -> SegmentTail | None:
         """Make the segment reject older epochs, and return its log tail, or None if it is a replacement that is filling.
 
@@ -51,7 +94,13 @@ class SegmentCalls:
         return None if reply.filling else tail_of(group, member.slot, reply)
 
     async def install_timeline(
-        self, member: Member, group: GroupId, membership: int, timeline: Timeline, vdl: Lsn
+        self,
+        member: Member,
+        group: GroupId,
+        membership: int,
+        timeline: Timeline,
+        vdl: Lsn,
+        wanted_scl: Lsn = LSN_ZERO,
     ) -> TimelineInstalled:
         """Make the timeline durable at this segment. Raises StaleEpoch, StaleMembership."""
         request = pb.InstallTimelineRequest(
@@ -60,6 +109,7 @@ class SegmentCalls:
             epoch=self._epoch,
             timeline=timeline.encode(),
             vdl=vdl,
+            wanted_scl=wanted_scl,
             membership_epoch=membership,
             slot=member.slot,
             filling=member.filling,
@@ -102,3 +152,31 @@ class SegmentCalls:
 
     def _node(self, address: str) -> StorageClient:
         return StorageClient(self._transport, address, CALL_TIMEOUT_S)
+
+
+async def _ask_each(
+    segments: Sequence[AskedSegment], ask: Callable[[AskedSegment], Awaitable[T]], on_reply: OnReply[T]
+) -> None:
+    """Send a request for each segment. One that times out while the node answers others counts as a refusal."""
+    left, replies = iter(segments), 0
+
+    async def work() -> None:
+        nonlocal replies
+        for segment in left:
+            replies_before = replies
+            reply: T | VolumeError
+            try:
+                reply = await ask(segment)
+                replies += 1
+            except VolumeError as error:
+                is_silent = isinstance(error, DeadlineExceeded) and replies == replies_before
+                if is_silent or isinstance(error, PeerUnavailable):
+                    raise
+                reply = error
+            on_reply(segment, reply)
+
+    workers = [asyncio.create_task(work()) for _ in segments[:_CALLS_AT_ONCE]]
+    try:
+        await asyncio.gather(*workers)
+    finally:
+        await cancel_and_wait(*workers)

@@ -184,7 +184,7 @@ class Gossip:
             shared = [s for s in self._host.segments.values() if (node, address) in _nodes_of(s)]
             self._rng.shuffle(shared)
             try:
-                gained = await self._ask(node, address, shared[:_ASKS_MAX])
+                gained = await self._ask(node, address, _most_urgent(shared))
                 self._unresponsive.discard((node, address))
                 if not gained:
                     return
@@ -289,6 +289,14 @@ class Gossip:
                 answer.frames, answer.log_start = segment_reads.frames_after(segment, Lsn(ask.scl), room)
                 room -= len(answer.frames)
         return reply
+
+
+def _most_urgent(segments: list[SegmentStore]) -> list[SegmentStore]:
+    """Choose the segments of one request. Up to half are those that are known to lack log, which a client may wait for."""
+    if len(segments) <= _ASKS_MAX:
+        return segments
+    behind = [s for s in segments if s.chain.has_gap or s.chain.scl < s.wanted_scl or s.group_slot.filling]
+    return list(dict.fromkeys([*behind[: _ASKS_MAX // 2], *segments[:_ASKS_MAX]]))[:_ASKS_MAX]
 
 
 def _is_corrupt(segment: SegmentStore) -> bool:

@@ -59,6 +59,8 @@ class SegmentStore:
         """The epoch of the timeline in the manifest on disk."""
         self.streamed_at = -inf
         """When a writer last sent log in this timeline, by the node's clock."""
+        self.wanted_scl = LSN_ZERO
+        """The end of the group's log when a writer last installed its timeline. It is only a hint for gossip."""
         self.layer_lookups = 0
         """The read amplification since the last image was written: the number of layers searched,
         summed over the pages read."""

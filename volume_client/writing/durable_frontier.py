@@ -30,8 +30,6 @@ class DurableFrontier:
     def __init__(self, vdl: Lsn) -> None:
         self.vdl = vdl
         self.last_sent = vdl
-        self.membership_changes = 0
-        """A counter of membership changes. After each one, the writer sends its membership epochs to every node."""
         self.groups: dict[GroupId, QuorumSet] = {}
         """The members of each group."""
         self.scl: dict[GroupId, dict[str, Lsn]] = {}
@@ -53,7 +51,6 @@ class DurableFrontier:
         """Apply a new membership of the group. Return True if this has advanced the VDL."""
         before = self.groups[group].epoch
         assert members.epoch > before
-        self.membership_changes += 1
         self.groups[group] = members
         # If we missed an intermediate change, a node may now host a different segment, and must report its SCL again.
         known = self.scl[group] if members.epoch == before + 1 else {}

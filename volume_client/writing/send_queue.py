@@ -1,6 +1,6 @@
 """The send queue and the flow control for one storage node. Pure.
 
-Frames are sent in commit order. Sending stops while too many bytes are unacknowledged. When the queue grows too long,
+A group's frames are sent in commit order. Sending stops while too many bytes are unacknowledged. When the queue grows too long,
 it drops the frames that a write quorum has, and the node's segments fetch them from their peers.
 """
 
@@ -50,13 +50,20 @@ class SendQueue:
         self._sent: dict[GroupId, deque[Frame]] = {}
         self._sent_bytes = 0
 
-    def begin(self, groups: Iterable[GroupId], frames: Iterable[Frame]) -> None:
-        """Reset the queue for a new stream, which carries these groups and starts with these frames."""
-        self.groups = set(groups)
-        self._waiting = deque(Batch([frame]) for frame in sorted(frames, key=lambda frame: frame.last_lsn))
-        self.waiting_bytes = sum(batch.size_bytes for batch in self._waiting)
-        self._sent = {group: deque() for group in self.groups}
-        self._sent_bytes = 0
+    def reset(self) -> None:
+        """Empty the queue, because its stream has closed."""
+        self.groups, self._waiting, self._sent = set(), deque(), {}
+        self.waiting_bytes = self._sent_bytes = 0
+
+    def join(self, groups: Iterable[GroupId], frames: Iterable[Frame]) -> None:
+        """Add groups to the stream, starting with these frames of theirs."""
+        for group in groups:
+            assert group not in self.groups
+            self.groups.add(group)
+            self._sent[group] = deque()
+        for frame in sorted(frames, key=lambda frame: frame.last_lsn):
+            self._waiting.append(Batch([frame]))
+            self.waiting_bytes += len(frame.data)
 
     def leave(self, group: GroupId) -> None:
         """Stop sending this group's frames, and stop waiting for its acknowledgements."""

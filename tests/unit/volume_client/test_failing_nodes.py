@@ -15,10 +15,9 @@ from tests.simulation.virtual_loop import run
 from tests.unit.volume.quorum_model import quorum_set as members_of
 from tests.unit.volume_client.volume_world import GROUP, ONE, VOLUME, World, in_world, page
 from volume.errors import LsnCollected, PeerUnavailable, StaleEpoch
-from volume.ids import Epoch, GroupId, Lsn, PageNumber
+from volume.ids import Epoch, Lsn, PageNumber
 from volume.limits import MIB
-from volume.quorum_set import Member
-from volume_client import opening
+from volume_client.quorum_round import QuorumRound
 from volume_client.reading.node_stream import NodeStream
 from volume_client.reading.read_plan import GroupRead
 from volume_client.view import ReadSnapshot
@@ -103,12 +102,12 @@ def test_requests_that_wait_to_be_sent_when_their_stream_breaks_fail_quietly() -
 def test_a_recovery_that_several_segments_refuse_fails_quietly() -> None:
     """`run` fails if an exception was never retrieved."""
 
-    async def refuse(_: GroupId, member: Member) -> None:
-        raise StaleEpoch(f"promise to {member.node}: a newer writer is here")
+    async def refuse(segments, on_reply) -> None:
+        on_reply(segments[0], StaleEpoch("promise: a newer writer is here"))
 
     async def main() -> None:
         with pytest.raises(StaleEpoch):
-            await opening._ask_group(GROUP, members_of("a b c d e f"), refuse, 3, 6.0, 0.3)
+            await QuorumRound({GROUP: members_of("a b c d e f")}, refuse, 3).run(6.0, 0.3)
         gc.collect()
 
     run(main())

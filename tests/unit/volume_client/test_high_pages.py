@@ -10,7 +10,7 @@ from tests.unit.volume_client import volume_world
 from tests.unit.volume_client.volume_world import World, in_world, page
 from volume.ids import WIDE_FIRST, group_of, page_base
 from volume.limits import MIB, PAGE_SIZE_BYTES, SEGMENT_BYTES_MAX, SEGMENT_SIZE_BYTES, VOLUME_BYTES_MAX
-from volume_client import native_pages, opening
+from volume_client import native_pages
 from volume_client.local.cache import LocalCache
 from volume_client.view import ReadSnapshot
 from volume_client.writing import commit_framing
@@ -35,7 +35,6 @@ def test_writers_views_and_the_local_cache_tell_high_pages_apart(
     monkeypatch: pytest.MonkeyPatch, is_native: bool
 ) -> None:
     monkeypatch.setattr(volume_world, "SEGMENT_BYTES", SEGMENT_BYTES_MAX)
-    monkeypatch.setattr(opening, "_GROUPS_AT_ONCE", 4)
     if not is_native:
         monkeypatch.setattr(native_pages, "native", None)
         monkeypatch.setattr(commit_framing, "frame_pages", None)

@@ -28,7 +28,6 @@ from tests.unit.volume_client.volume_world import (
     scl,
     soon,
 )
-from volume import quorum_set
 from volume.errors import (
     InvalidRequest,
     QuorumLost,
@@ -40,6 +39,7 @@ from volume.page import ZERO_PAGE
 from volume_client import opening
 from volume_client.control_client import VolumeControl, VolumeLayout
 from volume_client.opening import open_volume
+from volume_client.quorum_round import QuorumRound
 
 
 def test_a_writer_that_learns_of_a_replacement_writes_to_both() -> None:
@@ -316,18 +316,19 @@ def test_pages_are_read_from_the_present_members() -> None:
 def test_a_recovery_waits_for_slots(
     why: str, words: str, answer_after_s: dict[str, float], needed: int, counted: str | None
 ) -> None:
-    async def ask(_: GroupId, member: quorum_set.Member) -> str:
-        await asyncio.sleep(answer_after_s.get(member.node, 3600))
-        return member.node
+    async def ask(segments, on_reply) -> None:
+        (segment,) = segments
+        await asyncio.sleep(answer_after_s.get(segment.member.node, 3600))
+        on_reply(segment, segment.member.node)
 
     async def main() -> None:
-        asked = opening._ask_group(GROUP, members_of(words), ask, needed, 6.0, 0.3)
+        asked = QuorumRound({GROUP: members_of(words)}, ask, needed).run(6.0, 0.3)
         if counted is None:
             with pytest.raises(QuorumLost, match="2 of 6 segments of pg0 were ready in time, 3 are needed"):
                 await asked
         else:
             found = await asked
-            assert found == {node: node for node in counted}
+            assert found == {GROUP: {node: node for node in counted}}
 
     run(main())
 
