@@ -24,7 +24,7 @@ from tests.simulation.nodes import small_limits
 from tests.simulation.sqlite_files import seed_sqlite
 from tests.simulation.trace import Trace, stop_capturing
 from tests.simulation.virtual_loop import run
-from tests.simulation.world import World
+from tests.simulation.world import World, has_many_groups
 
 SECONDS: Final = 8.0
 """The default duration of the faults, in virtual time.
@@ -124,7 +124,7 @@ def result_line(seed: int, seconds: float, echo: bool = False) -> str:
 
 
 async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
-    world = World(seed, trace, has_high_pages=has_high_pages(seed))
+    world = World(seed, trace, has_high_pages=has_high_pages(seed), has_many_groups=has_many_groups(seed))
     injector = FaultInjector(world)
     await world.start()
     writer = await world.start_writer()

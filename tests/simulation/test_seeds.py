@@ -21,8 +21,8 @@ import volume_client.opening
 import volume_client.writing.durable_frontier
 from tests.simulation import backups, failovers
 from tests.simulation.high_pages import has_high_pages
-from tests.simulation.simulation import Outcome, simulate
-from tests.simulation.world import is_encrypted
+from tests.simulation.simulation import SECONDS, Outcome, simulate
+from tests.simulation.world import has_many_groups, is_encrypted
 
 pytestmark = pytest.mark.timeout(600)
 """The tests wait for worker processes, which have their own time limits."""
@@ -114,6 +114,12 @@ def test_guarantees_hold_for_pages_beyond_32_bits(worker: ProcessPoolExecutor) -
     assert all(outcome.groups_written == 4 for outcome in outcomes)
     met = sum(map(_fault_counts, outcomes), Counter())
     assert met["reopened"] and met["fast_commits"]
+
+
+@pytest.mark.parametrize(("count", "seconds"), [(1, 3.0), pytest.param(8, SECONDS, marks=pytest.mark.long)])
+def test_guarantees_hold_with_many_groups(worker: ProcessPoolExecutor, count: int, seconds: float) -> None:
+    for seed in list(filter(has_many_groups, range(3000, 3200)))[:count]:
+        assert worker.submit(simulate, seed, seconds=seconds).result().groups_written >= 3
 
 
 @pytest.mark.long

@@ -43,7 +43,9 @@ from volume_client.volume import Volume, VolumeSettings
 
 _LOOK_EVERY_S = 0.03
 ZONES = {"s1": "az1", "s2": "az1", "s3": "az2", "s4": "az2", "s5": "az3", "s6": "az3"}
-"""The six nodes of every run. Up to two spare nodes join them."""
+"""The six nodes of every run. Up to two spare nodes join them, or three in a run with many groups."""
+
+_SMALL_GROUP_PAGES = 24
 
 
 @dataclass(slots=True)
@@ -128,13 +130,20 @@ def has_fast_paths(seed: int) -> bool:
     return seed % 5 != 0
 
 
+def has_many_groups(seed: int) -> bool:
+    """Two in eleven seeds from 3000 on, unless they have high pages. Their groups lie on different sets of nine nodes."""
+    return seed >= 3000 and seed % 11 in (1, 2) and not high_pages.has_high_pages(seed)
+
+
 class World:
     """The state of one run: its machines, workloads, models and counters."""
 
     newest: "World | None" = None
     """The mutation test runner inspects this object during the run."""
 
-    def __init__(self, seed: int, trace: Trace, *, has_high_pages: bool = False) -> None:
+    def __init__(
+        self, seed: int, trace: Trace, *, has_high_pages: bool = False, has_many_groups: bool = False
+    ) -> None:
         self.has_high_pages = has_high_pages
         self.rng = random.Random(seed)
         self.trace = trace
@@ -156,6 +165,8 @@ class World:
         self.zones = ZONES | {
             f"s{7 + number}": self.rng.choice(["az1", "az2", "az3"]) for number in range(spares)
         }
+        if has_many_groups:
+            self.zones = ZONES | {"s7": "az1", "s8": "az2", "s9": "az3"}
         self.nodes = {name: Node(name, SimDisk(self.rng)) for name in self.zones}
         for name, node in self.nodes.items():
             self.watch.attach(name, node.disk)
@@ -194,6 +205,8 @@ class World:
         self._pages_per_group = self.rng.choice([128, 256, 512])
         if has_high_pages:
             self._pages_per_group = high_pages.PAGES_PER_GROUP
+        if has_many_groups:
+            self._pages_per_group = _SMALL_GROUP_PAGES
         self.control = Control(self.network, self.rng, list(self.zones.items()), self._pages_per_group * 4096)
         World.newest = self
 
