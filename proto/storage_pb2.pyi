@@ -745,6 +745,167 @@ class InstallTimelineReply(_message.Message):
 Global___InstallTimelineReply: _TypeAlias = InstallTimelineReply  # noqa: Y015
 
 @_typing.final
+class PromiseAllRequest(_message.Message):
+    """Promise and InstallTimeline for several segments, with one write. The epoch then holds for all segments of the volume
+    on this node, also for later ones. Older releases refuse both methods with InvalidRequest.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOLUME_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    SEGMENT_FIELD_NUMBER: _builtins.int
+    volume: _builtins.int
+    epoch: _builtins.int
+    @_builtins.property
+    def segment(self) -> _containers.RepeatedCompositeFieldContainer[Global___AskedSegment]: ...
+    def __init__(
+        self,
+        *,
+        volume: _builtins.int = ...,
+        epoch: _builtins.int = ...,
+        segment: _abc.Iterable[Global___AskedSegment] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "segment", b"segment", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PromiseAllRequest: _TypeAlias = PromiseAllRequest  # noqa: Y015
+
+@_typing.final
+class InstallAllRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOLUME_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    SEGMENT_FIELD_NUMBER: _builtins.int
+    TIMELINE_FIELD_NUMBER: _builtins.int
+    VDL_FIELD_NUMBER: _builtins.int
+    volume: _builtins.int
+    epoch: _builtins.int
+    timeline: _builtins.bytes
+    vdl: _builtins.int
+    @_builtins.property
+    def segment(self) -> _containers.RepeatedCompositeFieldContainer[Global___AskedSegment]: ...
+    def __init__(
+        self,
+        *,
+        volume: _builtins.int = ...,
+        epoch: _builtins.int = ...,
+        segment: _abc.Iterable[Global___AskedSegment] | None = ...,
+        timeline: _builtins.bytes = ...,
+        vdl: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "segment", b"segment", "timeline", b"timeline", "vdl", b"vdl", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___InstallAllRequest: _TypeAlias = InstallAllRequest  # noqa: Y015
+
+@_typing.final
+class AskedSegment(_message.Message):
+    """The fields are those of InstallTimelineRequest."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: _builtins.int
+    MEMBERSHIP_EPOCH_FIELD_NUMBER: _builtins.int
+    SLOT_FIELD_NUMBER: _builtins.int
+    FILLING_FIELD_NUMBER: _builtins.int
+    WANTED_SCL_FIELD_NUMBER: _builtins.int
+    group: _builtins.int
+    membership_epoch: _builtins.int
+    slot: _builtins.int
+    filling: _builtins.bool
+    wanted_scl: _builtins.int
+    def __init__(
+        self,
+        *,
+        group: _builtins.int = ...,
+        membership_epoch: _builtins.int = ...,
+        slot: _builtins.int = ...,
+        filling: _builtins.bool = ...,
+        wanted_scl: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["filling", b"filling", "group", b"group", "membership_epoch", b"membership_epoch", "slot", b"slot", "wanted_scl", b"wanted_scl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AskedSegment: _TypeAlias = AskedSegment  # noqa: Y015
+
+@_typing.final
+class SegmentAnswers(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ANSWER_FIELD_NUMBER: _builtins.int
+    TIMELINE_FIELD_NUMBER: _builtins.int
+    LEASE_LEFT_MS_FIELD_NUMBER: _builtins.int
+    lease_left_ms: _builtins.int
+    """of InstallAll"""
+    @_builtins.property
+    def answer(self) -> _containers.RepeatedCompositeFieldContainer[Global___SegmentAnswer]:
+        """in the order of the request"""
+
+    @_builtins.property
+    def timeline(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """of PromiseAll: each timeline that one of the segments has"""
+
+    def __init__(
+        self,
+        *,
+        answer: _abc.Iterable[Global___SegmentAnswer] | None = ...,
+        timeline: _abc.Iterable[_builtins.bytes] | None = ...,
+        lease_left_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "lease_left_ms", b"lease_left_ms", "timeline", b"timeline"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SegmentAnswers: _TypeAlias = SegmentAnswers  # noqa: Y015
+
+@_typing.final
+class SegmentAnswer(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    TAIL_FIELD_NUMBER: _builtins.int
+    TIMELINE_EPOCH_FIELD_NUMBER: _builtins.int
+    SCL_FIELD_NUMBER: _builtins.int
+    error: _builtins.str
+    """as in ReadPagesReply; then the rest means nothing"""
+    timeline_epoch: _builtins.int
+    """which is the one of this epoch"""
+    scl: _builtins.int
+    """of InstallAll"""
+    @_builtins.property
+    def tail(self) -> Global___PromiseReply:
+        """of PromiseAll, without its timeline,"""
+
+    def __init__(
+        self,
+        *,
+        error: _builtins.str = ...,
+        tail: Global___PromiseReply | None = ...,
+        timeline_epoch: _builtins.int = ...,
+        scl: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["tail", b"tail"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "scl", b"scl", "tail", b"tail", "timeline_epoch", b"timeline_epoch"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SegmentAnswer: _TypeAlias = SegmentAnswer  # noqa: Y015
+
+@_typing.final
 class Member(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

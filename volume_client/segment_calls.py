@@ -9,7 +9,7 @@ from proto import storage_pb2 as pb
 from runtime.loops import cancel_and_wait
 from runtime.rpc.storage_messages import tail_of
 from runtime.rpc.transport import Stream, Transport
-from volume.errors import DeadlineExceeded, PeerUnavailable, VolumeError
+from volume.errors import DeadlineExceeded, InvalidRequest, PeerUnavailable, VolumeError, error_from_text
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, PageNumber, VolumeId
 from volume.limits import CALL_TIMEOUT_S
 from volume.quorum_set import Member
@@ -21,6 +21,9 @@ T = TypeVar("T")
 
 NO_EPOCH: Final = Epoch(0)
 """The epoch of a read snapshot. It needs none, because it only reads, and no writer can change its read point."""
+
+_SEGMENTS_PER_CALL: Final = 512
+"""This bounds the size of a reply, and the time for which a request occupies the node."""
 
 _CALLS_AT_ONCE: Final = 16
 """A node gets this many requests about single segments at a time, so that none waits there until its deadline."""
@@ -60,8 +63,21 @@ class SegmentCalls:
     async def promise_all(
         self, segments: Sequence[AskedSegment], on_reply: OnReply[SegmentTail | None]
     ) -> None:
-        """`promise` for segments of one node. Raises PeerUnavailable or DeadlineExceeded if the node does not respond."""
-        await _ask_each(segments, lambda it: self.promise(it.member, it.group, it.membership), on_reply)
+        """`promise` for segments of one node. Raises VolumeError if the node as a whole refuses or does not respond."""
+        for batch in _batches(segments):
+            request = pb.PromiseAllRequest(volume=self._volume, epoch=self._epoch)
+            if (reply := await self._ask_together(request, batch)) is None:
+                await _ask_each(batch, lambda it: self.promise(it.member, it.group, it.membership), on_reply)
+                continue
+            timelines = {each.epoch: each for each in map(Timeline.decode, reply.timeline)}
+            for segment, answer in zip(batch, reply.answer, strict=True):
+                if answer.error:
+                    on_reply(segment, error_from_text(answer.error))
+                elif answer.tail.filling:
+                    on_reply(segment, None)
+                else:
+                    timeline = timelines.get(Epoch(answer.timeline_epoch))
+                    on_reply(segment, tail_of(segment.group, segment.member.slot, answer.tail, timeline))
 
     async def install_all(
         self,
@@ -75,7 +91,41 @@ class SegmentCalls:
         def install(it: AskedSegment) -> Awaitable[TimelineInstalled]:
             return self.install_timeline(it.member, it.group, it.membership, timeline, vdl, it.wanted_scl)
 
-        await _ask_each(segments, install, on_reply)
+        for batch in _batches(segments):
+            request = pb.InstallAllRequest(
+                volume=self._volume, epoch=self._epoch, timeline=timeline.encode(), vdl=vdl
+            )
+            if (reply := await self._ask_together(request, batch)) is None:
+                await _ask_each(batch, install, on_reply)
+                continue
+            for segment, answer in zip(batch, reply.answer, strict=True):
+                installed = TimelineInstalled(Lsn(answer.scl), reply.lease_left_ms / 1000)
+                on_reply(segment, error_from_text(answer.error) if answer.error else installed)
+
+    async def _ask_together(
+        self, request: pb.PromiseAllRequest | pb.InstallAllRequest, segments: Sequence[AskedSegment]
+    ) -> pb.SegmentAnswers | None:
+        """Send one request for the segments. Return None if they must be asked one by one.
+
+        A node of an older release needs that. For a single segment it costs the same, and needs no new format.
+        """
+        if len(segments) == 1:
+            return None
+        for group, member, membership, wanted_scl in segments:
+            request.segment.add(
+                group=group,
+                membership_epoch=membership,
+                slot=member.slot,
+                filling=member.filling,
+                wanted_scl=wanted_scl,
+            )
+        try:
+            reply = await self._node(segments[0].member.address).ask(request, pb.SegmentAnswers)
+        except InvalidRequest:
+            return None
+        if len(reply.answer) != len(segments):
+            raise InvalidRequest(f"ask {len(segments)} segments: the reply has {len(reply.answer)} answers")
+        return reply
 
     async def promise(self, member: Member, group: GroupId, membership: int) -> SegmentTail | None:
         """Make the segment reject older epochs, and return its log tail, or None if it is a replacement that is filling.
@@ -152,6 +202,10 @@ class SegmentCalls:
 
     def _node(self, address: str) -> StorageClient:
         return StorageClient(self._transport, address, CALL_TIMEOUT_S)
+
+
+def _batches(segments: Sequence[AskedSegment]) -> list[Sequence[AskedSegment]]:
+    return [segments[at : at + _SEGMENTS_PER_CALL] for at in range(0, len(segments), _SEGMENTS_PER_CALL)]
 
 
 async def _ask_each(

@@ -76,8 +76,10 @@ def _singles_of(reply: pb.ReadPagesReply, pages: Sequence[PageNumber]) -> dict[P
     return singles
 
 
-def tail_of(group: GroupId, slot: int, reply: pb.PromiseReply) -> SegmentTail:
-    """Decode the reply to a promise. Raises InvalidRequest if it is inconsistent."""
+def tail_of(
+    group: GroupId, slot: int, reply: pb.PromiseReply, timeline: Timeline | None = None
+) -> SegmentTail:
+    """Decode the reply to a promise, whose timeline may have come separately. Raises InvalidRequest if it is inconsistent."""
     if len(reply.run_first) != len(reply.run_last):
         raise InvalidRequest(f"read tail of pg{group}/{slot}: runs do not pair up")
     return SegmentTail(
@@ -85,7 +87,7 @@ def tail_of(group: GroupId, slot: int, reply: pb.PromiseReply) -> SegmentTail:
         slot,
         Lsn(reply.scl),
         Lsn(reply.known_vdl),
-        Timeline.decode(reply.timeline),
+        timeline or Timeline.decode(reply.timeline),
         tuple((Lsn(first), Lsn(last)) for first, last in zip(reply.run_first, reply.run_last, strict=True)),
         tuple(Lsn(cpl) for cpl in reply.cpl),
         Lsn(reply.chain_base),

@@ -4,7 +4,7 @@ Corruption is repaired from other copies of the data:
 
     layer      the segment rejects requests until a peer's layers have replaced its own (copying.py)
     hot log    the frames are also in memory: they are flushed to layers, and the file is removed
-    manifest   is rewritten from memory, like the file that names the node
+    manifest   is rewritten from memory, like the epoch file and the file that names the node
 
 A scrub that a user starts is throttled while clients are served. The daily scrub is always throttled.
 """
@@ -122,7 +122,7 @@ class Scrubber:
         report = self.report
         report.bytes_total = sum(files.values()) + layer_bytes
         began = self._slice_began = self._clock.monotonic()
-        await self._check_name()
+        await self._host.epochs.check(partial(self._rewrite, self._host.id))
         for log, size in files.items():
             done_after = report.bytes_done + size
             await self._check_log(log)
@@ -146,19 +146,6 @@ class Scrubber:
 
     def _is_here(self, segment: SegmentStore) -> bool:
         return self._host.segments.get(segment.key) is segment and not segment.group_slot.removed
-
-    # The file that names the node
-
-    async def _check_name(self) -> None:
-        name, content = self._host.name_file
-        try:
-            same = self._host.disk.read_all(name) == content
-            problem = "" if same else "it does not name this node"
-        except OSError as error:
-            problem = str(error)
-        if problem:
-            writing = self._host.disk.replace(name, content)
-            await self._rewrite(self._host.id, f"file {name}: {problem}", writing)
 
     # The hot log
 

@@ -3,7 +3,8 @@
 Only SegmentStore and layer_changes.py change these four. Other modules read them, and report events to the segment.
 
 The manifest is a file with the segment's promised epoch, its timeline and the names of its layers. A change is written
-there before it is reported to anyone. One lock serializes the writes of the manifest.
+there before it is reported to anyone. One lock serializes the writes of the manifest. A newer promise or timeline may
+instead be in the node's epoch file (epoch_file.py).
 """
 
 import asyncio
@@ -27,6 +28,7 @@ from storage_node.segment.chain import Chain, TailReport, key_runs, keys_in, rep
 from storage_node.segment.condition import Condition, SegmentHealth, health_after, is_disk_error
 from storage_node.segment.group_slot import GroupMembership
 from storage_node.segment.memory_table import MemoryTable
+from storage_node.store.epoch_file import NO_EPOCHS, VolumeEpochs
 from storage_node.store.manifest import clear_folder, manifest_problem, read_manifest, write_manifest
 from storage_node.store.peer_log import PeerLog
 from storage_node.store.retention import Retention
@@ -56,7 +58,9 @@ class SegmentStore:
         self.released_lsn = LSN_ZERO
         """The `flushed_lsn` in the manifest on disk. The hot log need not retain log up to it."""
         self._saved_timeline = self.chain.timeline.epoch
-        """The epoch of the timeline in the manifest on disk."""
+        """The epoch of the timeline on disk, in the manifest or the epoch file."""
+        self._manifest_epochs = self.chain.promised, self.chain.timeline
+        """The promise and the timeline in the manifest on disk."""
         self.streamed_at = -inf
         """When a writer last sent log in this timeline, by the node's clock."""
         self.wanted_scl = LSN_ZERO
@@ -123,16 +127,16 @@ class SegmentStore:
         """Write the manifest durably. If that fails, the segment fails."""
         self._on_change()
         self.check_not_dropped()
-        flushed, timeline = self.flushed_lsn, self.chain.timeline.epoch
+        flushed, promised, timeline = self.flushed_lsn, self.chain.promised, self.chain.timeline
         try:
-            await write_manifest(self.disk, self.folder, self._manifest())
+            await write_manifest(self.disk, self.folder, self._manifest(promised, timeline))
         except Exception as error:  # after any error, memory and disk differ
             self.fail(f"write manifest: {error}", health_after(error), error)
             raise SegmentFailed(f"use {self.id}: {self.failed}") from None
         self.released_lsn = flushed
-        self._saved_timeline = timeline
+        self._saved_timeline, self._manifest_epochs = timeline.epoch, (promised, timeline)
 
-    def _manifest(self) -> dict[str, Any]:
+    def _manifest(self, promised: Epoch, timeline: Timeline) -> dict[str, Any]:
         remote = {name: file.source for name, file in self.layers.remote.items()}
         return {
             "volume": self.volume,
@@ -140,8 +144,8 @@ class SegmentStore:
             "slot": self.id.slot,
             "membership_epoch": self.group_slot.membership.epoch,
             "peers": [astuple(member) for member in self.group_slot.membership.members],
-            "promised": self.chain.promised,
-            "timeline": self.chain.timeline.encode().hex(),
+            "promised": promised,
+            "timeline": timeline.encode().hex(),
             "known_vdl": self.chain.known_vdl,
             "flushed_lsn": self.flushed_lsn,
             "retained_from": self.layers.retained_from,
@@ -155,7 +159,7 @@ class SegmentStore:
         """Verify the manifest on disk. If it is wrong, pass the problem and the corrective write to
         `repair`, which awaits it."""
         async with self.lock:
-            if problem := manifest_problem(self.disk, self.folder, self._manifest()):
+            if problem := manifest_problem(self.disk, self.folder, self._manifest(*self._manifest_epochs)):
                 await repair(problem, self.save())
 
     def fail(
@@ -183,7 +187,12 @@ class SegmentStore:
         return CorruptPage(f"use {self.id}: {error}")
 
     @staticmethod
-    async def load(disk: Disk, node: str, folder: str) -> "SegmentStore":
+    async def load(
+        disk: Disk,
+        node: str,
+        folder: str,
+        epochs_of: Callable[[VolumeId], VolumeEpochs] = lambda _: NO_EPOCHS,
+    ) -> "SegmentStore":
         """Load a segment from its directory. Raises CorruptRecord, UnknownFormat."""
         fields = read_manifest(disk, folder)
         # A process that was killed while replacing the manifest may not have made the rename durable.
@@ -202,20 +211,31 @@ class SegmentStore:
         if bad:
             store.missing = tuple(info for info in infos if info.name in bad)
             store.fail(f"layers missing or damaged: {', '.join(bad)}", SegmentHealth.CORRUPT)
-        known_vdl = Lsn(fields["known_vdl"])
-        scl = LSN_ZERO
-        with suppress(CorruptPage), store.detecting_corruption():
-            scl = store._counted(store.flushed_lsn, timeline)
-        store.chain = Chain(scl, Epoch(fields["promised"]), timeline, known_vdl)
-        store._saved_timeline = timeline.epoch
+        own = VolumeEpochs(Epoch(fields["promised"]), timeline, Lsn(fields["known_vdl"]))
+        await store._load_chain(own, epochs_of(store.volume))
         return store
+
+    async def _load_chain(self, own: VolumeEpochs, shared: VolumeEpochs) -> None:
+        """Begin the chain at the end of the layers, with the newer of the manifest's and the epoch file's epochs."""
+        timeline = shared.timeline if shared.timeline.epoch > own.timeline.epoch else own.timeline
+        scl = LSN_ZERO
+        with suppress(CorruptPage), self.detecting_corruption():
+            scl = self._counted(self.flushed_lsn, timeline)
+        self.chain = Chain(
+            scl, max(own.promised, shared.promised), timeline, max(own.known_vdl, shared.known_vdl)
+        )
+        self._saved_timeline, self._manifest_epochs = timeline.epoch, (own.promised, own.timeline)
+        if timeline is not own.timeline and not timeline.counts(self.flushed_lsn) and self.failed is None:
+            self.flushed_lsn = scl  # as in `adopt_timeline`, which the node has not completed
+            with suppress(SegmentFailed):
+                await self.save()
 
     # Incoming log
 
     def offer(self, header: FrameHeader, frame: bytes) -> bytes:
         """Offer a frame to the chain. Return the bytes to append to the hot log, which are empty if the frame adds nothing.
 
-        Raises StaleTimeline if the manifest on disk has an older timeline than the frame: after a restart the node would
+        Raises StaleTimeline if the disk has an older timeline than the frame: after a restart the node would
         ignore the frame.
         """
         if header.epoch > self._saved_timeline:
@@ -263,6 +283,12 @@ class SegmentStore:
             if self.chain.promise(epoch):
                 await self.save()
 
+    def adopt_promise(self, epoch: Epoch) -> None:
+        """Reject older epochs than this one, which is durable in the epoch file."""
+        if epoch > self.chain.promised:
+            self.chain.promise(epoch)
+            self._on_change()
+
     @uninterruptible
     async def join(self, membership: QuorumSet, promised: Epoch) -> bool:
         """Durably adopt a newer membership, and an epoch that the group has promised. Return whether the membership is new.
@@ -303,6 +329,13 @@ class SegmentStore:
     @uninterruptible
     async def install(self, timeline: Timeline, vdl: Lsn) -> None:
         """Durably adopt the timeline if it is newer."""
+        await self.adopt_timeline(timeline, vdl, is_stored=False)
+
+    async def adopt_timeline(self, timeline: Timeline, vdl: Lsn, *, is_stored: bool) -> None:
+        """`install` for a caller that cannot be cancelled.
+
+        If the timeline `is_stored` in the epoch file, the manifest is written only if something else changes in it.
+        """
         async with self.lock:
             self.check()
             self.streamed_at = -inf  # a new stream may omit log that a quorum already has
@@ -311,10 +344,14 @@ class SegmentStore:
                     counted = self._counted(self.chain.scl, timeline)
                 self.chain.install(timeline, counted)
                 self.memory = self.memory.clipped(timeline)
-                if not timeline.counts(self.flushed_lsn):
+                if annuls_flushed := not timeline.counts(self.flushed_lsn):
                     self.flushed_lsn = self.chain.scl
                 self.chain.learn_vdl(vdl)
-                await self.save()
+                if annuls_flushed or not is_stored:
+                    await self.save()
+                else:
+                    self._saved_timeline = timeline.epoch
+                    self._on_change()
             self.chain.learn_vdl(vdl)
 
     def _counted(self, scl: Lsn, timeline: Timeline) -> Lsn:

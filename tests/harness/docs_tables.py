@@ -33,7 +33,7 @@ from storage_node.compaction import compactor
 from storage_node.layers import layer_file
 from storage_node.log import hot_log
 from storage_node.repair import scrub
-from storage_node.store import manifest
+from storage_node.store import epoch_file, manifest
 from tests.harness.docs_commands import command_reference
 from tests.harness.docs_environment import environment_reference
 from tests.harness.log_events import levels_in_code
@@ -163,6 +163,7 @@ def format_rows() -> Rows:
         ("[etcd membership](../operate/control-planes.md)", "`etcd/seat.json`", etcd_files, "FORMAT"),
         ("hot log", "`s1/hot/*.log`", hot_log, "HOT_LOG_FORMAT"),
         ("manifest", "`s1/segments/*/manifest`", manifest, "MANIFEST_FORMAT"),
+        ("[epoch file](#the-epoch-file)", "`s1/epochs`", epoch_file, "EPOCHS_FORMAT"),
         ("layer", "`s1/segments/*/*.layer`", layer_file, "LAYER_FORMAT"),
         ("frame of records", "hot log, network", frame, "FRAME_FORMAT"),
         ("timeline", "manifest, network", timeline, "TIMELINE_FORMAT"),

@@ -50,6 +50,44 @@ def log_joins_a_sync_that_has_begun() -> None:
     ConnectedWriter._on_synced = too_much  # type: ignore[method-assign]
 
 
+def _ask_segments_one_by_one() -> None:
+    """Let writers behave as in older releases, so that every recovery reaches a bug in those requests."""
+    from volume_client.segment_calls import SegmentCalls
+
+    SegmentCalls._ask_together = lambda self, request, segments: asyncio.sleep(0)  # type: ignore[method-assign]
+
+
+def promise_of_a_volume_forgotten() -> None:
+    """The epoch file holds only timelines."""
+    from storage_node.store import epoch_file
+
+    encode = epoch_file._encode
+    epoch_file._encode = lambda volumes: encode({id: it._replace(promised=0) for id, it in volumes.items()})
+
+
+def timeline_of_a_volume_forgotten() -> None:
+    """The epoch file holds only promises."""
+    from storage_node.store import epoch_file
+
+    encode = epoch_file._encode
+    epoch_file._encode = lambda volumes: encode(
+        {id: epoch_file.VolumeEpochs(it.promised) for id, it in volumes.items()}
+    )
+
+
+def late_segment_ignores_the_promise() -> None:
+    from storage_node.store.segment_host import SegmentHost
+
+    add = SegmentHost.add
+
+    def unfenced(self: Any, segment: Any) -> None:
+        promised = segment.chain.promised
+        add(self, segment)
+        segment.chain.promised = promised
+
+    SegmentHost.add = unfenced  # type: ignore[method-assign]
+
+
 def promise_not_persisted() -> None:
     from storage_node.store.segment_store import SegmentStore
 
@@ -58,20 +96,22 @@ def promise_not_persisted() -> None:
         self.chain.promise(epoch)
 
     SegmentStore.promise = promise  # type: ignore[method-assign]
+    _ask_segments_one_by_one()
 
 
 def promise_after_the_report() -> None:
-    from storage_node.rpc.server import StorageService
+    from storage_node.rpc.fencing import FencingService
     from volume.ids import Epoch
 
     async def promise(self: Any, request: Any) -> Any:
-        segment = self._member_segment(request)
+        segment = self._member_segment(request.volume, request, request.epoch, "promise")
         tail = await self._tail(segment)
         await asyncio.sleep(0.3)
         await segment.promise(Epoch(request.epoch))
         return tail
 
-    StorageService.promise = promise  # type: ignore[method-assign]
+    FencingService.promise = promise  # type: ignore[method-assign]
+    _ask_segments_one_by_one()
 
 
 def old_epochs_accepted() -> None:
@@ -96,6 +136,7 @@ def truncation_not_persisted() -> None:
             self.__dict__.pop("save", None)  # another call may have been faster
 
     SegmentStore.install = forgetful  # type: ignore[method-assign]
+    _ask_segments_one_by_one()
 
 
 def truncation_ignored() -> None:
@@ -704,6 +745,9 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     promise_not_persisted,
     promise_after_the_report,
     promises_of_two,
+    promise_of_a_volume_forgotten,
+    timeline_of_a_volume_forgotten,
+    late_segment_ignores_the_promise,
     old_epochs_accepted,
     truncation_not_persisted,
     truncation_ignored,

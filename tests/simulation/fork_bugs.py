@@ -89,15 +89,15 @@ def a_new_writer_drops_the_pins() -> None:
     """The pins' holders count as clients of the old writer, and cannot renew them."""
     from storage_node.store.segment_store import SegmentStore
 
-    promise = SegmentStore.promise
+    adopt_timeline = SegmentStore.adopt_timeline
 
-    async def dropping(self: Any, epoch: Any) -> None:
-        await promise(self, epoch)
+    async def dropping(self: Any, timeline: Any, vdl: Any, *, is_stored: bool) -> None:
+        await adopt_timeline(self, timeline, vdl, is_stored=is_stored)
         self.retention._pins.clear()
         self.retention.pin = lambda holder, lsn, until_s: None
         self.layers.kept_points = frozenset()
 
-    SegmentStore.promise = dropping  # type: ignore[method-assign]
+    SegmentStore.adopt_timeline = dropping  # type: ignore[method-assign]
 
 
 def pins_forgotten_at_a_start() -> None:

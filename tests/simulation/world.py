@@ -26,6 +26,7 @@ from tests.simulation.nodes import start_node
 from tests.simulation.open_files import OpenFiles
 from tests.simulation.process import Process
 from tests.simulation.programs import Model, Programs
+from tests.simulation.promise_checker import PromiseChecker, of_older_release
 from tests.simulation.sim_append import SimAppend
 from tests.simulation.sim_cache import LeftoverCaches
 from tests.simulation.sim_clock import SimClock
@@ -62,6 +63,9 @@ class Node:
     """Whether bits have flipped, or writes have failed, since the last check."""
     acknowledged: dict[tuple[VolumeId, GroupId], tuple[Lsn, Epoch]] = field(default_factory=dict)
     """What its segments had acknowledged when it stopped, and in which timeline."""
+    promises: PromiseChecker = field(default_factory=PromiseChecker)
+    is_older: bool = False
+    """Whether its next process lacks the requests about several segments, as before a rolling upgrade."""
 
     def start_scrub(self) -> None:
         if self.process is not None and self.service is not None:
@@ -170,6 +174,7 @@ class World:
         self.nodes = {name: Node(name, SimDisk(self.rng)) for name in self.zones}
         for name, node in self.nodes.items():
             self.watch.attach(name, node.disk)
+            node.is_older = has_many_groups and self.rng.random() < 0.25
         self.writers: list[Writer] = []
         """The live writers, in the order of their start."""
         self.openings = 0
@@ -228,6 +233,8 @@ class World:
                     self._newest = segment.chain.timeline
             self._check_new_members()
             for node in self.nodes.values():
+                if node.service is not None:
+                    node.promises.check(node.service)
                 if node.service is not None and node.service.must_restart.is_set():
                     # Act as the process supervisor: the node has exited in order to restart.
                     node.service.must_restart.clear()
@@ -327,6 +334,9 @@ class World:
             await self.stop_node(name, power_cut=False)
         else:
             node.check_acknowledged()
+            if host.handlers is not None:
+                host.handlers = (of_older_release if node.is_older else node.promises.watching)(host.handlers)
+            node.is_older = False
             for task in node.service._tasks:
                 task.add_done_callback(lambda task: self._on_ended(task) if process.alive else None)
 
@@ -345,6 +355,7 @@ class World:
         node.note_acknowledged()
         if disk_lost:
             node.acknowledged.clear()
+            node.promises = PromiseChecker()
             node.disk.kill()
             node.disk = SimDisk(self.rng)
             self.disks_lost += 1

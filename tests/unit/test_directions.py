@@ -40,6 +40,7 @@ _PARSERS: Final = ("urllib.parse.", "runtime.network.addresses.")
 PROTO_EDGES: Final = {
     "storage_node/rpc/server.py",
     "storage_node/rpc/status_report.py",
+    "storage_node/rpc/fencing.py",
     "storage_node/rpc/connected_writer.py",
     "storage_node/repair/gossip.py",
     "storage_node/rpc/read_stream.py",

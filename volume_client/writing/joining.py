@@ -1,10 +1,11 @@
 """Prepares segments for the writer's log: each promises the epoch, installs the timeline, and reports its SCL."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from volume.errors import StaleEpoch, VolumeError
 from volume.ids import GroupId, Lsn
+from volume.quorum_set import Member
 from volume.timeline import Timeline
 from volume_client.segment_calls import AskedSegment, SegmentCalls, TimelineInstalled
 from volume_client.writing.durable_frontier import DurableFrontier
@@ -22,12 +23,17 @@ class JoinResult:
 
 
 async def join_segments(
-    calls: SegmentCalls, node: str, groups: Iterable[GroupId], frontier: DurableFrontier, timeline: Timeline
+    calls: SegmentCalls,
+    node: str,
+    address: str,
+    groups: Iterable[GroupId],
+    frontier: DurableFrontier,
+    timeline: Timeline,
 ) -> JoinResult:
     """Ask the node's segments of these groups. Raises StaleEpoch; other errors become refusals."""
     result, promised = JoinResult(), list[AskedSegment]()
     asked = [
-        AskedSegment(group, member, frontier.groups[group].epoch, frontier.durable_end[group])
+        AskedSegment(group, _at(address, member), frontier.groups[group].epoch, frontier.durable_end[group])
         for group in sorted(groups)
         if (member := frontier.groups[group].of(node)) is not None
     ]
@@ -55,3 +61,8 @@ async def join_segments(
             result.scls.pop(segment.group, None)
             result.refusals.pop(segment.group, None)
     return result
+
+
+def _at(address: str, member: Member) -> Member:
+    """After a node has moved, the memberships of some groups may still have its old address."""
+    return member if member.address == address else replace(member, address=address)

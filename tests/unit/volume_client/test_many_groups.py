@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from storage_node.repair import gossip
+from tests.simulation.promise_checker import of_older_release
 from tests.unit.volume_client import volume_world
 from tests.unit.volume_client.volume_world import (
     GROUP,
@@ -17,6 +18,7 @@ from tests.unit.volume_client.volume_world import (
     scl,
     soon,
 )
+from volume.errors import StaleEpoch
 from volume.limits import PAGE_SIZE_BYTES
 from volume_client import opening, segment_calls
 from volume_client.volume import Volume
@@ -80,7 +82,7 @@ def test_a_failed_segment_does_not_interrupt_the_others_of_its_node() -> None:
 
 
 def test_opening_may_take_as_long_as_it_makes_progress(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(segment_calls, "_CALLS_AT_ONCE", 1)
+    monkeypatch.setattr(segment_calls, "_SEGMENTS_PER_CALL", 2)
     monkeypatch.setattr(opening, "_PHASE_S", 0.5)
 
     async def scenario(world: World) -> None:
@@ -119,5 +121,23 @@ def test_gossip_prefers_the_segment_that_a_recovery_waits_for(monkeypatch: pytes
         lagging, *others = world.nodes["a"].host.segments_of(VOLUME)
         assert gossip._most_urgent([*others, lagging]) == [lagging, others[0]]
         await again.close()
+
+    in_world(scenario)
+
+
+def test_nodes_of_an_older_release_are_asked_for_each_segment() -> None:
+    async def scenario(world: World) -> None:
+        for name in "abcd":
+            host = world.network.listening(f"{name}:1")
+            host.handlers = of_older_release(host.handlers)
+        old = await _written(world, 3)
+        new = await world.open("w2", alone=False)
+        assert [name for name, disk in world.disks.items() if disk.exists("epochs")] == list("efg")
+        with pytest.raises(StaleEpoch):
+            await world.commit(old)
+        await world.commit(new)
+        assert await new.read([1 + 2 * PER_GROUP]) == [page("2")]
+        await old.close()
+        await new.close()
 
     in_world(scenario)

@@ -11,7 +11,7 @@ import pytest
 from proto import storage_pb2
 from runtime.files.disk import Disk
 from storage_node.node import StorageNode
-from storage_node.rpc.server import StorageService
+from storage_node.rpc.fencing import FencingService
 from tests.harness.waiting import wait_until_async
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
@@ -40,7 +40,7 @@ def test_a_segment_dropped_while_its_tail_is_read_reports_no_empty_tail() -> Non
             await node.host.sync_segments(await node.append(VOLUME, Epoch(1), frames, LSN_ZERO, LSN_ZERO))
             await node.flusher.flush(segment)
         ask = storage_pb2.PromiseRequest(volume=VOLUME, group=GROUP, epoch=1, membership_epoch=1)
-        promising = asyncio.ensure_future(StorageService(node).promise(ask))
+        promising = asyncio.ensure_future(FencingService(node).promise(ask))
         await wait_until_async(lambda: segment.layers.deltas._runs or promising.done(), interval_s=0)
         await node.drop_segment(VOLUME, GROUP, 3)
         with pytest.raises(SegmentFailed):

@@ -1,0 +1,175 @@
+"""The RPC handlers with which a writer fences its predecessors: promises, timelines, and the tails of the log.
+
+A request about one segment writes its manifest, and a request about several writes the node's epoch file once
+(epoch_file.py). Both check each segment before the change, and again after their last wait.
+"""
+
+import math
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+
+from proto import storage_pb2 as pb
+from runtime.uninterrupted import uninterruptible
+from storage_node.node import StorageNode
+from storage_node.store.epoch_file import VolumeEpochs
+from storage_node.store.history import newest_time_us
+from storage_node.store.segment_store import SegmentStore
+from volume.errors import InvalidRequest, StaleEpoch, VolumeError, error_as_text
+from volume.ids import Epoch, GroupId, Lsn, VolumeId
+from volume.timeline import Timeline
+
+_Asked = pb.PromiseRequest | pb.InstallTimelineRequest | pb.AskedSegment
+_Entry = tuple[SegmentStore, pb.AskedSegment, pb.SegmentAnswer]
+
+
+class FencingService:
+    """The part of the Storage service (proto/storage.proto) that opens a volume."""
+
+    def __init__(self, node: StorageNode) -> None:
+        self._node = node
+        self._host = node.host
+
+    # One segment
+
+    async def promise(self, request: pb.PromiseRequest) -> pb.PromiseReply:
+        segment = self._member_segment(request.volume, request, request.epoch, "promise")
+        if request.epoch > segment.chain.promised:
+            self._node.compactor.on_opening()
+        await segment.promise(Epoch(request.epoch))
+        tail = await self._tail(segment)
+        _check_current(segment, request, request.epoch, "promise")
+        return tail
+
+    async def tell_tail(self, request: pb.TellTailRequest) -> pb.TellTailReply:
+        segment = self._host.segment(VolumeId(request.volume), GroupId(request.group))
+        segment.check()
+        return pb.TellTailReply(tail=await self._tail(segment), slot=segment.id.slot)
+
+    async def _tail(self, segment: SegmentStore) -> pb.PromiseReply:
+        """Report the segment's log above its known VDL. All reported log is durable."""
+        if not (tail := await _unsynced_tail(segment)).filling:
+            tail.timeline = segment.chain.timeline.encode()
+            # The sync comes last: log may arrive meanwhile, and only durable log may be reported.
+            await self._host.sync_segments([segment])
+            segment.check_intact()
+        return tail
+
+    async def install_timeline(self, request: pb.InstallTimelineRequest) -> pb.InstallTimelineReply:
+        segment = self._member_segment(request.volume, request, request.epoch, "install")
+        await segment.install(_timeline_of(request), Lsn(request.vdl))
+        # A newer writer that got its promise meanwhile has not seen this timeline.
+        _check_current(segment, request, request.epoch, "install")
+        segment.wanted_scl = Lsn(request.wanted_scl)
+        self._node.gossip.now()
+        return pb.InstallTimelineReply(
+            scl=segment.chain.durable_scl, lease_left_ms=self._lease_left_ms(request)
+        )
+
+    # Several segments
+
+    async def promise_all(self, request: pb.PromiseAllRequest) -> pb.SegmentAnswers:
+        reply, entries = self._member_segments(request, "promise")
+        if any(request.epoch > segment.chain.promised for segment, _, _ in entries):
+            self._node.compactor.on_opening()
+        if entries:
+            await self._host.store_epochs(VolumeId(request.volume), VolumeEpochs(Epoch(request.epoch)))
+        await self._report_tails(reply, entries)
+        _check_all_current(entries, request.epoch, "promise")
+        return reply
+
+    async def _report_tails(self, reply: pb.SegmentAnswers, entries: Sequence[_Entry]) -> None:
+        timelines: dict[Epoch, Timeline] = {}
+        for segment, _, answer in entries:
+            with _refusing(answer):
+                answer.tail.CopyFrom(await _unsynced_tail(segment))
+                answer.timeline_epoch = segment.chain.timeline.epoch
+                timelines[segment.chain.timeline.epoch] = segment.chain.timeline
+        reply.timeline.extend(each.encode() for each in timelines.values())
+        await self._host.sync_segments([segment for segment, _, _ in entries])
+
+    @uninterruptible
+    async def install_all(self, request: pb.InstallAllRequest) -> pb.SegmentAnswers:
+        reply, entries = self._member_segments(request, "install")
+        timeline, vdl = _timeline_of(request), Lsn(request.vdl)
+        if entries:
+            await self._host.store_epochs(
+                VolumeId(request.volume), VolumeEpochs(timeline.epoch, timeline, vdl)
+            )
+        for segment, asked, answer in entries:
+            with _refusing(answer):
+                await segment.adopt_timeline(timeline, vdl, is_stored=True)
+                segment.wanted_scl, answer.scl = Lsn(asked.wanted_scl), segment.chain.durable_scl
+        _check_all_current(entries, request.epoch, "install")
+        self._node.gossip.now()
+        reply.lease_left_ms = self._lease_left_ms(request)
+        return reply
+
+    def _member_segments(
+        self, request: pb.PromiseAllRequest | pb.InstallAllRequest, doing: str
+    ) -> tuple[pb.SegmentAnswers, list[_Entry]]:
+        """Return a reply with an answer for each segment, and the segments that do not refuse. Raises StaleEpoch."""
+        reply, entries = pb.SegmentAnswers(), []
+        for asked in request.segment:
+            with _refusing(answer := reply.answer.add()):
+                entries.append(
+                    (self._member_segment(request.volume, asked, request.epoch, doing), asked, answer)
+                )
+        return reply, entries
+
+    def _member_segment(self, volume: int, asked: _Asked, epoch: int, doing: str) -> SegmentStore:
+        segment = self._host.segment(VolumeId(volume), GroupId(asked.group))
+        segment.check()
+        segment.group_slot.check_epoch(asked.membership_epoch)
+        segment.group_slot.check_slot(asked.slot, asked.membership_epoch, filling=asked.filling)
+        segment.chain.check_promised(Epoch(epoch), doing)
+        return segment
+
+    def _lease_left_ms(self, request: pb.InstallTimelineRequest | pb.InstallAllRequest) -> int:
+        return math.ceil(1000 * self._node.leases.left_s(VolumeId(request.volume), Epoch(request.epoch)))
+
+
+@contextmanager
+def _refusing(answer: pb.SegmentAnswer) -> Iterator[None]:
+    """Turn an error into the refusal of one segment. StaleEpoch fails the whole request."""
+    try:
+        yield
+    except StaleEpoch:
+        raise
+    except VolumeError as error:
+        answer.error = answer.error or error_as_text(error)
+
+
+def _check_current(segment: SegmentStore, asked: _Asked, epoch: int, doing: str) -> None:
+    segment.chain.check_promised(Epoch(epoch), doing)
+    segment.group_slot.check_epoch(asked.membership_epoch)
+
+
+def _check_all_current(entries: Sequence[_Entry], epoch: int, doing: str) -> None:
+    for segment, asked, answer in entries:
+        with _refusing(answer):
+            segment.check_intact()
+            _check_current(segment, asked, epoch, doing)
+
+
+def _timeline_of(request: pb.InstallTimelineRequest | pb.InstallAllRequest) -> Timeline:
+    timeline = Timeline.decode(request.timeline)
+    if timeline.epoch > request.epoch:
+        raise InvalidRequest(f"install timeline of epoch {timeline.epoch} in epoch {request.epoch}")
+    return timeline
+
+
+async def _unsynced_tail(segment: SegmentStore) -> pb.PromiseReply:
+    """Return the tail as it is when this returns. The caller adds the timeline at once, and then syncs the log."""
+    if segment.group_slot.filling:
+        return pb.PromiseReply(filling=True)
+    await segment.prepare_report()
+    tail = segment.report()
+    return pb.PromiseReply(
+        scl=segment.chain.scl,
+        known_vdl=segment.chain.known_vdl,
+        run_first=[first for first, _ in tail.runs],
+        run_last=[last for _, last in tail.runs],
+        cpl=tail.cpls,
+        chain_base=tail.chain_base,
+        newest_commit_us=newest_time_us(segment),
+    )
