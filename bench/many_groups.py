@@ -1,8 +1,12 @@
-"""Measures the CPU time of a control plane with 100 storage nodes: while idle, and when a node is lost. Takes a minute or two.
+"""Measures how costs grow with the number of protection groups. --part selects the subject:
 
-The control plane's loop and its metadata are real. The nodes and the clock are simulated, and a new copy is full at once.
+control     CPU time of a control plane with 100 storage nodes: while idle, and when a node is lost. Its loop and its
+            metadata are real. The nodes and the clock are simulated, and a new copy is full at once. Takes a minute or two.
+node        CPU time of one storage node with empty segments: for an open, a fork, and its periodic work. Takes a minute.
+deployment  A real deployment with small groups: TPC-B, idle CPU, failover and forks. Takes minutes for each size.
 """
 
+import argparse
 import asyncio
 import random
 import time
@@ -11,10 +15,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+import uvloop
 from google.protobuf.message import Message
 from prometheus_client import CollectorRegistry
 
-from bench.script import parser_of, report
+from bench import many_groups_deployment, many_groups_node
+from bench.script import parser_of, positive, report
 from bench.tables import TextTable
 from clients.storage import STORAGE
 from control_plane.machines.containers import ContainerMachines
@@ -36,11 +42,26 @@ from runtime import logs
 from volume.errors import PeerUnavailable
 from volume.ids import GroupId
 from volume.limits import SEGMENT_SIZE_BYTES
+from volume.quorum import COPIES
 
 NODES: Final = 100
 GROUPS_PER_VOLUME: Final = 500
 IDLE_ROUNDS: Final = 4
 LOST: Final = NodeId("s1")
+COLUMNS: Final = (
+    "Groups",
+    "CPU of an idle round (share of a core)",
+    "Copies lost",
+    "Rounds",
+    "CPU until repaired",
+)
+
+PARTS: Final[dict[str, tuple[str, tuple[str, ...], list[int]]]] = {
+    "control": ("many-groups", COLUMNS, [1000, 10_000]),
+    "node": ("many-groups-node", many_groups_node.COLUMNS, [10, 100, 1000, 13_108]),
+    "deployment": ("many-groups-deployment", many_groups_deployment.COLUMNS, [1, 100, 1000]),
+}
+"""Each part's section of the page, its columns, and its default numbers of groups."""
 
 
 class World:
@@ -149,20 +170,36 @@ async def measure(groups: int, folder: Path) -> list[str]:
     return [f"{groups:,}", idle, str(lost), str(len(rounds)), f"{sum(rounds):.1f} s"]
 
 
-def measure_all(counts: list[int], table: TextTable, folder: Path) -> None:
+def measure_all(settings: argparse.Namespace, counts: list[int], table: TextTable, folder: Path) -> None:
     logs.configure(folder / "events.log")
     for groups in counts:
-        table.add(*asyncio.run(measure(groups, folder)))
+        if settings.part == "deployment":
+            row = many_groups_deployment.measure(
+                groups, folder, settings.base_port, settings.nodes, settings.volume_mib
+            )
+        elif settings.part == "node":
+            row = uvloop.run(many_groups_node.measure(groups, folder))
+        else:
+            row = asyncio.run(measure(groups, folder))
+        table.add(*row)
 
 
 def main() -> int:
     parser = parser_of("bench.many_groups", __doc__)
-    parser.add_argument("groups", type=int, nargs="*", default=[1000, 10_000])
-    settings = parser.parse_args()
-    table = TextTable(
-        ("Groups", "CPU of an idle round (share of a core)", "Copies lost", "Rounds", "CPU until repaired")
+    parser.add_argument("groups", type=positive, nargs="*", help="the numbers of groups to measure")
+    parser.add_argument("--part", choices=PARTS, default="control", help="(default %(default)s)")
+    parser.add_argument(
+        "--nodes", type=positive, default=COPIES, help="of the deployment (default %(default)s)"
     )
-    return report({"many-groups": [table]}, settings, partial(measure_all, settings.groups, table))
+    parser.add_argument(
+        "--volume-mib", type=positive, default=1600, help="of all its groups together (default %(default)s)"
+    )
+    settings = parser.parse_args()
+    section, columns, counts = PARTS[settings.part]
+    table = TextTable(columns)
+    return report(
+        {section: [table]}, settings, partial(measure_all, settings, settings.groups or counts, table)
+    )
 
 
 if __name__ == "__main__":
