@@ -59,7 +59,7 @@ class FencingService:
         await segment.install(_timeline_of(request), Lsn(request.vdl))
         # A newer writer that got its promise meanwhile has not seen this timeline.
         _check_current(segment, request, request.epoch, "install")
-        segment.wanted_scl = Lsn(request.wanted_scl)
+        segment.expect_log(Lsn(request.wanted_scl))
         self._node.gossip.now()
         return pb.InstallTimelineReply(
             scl=segment.chain.durable_scl, lease_left_ms=self._lease_left_ms(request)
@@ -98,7 +98,8 @@ class FencingService:
         for segment, asked, answer in entries:
             with _refusing(answer):
                 await segment.adopt_timeline(timeline, vdl, is_stored=True)
-                segment.wanted_scl, answer.scl = Lsn(asked.wanted_scl), segment.chain.durable_scl
+                segment.expect_log(Lsn(asked.wanted_scl))
+                answer.scl = segment.chain.durable_scl
         _check_all_current(entries, request.epoch, "install")
         self._node.gossip.now()
         reply.lease_left_ms = self._lease_left_ms(request)

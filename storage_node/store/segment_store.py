@@ -102,6 +102,9 @@ class SegmentStore:
     def count_lookups(self, count: int) -> None:
         self.layer_lookups += count
 
+    def expect_log(self, end: Lsn) -> None:
+        self.wanted_scl = end
+
     def watch(self, watcher: Callable[[bool], None] | None) -> None:
         """Set the function that learns of every change other than new log, before anybody else does.
 
