@@ -75,7 +75,7 @@ def test_a_read_that_waits_sees_a_write_that_overtakes_it(
         await files.call(files.tree.read, ino, 0, 1)
         (run,) = files.tree.runs_of(ino, 0, 4 * len(old))
         if is_cached:
-            local.keep(run[1:], Versions([0] * 3, 3 * old), ())
+            local.keep(run[1:], Versions([1] * 3, 3 * old), ())
             await asyncio.sleep(1)
             assert local.has(run)
         found = asyncio.Queue[object]()
