@@ -12,11 +12,11 @@ from volume.limits import READ_PAGES_MAX
 
 _STEP_S: Final = 0.02
 
-_PARTS_MIN: Final = 2
-"""A step fetches this many parts even without idle CPU, because a part costs less than the misses that it prevents."""
+_PARTS_MIN: Final = 0.25
+"""A step fetches this many parts on average even without idle CPU, so that a busy instance gets warm, too."""
 
 _PARTS_MAX: Final = 12
-_PART_CPU_S: Final = 0.004
+_PART_CPU_S: Final = 0.005
 """About what a part costs the instance and its storage node, which may share their cores."""
 
 _ATTEMPTS_MAX: Final = 32
@@ -35,6 +35,7 @@ class CacheFill:
         self._missed_parts = missed_parts
         self._idle_s = idle_s
         self._waiting: dict[tuple[int, FilePart], None] = {}
+        self._fraction = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
     def on_misses(self, misses: Iterable[Miss]) -> None:
@@ -44,31 +45,30 @@ class CacheFill:
             if part := self._missed_parts.before_read(*miss) or self._missed_parts.on_miss(*miss):
                 self._waiting[miss[0], part] = None
         if self._timer is None:
-            self._step(_PARTS_MIN)
+            self._schedule(_PARTS_MIN)
 
-    def _step(self, parts: float) -> None:
+    def _schedule(self, parts: float) -> None:
+        loop = asyncio.get_running_loop()
+        self._timer = loop.call_later(_STEP_S, self._step, parts, self._idle_s()) if self._waiting else None
+
+    def _step(self, parts: float, idle_before_s: float) -> None:
+        """Halve the number of parts, and add those for which the idle time since the last step would have sufficed."""
+        parts = min(_PARTS_MAX, max(_PARTS_MIN, parts / 2) + (self._idle_s() - idle_before_s) / _PART_CPU_S)
+        whole, self._fraction = divmod(self._fraction + parts, 1)
+        self._fetch(int(whole))
+        self._schedule(parts)
+
+    def _fetch(self, parts: int) -> None:
         """Begin to fetch waiting parts, until this many are in flight."""
-        self._timer = None
         if (storage := self._files.volume.runs.places().storage) is None:
             self._waiting.clear()  # a rebase is under way
             return
         for _ in range(_ATTEMPTS_MAX):
-            if not self._waiting or storage.batcher.pages_in_flight >= int(parts) * READ_PAGES_MAX:
+            if not self._waiting or storage.batcher.pages_in_flight >= parts * READ_PAGES_MAX:
                 break
             ino, part = oldest = next(iter(self._waiting))
             del self._waiting[oldest]
             self._files.fill_local_cache(ino, *part)
-        if self._waiting:
-            self._timer = asyncio.get_running_loop().call_later(
-                _STEP_S, self._on_timer, parts, self._idle_s()
-            )
-
-    def _on_timer(self, parts: float, idle_before_s: float) -> None:
-        """Add the parts for which the idle time since the last step would have sufficed. Without any, halve the rate."""
-        idle_s = self._idle_s() - idle_before_s
-        self._step(
-            min(_PARTS_MAX, parts + idle_s / _PART_CPU_S) if idle_s > 0 else max(_PARTS_MIN, parts / 2)
-        )
 
     def close(self) -> None:
         if self._timer is not None:

@@ -174,14 +174,14 @@ def test_a_route_leaves_out_a_node_as_soon_as_it_is_behind():
     _with_writer(scenario)
 
 
-@pytest.mark.parametrize(("idle_cores", "parts"), [(0, 4), (1, 6)])
+@pytest.mark.parametrize(("idle_cores", "parts"), [(0, 1), (1, 6)])
 def test_idle_cpu_speeds_up_the_fill_of_the_local_cache(idle_cores, parts):
     async def scenario(world, writer):
         fill = CacheFill(writer.files, MissedParts(), lambda: idle_cores * asyncio.get_running_loop().time())
         fill.on_misses([(writer.ino, offset, PAGE) for offset in range(0, 6 * MIB, MIB // 2)])
-        await asyncio.sleep(0.035)  # two steps
+        await asyncio.sleep(0.11)  # five steps
         assert writer.local.size_bytes // MIB == parts
-        await asyncio.sleep(0.1)
+        await asyncio.sleep(0.5)
         assert writer.local.size_bytes // MIB == 6
 
     _with_writer(scenario, blocks=6 * 256)

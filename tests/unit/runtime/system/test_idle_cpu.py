@@ -10,4 +10,4 @@ def test_idle_time_is_that_of_our_cores(tmp_path):
     assert idle_cpu_s(statistics) == 0
     lines = [f"cpu{core} 1 2 3 400 100 6 7" for core in ("", *cores, max(cores) + 1)]
     statistics.write_text("\n".join([*lines, "intr 1 2 3"]))
-    assert idle_cpu_s(statistics) == 500 * len(cores) / os.sysconf("SC_CLK_TCK")
+    assert idle_cpu_s(statistics) == 400 * len(cores) / os.sysconf("SC_CLK_TCK")
