@@ -97,6 +97,7 @@ static RemoteRead *take_ended(RemoteReads *all, bool cancels) {
     while (cancels && all->answering) pthread_cond_wait(&all->has_answered, &all->lock);
     RemoteRead *first = all->ended.first;
     clear_list(&all->ended);
+    all->report_due_us = 0;
     set_timer(all, due_us);
     pthread_mutex_unlock(&all->lock);
     return first;

@@ -22,7 +22,7 @@ from volume.quorum_set import Member
 from volume_client.reading.storage_access import LargeRead, StorageAccess
 from volume_client.versions import new_version
 
-REPORT_S: Final = 0.02
+REPORT_S: Final = 0.1
 """How long an answered read may wait for its report. Each report ends a run of the fast path."""
 
 _CHOICE_S: Final = 0.1

@@ -14,6 +14,7 @@ from volume.errors import VolumeError
 SMALL_READ_PAGES: Final = 16
 _CONNECTION_READS_MAX: Final = 64
 _UNREPORTED_PAGES_MAX: Final = 8192
+_REPORT_PAGES: Final = 2048
 _STRIPE_PAGES: Final = 16_384
 _SCANS: Final = 16
 _SCAN_BLOCKS_MAX: Final = 32
@@ -88,9 +89,7 @@ class RemoteTwin:
         self._last_id += 1
         read = self._sent[self._last_id] = _Read(request, places, numbers, route, connection, self._now())
         self._unreported_pages += len(places)
-        self._report_by(
-            read.sent_s if self._unreported_pages > _UNREPORTED_PAGES_MAX // 2 else read.deadline_s
-        )
+        self._report_by(read.sent_s if self._unreported_pages > _REPORT_PAGES else read.deadline_s)
         asked = pb.ReadPagesRequest(
             id=self._last_id,
             group=route.group,
