@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from cluster.engine import EngineName
-from cluster.versions import OLDER, VERSION
+from cluster.versions import OLDER, PREVIOUS, VERSION
 from tests.harness.chaos.checks import Finding
 from tests.harness.chaos.clients import Gate
 from tests.harness.chaos.history import History
@@ -31,7 +31,7 @@ from tests.machines.three_machines import ThreeMachines
 from tests.machines.upgrade import final_findings, report
 from tests.machines.write_probe import WriteProbe
 
-RELEASES: Final = {"03c5d28": OLDER, "e43732c": "0.2.0.dev0"}
+RELEASES: Final = {"03c5d28": OLDER, "e43732c": "0.2.0.dev0", "20b907d": "0.2.0.dev1"}
 """By commit: the version that it reports."""
 _LOGS: Final = ROOT / "build" / "upgrade-machines-logs"
 _NEW_FEATURES: Final = (
@@ -111,11 +111,11 @@ class MachineUpgrade:
     def _use_mixed_versions(self, new: Host, probe: WriteProbe, ledger: Ledger) -> None:
         """Each release leads and writes once, after the other one, and serves the other's commands."""
         old = next(each for each in self._hosts if each.code != ROOT)
-        assert f": {self._old_version}" in new.run("doctor").stdout
+        assert self._old_version == VERSION or f": {self._old_version}" in new.run("doctor").stdout
         for number, (leader, other) in enumerate(((new, old), (old, new)), 2):
             self._step(probe, f"elect {leader.name}", partial(self._elect, leader.code))
             self._step(probe, f"write on {leader.name}", partial(self._write_on, leader))
-            for words in _NEW_FEATURES:
+            for words in _NEW_FEATURES if self._old_version in PREVIOUS else ():
                 refusal = new.run(*words).stderr
                 assert "needs this release of Sixfold" in refusal, f"{words}: {refusal}"
             self._assert_keeps_records(old, number - 1)
