@@ -35,10 +35,21 @@ _ACCOUNT_HEADER: Final = "x-moto-account-id"
 
 _OF_ONE_HOP: Final = frozenset(
     (
-        *("connection", "content-length", "date", "expect", "host", "keep-alive", "server", "te", "trailer"),
-        *("proxy-authorization", "transfer-encoding", "upgrade"),
+        "connection",
+        "content-length",
+        "date",
+        "expect",
+        "host",
+        "keep-alive",
+        "server",
+        "te",
+        "trailer",
+        "proxy-authorization",
+        "transfer-encoding",
+        "upgrade",
         # The console has the same origin, so its session must stay out of the fallback's reach.
-        *("cookie", "set-cookie"),
+        "cookie",
+        "set-cookie",
     )
 )
 

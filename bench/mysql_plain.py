@@ -22,13 +22,27 @@ from bench.side import HOST
 from runtime.network.addresses import host_and_port
 
 _SHARED: Final = (
-    *("innodb_", "binlog_", "replica_", "performance_schema", "max_", "table_", "thread_"),
-    *("character_set_server", "collation_server", "partial_revokes", "skip_name_resolve"),
+    "innodb_",
+    "binlog_",
+    "replica_",
+    "performance_schema",
+    "max_",
+    "table_",
+    "thread_",
+    "character_set_server",
+    "collation_server",
+    "partial_revokes",
+    "skip_name_resolve",
 )
 """Settings with these name prefixes are taken from Sixfold."""
 _OF_THE_VOLUME: Final = (
-    *("innodb_doublewrite", "innodb_use_native_aio", "innodb_extend_and_initialize", "innodb_temp"),
-    *("innodb_flush_log_at_trx_commit", "innodb_flush_method", "innodb_tmpdir"),
+    "innodb_doublewrite",
+    "innodb_use_native_aio",
+    "innodb_extend_and_initialize",
+    "innodb_temp",
+    "innodb_flush_log_at_trx_commit",
+    "innodb_flush_method",
+    "innodb_tmpdir",
 )
 _CHOSEN: Final = """
 SELECT variable_name, variable_value
@@ -77,18 +91,17 @@ class PlainMySql:
         self._folder = folder
         prefix = server.parents[1]
         self._words = (
-            *(
-                str(server),
-                "--no-defaults",
-                "--user=root",
-                "--mysqlx=OFF",
-                f"--plugin_dir={prefix}/lib/plugin",
-            ),
-            *(
-                f"--lc_messages_dir={prefix}/share/mysql",
-                f"--character_sets_dir={prefix}/share/mysql/charsets",
-            ),
-            *("--gtid_mode=ON", "--enforce_gtid_consistency=ON", "--log_bin=binlog", "--sync_binlog=1"),
+            str(server),
+            "--no-defaults",
+            "--user=root",
+            "--mysqlx=OFF",
+            f"--plugin_dir={prefix}/lib/plugin",
+            f"--lc_messages_dir={prefix}/share/mysql",
+            f"--character_sets_dir={prefix}/share/mysql/charsets",
+            "--gtid_mode=ON",
+            "--enforce_gtid_consistency=ON",
+            "--log_bin=binlog",
+            "--sync_binlog=1",
             *settings,
         )
         self._servers: list[subprocess.Popen[str]] = []

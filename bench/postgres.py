@@ -29,9 +29,17 @@ READY_S_MAX: Final = 60.0
 POLL_EVERY_S: Final = 0.1
 
 INITDB: Final = (
-    *("--username", USER, "--encoding=UTF8", "--locale=C", "--lc-ctype=C.UTF-8"),
-    *("--locale-provider=icu", "--icu-locale=und"),
-    *("--auth=trust", "--data-checksums", "--no-sync", "--no-instructions"),
+    "--username",
+    USER,
+    "--encoding=UTF8",
+    "--locale=C",
+    "--lc-ctype=C.UTF-8",
+    "--locale-provider=icu",
+    "--icu-locale=und",
+    "--auth=trust",
+    "--data-checksums",
+    "--no-sync",
+    "--no-instructions",
 )
 """The options with which Sixfold creates its database."""
 

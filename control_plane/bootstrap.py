@@ -79,8 +79,13 @@ def adopt(state: State, spec: DeploymentSpec) -> State:
     instances = [replace(instance_of(it), machine=LOOPBACK) for it in new if it.role == "instance"]
     state = put_nodes(state, nodes, [as_configured(state, each) for each in instances])
     shared = SharedSettings(
-        *(spec.name, spec.segment_size, spec.base_port, spec.engine),
-        *(spec.settings, spec.locale, spec.local_cache_mib),
+        spec.name,
+        spec.segment_size,
+        spec.base_port,
+        spec.engine,
+        spec.settings,
+        spec.locale,
+        spec.local_cache_mib,
     )
     return _with_endpoints(replace(state, shared=shared), spec)
 

@@ -59,7 +59,12 @@ def with_assignment(spec: DeploymentSpec, assignment: pb.ReportReply) -> Deploym
 
 def process_from(assigned: pb.Process) -> ProcessSpec:
     return ProcessSpec(
-        *(assigned.id, assigned.role, assigned.az, assigned.address, assigned.metrics, assigned.sql),
+        assigned.id,
+        assigned.role,
+        assigned.az,
+        assigned.address,
+        assigned.metrics,
+        assigned.sql,
         cluster=assigned.cluster or MAIN_VOLUME,
         wanted=DesiredState(assigned.wanted),
         engine=parse_engine_name(assigned.engine),

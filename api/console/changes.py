@@ -49,8 +49,15 @@ async def _run(
     async with _running:
         await control.note(f"{name} cluster={cluster}")
         process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-m", "sixfold", name, "--json", f"--dir={data_dir.path}"),
-            *(f"--cluster={cluster}", *options),
+            sys.executable,
+            "-P",
+            "-m",
+            "sixfold",
+            name,
+            "--json",
+            f"--dir={data_dir.path}",
+            f"--cluster={cluster}",
+            *options,
             env={key: value for key, value in os.environ.items() if not key.startswith(("PG", "MYSQL_"))},
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,

@@ -77,21 +77,22 @@ _INSTANCE_DEFAULTS: Final[Fields] = {
     "StorageThroughput": 0,
 }
 _FROM_CLUSTER: Final = (
-    *(
-        "ActivityStreamKinesisStreamName",
-        "ActivityStreamKmsKeyId",
-        "ActivityStreamMode",
-        "ActivityStreamStatus",
-    ),
-    *("EnabledCloudwatchLogsExports", "StorageEncryptionType"),
-    *(
-        "BackupRetentionPeriod",
-        "DBClusterIdentifier",
-        "Engine",
-        "EngineVersion",
-        "IAMDatabaseAuthenticationEnabled",
-    ),
-    *("KmsKeyId", "MasterUsername", "PreferredBackupWindow", "StorageEncrypted", "VpcSecurityGroups"),
+    "ActivityStreamKinesisStreamName",
+    "ActivityStreamKmsKeyId",
+    "ActivityStreamMode",
+    "ActivityStreamStatus",
+    "EnabledCloudwatchLogsExports",
+    "StorageEncryptionType",
+    "BackupRetentionPeriod",
+    "DBClusterIdentifier",
+    "Engine",
+    "EngineVersion",
+    "IAMDatabaseAuthenticationEnabled",
+    "KmsKeyId",
+    "MasterUsername",
+    "PreferredBackupWindow",
+    "StorageEncrypted",
+    "VpcSecurityGroups",
 )
 
 

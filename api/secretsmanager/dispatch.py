@@ -18,14 +18,26 @@ from runtime.aws.signature import SignatureScope
 OPERATIONS: Final = {
     each.__name__.title().replace("_", ""): each
     for each in (
-        *(secrets.create_secret, secrets.update_secret, secrets.delete_secret, secrets.restore_secret),
-        *(secrets.tag_resource, secrets.untag_resource),
-        *(secrets.get_resource_policy, secrets.put_resource_policy),
-        *(secrets.delete_resource_policy, secrets.validate_resource_policy),
-        *(versions.get_secret_value, versions.put_secret_value, versions.update_secret_version_stage),
-        *(listing.describe_secret, listing.list_secrets),
-        *(listing.list_secret_version_ids, listing.batch_get_secret_value),
-        *(rotation.rotate_secret, rotation.cancel_rotate_secret, rotation.get_random_password),
+        secrets.create_secret,
+        secrets.update_secret,
+        secrets.delete_secret,
+        secrets.restore_secret,
+        secrets.tag_resource,
+        secrets.untag_resource,
+        secrets.get_resource_policy,
+        secrets.put_resource_policy,
+        secrets.delete_resource_policy,
+        secrets.validate_resource_policy,
+        versions.get_secret_value,
+        versions.put_secret_value,
+        versions.update_secret_version_stage,
+        listing.describe_secret,
+        listing.list_secrets,
+        listing.list_secret_version_ids,
+        listing.batch_get_secret_value,
+        rotation.rotate_secret,
+        rotation.cancel_rotate_secret,
+        rotation.get_random_password,
     )
 }
 

@@ -14,9 +14,20 @@ from cluster.security.secret_versions import versions_of
 Item = TypeVar("Item")
 
 _DESCRIBED: Final = (
-    *("ARN", "Name", "Type", "Description", "KmsKeyId", "Tags", "OwningService"),
-    *("CreatedDate", "LastChangedDate", "DeletedDate"),
-    *("RotationEnabled", "RotationRules", "LastRotatedDate", "NextRotationDate"),
+    "ARN",
+    "Name",
+    "Type",
+    "Description",
+    "KmsKeyId",
+    "Tags",
+    "OwningService",
+    "CreatedDate",
+    "LastChangedDate",
+    "DeletedDate",
+    "RotationEnabled",
+    "RotationRules",
+    "LastRotatedDate",
+    "NextRotationDate",
 )
 _SORTED_BY: Final = {"name": "Name", "last-changed-date": "LastChangedDate"}
 """Any other order is that of creation. Sixfold does not record the last access."""

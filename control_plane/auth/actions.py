@@ -25,20 +25,26 @@ _FIELDS_OF_ADMINISTRATORS: Final = {"allowed_networks", "backup_schedule", "impo
 """The fields of those requests that only an administrator may set."""
 
 _SHOWN: Final = {
-    *(
-        "name",
-        "cluster",
-        "volume",
-        "source",
-        "instance",
-        "node",
-        "machine",
-        "region",
-        "az",
-        "host",
-        "address",
-    ),
-    *("target", "wanted", "to", "engine", "key", "prefix", "right", "snapshot", "user"),
+    "name",
+    "cluster",
+    "volume",
+    "source",
+    "instance",
+    "node",
+    "machine",
+    "region",
+    "az",
+    "host",
+    "address",
+    "target",
+    "wanted",
+    "to",
+    "engine",
+    "key",
+    "prefix",
+    "right",
+    "snapshot",
+    "user",
 }
 """The fields whose text the audit log shows. For other text fields, it shows only the name."""
 

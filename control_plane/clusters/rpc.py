@@ -199,7 +199,11 @@ class ClusterHandlers:
         async with self._clusters.awake(name, "a new instance"), self._clusters.lock(name):
             self._clusters.refuse_multi_writer(await self._metadata.state(), name)
             added = await start_instance(
-                *(self._metadata, self._machines, name, request.az, tier),
+                self._metadata,
+                self._machines,
+                name,
+                request.az,
+                tier,
                 id=request.name,
                 finish=lambda state: with_records(
                     _with_settings(state, request.name, request.settings), request.record

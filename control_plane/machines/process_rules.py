@@ -35,7 +35,12 @@ def processes_of(state: State, name: str) -> list[ProcessSpec]:
     found.append(ProcessSpec("api", "api", "", machine.at(API_PORT), ""))
     found += [
         ProcessSpec(
-            *(each.id, "instance", each.az, each.address, metrics_of(machine, each.address), each.sql),
+            each.id,
+            "instance",
+            each.az,
+            each.address,
+            metrics_of(machine, each.address),
+            each.sql,
             tier=each.tier,
             cluster=each.cluster,
             engine=each.engine,

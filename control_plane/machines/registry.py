@@ -137,8 +137,15 @@ class MachineRegistry:
         age_s = reported.age_s + self._clock.monotonic() - at_s if reported.pid else 0.0
         address = (reported.address if process.role == "api" else "") or process.address
         return ProcessStatus(
-            *(full_name(process, machine), process.role, process.az, address, process.wanted),
-            *(reported.pid or None, reported.paused, age_s, reported.crashes),
+            full_name(process, machine),
+            process.role,
+            process.az,
+            address,
+            process.wanted,
+            reported.pid or None,
+            reported.paused,
+            age_s,
+            reported.crashes,
             last_exit=reported.last_exit,
             shutdown=reported.shutdown,
             warnings=tuple((each.time_s, each.message) for each in reported.warnings),

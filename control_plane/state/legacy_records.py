@@ -36,8 +36,17 @@ T = TypeVar("T", ClusterSpec, VolumeRecord, Instance, Machine, Upgrade)
 
 NEW_FIELDS: Final[dict[type, tuple[str, ...]]] = {
     ClusterSpec: (
-        *("deletion_protection", "allowed_networks", "software", "aurora_defaults", "native_verifier"),
-        *("is_staging", "prepare_script", "source_number", "importing", "import_version", "backup_schedules"),
+        "deletion_protection",
+        "allowed_networks",
+        "software",
+        "aurora_defaults",
+        "native_verifier",
+        "is_staging",
+        "prepare_script",
+        "source_number",
+        "importing",
+        "import_version",
+        "backup_schedules",
     ),
     VolumeRecord: ("release", "history_start"),
     Instance: ("settings",),

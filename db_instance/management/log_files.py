@@ -9,8 +9,12 @@ from volume.limits import MIB
 
 _PORTION_BYTES_MAX: Final = 1 * MIB
 _FILES: Final = (
-    *("log/postgresql.log.1", "log/postgresql.log"),
-    *("log/mysql.log.1", "log/mysql.log", "mysql/general.log", "mysql/slow.log"),
+    "log/postgresql.log.1",
+    "log/postgresql.log",
+    "log/mysql.log.1",
+    "log/mysql.log",
+    "mysql/general.log",
+    "mysql/slow.log",
 )
 
 

@@ -74,9 +74,17 @@ def _look_up(own: str, peer: str) -> _Socket | None:
     (own_host, own_port), (peer_host, peer_port) = host_and_port(own), host_and_port(peer)
     source, target = ipaddress.ip_address(own_host), ipaddress.ip_address(peer_host)
     request = _REQUEST.pack(
-        *(_REQUEST.size, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST),
-        *(socket.AF_INET6 if source.version == 6 else socket.AF_INET, socket.IPPROTO_TCP, _ANY),
-        *(struct.pack("!HH", own_port, peer_port), source.packed, target.packed, _ANY, _ANY),
+        _REQUEST.size,
+        _SOCK_DIAG_BY_FAMILY,
+        _NLM_F_REQUEST,
+        socket.AF_INET6 if source.version == 6 else socket.AF_INET,
+        socket.IPPROTO_TCP,
+        _ANY,
+        struct.pack("!HH", own_port, peer_port),
+        source.packed,
+        target.packed,
+        _ANY,
+        _ANY,
     )
     with suppress(OSError), nullcontext(_kept[0]) if _kept else _open_netlink() as kernel:
         kernel.send(request)

@@ -93,8 +93,19 @@ ALIASES: Final = (
 
 _HELP: Final = {"-h", "--help"}
 _FLAGS: Final = {
-    *("--all", "--allow-older", "--gateway", "--json", "--lost", "--no-gateway", "--no-restore", "--revoke"),
-    *("--show-prices", "--stand-ins", "--take-over", "--wait", *_HELP),
+    "--all",
+    "--allow-older",
+    "--gateway",
+    "--json",
+    "--lost",
+    "--no-gateway",
+    "--no-restore",
+    "--revoke",
+    "--show-prices",
+    "--stand-ins",
+    "--take-over",
+    "--wait",
+    *_HELP,
 }
 """The options without a value, of the commands whose aliases look at arguments or options."""
 

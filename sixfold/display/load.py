@@ -32,8 +32,14 @@ def print_sessions(reply: pb.GetLoadReply, *, all_of_them: bool) -> None:
         )
     rows = [
         (
-            *(each.instance, str(each.id), each.user, each.database, each.wait or each.state),
-            *(f"{each.seconds:.0f} s", ", ".join(map(str, each.blocked_by)), each.statement),
+            each.instance,
+            str(each.id),
+            each.user,
+            each.database,
+            each.wait or each.state,
+            f"{each.seconds:.0f} s",
+            ", ".join(map(str, each.blocked_by)),
+            each.statement,
         )
         for each in shown
     ]

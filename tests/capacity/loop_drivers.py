@@ -12,8 +12,12 @@ from tests.harness import mysql_dialect
 
 WAIT_S: Final = 90
 ERRORS: Final = (
-    *(psycopg.Error, pymysql.Error, OSError),
-    *(asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError),
+    psycopg.Error,
+    pymysql.Error,
+    OSError,
+    asyncpg.PostgresError,
+    asyncpg.InterfaceError,
+    asyncpg.InternalClientError,
 )
 
 _MISSING: Final = ("26000", "42P01", "1146", "1243")

@@ -59,11 +59,13 @@ _MOVES = {
 }
 
 _STAYS = [
-    *("SELECT compute('b')", "SELECT lock_it()", "SELECT scratch()", "LISTEN news", "SELECT setseed(0.5)"),
-    *(
-        "DECLARE c CURSOR WITH HOLD FOR SELECT 1",
-        "PREPARE q AS SELECT 1; INSERT INTO acknowledged VALUES (-1, 0)",
-    ),
+    "SELECT compute('b')",
+    "SELECT lock_it()",
+    "SELECT scratch()",
+    "LISTEN news",
+    "SELECT setseed(0.5)",
+    "DECLARE c CURSOR WITH HOLD FOR SELECT 1",
+    "PREPARE q AS SELECT 1; INSERT INTO acknowledged VALUES (-1, 0)",
 ]
 
 

@@ -278,8 +278,11 @@ MYSQL_CASES = {
     ),
     "statements of two schemas": Case(
         [
-            *(_prepare("TABLE three"), "/* x */ USE other", _prepare("TABLE three")),
-            *(bytes([Command.INIT_DB]) + b"main", _prepare("SELECT DATABASE()")),
+            _prepare("TABLE three"),
+            "/* x */ USE other",
+            _prepare("TABLE three"),
+            bytes([Command.INIT_DB]) + b"main",
+            _prepare("SELECT DATABASE()"),
         ],
         [_execute(1), _execute(2), _execute(3)],
     ),

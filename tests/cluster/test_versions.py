@@ -49,8 +49,16 @@ def _versions(cluster, name="main"):
 def test_a_version_serves_through_the_gateway_and_follows_its_data(new, tmp_path, engine, series):
     cluster = new(engine=engine, version=series)
     printed = cluster.must(
-        *("up", "--detach", "--base-port", str(cluster.port), "--engine", engine, *cluster.version_options),
-        *("--readers", "1", "--gateway"),
+        "up",
+        "--detach",
+        "--base-port",
+        str(cluster.port),
+        "--engine",
+        engine,
+        *cluster.version_options,
+        "--readers",
+        "1",
+        "--gateway",
     )
     (release,) = _versions(cluster)
     assert release.startswith(f"{series}.") and release in cluster.must("status")

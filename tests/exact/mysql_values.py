@@ -1,8 +1,19 @@
 """Every built-in type of MySQL, with values at its edges. Each value is an SQL expression."""
 
 _TEXTS = (
-    *("''", "' '", "'a '", "'NULL'", "'it''s'", r"'back\\slash'", r"'two\nlines\r\n'", r"'\0\Z'", "'0x00'"),
-    *("'_sjis 0x8740'", "'_number 0'", "'); -- %s'", "'?'"),
+    "''",
+    "' '",
+    "'a '",
+    "'NULL'",
+    "'it''s'",
+    r"'back\\slash'",
+    r"'two\nlines\r\n'",
+    r"'\0\Z'",
+    "'0x00'",
+    "'_sjis 0x8740'",
+    "'_number 0'",
+    "'); -- %s'",
+    "'?'",
 )
 _UNICODE = (*_TEXTS, "'😀é'", "'Straße'")
 _BYTES = ("X''", "X'00'", "X'5C27220D0A1A'", "X'FFFE80'", "X'E2825C'", "X'6120'", "'NULL'")
@@ -18,17 +29,15 @@ def _in(charset: str, *codes: str) -> tuple[str, ...]:
 
 
 PLAIN_JSON = (
-    *(
-        "'null'",
-        "'true'",
-        "'[]'",
-        "'{}'",
-        "'\"\"'",
-        "'-1'",
-        "'0.5'",
-        "'5000000000'",
-        "'18446744073709551615'",
-    ),
+    "'null'",
+    "'true'",
+    "'[]'",
+    "'{}'",
+    "'\"\"'",
+    "'-1'",
+    "'0.5'",
+    "'5000000000'",
+    "'18446744073709551615'",
     r"""'{"b": [1, [2.5, {"c": null}], [], "x"], "a\\"1": "it''s\\n\\u0000 /* 1 */", "": false, "é": "😀"}'""",
     """'["2024-02-29", "base64:type15:AA==", "1.10", "a:", [[7]]]'""",
     "JSON_ARRAY(1 / 7e0, 3 / 7e0, 10 / 7e0, 100 / 7e0, 1000 / 7e0, 123 / 7e0, 1e-300 / 7)",
@@ -40,7 +49,9 @@ TYPED_JSON = (
     "JSON_ARRAY(TIME '-23:59:59.5', TIMESTAMP '2024-01-01 08:00:00.000001', JSON_ARRAY(JSON_ARRAY(X'00FF')), X'')",
     "JSON_ARRAY(CAST(1 AS UNSIGNED), 5000000000, CAST(5 AS DECIMAL), 1e0, 1e15, 1e22, -0e0, NULL, 0.000)",
     "JSON_ARRAY(12345678901234567890123456789012345678901234567890, 12345678901234568e0, repeat(X'AB', 100))",
-    *("CAST(DATE '2024-02-29' AS JSON)", "CAST(2.5 AS JSON)", "CAST(22 / 7e0 AS JSON)"),
+    "CAST(DATE '2024-02-29' AS JSON)",
+    "CAST(2.5 AS JSON)",
+    "CAST(22 / 7e0 AS JSON)",
 )
 """Documents whose text does not tell the types. MySQL 5.7 has no way to read them."""
 

@@ -20,18 +20,16 @@ from tests.exact import postgres_values as values
 _NAMES: Final = ("plain", "Mixed Case", "se'lect", 'q"u*o', "a;b--", "per%s", "$undo$", "é.ü", "b\\s", ":x")
 _ENCODINGS: Final = ("UTF8", "UTF8", "UTF8", "LATIN1", *values.RAW_TEXTS)
 _SETTINGS: Final = (
-    *(
-        "DateStyle = 'SQL, DMY'",
-        "IntervalStyle = sql_standard",
-        "extra_float_digits = -3",
-        "array_nulls = off",
-    ),
-    *("bytea_output = escape", "standard_conforming_strings = off", "xmloption = document"),
-    *(
-        "default_transaction_isolation = serializable",
-        "quote_all_identifiers = on",
-        "transform_null_equals = on",
-    ),
+    "DateStyle = 'SQL, DMY'",
+    "IntervalStyle = sql_standard",
+    "extra_float_digits = -3",
+    "array_nulls = off",
+    "bytea_output = escape",
+    "standard_conforming_strings = off",
+    "xmloption = document",
+    "default_transaction_isolation = serializable",
+    "quote_all_identifiers = on",
+    "transform_null_equals = on",
 )
 _SESSION: Final = (
     "SET IntervalStyle = postgres; SET array_nulls = on; SET standard_conforming_strings = on;"

@@ -3,8 +3,24 @@
 from typing import Final
 
 TEXTS: Final = (
-    *("", " ", "NULL", "a ", "it's", "back\\slash", "two\nlines\r\n", "\\.", "\t", '"(,)"', "é", "\x1b[2J"),
-    *("'); DROP TABLE x; --", "$undo$", "%s", "\n\\q\n", ":x", "long " * 700),
+    "",
+    " ",
+    "NULL",
+    "a ",
+    "it's",
+    "back\\slash",
+    "two\nlines\r\n",
+    "\\.",
+    "\t",
+    '"(,)"',
+    "é",
+    "\x1b[2J",
+    "'); DROP TABLE x; --",
+    "$undo$",
+    "%s",
+    "\n\\q\n",
+    ":x",
+    "long " * 700,
 )
 UNICODE_TEXTS: Final = ("İstanbul", "ΟΔΟΣ", "😀", "e\u0301", "\u0085\ufeff")
 RAW_TEXTS: Final = {
@@ -111,8 +127,13 @@ NOT_UPGRADABLE: Final = {
 }
 """`pg_upgrade` refuses columns of these types."""
 WITHOUT_INPUT: Final = (
-    *("gtsvector", "pg_brin_bloom_summary", "pg_brin_minmax_multi_summary", "pg_dependencies"),
-    *("pg_mcv_list", "pg_ndistinct", "pg_node_tree"),
+    "gtsvector",
+    "pg_brin_bloom_summary",
+    "pg_brin_minmax_multi_summary",
+    "pg_dependencies",
+    "pg_mcv_list",
+    "pg_ndistinct",
+    "pg_node_tree",
 )
 
 USER_TYPES: Final = """

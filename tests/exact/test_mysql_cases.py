@@ -83,14 +83,16 @@ def test_the_inventory_names_or_refuses_what_is_not_carried(source):
     )
     assert _items(source, Handling.REFUSED) == {"table unsafe", "view foreign_rows"}
     assert _items(source, Handling.NAMED) == {
-        *("account 'ann'@'%'", "account 'app'@'%'", "account 'clerk'@'%'", "database other", "event idle"),
-        *(
-            "foreign key t.outward",
-            "histogram t.m",
-            "server setting autocommit=OFF",
-            "table mysql.notes",
-            "view of_root",
-        ),
+        "account 'ann'@'%'",
+        "account 'app'@'%'",
+        "account 'clerk'@'%'",
+        "database other",
+        "event idle",
+        "foreign key t.outward",
+        "histogram t.m",
+        "server setting autocommit=OFF",
+        "table mysql.notes",
+        "view of_root",
     }
     report = _report(source)
     assert "t.outward" in report.follow_problems[0]
@@ -134,9 +136,15 @@ def test_each_difference_is_found_in_both_directions(source, target):
         found = dict(importer.differences(seeds.as_server(target)))
         run(root, "DROP USER extra")
     assert set(found) == {
-        *("table shop.t", "trigger shop.g", "procedure shop.p", "view shop.v", "account 'extra'@'%'"),
-        *("rows of shop.documents", "rows of shop.legacy"),
-        *("server setting time_zone", "server setting div_precision_increment"),
+        "table shop.t",
+        "trigger shop.g",
+        "procedure shop.p",
+        "view shop.v",
+        "account 'extra'@'%'",
+        "rows of shop.documents",
+        "rows of shop.legacy",
+        "server setting time_zone",
+        "server setting div_precision_increment",
     }
     assert (
         "+name COLLATE utf8mb3_bin" in found["table shop.t"] and "-f DEFAULT 1234567" in found["table shop.t"]
@@ -240,12 +248,12 @@ def test_restore_table_names_what_it_does_not_bring_back(source, target):
     )
     seeds.copy(source, target)
     target.run(
-        *(
-            "INSERT INTO t VALUES (1)",
-            "INSERT INTO kept VALUES (1)",
-            "ALTER TABLE freed DROP FOREIGN KEY link",
-        ),
-        *("SET foreign_key_checks = 0", "DROP TABLE t", "DROP VIEW v"),
+        "INSERT INTO t VALUES (1)",
+        "INSERT INTO kept VALUES (1)",
+        "ALTER TABLE freed DROP FOREIGN KEY link",
+        "SET foreign_key_checks = 0",
+        "DROP TABLE t",
+        "DROP VIEW v",
         "CREATE TRIGGER g BEFORE INSERT ON kept FOR EACH ROW DO 0",
     )
     notices = seeds.restore(source, target, "t")

@@ -82,10 +82,16 @@ _MIGRATION = (
     "CREATE TRIGGER other.g BEFORE INSERT ON other.t FOR EACH ROW DO 0; DROP TRIGGER other.g",
     "CREATE VIEW other.v AS SELECT n FROM t; CREATE PROCEDURE other.p() DO 0",
     "CREATE TABLE other.copy LIKE t",
-    *(*_xa("a", "t"), "XA COMMIT 'a' ONE PHASE"),
-    *(*_xa("b", "other.t"), "XA COMMIT 'b' ONE PHASE"),
-    *(*_xa("c", "other.t", "t"), "XA PREPARE 'c'", "XA COMMIT 'c'"),
-    *(*_xa("d"), "XA PREPARE 'd'", "XA ROLLBACK 'd'"),
+    *_xa("a", "t"),
+    "XA COMMIT 'a' ONE PHASE",
+    *_xa("b", "other.t"),
+    "XA COMMIT 'b' ONE PHASE",
+    *_xa("c", "other.t", "t"),
+    "XA PREPARE 'c'",
+    "XA COMMIT 'c'",
+    *_xa("d"),
+    "XA PREPARE 'd'",
+    "XA ROLLBACK 'd'",
 )
 
 

@@ -13,8 +13,26 @@ from sixfold.testing.drivers import rows
 
 _NAMES = ("plain", "Mixed Case", "se'lect", 'q"u`o', "a;b--", "per%s", "$undo$", "é.ü", "b\\s", "found", ":x")
 _TEXTS = (
-    *("", " ", "NULL", "a ", "A", "it's", "back\\slash", "\\", "two\nlines\r\n", "\\.", "\t", "😀é", '"(,)"'),
-    *("'); DROP TABLE x; --", "$undo$", "%s", "\x1b[2J", "\n\\q\n", "0x00", ":x"),
+    "",
+    " ",
+    "NULL",
+    "a ",
+    "A",
+    "it's",
+    "back\\slash",
+    "\\",
+    "two\nlines\r\n",
+    "\\.",
+    "\t",
+    "😀é",
+    '"(,)"',
+    "'); DROP TABLE x; --",
+    "$undo$",
+    "%s",
+    "\x1b[2J",
+    "\n\\q\n",
+    "0x00",
+    ":x",
 )
 _COMMON_TYPES = {
     "bigint": ("0", "9007199254740993", "-9223372036854775808"),

@@ -227,8 +227,14 @@ class CommitTwin:
             if page.has_changed
         ]
         log = LogReport(
-            *(b"".join(self._frames), [len(frame) for frame in self._frames], self._commit_times),
-            *(self._vdl, self.last_lsn, self._stamp, pages, self._scls),
+            b"".join(self._frames),
+            [len(frame) for frame in self._frames],
+            self._commit_times,
+            self._vdl,
+            self.last_lsn,
+            self._stamp,
+            pages,
+            self._scls,
             self._clock.monotonic() - self._sent_s if self._is_waiting() else 0.0,
         )
         return log, [window.report() for window in self._windows.values()]

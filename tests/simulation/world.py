@@ -458,7 +458,11 @@ class World:
 
     def _mount(self, writer: Writer) -> SimMount:
         return SimMount(
-            *(writer.instance.files, writer.process, writer.clock, self.rng, self.counts),
+            writer.instance.files,
+            writer.process,
+            writer.clock,
+            self.rng,
+            self.counts,
             partial(self._check_durable, writer.instance),
             has_fast_path=self.has_fast_paths,
         )

@@ -49,8 +49,12 @@ def frame_commit(
             return None
         return FramedCommit([change.page for change in changes], *framer.frames_of(changes, vdl))
     changed, made = frame_pages(
-        *(dict(pages), redo.versions_of(pages), partial(redo.next_stamp, time_s, size_pages)),
-        *(framer.chain_of, (*framer.position, vdl), (*redo.limits, frame.FRAME_BYTES_MAX)),
+        dict(pages),
+        redo.versions_of(pages),
+        partial(redo.next_stamp, time_s, size_pages),
+        framer.chain_of,
+        (*framer.position, vdl),
+        (*redo.limits, frame.FRAME_BYTES_MAX),
     )
     if not changed:
         return None

@@ -121,8 +121,14 @@ class FastLog:
             return None
         stamp = next_stamp(self._redo.last_stamp, int(1e6 * clock.now()))
         end = LogEnd(
-            *(layout.volume, layout.epoch, group, self._log.next_lsn, last_lsn, frontier.vdl),
-            *(stamp, make_stamp(period_of(stamp), 0) + int(1e6 * clock.correction_s)),
+            layout.volume,
+            layout.epoch,
+            group,
+            self._log.next_lsn,
+            last_lsn,
+            frontier.vdl,
+            stamp,
+            make_stamp(period_of(stamp), 0) + int(1e6 * clock.correction_s),
             min(len(frontier.groups) * layout.pages_per_group, STAMP_PAGES_MAX),
             page_base(group, layout.pages_per_group),
         )

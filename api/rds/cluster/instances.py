@@ -29,15 +29,17 @@ _FILTERS: Final = {
     "engine": "Engine",
 }
 _OF_THE_CLUSTER: Final = (
-    *(
-        "BackupRetentionPeriod",
-        "DBName",
-        "DBPortNumber",
-        "DeletionProtection",
-        "EnableIAMDatabaseAuthentication",
-    ),
-    *("ManageMasterUserPassword", "MasterUsername", "MasterUserPassword", "Port"),
-    *("MasterUserSecretKmsKeyId", "RotateMasterUserPassword"),
+    "BackupRetentionPeriod",
+    "DBName",
+    "DBPortNumber",
+    "DeletionProtection",
+    "EnableIAMDatabaseAuthentication",
+    "ManageMasterUserPassword",
+    "MasterUsername",
+    "MasterUserPassword",
+    "Port",
+    "MasterUserSecretKmsKeyId",
+    "RotateMasterUserPassword",
 )
 
 

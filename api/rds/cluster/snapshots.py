@@ -19,10 +19,23 @@ from proto.control_pb2 import DeleteClusterRequest
 _KIND: Final = "cluster-snapshot"
 _EXISTS: Final = "DBClusterSnapshotAlreadyExistsFault"
 _OF_THE_CLUSTER: Final = (
-    *("DBClusterIdentifier", "DbClusterResourceId", "ClusterCreateTime", "AvailabilityZones", "Port"),
-    *("EngineMode", "EngineVersion", "MasterUsername", "DatabaseName", "IAMDatabaseAuthenticationEnabled"),
-    *("StorageEncrypted", "KmsKeyId", "StorageType", "AllocatedStorage"),
-    *("BackupRetentionPeriod", "PreferredBackupWindow", RUNS_AS),
+    "DBClusterIdentifier",
+    "DbClusterResourceId",
+    "ClusterCreateTime",
+    "AvailabilityZones",
+    "Port",
+    "EngineMode",
+    "EngineVersion",
+    "MasterUsername",
+    "DatabaseName",
+    "IAMDatabaseAuthenticationEnabled",
+    "StorageEncrypted",
+    "KmsKeyId",
+    "StorageType",
+    "AllocatedStorage",
+    "BackupRetentionPeriod",
+    "PreferredBackupWindow",
+    RUNS_AS,
 )
 """The cluster's fields that a snapshot stores, because it may outlive the cluster."""
 

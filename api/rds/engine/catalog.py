@@ -22,7 +22,10 @@ from cluster.engines.aurora_versions import series_in
 from cluster.engines.software import DEFAULT_SERIES, OFFERED
 
 _CLASSES: Final = (
-    *("db.serverless", "db.t3.medium", "db.t4g.medium", "db.t4g.large"),
+    "db.serverless",
+    "db.t3.medium",
+    "db.t4g.medium",
+    "db.t4g.large",
     *(f"db.{kind}.{size}" for kind in ("r6g", "r7g") for size in ("large", "xlarge", "2xlarge")),
 )
 _VERSION_FILTERS: Final = {

@@ -9,9 +9,17 @@ _NOT_AURORA: Final = "it is not for Aurora"
 _REASONS: Final = {
     **dict.fromkeys(
         (
-            *("DBSecurityGroups", "DisableDomain", "DomainAuthSecretArn", "DomainDnsIps", "DomainFqdn"),
-            *("DomainOu", "EnableCustomerOwnedIp", "OptionGroupName", "ResumeFullAutomationModeMinutes"),
-            *("TdeCredentialPassword", "UseDefaultProcessorFeatures"),
+            "DBSecurityGroups",
+            "DisableDomain",
+            "DomainAuthSecretArn",
+            "DomainDnsIps",
+            "DomainFqdn",
+            "DomainOu",
+            "EnableCustomerOwnedIp",
+            "OptionGroupName",
+            "ResumeFullAutomationModeMinutes",
+            "TdeCredentialPassword",
+            "UseDefaultProcessorFeatures",
         ),
         _NOT_AURORA,
     ),

@@ -29,8 +29,15 @@ _TTL_S_MAX: Final = 90 * 24 * 3600
 _NAME_MAX: Final = 63
 _FILTERS: Final = {"root-db-cluster-identifier": "Root", "source-branch": "SourceBranch", "status": "Status"}
 _OF_THE_CLUSTER: Final = (
-    *("DBClusterParameterGroup", "DBSubnetGroup", "Endpoint", "Port", "Engine", "EngineVersion"),
-    *("HttpEndpointEnabled", "IAMDatabaseAuthenticationEnabled", "VpcSecurityGroups"),
+    "DBClusterParameterGroup",
+    "DBSubnetGroup",
+    "Endpoint",
+    "Port",
+    "Engine",
+    "EngineVersion",
+    "HttpEndpointEnabled",
+    "IAMDatabaseAuthenticationEnabled",
+    "VpcSecurityGroups",
 )
 
 

@@ -119,8 +119,14 @@ def begin(
         check_no_import(state, cluster)
     record = state.record(cluster)
     upgrade = Upgrade(
-        *(cluster, running, wanted, is_major, record.volume.id, lineage_of(state, cluster)),
-        *(record.number, now_s),
+        cluster,
+        running,
+        wanted,
+        is_major,
+        record.volume.id,
+        lineage_of(state, cluster),
+        record.number,
+        now_s,
         dry_run=dry_run,
         rehearses=rehearses and is_major,
     )

@@ -39,13 +39,18 @@ _CLIENT: Final = (
     "--default-character-set=utf8mb4",
 )
 _DUMP: Final = (
-    *("--no-data", "--single-transaction", "--set-gtid-purged=OFF"),
-    *("--no-tablespaces", "--column-statistics=0", "--get-server-public-key"),
+    "--no-data",
+    "--single-transaction",
+    "--set-gtid-purged=OFF",
+    "--no-tablespaces",
+    "--column-statistics=0",
+    "--get-server-public-key",
 )
 _BEFORE_ROWS: Final = ("--routines", "--skip-triggers")
 _AFTER_ROWS: Final = ("--no-create-db", "--no-create-info", "--triggers", "--events")
 _LOAD: Final = (
-    *("--binary-mode", "--comments"),
+    "--binary-mode",
+    "--comments",
     # The source has accepted these definitions, perhaps in a session with other settings.
     f"--init-command={own_session({'explicit_defaults_for_timestamp': '1'})}",
 )

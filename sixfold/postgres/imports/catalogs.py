@@ -35,26 +35,45 @@ OBJECTS: Final = {
 """The kinds of objects that pg_dump carries and compares."""
 
 _PARTS_OF_OBJECTS: Final = (
-    *("pg_aggregate", "pg_amop", "pg_amproc", "pg_attrdef", "pg_attribute", "pg_description", "pg_enum"),
-    *("pg_foreign_table", "pg_index", "pg_inherits", "pg_partitioned_table", "pg_publication_namespace"),
-    *("pg_publication_rel", "pg_range", "pg_seclabel", "pg_sequence", "pg_ts_config_map", "pg_user_mapping"),
+    "pg_aggregate",
+    "pg_amop",
+    "pg_amproc",
+    "pg_attrdef",
+    "pg_attribute",
+    "pg_description",
+    "pg_enum",
+    "pg_foreign_table",
+    "pg_index",
+    "pg_inherits",
+    "pg_partitioned_table",
+    "pg_publication_namespace",
+    "pg_publication_rel",
+    "pg_range",
+    "pg_seclabel",
+    "pg_sequence",
+    "pg_ts_config_map",
+    "pg_user_mapping",
 )
 """pg_dump writes these with their objects."""
 
 _COPIED_BY_IMPORT: Final = (
-    *(
-        "pg_auth_members",
-        "pg_authid",
-        "pg_database",
-        "pg_db_role_setting",
-        "pg_parameter_acl",
-        "pg_shdescription",
-    ),
-    *("pg_largeobject", "pg_largeobject_metadata"),
+    "pg_auth_members",
+    "pg_authid",
+    "pg_database",
+    "pg_db_role_setting",
+    "pg_parameter_acl",
+    "pg_shdescription",
+    "pg_largeobject",
+    "pg_largeobject_metadata",
 )
 
 _REBUILT: Final = (
-    *("pg_depend", "pg_init_privs", "pg_pltemplate", "pg_shdepend", "pg_statistic", "pg_statistic_ext_data"),
+    "pg_depend",
+    "pg_init_privs",
+    "pg_pltemplate",
+    "pg_shdepend",
+    "pg_statistic",
+    "pg_statistic_ext_data",
 )
 """The cluster fills these by itself, or with ANALYZE."""
 

@@ -34,9 +34,22 @@ _OF_ROLE: Final = re.compile(rf"(?:CREATE|ALTER|COMMENT ON|SECURITY LABEL .*? ON
 _MEMBERSHIP: Final = re.compile(rf"GRANT ({_NAME}) TO ({_NAME})(?: WITH (.*?))?(?: GRANTED BY .*)?", re.S)
 
 _HAS_EXPRESSIONS: Final = (
-    *("check constraint ", "constraint ", "default ", "domain ", "foreign table ", "function ", "index "),
-    *("materialized view ", "policy ", "procedure ", "publication table ", "rule ", "statistics ", "table "),
-    *("trigger ", "view "),
+    "check constraint ",
+    "constraint ",
+    "default ",
+    "domain ",
+    "foreign table ",
+    "function ",
+    "index ",
+    "materialized view ",
+    "policy ",
+    "procedure ",
+    "publication table ",
+    "rule ",
+    "statistics ",
+    "table ",
+    "trigger ",
+    "view ",
 )
 _HAS_SECRETS: Final = ("user mapping ", "server ")
 _CUSTOM_VALUE: Final = re.compile(r'( SET "[^"]*\.[^"]*" TO ).*', re.S)

@@ -12,16 +12,27 @@ from sixfold.importing.findings import Difference, Handling, Item
 from sixfold.postgres.extensions import Session
 
 _CARRIED: Final = (
-    *("DateStyle", "IntervalStyle", "TimeZone", "array_nulls", "backslash_quote", "bytea_output"),
-    *("check_function_bodies", "default_text_search_config", "default_transaction_deferrable"),
-    *(
-        "default_transaction_isolation",
-        "extra_float_digits",
-        "gin_fuzzy_search_limit",
-        "lo_compat_privileges",
-    ),
-    *("quote_all_identifiers", "row_security", "search_path", "standard_conforming_strings"),
-    *("timezone_abbreviations", "transform_null_equals", "xmlbinary", "xmloption"),
+    "DateStyle",
+    "IntervalStyle",
+    "TimeZone",
+    "array_nulls",
+    "backslash_quote",
+    "bytea_output",
+    "check_function_bodies",
+    "default_text_search_config",
+    "default_transaction_deferrable",
+    "default_transaction_isolation",
+    "extra_float_digits",
+    "gin_fuzzy_search_limit",
+    "lo_compat_privileges",
+    "quote_all_identifiers",
+    "row_security",
+    "search_path",
+    "standard_conforming_strings",
+    "timezone_abbreviations",
+    "transform_null_equals",
+    "xmlbinary",
+    "xmloption",
 )
 """The server's settings that change what a statement returns or stores."""
 

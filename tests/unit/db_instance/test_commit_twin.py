@@ -132,16 +132,22 @@ def _case(seed: int) -> Case:
     windows = [_window(rng, ino) for ino in _LOGS[: rng.randint(1, 2)]]
     last_lsn = 1000 + any_number(rng, 62)
     end = LogEnd(
-        *(any_number(rng, 64), any_number(rng, 64), any_number(rng, 32), last_lsn + rng.choice([1, 9])),
-        *(last_lsn, rng.choice([0, last_lsn, last_lsn, last_lsn]), _END.stamp, 0, any_number(rng, 32)),
+        any_number(rng, 64),
+        any_number(rng, 64),
+        any_number(rng, 32),
+        last_lsn + rng.choice([1, 9]),
+        last_lsn,
+        rng.choice([0, last_lsn, last_lsn, last_lsn]),
+        _END.stamp,
+        0,
+        any_number(rng, 32),
     )
     grant = CommitGrant(
-        *(
-            LogGrant(end, (), (), 0.0 if rng.random() < 0.05 else 60.0, rng.choice([0.0, 60.0])),
-            windows,
-            rng.choice([0, 2 * PAGE]),
-        ),
-        *(rng.choice([2, 15, 15, 15]), rng.choice([rng.randrange(9000), 2**17, 2**17])),
+        LogGrant(end, (), (), 0.0 if rng.random() < 0.05 else 60.0, rng.choice([0.0, 60.0])),
+        windows,
+        rng.choice([0, 2 * PAGE]),
+        rng.choice([2, 15, 15, 15]),
+        rng.choice([rng.randrange(9000), 2**17, 2**17]),
     )
     attributes = tuple(None if rng.random() < 0.1 else rng.randbytes(104) for _ in windows)
     links = tuple(Link.any(rng, fault_rate / 2) for _ in range(4))
@@ -209,8 +215,14 @@ def _in_c(case: Case, machine: _Machine) -> Any:
     )
     windows = [(*window, each) for window, each in zip(grant.windows, case.attributes, strict=True)]
     return run_commits(
-        *(machine.loop.state, device, tuple(node.channel for node in machine.nodes), grant.log.end),
-        *(int(1e6 * grant.log.hedge_s), int(1e6 * grant.log.blocking_s), windows, *grant[2:]),
+        machine.loop.state,
+        device,
+        tuple(node.channel for node in machine.nodes),
+        grant.log.end,
+        int(1e6 * grant.log.hedge_s),
+        int(1e6 * grant.log.blocking_s),
+        windows,
+        *grant[2:],
     )
 
 

@@ -100,12 +100,12 @@ class _Machine:
         written, frozen = ({block: _page(rng) for block in rng.sample(range(_BLOCKS), 3)} for _ in range(2))
         return TableGrant(
             LentFile(_BLOCKS * PAGE - rng.choice([0, 0, 1]), extents, written, frozen),
-            *(
-                rng.choice([0, PAGE, *[2 * PAGE] * 20]),
-                rng.choice([0, 4, *[99] * 20]),
-                rng.choice([0, 2, 99, 99]),
-            ),
-            *(rng.random() < 0.3, rng.random() < 0.5, self.places),
+            rng.choice([0, PAGE, *[2 * PAGE] * 20]),
+            rng.choice([0, 4, *[99] * 20]),
+            rng.choice([0, 2, 99, 99]),
+            rng.random() < 0.3,
+            rng.random() < 0.5,
+            self.places,
         )
 
     def _request(self, unique):

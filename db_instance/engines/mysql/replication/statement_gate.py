@@ -164,7 +164,10 @@ class StatementGate:
             rows = await query_client_text(
                 self._session,
                 "SHOW RELAYLOG EVENTS IN %s FROM %s LIMIT %s, %s FOR CHANNEL ''",
-                *(file, position, skipped, limit := max(skipped, _EVENTS_PER_QUERY)),
+                file,
+                position,
+                skipped,
+                limit := max(skipped, _EVENTS_PER_QUERY),
             )
             for row in rows:
                 yield row["Event_type"], row["Info"]

@@ -15,15 +15,31 @@ from db_instance.engines.postgres.configuration.access import TOKEN_ROLE
 from db_instance.engines.postgres.sessions import MAINTENANCE, has_rows
 
 EXTENSIONS: Final = (
-    *("amcheck", "bloom", "earthdistance", "pg_buffercache", "pg_freespacemap", "pg_prewarm"),
-    *("pg_stat_statements", "pg_visibility", "pgrowlocks", "pgstattuple", "sslinfo", "vector"),
+    "amcheck",
+    "bloom",
+    "earthdistance",
+    "pg_buffercache",
+    "pg_freespacemap",
+    "pg_prewarm",
+    "pg_stat_statements",
+    "pg_visibility",
+    "pgrowlocks",
+    "pgstattuple",
+    "sslinfo",
+    "vector",
 )
 """Aurora's master user may create these extensions, in addition to PostgreSQL's trusted ones."""
 
 ADMIN_ROLE: Final = "rds_superuser"
 PREDEFINED_ROLES: Final = (
-    *("pg_monitor", "pg_signal_backend", "pg_checkpoint", "pg_read_all_data", "pg_write_all_data"),
-    *("pg_create_subscription", "pg_use_reserved_connections", "pg_maintain"),
+    "pg_monitor",
+    "pg_signal_backend",
+    "pg_checkpoint",
+    "pg_read_all_data",
+    "pg_write_all_data",
+    "pg_create_subscription",
+    "pg_use_reserved_connections",
+    "pg_maintain",
 )
 """The predefined roles that the admin gets. Older versions of PostgreSQL lack the last three."""
 

@@ -12,17 +12,21 @@ from db_instance.engines.postgres.configuration.admin import ADMIN_ROLE, PREDEFI
 DEFAULTS: Final[Mapping[str, str]] = {"shared_preload_libraries": "pg_stat_statements"}
 
 EXTENSIONS: Final = (
-    *("address_standardizer", "autoinc", "dblink", "hypopg", "insert_username", "intagg", "moddatetime"),
-    *(
-        "pg_cron",
-        "pg_partman",
-        "pgaudit",
-        "postgis",
-        "postgis_raster",
-        "postgis_topology",
-        "postgres_fdw",
-        "refint",
-    ),
+    "address_standardizer",
+    "autoinc",
+    "dblink",
+    "hypopg",
+    "insert_username",
+    "intagg",
+    "moddatetime",
+    "pg_cron",
+    "pg_partman",
+    "pgaudit",
+    "postgis",
+    "postgis_raster",
+    "postgis_topology",
+    "postgres_fdw",
+    "refint",
 )
 """The master user may also create these, if they are installed."""
 

@@ -26,12 +26,24 @@ _WAL_BYTES_PER_BLOCK_MAX: Final = 16 * KIB
 """The scan stops at WAL that names fewer blocks to read, such as that of a bulk load. It would cost more than it saves."""
 
 _CATALOG_FILES: Final = (
-    *(1247, 1249, 1255, 1259),  # types, columns, functions, relations
-    *(2601, 2602, 2603, 2605, 2610, 2615, 2616, 2617),  # indexes, operators, casts, schemas
+    1247,
+    1249,
+    1255,
+    1259,  # types, columns, functions, relations
+    2601,
+    2602,
+    2603,
+    2605,
+    2610,
+    2615,
+    2616,
+    2617,  # indexes, operators, casts, schemas
     *range(2650, 2664),  # the indexes on all of them
-    *(2678, 2679),
+    2678,
+    2679,
     *range(2684, 2692),
-    *(2703, 2704),
+    2703,
+    2704,
 )
 """The files that the first session in a database reads, under the names that initdb has given them."""
 

@@ -33,8 +33,18 @@ def test_placeholders_become_numbers(sql, text, names):
 @pytest.mark.parametrize(
     "sql",
     [
-        *("' :a'' :b'", r"E'\' :a'", '" :a"', "$$ :a $$", "$f$ $$ :a $$ :b $f$", "/* /* */ :a */"),
-        *("x::a", "f(x := 1)", "' :a", "$$ :a", "/* :a", "PREPARE p AS SELECT $1"),
+        "' :a'' :b'",
+        r"E'\' :a'",
+        '" :a"',
+        "$$ :a $$",
+        "$f$ $$ :a $$ :b $f$",
+        "/* /* */ :a */",
+        "x::a",
+        "f(x := 1)",
+        "' :a",
+        "$$ :a",
+        "/* :a",
+        "PREPARE p AS SELECT $1",
     ],
 )
 def test_what_only_looks_like_a_placeholder_stays(sql):

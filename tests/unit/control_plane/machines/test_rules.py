@@ -32,8 +32,18 @@ from volume.segment_state import SegmentState
 def reports_of(state):
     return {
         (volume.id, group.id, member.node): SegmentReport(
-            *(volume.id, SegmentId(group.id, member.slot), 1, 1, 1, 1, group.membership_epoch),
-            *(SegmentState.OK, 0, 0, 0, 0),
+            volume.id,
+            SegmentId(group.id, member.slot),
+            1,
+            1,
+            1,
+            1,
+            group.membership_epoch,
+            SegmentState.OK,
+            0,
+            0,
+            0,
+            0,
         )
         for volume in state.volumes()
         for group in volume.groups

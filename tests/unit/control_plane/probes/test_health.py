@@ -129,9 +129,16 @@ def test_node_state_comes_from_reports_metadata_and_the_writer() -> None:
         SegmentReport(
             VolumeId(1),
             SegmentId(GroupId(group), 0),
-            *(Lsn(1), Lsn(1), Epoch(1), Epoch(1), Epoch(1)),
+            Lsn(1),
+            Lsn(1),
+            Epoch(1),
+            Epoch(1),
+            Epoch(1),
             state,
-            *(0, 0, 0, 0),
+            0,
+            0,
+            0,
+            0,
             failure=why,
         )
         for group, state, why in (

@@ -120,7 +120,10 @@ def test_another_port_moves_endpoints_and_instances():
     state = cluster_specs.set_port(DEV, "dev", 6000, 5440)
     assert state.spec("dev").stopping
     assert set(cluster_specs.assignment_of(state, "dev", state.instances_of("dev")[0], 1).reached_at) == {
-        *("127.0.1.1:6000", "127.0.1.1:6001", "127.0.1.2:6000", "127.0.1.11:6000"),
+        "127.0.1.1:6000",
+        "127.0.1.1:6001",
+        "127.0.1.2:6000",
+        "127.0.1.11:6000",
         *(f"{host}.dev.sixfold:6000" for host in ("cluster", "reader", "dev-db1")),
     }
 
