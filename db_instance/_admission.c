@@ -106,7 +106,8 @@ int checked_accept4(int listener, struct sockaddr *peer, socklen_t *size, int fl
         return connection;
     }
     if (!(is_internet(connection) ? is_admitted(connection) : is_private(connection))) {
-        /* Reset the connection and discard its data. After an error of `accept`, the engine would pause for everyone. */
+        /* Reset the connection and discard its data. After an error of `accept`, the engine would pause for everyone.
+         */
         const struct sockaddr nowhere = {.sa_family = AF_UNSPEC};
         if (connect(connection, &nowhere, sizeof nowhere) != 0) {
             close(connection);

@@ -1,8 +1,8 @@
 /* Answers `lseek(file, 0, SEEK_END)` on the volume with the size that the kernel has cached.
  *
- * PostgreSQL asks for the size of each table and index whenever it plans a query. FUSE takes the file's lock for that, which
- * a write holds until the instance has answered, and then asks the instance. The cached size is exact, because every change
- * passes through the kernel.
+ * PostgreSQL asks for the size of each table and index whenever it plans a query. FUSE takes the file's lock for that,
+ * which a write holds until the instance has answered, and then asks the instance. The cached size is exact, because
+ * every change passes through the kernel.
  */
 #pragma once
 #include <errno.h>
@@ -19,7 +19,8 @@ off_t cached_lseek(int file, off_t offset, int whence) __asm__("lseek");
 static struct statx volume; /* its mask is 0 if the kernel does not answer `statx` */
 
 static int read_cached(int file, const char *path, struct statx *found) {
-    int saved = errno, is_found = !syscall(SYS_statx, file, path, AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_TYPE | STATX_SIZE, found);
+    int saved = errno,
+        is_found = !syscall(SYS_statx, file, path, AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_TYPE | STATX_SIZE, found);
     errno = saved;
     return is_found && found->stx_mask & STATX_SIZE;
 }

@@ -15,5 +15,6 @@ typedef enum { REFUSED, DONE, DONE_AND_STOP } Outcome;
  * The kernel refuses it only if the program was killed or the mount is gone. The next read reports the latter. */
 static inline void answer_with(int device, u8 *message, u64 unique, size_t size) {
     put64(put32(put32(message, (u32)(ANSWER_HEADER + size)), 0), unique);
-    while (write(device, message, ANSWER_HEADER + size) < 0 && errno == EINTR) {}
+    while (write(device, message, ANSWER_HEADER + size) < 0 && errno == EINTR) {
+    }
 }

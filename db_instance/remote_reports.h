@@ -1,4 +1,5 @@
-/* Python's interface to remote_reads.h: it creates the connections, and collects reports. mount/native_reads.py calls it. */
+/* Python's interface to remote_reads.h: it creates the connections, and collects reports. mount/native_reads.py calls
+ * it. */
 #pragma once
 #include "remote_reads.h"
 
@@ -14,12 +15,20 @@ static void free_remote_reads(PyObject *capsule) {
 
 /* Takes a native_reads.ReadSettings. Returns the capsule, and the descriptor of its timer. */
 static PyObject *new_remote_reads(PyObject *Py_UNUSED(module), PyObject *settings) {
-    struct { int device; double report_s; PyObject *take_buffer; } given;
-    if (!GET_FIELD(settings, &given, device) || !GET_FIELD(settings, &given, report_s) || !GET_FIELD(settings, &given, take_buffer)) return NULL;
+    struct {
+        int device;
+        double report_s;
+        PyObject *take_buffer;
+    } given;
+    if (!GET_FIELD(settings, &given, device) || !GET_FIELD(settings, &given, report_s) ||
+        !GET_FIELD(settings, &given, take_buffer))
+        return NULL;
     RemoteReads *all = PyMem_Malloc(sizeof *all);
     PyObject *capsule = all ? PyCapsule_New(all, READS_CAPSULE, free_remote_reads) : PyErr_NoMemory();
     if (!capsule) return PyMem_Free(all), NULL;
-    *all = (RemoteReads){.device = given.device, .report_us = (long long)(1e6 * given.report_s), .take_buffer = Py_NewRef(given.take_buffer)};
+    *all = (RemoteReads){.device = given.device,
+                         .report_us = (long long)(1e6 * given.report_s),
+                         .take_buffer = Py_NewRef(given.take_buffer)};
     pthread_mutex_init(&all->lock, NULL);
     pthread_cond_init(&all->has_answered, NULL);
     clear_list(&all->sent);
@@ -41,10 +50,12 @@ static void free_read_connection(PyObject *capsule) {
 /* new_read_connection(reads, node, link) */
 static PyObject *new_read_connection(PyObject *Py_UNUSED(module), PyObject *args) {
     PyObject *owner, *node, *link;
-    RemoteReads *all = PyArg_ParseTuple(args, "OUO", &owner, &node, &link) ? PyCapsule_GetPointer(owner, READS_CAPSULE) : NULL;
+    RemoteReads *all =
+        PyArg_ParseTuple(args, "OUO", &owner, &node, &link) ? PyCapsule_GetPointer(owner, READS_CAPSULE) : NULL;
     if (!all) return NULL;
     Connection *connection = PyMem_Malloc(sizeof *connection);
-    PyObject *capsule = connection ? PyCapsule_New(connection, CONNECTION_CAPSULE, free_read_connection) : PyErr_NoMemory();
+    PyObject *capsule =
+        connection ? PyCapsule_New(connection, CONNECTION_CAPSULE, free_read_connection) : PyErr_NoMemory();
     if (!capsule) return PyMem_Free(connection), NULL;
     *connection = (Connection){.all = all, .capsule = capsule, .owner = Py_NewRef(owner), .node = Py_NewRef(node)};
     if (!parse_link(link, &connection->link)) Py_CLEAR(capsule);
@@ -121,10 +132,12 @@ static bool report_pages(ReadReport *report, const RemoteRead *read) {
     if (read->read_lsn < report->read_lsn) report->read_lsn = read->read_lsn;
     if (read->buffer) {
         PyObject *large = Py_BuildValue("([][]O)", read->buffer);
-        return append_new(report->large, large) && list_pages(read, PyTuple_GetItem(large, 0), PyTuple_GetItem(large, 1));
+        return append_new(report->large, large) &&
+               list_pages(read, PyTuple_GetItem(large, 0), PyTuple_GetItem(large, 1));
     }
     for (int i = 0; i < read->count; i++)
-        if (!append_new(report->contents, PyBytes_FromStringAndSize((const char *)read->fetched + i * PAGE, PAGE))) return false;
+        if (!append_new(report->contents, PyBytes_FromStringAndSize((const char *)read->fetched + i * PAGE, PAGE)))
+            return false;
     return list_pages(read, report->pages, report->lsns);
 }
 
@@ -133,9 +146,11 @@ static bool report_read(ReadReport *report, const RemoteRead *read) {
     double seconds = (double)(read->ended_us - read->sent_us) / 1e6;
     const u8 *request = read->request;
     if (read->outcome != READ_ANSWERED)
-        return append_new(report->returned, Py_BuildValue("(Odiiy#)", node, seconds, read->count, read->outcome, request, (Py_ssize_t)REQUEST_DATA));
+        return append_new(report->returned, Py_BuildValue("(Odiiy#)", node, seconds, read->count, read->outcome,
+                                                          request, (Py_ssize_t)REQUEST_DATA));
     u64 ino = get64(request + REQUEST_NODE), offset = get64(request + REQUEST_OFFSET);
-    return append_new(report->answered, Py_BuildValue("(Odi(KKi))", node, seconds, read->count, ino, offset, read->blocks * PAGE)) &&
+    return append_new(report->answered,
+                      Py_BuildValue("(Odi(KKi))", node, seconds, read->count, ino, offset, read->blocks * PAGE)) &&
            report_pages(report, read);
 }
 
@@ -168,7 +183,8 @@ static PyObject *report_reads(const RemoteRead *read) {
 static PyObject *collect_reads(PyObject *Py_UNUSED(module), PyObject *args) {
     PyObject *capsule;
     int cancels;
-    RemoteReads *all = PyArg_ParseTuple(args, "Op", &capsule, &cancels) ? PyCapsule_GetPointer(capsule, READS_CAPSULE) : NULL;
+    RemoteReads *all =
+        PyArg_ParseTuple(args, "Op", &capsule, &cancels) ? PyCapsule_GetPointer(capsule, READS_CAPSULE) : NULL;
     if (!all) return NULL;
     RemoteRead *read = take_ended(all, cancels);
     PyObject *fields = report_reads(read);

@@ -17,7 +17,7 @@ typedef struct {
     u64 slots;
     PyObject *tags, *hashes, *used;
     PyObject *holes; /* the blocks without a page that were written; NULL before the first write */
-    u64 added;       /* how much the write buffer has grown */
+    u64 added; /* how much the write buffer has grown */
 } Table;
 
 /* remote_reads.Route */
@@ -35,10 +35,12 @@ typedef struct {
     Table files[TABLES_MAX];
     int count;
     RemoteReads *remote; /* NULL if no read is sent to storage */
-    PyObject *route;     /* borrowed */
+    PyObject *route; /* borrowed */
     Route routes[ROUTES_MAX];
     int route_count;
-    struct { u64 added, holes, reads, writes, cached_pages, waits; } totals;
+    struct {
+        u64 added, holes, reads, writes, cached_pages, waits;
+    } totals;
 } Tables;
 
 /* native_tables.TableCalls */
@@ -48,7 +50,8 @@ static int parse_tables(PyObject *tuple, void *into) {
     tables->count = tables->route_count = 0;
     tables->remote = NULL;
     memset(&tables->totals, 0, sizeof tables->totals);
-    return PyArg_Parse(tuple, "(iiOOOO)", &tables->device, &tables->returns, &tables->grant, &tables->book, &remote, &tables->route) &&
+    return PyArg_Parse(tuple, "(iiOOOO)", &tables->device, &tables->returns, &tables->grant, &tables->book, &remote,
+                       &tables->route) &&
            (remote == Py_None || (tables->remote = PyCapsule_GetPointer(remote, READS_CAPSULE)));
 }
 
@@ -59,24 +62,27 @@ static bool book_tables(Tables *tables) {
     bool has_served = tables->totals.reads || tables->totals.writes;
     PyObject *written = has_served && !PyErr_Occurred() ? PyList_New(0) : NULL;
     for (Table *file = tables->files; file < tables->files + tables->count; file++) {
-        if (written && file->holes && !append_new(written, Py_BuildValue("(KKO)", file->ino, file->added, file->holes))) Py_CLEAR(written);
+        if (written && file->holes && !append_new(written, Py_BuildValue("(KKO)", file->ino, file->added, file->holes)))
+            Py_CLEAR(written);
         Py_XDECREF(file->holes);
         Py_DECREF(file->grant);
     }
     if (written)
-        Py_XDECREF(PyObject_CallFunction(tables->book, "NKKKK", written, tables->totals.reads, tables->totals.writes, tables->totals.cached_pages,
-                                         tables->totals.waits));
+        Py_XDECREF(PyObject_CallFunction(tables->book, "NKKKK", written, tables->totals.reads, tables->totals.writes,
+                                         tables->totals.cached_pages, tables->totals.waits));
     tables->count = 0;
     memset(&tables->totals, 0, sizeof tables->totals);
     return !PyErr_Occurred();
 }
 
 static bool parse_table(Table *it) {
-    return PyArg_Parse(it->grant, "((KO!O!O!)KKKpp(O!O!O&(O&KOOO)OO))", &it->size, &PyList_Type, &it->extents, &PyDict_Type, &it->written,
-                       &PyDict_Type, &it->frozen, &it->write_alignment, &it->blocks_max, &it->holes_max, &it->precedes_log, &it->needs_old_content,
-                       &PyDict_Type, &it->memory, &PyDict_Type, &it->overlay, parse_page_file, &it->overlay_file, parse_page_file,
-                       &it->cache_file, &it->slots, &it->tags, &it->hashes, &it->used, &it->shared, &it->storage) &&
-           (it->shared == Py_None || PyList_Check(it->shared) || PyErr_Format(PyExc_TypeError, "the shared pages are no list"));
+    return PyArg_Parse(it->grant, "((KO!O!O!)KKKpp(O!O!O&(O&KOOO)OO))", &it->size, &PyList_Type, &it->extents,
+                       &PyDict_Type, &it->written, &PyDict_Type, &it->frozen, &it->write_alignment, &it->blocks_max,
+                       &it->holes_max, &it->precedes_log, &it->needs_old_content, &PyDict_Type, &it->memory,
+                       &PyDict_Type, &it->overlay, parse_page_file, &it->overlay_file, parse_page_file, &it->cache_file,
+                       &it->slots, &it->tags, &it->hashes, &it->used, &it->shared, &it->storage) &&
+           (it->shared == Py_None || PyList_Check(it->shared) ||
+            PyErr_Format(PyExc_TypeError, "the shared pages are no list"));
 }
 
 /* Returns the file's grant, for which it asks Python once. Returns NULL if there is none. */
@@ -117,24 +123,27 @@ static u64 find_in(PyObject *extents, u64 block) {
         Py_ssize_t middle = (low + high) / 2;
         PyObject *extent = PyList_GetItem(extents, middle);
         u64 first = number_in(extent, 0);
-        if (block < first) high = middle;
-        else if (block - first >= number_in(extent, 2)) low = middle + 1;
-        else return number_in(extent, 1) + block - first;
+        if (block < first)
+            high = middle;
+        else if (block - first >= number_in(extent, 2))
+            low = middle + 1;
+        else
+            return number_in(extent, 1) + block - first;
     }
     return 0;
 }
 
-static u64 page_of(const Table *file, u64 block) {
-    return find_in(file->extents, block);
-}
+static u64 page_of(const Table *file, u64 block) { return find_in(file->extents, block); }
 
 /* Copies an array's item to `value`, or with `stores` from it. Returns false if the array is shorter. */
 static bool access_item(PyObject *array, u64 index, void *value, size_t size, bool stores) {
     Py_buffer view;
     if (PyErr_Occurred() || PyObject_GetBuffer(array, &view, PyBUF_WRITABLE) < 0) return false;
     bool has = index < (u64)view.len / size;
-    if (has && stores) memcpy((u8 *)view.buf + index * size, value, size);
-    else if (has) memcpy(value, (u8 *)view.buf + index * size, size);
+    if (has && stores)
+        memcpy((u8 *)view.buf + index * size, value, size);
+    else if (has)
+        memcpy(value, (u8 *)view.buf + index * size, size);
     PyBuffer_Release(&view);
     return has;
 }
@@ -142,13 +151,14 @@ static bool access_item(PyObject *array, u64 index, void *value, size_t size, bo
 /* CacheIndex.has */
 static bool is_cached(const Table *file, u64 page) {
     u32 tag;
-    return file->cache_file.fd >= 0 && file->slots && access_item(file->tags, page % file->slots, &tag, 4, false) && tag == page / file->slots + 1;
+    return file->cache_file.fd >= 0 && file->slots && access_item(file->tags, page % file->slots, &tag, 4, false) &&
+           tag == page / file->slots + 1;
 }
 
 /* Where the newest content of a block is. At most one member is set; a block without any holds zeros. */
 typedef struct {
     PyObject *content, *overlay_slot; /* borrowed */
-    u64 page;                         /* in the local cache, or else in storage */
+    u64 page; /* in the local cache, or else in storage */
 } Place;
 
 /* Newer content comes first, as on the general path. The result is void after an exception. */

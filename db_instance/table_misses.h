@@ -1,6 +1,7 @@
 /* Sends a READ of a table to a storage node if some of its pages are not on this machine. remote_reads.h completes it.
  *
- * The other blocks are copied now, and storage reads at a fixed LSN. So the answer is the file's content at this moment.
+ * The other blocks are copied now, and storage reads at a fixed LSN. So the answer is the file's content at this
+ * moment.
  */
 #pragma once
 #include "table_grants.h"
@@ -10,13 +11,13 @@ enum { SCAN_BLOCKS_MAX = 32, SCAN_CONTINUATIONS = 2 }; /* mount/read_ahead.py */
 
 /* Where the blocks of a READ are. */
 typedef struct {
-    int blocks, count;         /* `count` blocks come from storage */
+    int blocks, count; /* `count` blocks come from storage */
     u64 first_page, last_page; /* of those */
     Place places[READ_PAGES_MAX];
 } Miss;
 
-/* Returns false unless one request can fetch the pages. A large read is also left to the general path if the local cache
- * has half of its pages, or the first one, which spares a cached scan the search for the others. */
+/* Returns false unless one request can fetch the pages. A large read is also left to the general path if the local
+ * cache has half of its pages, or the first one, which spares a cached scan the search for the others. */
 static bool plan_miss(const Table *file, u64 first, int blocks, Miss *miss) {
     int cached = 0;
     miss->blocks = blocks;
@@ -43,9 +44,11 @@ static bool continues_scan(RemoteReads *all, u64 ino, u64 first, int blocks) {
 
 static bool parse_route(Route *route) {
     PyObject *it = route->owner;
-    if (!GET_FIELD(it, route, group) || !GET_FIELD(it, route, first_page) || !GET_FIELD(it, route, last_page) || !GET_FIELD(it, route, page_base) ||
-        !GET_FIELD(it, route, common_fields) || !GET_FIELD(it, route, connections) || !GET_FIELD(it, route, hedge_s) ||
-        !GET_FIELD(it, route, hedge_s_per_page) || !GET_FIELD(it, route, read_lsn) || !GET_FIELD(it, route, required) || !GET_FIELD(it, route, expects))
+    if (!GET_FIELD(it, route, group) || !GET_FIELD(it, route, first_page) || !GET_FIELD(it, route, last_page) ||
+        !GET_FIELD(it, route, page_base) || !GET_FIELD(it, route, common_fields) ||
+        !GET_FIELD(it, route, connections) || !GET_FIELD(it, route, hedge_s) ||
+        !GET_FIELD(it, route, hedge_s_per_page) || !GET_FIELD(it, route, read_lsn) || !GET_FIELD(it, route, required) ||
+        !GET_FIELD(it, route, expects))
         return false;
     return (PyTuple_Check(route->connections) && route->common_fields.left <= COMMON_FIELDS_BYTES_MAX) ||
            PyErr_Format(PyExc_ValueError, "the route to pg%llu is not valid", route->group);
@@ -85,8 +88,10 @@ static bool take_large_buffer(const RemoteReads *all, RemoteRead *read) {
 }
 
 static RemoteRead *allocate_read(const Miss *miss) {
-    size_t count = (size_t)miss->count, blocks = (size_t)miss->blocks, own_pages = count > SMALL_READ_PAGES ? blocks - count : blocks;
-    RemoteRead *read = PyMem_Malloc(sizeof *read + count * sizeof(u64) + own_pages * PAGE + count * sizeof(u32) + blocks * sizeof(bool));
+    size_t count = (size_t)miss->count, blocks = (size_t)miss->blocks,
+           own_pages = count > SMALL_READ_PAGES ? blocks - count : blocks;
+    RemoteRead *read = PyMem_Malloc(sizeof *read + count * sizeof(u64) + own_pages * PAGE + count * sizeof(u32) +
+                                    blocks * sizeof(bool));
     if (!read) return NULL;
     *read = (RemoteRead){.blocks = miss->blocks, .count = miss->count};
     read->local = (u8 *)(read->lsns + count);
@@ -97,11 +102,14 @@ static RemoteRead *allocate_read(const Miss *miss) {
 }
 
 /* Lists the pages for storage, and copies the others. */
-static bool prepare_read(const RemoteReads *all, const Table *file, const Route *route, const Miss *miss, RemoteRead *read) {
+static bool prepare_read(const RemoteReads *all, const Table *file, const Route *route, const Miss *miss,
+                         RemoteRead *read) {
     for (int i = 0, listed = 0; i < miss->blocks; i++) {
         read->is_remote[i] = miss->places[i].page != 0;
-        if (read->is_remote[i]) read->numbers[listed++] = (u32)(miss->places[i].page - route->page_base);
-        else if (!copy_block(file, miss->places[i], read->local + (i - listed) * PAGE)) return false;
+        if (read->is_remote[i])
+            read->numbers[listed++] = (u32)(miss->places[i].page - route->page_base);
+        else if (!copy_block(file, miss->places[i], read->local + (i - listed) * PAGE))
+            return false;
     }
     read->read_lsn = route->read_lsn;
     read->page_base = route->page_base;
@@ -115,7 +123,8 @@ static bool prepare_read(const RemoteReads *all, const Table *file, const Route 
 static bool choose_connection(const RemoteReads *all, const Route *route, RemoteRead *read) {
     Py_ssize_t count = PyTuple_Size(route->connections), stripe = read->numbers[0] / STRIPE_PAGES;
     for (Py_ssize_t i = 0; i < count; i++) {
-        Connection *connection = PyCapsule_GetPointer(PyTuple_GetItem(route->connections, (stripe + i) % count), CONNECTION_CAPSULE);
+        Connection *connection =
+            PyCapsule_GetPointer(PyTuple_GetItem(route->connections, (stripe + i) % count), CONNECTION_CAPSULE);
         if (!connection || connection->all != all) return false;
         if (assign_read(connection, read)) return true;
     }
@@ -143,7 +152,8 @@ static void queue_request(RemoteReads *all, const Route *route, const RemoteRead
 static Outcome serve_miss(Tables *tables, const Table *file, const u8 *request, u64 first, int blocks) {
     RemoteReads *all = tables->remote;
     Miss miss;
-    if (!all || file->storage == Py_None || !lz4.stream || all->unreported_pages + blocks > UNREPORTED_PAGES_MAX) return REFUSED;
+    if (!all || file->storage == Py_None || !lz4.stream || all->unreported_pages + blocks > UNREPORTED_PAGES_MAX)
+        return REFUSED;
     if (!plan_miss(file, first, blocks, &miss) || continues_scan(all, file->ino, first, blocks)) return REFUSED;
     const Route *route = route_to(tables, file, miss.first_page);
     if (!route || !leads_to(route, miss.last_page) || is_expected(route, miss.first_page)) return REFUSED;

@@ -1,4 +1,5 @@
-/* The storage node's fast path: receive, verify, append, sync, acknowledge. fast_append.py describes grant and report. */
+/* The storage node's fast path: receive, verify, append, sync, acknowledge. fast_append.py describes grant and report.
+ */
 #include "fast_path.h"
 
 enum { BLOCK_BYTES = 4096, SEGMENTS_MAX = 8, ACK_BYTES_MAX = PACKET_HEAD + 2 * (2 + VARINT_BYTES_MAX) };
@@ -26,7 +27,7 @@ struct Run {
     int file;
     long long offset;
     PyObject *encrypt; /* borrowed; None without encryption at rest */
-    Py_buffer blocks;  /* has no buffer unless the file is open for direct I/O */
+    Py_buffer blocks; /* has no buffer unless the file is open for direct I/O */
     Py_ssize_t room, frame_bytes_max;
     double slow_sync_s;
     Buffer unsynced;
@@ -46,10 +47,13 @@ static bool are_ordinary(Writer *writer, Input frames) {
     while (frames.left) {
         const u8 *frame = take(&frames, FRAME_HEADER);
         if (!frame || memcmp(frame, FRAME_BEGIN, sizeof FRAME_BEGIN)) return false;
-        u64 body_size = get32(frame + FRAME_BODY_SIZE), first = get64(frame + FRAME_FIRST), last = get64(frame + FRAME_LAST);
-        if (!body_size || FRAME_HEADER + body_size > (u64)writer->run->frame_bytes_max || !take(&frames, body_size)) return false;
+        u64 body_size = get32(frame + FRAME_BODY_SIZE), first = get64(frame + FRAME_FIRST),
+            last = get64(frame + FRAME_LAST);
+        if (!body_size || FRAME_HEADER + body_size > (u64)writer->run->frame_bytes_max || !take(&frames, body_size))
+            return false;
         Segment *segment = segment_of(writer, get32(frame + FRAME_GROUP));
-        if (!segment || get64(frame + FRAME_VOLUME) != writer->volume || get64(frame + FRAME_EPOCH) != writer->epoch) return false;
+        if (!segment || get64(frame + FRAME_VOLUME) != writer->volume || get64(frame + FRAME_EPOCH) != writer->epoch)
+            return false;
         u64 *scl = &scls[segment - writer->segments];
         if (get64(frame + FRAME_PREV) != *scl || first <= *scl || last < first) return false;
         if (frame_checksum(frame) != get32(frame + FRAME_CRC)) return false;
@@ -168,7 +172,8 @@ static bool acknowledge(Writer *writer) {
         if (segment->acknowledged == segment->scl) continue;
         segment->acknowledged = segment->scl;
         u8 *packet = packets + size;
-        size += finish_packet(packet, put_single(put_single(packet + PACKET_HEAD, KEY_GROUP, segment->group), KEY_SCL, segment->scl));
+        size += finish_packet(
+            packet, put_single(put_single(packet + PACKET_HEAD, KEY_GROUP, segment->group), KEY_SCL, segment->scl));
     }
     return !size || send_packets(&writer->channel, packets, size);
 }
@@ -184,7 +189,8 @@ static void serve(Run *run) {
         }
         if (!goes_on || !wait_for_input(&run->loop, run->loop.until_us, 0)) return;
         for (int i = 0; i < run->writer_count; i++) {
-            if (run->loop.lent[i].revents) goes_on &= receive(&run->writers[i].channel, accept_message, &run->writers[i]);
+            if (run->loop.lent[i].revents)
+                goes_on &= receive(&run->writers[i].channel, accept_message, &run->writers[i]);
             if (PyErr_Occurred()) return;
         }
     }
@@ -197,13 +203,15 @@ static bool parse_writer(Run *run, PyObject *tuple) {
     Writer *writer = &run->writers[run->writer_count++];
     *writer = (Writer){.run = run};
     PyObject *scls;
-    if (!PyArg_Parse(tuple, "(O&KKO!)", parse_channel, &writer->channel, &writer->volume, &writer->epoch, &PyList_Type, &scls))
+    if (!PyArg_Parse(tuple, "(O&KKO!)", parse_channel, &writer->channel, &writer->volume, &writer->epoch, &PyList_Type,
+                     &scls))
         return false;
     if (PyList_Size(scls) > SEGMENTS_MAX) return PyErr_Format(PyExc_ValueError, "too many segments");
     watch(&run->loop, writer->channel.fd);
     while (writer->segment_count < PyList_Size(scls)) {
         Segment *segment = &writer->segments[writer->segment_count];
-        if (!PyArg_Parse(PyList_GetItem(scls, writer->segment_count++), "(IK)", &segment->group, &segment->scl)) return false;
+        if (!PyArg_Parse(PyList_GetItem(scls, writer->segment_count++), "(IK)", &segment->group, &segment->scl))
+            return false;
         segment->acknowledged = segment->scl;
         if (!(segment->frames = PyList_New(0)) || !(segment->last_lsns = PyList_New(0))) return false;
     }
@@ -213,7 +221,8 @@ static bool parse_writer(Run *run, PyObject *tuple) {
 static bool parse_blocks(Run *run, PyObject *blocks) {
     if (blocks == Py_None) return true;
     if (PyObject_GetBuffer(blocks, &run->blocks, PyBUF_WRITABLE) < 0) return false;
-    return (run->blocks.len && run->blocks.len % BLOCK_BYTES == 0) || PyErr_Format(PyExc_ValueError, "expected whole blocks");
+    return (run->blocks.len && run->blocks.len % BLOCK_BYTES == 0) ||
+           PyErr_Format(PyExc_ValueError, "expected whole blocks");
 }
 
 static PyObject *report(Run *run) {
@@ -224,7 +233,8 @@ static PyObject *report(Run *run) {
         is_complete = append_new(leftovers, leftovers_of(&writer->channel));
         for (Segment *it = writer->segments; is_complete && it < writer->segments + writer->segment_count; it++)
             if (PyList_Size(it->frames))
-                is_complete = append_new(appended, Py_BuildValue("(iIOOKKK)", i, it->group, it->frames, it->last_lsns, it->records, it->vdl, it->read_floor));
+                is_complete = append_new(appended, Py_BuildValue("(iIOOKKK)", i, it->group, it->frames, it->last_lsns,
+                                                                 it->records, it->vdl, it->read_floor));
     }
     if (is_complete) found = PyTuple_Pack(3, appended, run->sync_times, leftovers);
     Py_XDECREF(appended);
@@ -257,7 +267,8 @@ static PyObject *run_append(PyObject *Py_UNUSED(module), PyObject *args) {
                           &run.offset, &run.encrypt, &blocks, &run.room, &run.frame_bytes_max, &run.slow_sync_s))
         return NULL;
     bool is_parsed = (run.sync_times = PyList_New(0)) && open_input(message, &first) && parse_blocks(&run, blocks);
-    for (Py_ssize_t i = 0; is_parsed && i < PyList_Size(writers); i++) is_parsed = parse_writer(&run, PyList_GetItem(writers, i));
+    for (Py_ssize_t i = 0; is_parsed && i < PyList_Size(writers); i++)
+        is_parsed = parse_writer(&run, PyList_GetItem(writers, i));
     if (is_parsed && run.writer_count && accept_message(run.writers, first)) {
         serve(&run);
         set_muted(&run.loop, false);

@@ -1,11 +1,16 @@
-/* Searches layers for some pages, and packs them as the blocks of an image. layers/native_search.py describes the arguments.
+/* Searches layers for some pages, and packs them as the blocks of an image. layers/native_search.py describes the
+ * arguments.
  *
  * The Python fallback is _write_blocks in layers/image_writing.py, which produces the same bytes.
  */
 #include "layer_search.h"
 #include "packing.h"
 
-enum { BLOCK_EMPTIED = 4, BLOCK_BYTES = BLOCK_PAGES * PAGE_BYTES, BLOB_BYTES_MAX = BLOCK_HEADER + PACKED_BYTES_MAX(BLOCK_BYTES) };
+enum {
+    BLOCK_EMPTIED = 4,
+    BLOCK_BYTES = BLOCK_PAGES * PAGE_BYTES,
+    BLOB_BYTES_MAX = BLOCK_HEADER + PACKED_BYTES_MAX(BLOCK_BYTES)
+};
 
 /* The requested pages of one block: their indexes in the search, and which places of the block they have. */
 typedef struct {
@@ -26,7 +31,8 @@ static const Entry *unchanged_block(const Search *search, Wanted wanted) {
         if (!search->pages[i].is_in_block || search->pages[i].oldest) return NULL;
     for (const Entry *block = search->blocks; block < search->blocks + search->block_count; block++)
         if (block->page == wanted.first)
-            return block->mask == wanted.mask && !block->blob.at[BLOCK_EMPTIED] && block->size <= BLOB_BYTES_MAX ? block : NULL;
+            return block->mask == wanted.mask && !block->blob.at[BLOCK_EMPTIED] && block->size <= BLOB_BYTES_MAX ? block
+                                                                                                                 : NULL;
     return NULL;
 }
 
@@ -50,8 +56,8 @@ static bool unpack_bases(const Search *search, u32 first, u8 *pages) {
 /* Applies the page's image and records to `content`, which holds its version from a block, if it has one. */
 static bool assemble(const Page *page, u32 number, u8 *content) {
     if (!page->is_in_block) memset(content, 0, PAGE_BYTES);
-    if (page->image.left &&
-        (extend_checksum(0, page->image.at, page->image.left) != page->image_crc || !decompress(page->image, content, PAGE_BYTES, NULL)))
+    if (page->image.left && (extend_checksum(0, page->image.at, page->image.left) != page->image_crc ||
+                             !decompress(page->image, content, PAGE_BYTES, NULL)))
         return false;
     for (const Changes *changes = page->oldest; changes; changes = changes->newer)
         if (!apply_records(changes->records, number, content, true)) return false;
@@ -111,18 +117,22 @@ static PyObject *encode_blocks(const Search *search, PyObject *target) {
         entry += ENTRY_BYTES;
         to += size;
     }
-    PyObject *result = size < 0 ? NULL : Py_BuildValue("(y#y#KK)", blobs, to - blobs, entries, entry - entries, pages, emptied);
+    PyObject *result =
+        size < 0 ? NULL : Py_BuildValue("(y#y#KK)", blobs, to - blobs, entries, entry - entries, pages, emptied);
     PyMem_Free(blobs);
     return result;
 }
 
-static PyObject *pack_blocks(PyObject *Py_UNUSED(module), PyObject *args) { return with_pages_found(args, encode_blocks); }
+static PyObject *pack_blocks(PyObject *Py_UNUSED(module), PyObject *args) {
+    return with_pages_found(args, encode_blocks);
+}
 
 static PyMethodDef functions[] = {
     {"bind_lz4", bind_lz4, METH_VARARGS, NULL},
     {"pack_blocks", pack_blocks, METH_VARARGS, NULL},
     {NULL, NULL, 0, NULL},
 };
-static PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_image_blocks", .m_size = -1, .m_methods = functions};
+static PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_image_blocks", .m_size = -1,
+                                 .m_methods = functions};
 
 PyMODINIT_FUNC PyInit__image_blocks(void) { return create_module(&definition); }

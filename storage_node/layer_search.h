@@ -1,14 +1,23 @@
 /* Searches layers for the blobs of some pages, as PageSearch does.
  *
- * This code handles the common case: pages whose blobs are entirely visible or not at all, and whose records are short and
- * do not overlap. It leaves the other pages to Python. Files are read through LayerReader, so encryption works as it does there.
+ * This code handles the common case: pages whose blobs are entirely visible or not at all, and whose records are short
+ * and do not overlap. It leaves the other pages to Python. Files are read through LayerReader, so encryption works as
+ * it does there.
  *
- * A function that returns false has either set an exception, or found corruption, which the Python fallback will report.
+ * A function that returns false has either set an exception, or found corruption, which the Python fallback will
+ * report.
  */
 #pragma once
 #include "page_reply.h"
 
-enum { ENTRY_CRC = 4, ENTRY_OFFSET = 8, ENTRY_LSN = 16, ENTRY_SIZE = 24, ENTRY_MASK = 28, ENTRY_BYTES = 32 }; /* layer_file.py */
+enum {
+    ENTRY_CRC = 4,
+    ENTRY_OFFSET = 8,
+    ENTRY_LSN = 16,
+    ENTRY_SIZE = 24,
+    ENTRY_MASK = 28,
+    ENTRY_BYTES = 32
+}; /* layer_file.py */
 enum { BLOBS_UNKNOWN, BLOBS_RECORDS, BLOBS_IMAGES, BLOBS_BLOCKS };
 enum { CHANGES_MAX = 32 * READ_PAGES_MAX };
 
@@ -22,7 +31,7 @@ typedef struct Changes {
 typedef struct {
     State state;
     bool is_in_block;
-    u64 lsn;       /* of the last change */
+    u64 lsn; /* of the last change */
     u64 first_lsn; /* of the oldest record in `oldest` */
     Changes *oldest;
     u64 records_size;
@@ -108,8 +117,10 @@ static bool take_records(Search *search, Page *page, const Entry *entry) {
     /* If the last record comes first, it is a full-page image, and older records follow it. */
     bool has_older = first == entry->lsn && first_size < records.left;
     if (has_older) records.left = first_size;
-    if (all_count(search, first, entry->lsn)) add_changes(search, page, records, entry->lsn);
-    else if (has_older || (first != entry->lsn && first <= search->read_lsn)) page->state = UNUSUAL;
+    if (all_count(search, first, entry->lsn))
+        add_changes(search, page, records, entry->lsn);
+    else if (has_older || (first != entry->lsn && first <= search->read_lsn))
+        page->state = UNUSUAL;
     return true;
 }
 
@@ -142,7 +153,8 @@ static bool take_blob(Search *search, const Layer *layer, const Entry *entry) {
 static int count_close_blobs(const Search *search, const Entry *entries, int count) {
     u64 start = entries->offset, end = start + entries->size;
     int after = 1;
-    for (; after < count && entries[after].offset - end <= search->gap_bytes && end - start < search->read_bytes; after++)
+    for (; after < count && entries[after].offset - end <= search->gap_bytes && end - start < search->read_bytes;
+         after++)
         end = entries[after].offset + entries[after].size;
     return after;
 }
@@ -166,7 +178,13 @@ static bool read_blobs(Search *search, const Layer *layer, Entry *entries, int c
 /* The index of a layer */
 
 static Entry entry_at(const u8 *at) {
-    return (Entry){get32(at), get32(at + ENTRY_CRC), get32(at + ENTRY_SIZE), get32(at + ENTRY_MASK), get64(at + ENTRY_OFFSET), get64(at + ENTRY_LSN), {NULL, 0}};
+    return (Entry){get32(at),
+                   get32(at + ENTRY_CRC),
+                   get32(at + ENTRY_SIZE),
+                   get32(at + ENTRY_MASK),
+                   get64(at + ENTRY_OFFSET),
+                   get64(at + ENTRY_LSN),
+                   {NULL, 0}};
 }
 
 /* Counts the items whose key is at most `key`. The keys are the first 4 or 8 bytes of each item, and ascend. */
@@ -175,16 +193,16 @@ static size_t count_up_to(Input items, size_t item_bytes, u64 key) {
     while (low < high) {
         size_t middle = (low + high) / 2;
         const u8 *item = items.at + middle * item_bytes;
-        if ((item_bytes == 8 ? get64(item) : get32(item)) <= key) low = middle + 1;
-        else high = middle;
+        if ((item_bytes == 8 ? get64(item) : get32(item)) <= key)
+            low = middle + 1;
+        else
+            high = middle;
     }
     return low;
 }
 
 /* Returns the page number under which the index lists a page's blob. */
-static u32 key_of(int blobs, u32 page) {
-    return blobs == BLOBS_BLOCKS ? page - (page - 1) % BLOCK_PAGES : page;
-}
+static u32 key_of(int blobs, u32 page) { return blobs == BLOBS_BLOCKS ? page - (page - 1) % BLOCK_PAGES : page; }
 
 /* The same as LayerReader.may_have. Returns -1 with an exception set. */
 static int may_have(PyObject *holes, u32 first, u32 last) {
@@ -198,7 +216,8 @@ static int may_have(PyObject *holes, u32 first, u32 last) {
 }
 
 /* Adds the entry for a wanted page to `found`, if block `number` of the index has one. Otherwise records the hole. */
-static bool find_entry(Search *search, const Layer *layer, Input entries, size_t number, u32 page, Entry *found, int *count) {
+static bool find_entry(Search *search, const Layer *layer, Input entries, size_t number, u32 page, Entry *found,
+                       int *count) {
     u32 key = key_of(layer->blobs, page);
     size_t place = count_up_to(entries, ENTRY_BYTES, key);
     if (!place) return false;
@@ -220,11 +239,13 @@ static bool find_entry(Search *search, const Layer *layer, Input entries, size_t
     return result != NULL;
 }
 
-/* The Bloom filter of an index block has one hash function, and is built when the block is first read. Its last byte says so. */
+/* The Bloom filter of an index block has one hash function, and is built when the block is first read. Its last byte
+ * says so. */
 enum { FILTER_BYTES = 256, FILTER_BITS = 2039 };
 
 static u8 *filter_of(const Layer *layer, size_t number) {
-    bool has = layer->filters && layer->blobs == BLOBS_RECORDS && number < (size_t)PyByteArray_Size(layer->filters) / FILTER_BYTES;
+    bool has = layer->filters && layer->blobs == BLOBS_RECORDS &&
+               number < (size_t)PyByteArray_Size(layer->filters) / FILTER_BYTES;
     return has ? (u8 *)PyByteArray_AsString(layer->filters) + number * FILTER_BYTES : NULL;
 }
 
@@ -266,11 +287,15 @@ static bool find_entries(Search *search, const Layer *layer, Entry *found, int *
 static bool look_in(Search *search, PyObject *handle) {
     Layer layer = {.holes = PyTuple_GetItem(handle, 0)};
     const Pages *wanted = &search->wanted;
-    /* Most layers have none of the pages. This test is enough for all kinds of blobs, and comes before any other work. */
-    int is_near = layer.holes ? may_have(layer.holes, key_of(BLOBS_BLOCKS, wanted->numbers[0]), wanted->numbers[wanted->count - 1]) : -1;
+    /* Most layers have none of the pages. This test is enough for all kinds of blobs, and comes before any other work.
+     */
+    int is_near = layer.holes ? may_have(layer.holes, key_of(BLOBS_BLOCKS, wanted->numbers[0]),
+                                         wanted->numbers[wanted->count - 1])
+                              : -1;
     if (is_near <= 0) return is_near == 0;
     PyObject *sparse;
-    if (!PyArg_ParseTuple(handle, "OiSOOO|Y", &layer.holes, &layer.blobs, &sparse, &layer.index_block, &layer.note_hole, &layer.read, &layer.filters) ||
+    if (!PyArg_ParseTuple(handle, "OiSOOO|Y", &layer.holes, &layer.blobs, &sparse, &layer.index_block, &layer.note_hole,
+                          &layer.read, &layer.filters) ||
         !open_input(sparse, &layer.sparse) || layer.blobs == BLOBS_UNKNOWN)
         return false;
     Entry entries[READ_PAGES_MAX];
@@ -296,7 +321,9 @@ static bool begin_with(Search *search, PyObject *newer) {
         u64 first_lsn, last_lsn;
         int is_self_contained;
         Input records;
-        if (!PyArg_ParseTuple(changes, "KKpS", &first_lsn, &last_lsn, &is_self_contained, &bytes) || !open_input(bytes, &records)) return false;
+        if (!PyArg_ParseTuple(changes, "KKpS", &first_lsn, &last_lsn, &is_self_contained, &bytes) ||
+            !open_input(bytes, &records))
+            return false;
         Page *page = wanted_page(search, PyLong_AsUnsignedLongLong(number));
         if (!page || PyList_Append(search->kept, bytes) < 0) return false;
         add_changes(search, page, records, last_lsn);
@@ -314,8 +341,9 @@ static bool complete_with(Search *search, PyObject *known) {
         Page *page = &search->pages[index];
         *page = (Page){.state = COMPLETE, .oldest = &spare[index]};
         spare[index].newer = NULL;
-        if (!PyArg_ParseTuple(parts, "KSIS", &page->lsn, &image, &page->image_crc, &records) || PyList_Append(search->kept, parts) < 0 ||
-            !open_input(image, &page->image) || !open_input(records, &spare[index].records))
+        if (!PyArg_ParseTuple(parts, "KSIS", &page->lsn, &image, &page->image_crc, &records) ||
+            PyList_Append(search->kept, parts) < 0 || !open_input(image, &page->image) ||
+            !open_input(records, &spare[index].records))
             return false;
         page->records_size = spare[index].records.left;
     }
@@ -326,10 +354,12 @@ static bool complete_unusual(Search *search, PyObject *read_singly) {
     PyObject *numbers = PyList_New(0);
     bool is_ok = numbers != NULL;
     for (int i = 0; is_ok && i < search->asked.count; i++)
-        if (search->pages[i].state == UNUSUAL) is_ok = append_new(numbers, PyLong_FromUnsignedLong(search->asked.numbers[i]));
+        if (search->pages[i].state == UNUSUAL)
+            is_ok = append_new(numbers, PyLong_FromUnsignedLong(search->asked.numbers[i]));
     if (is_ok && PyList_Size(numbers)) {
         PyObject *known = PyObject_CallFunctionObjArgs(read_singly, numbers, NULL);
-        is_ok = known && PyDict_Check(known) && PyDict_Size(known) == PyList_Size(numbers) && complete_with(search, known);
+        is_ok =
+            known && PyDict_Check(known) && PyDict_Size(known) == PyList_Size(numbers) && complete_with(search, known);
         Py_XDECREF(known);
     }
     Py_XDECREF(numbers);
@@ -342,9 +372,9 @@ typedef PyObject *(*Encode)(const Search *search, PyObject *target);
 
 static PyObject *search_and_encode(Search *search, PyObject *args, Encode encode) {
     PyObject *target, *pages, *known, *newer, *layers, *annulled, *read_singly;
-    if (!PyArg_ParseTuple(args, "OO!O!O!OKS(KKKK)O", &target, &PyList_Type, &pages, &PyDict_Type, &known, &PyDict_Type, &newer,
-                          &layers, &search->read_lsn, &annulled, &search->records_bytes_max, &search->gap_bytes, &search->read_bytes,
-                          &search->hole_pages, &read_singly) ||
+    if (!PyArg_ParseTuple(args, "OO!O!O!OKS(KKKK)O", &target, &PyList_Type, &pages, &PyDict_Type, &known, &PyDict_Type,
+                          &newer, &layers, &search->read_lsn, &annulled, &search->records_bytes_max, &search->gap_bytes,
+                          &search->read_bytes, &search->hole_pages, &read_singly) ||
         !open_input(annulled, &search->annulled) || !parse_pages(pages, &search->asked))
         return NULL;
     begin_search(search);
@@ -353,7 +383,8 @@ static PyObject *search_and_encode(Search *search, PyObject *args, Encode encode
     return look_in_all(search, layers) && complete_unusual(search, read_singly) ? encode(search, target) : NULL;
 }
 
-/* Returns what `encode` makes of the pages, or None to leave them to Python. The first argument is passed on to `encode`. */
+/* Returns what `encode` makes of the pages, or None to leave them to Python. The first argument is passed on to
+ * `encode`. */
 static PyObject *with_pages_found(PyObject *args, Encode encode) {
     Search *search = PyMem_Malloc(sizeof *search);
     if (!search) return PyErr_NoMemory();

@@ -1,4 +1,5 @@
-/* Serves the page reads of one stream from the published views, without the GIL. rpc/read_thread.py runs this in a thread.
+/* Serves the page reads of one stream from the published views, without the GIL. rpc/read_thread.py runs this in a
+ * thread.
  *
  * It reports no errors: it declines a request that is unusual or meets damage, and the event loop answers that.
  * tests/simulation/read_twin.py is its Python twin.
@@ -52,13 +53,16 @@ static bool parse_page_numbers(Input packed, Pages *pages) {
     return true;
 }
 
-/* Parses a ReadPagesRequest with ascending pages, from a client that takes blocks. `ask` receives the other fields, by number. */
+/* Parses a ReadPagesRequest with ascending pages, from a client that takes blocks. `ask` receives the other fields, by
+ * number. */
 static bool parse_request(Input message, u64 *ask, Pages *pages) {
     pages->count = 0;
     for (Input packed; message.left;) {
         u8 key = *message.at, field = key >> 3;
-        bool is_ok = field == ASK_PAGES ? take_bytes(&message, ASK_PAGES << 3 | 2, &packed) && parse_page_numbers(packed, pages)
-                                        : field && field < ASK_FIELDS && take_key(&message, (u8)(field << 3)) && take_varint(&message, &ask[field]);
+        bool is_ok = field == ASK_PAGES
+                         ? take_bytes(&message, ASK_PAGES << 3 | 2, &packed) && parse_page_numbers(packed, pages)
+                         : field && field < ASK_FIELDS && take_key(&message, (u8)(field << 3)) &&
+                               take_varint(&message, &ask[field]);
         if (!is_ok) return false;
     }
     return pages->count && ask[ASK_TAKES_BLOCKS];
@@ -108,7 +112,8 @@ static Answer answer_request(Server *server, Input message, bool may_wait) {
     View *view = hold_view(server->table, ask);
     if (!view) return LACKS_VIEW;
     server->has_used_buffers = true;
-    bool is_answered = search_view(searching, view, ask[ASK_READ_LSN], may_wait) && add_reply(server, view, ask[ASK_ID]);
+    bool is_answered =
+        search_view(searching, view, ask[ASK_READ_LSN], may_wait) && add_reply(server, view, ask[ASK_ID]);
     if (is_answered && searching->unfiltered) grow_filter(&searching->reader, searching->unfiltered, searching->blobs);
     release_view(view);
     return is_answered ? ANSWERED : searching->reader.would_wait ? NEEDS_DISK : NEEDS_PYTHON;
@@ -152,7 +157,8 @@ static void check_peer(Server *server, bool has_heard) {
 /* Waits for requests, at most until a ping is due. Returns false if the event loop has something for this thread. */
 static bool wait_for_requests(Server *server, const Turn *turn) {
     if (turn->wake_fd < 0) return check_peer(server, fill_link(&server->link)), true;
-    struct pollfd ready[] = {{server->link.fd, turn->takes_requests ? POLLIN : POLLRDHUP, 0}, {turn->wake_fd, POLLIN, 0}};
+    struct pollfd ready[] = {{server->link.fd, turn->takes_requests ? POLLIN : POLLRDHUP, 0},
+                             {turn->wake_fd, POLLIN, 0}};
     if (poll(ready, 2, (int)(1e3 * server->ping_s)) < 0) return server->link.has_ended |= errno != EINTR, true;
     server->link.has_ended |= ready[0].revents && !turn->takes_requests;
     check_peer(server, !turn->takes_requests || (ready[0].revents && fill_link(&server->link)));
@@ -163,7 +169,9 @@ static bool wait_for_requests(Server *server, const Turn *turn) {
 static void serve_turn(Server *server, const Turn *turn, Batch *batch) {
     if (turn->packets.left) on_sent(server, send_on_link(&server->link, turn->packets.at, turn->packets.left, 0));
     while (!server->link.has_ended) {
-        while (turn->takes_requests && batch->count < BATCH_MAX && next_message(&server->link, &batch->requests[batch->count])) batch->count++;
+        while (turn->takes_requests && batch->count < BATCH_MAX &&
+               next_message(&server->link, &batch->requests[batch->count]))
+            batch->count++;
         bool may_have_more = batch->count == BATCH_MAX;
         if (!answer_batch(server, batch)) return;
         batch->count = batch->retried = 0;
@@ -174,9 +182,11 @@ static void serve_turn(Server *server, const Turn *turn, Batch *batch) {
 /* For Python */
 
 static bool parse_turn(PyObject *tuple, Turn *turn, Batch *batch) {
-    if (!GET_FIELD(tuple, turn, packets) || !GET_FIELD(tuple, turn, retried) || !GET_FIELD(tuple, turn, wake_fd) || !GET_FIELD(tuple, turn, takes_requests))
+    if (!GET_FIELD(tuple, turn, packets) || !GET_FIELD(tuple, turn, retried) || !GET_FIELD(tuple, turn, wake_fd) ||
+        !GET_FIELD(tuple, turn, takes_requests))
         return false;
-    if (!PyTuple_Check(turn->retried) || PyTuple_Size(turn->retried) > BATCH_MAX) return PyErr_Format(PyExc_ValueError, "the retried requests are no batch");
+    if (!PyTuple_Check(turn->retried) || PyTuple_Size(turn->retried) > BATCH_MAX)
+        return PyErr_Format(PyExc_ValueError, "the retried requests are no batch");
     batch->count = batch->retried = (int)PyTuple_Size(turn->retried);
     for (int i = 0; i < batch->count; i++)
         if (!open_input(PyTuple_GetItem(turn->retried, i), &batch->requests[i])) return false;
@@ -188,7 +198,9 @@ static PyObject *list_declined(const Batch *batch) {
     for (int i = 0; declined && i < batch->count; i++) {
         PyObject *lacks_view = batch->answers[i] == LACKS_VIEW && i >= batch->retried ? Py_True : Py_False;
         Input request = batch->requests[i];
-        if (batch->answers[i] != ANSWERED && !append_new(declined, Py_BuildValue("(y#O)", request.at, (Py_ssize_t)request.left, lacks_view))) Py_CLEAR(declined);
+        if (batch->answers[i] != ANSWERED &&
+            !append_new(declined, Py_BuildValue("(y#O)", request.at, (Py_ssize_t)request.left, lacks_view)))
+            Py_CLEAR(declined);
     }
     return declined;
 }
@@ -218,11 +230,14 @@ static void free_server(PyObject *capsule) {
 }
 
 static bool parse_server(PyObject *tuple, Server *server) {
-    struct { PyObject *link, *table; } given;
+    struct {
+        PyObject *link, *table;
+    } given;
     Search *search = &server->searching.search;
     if (!GET_FIELD(tuple, &given, link) || !parse_link(given.link, &server->link) || !GET_FIELD(tuple, &given, table) ||
-        !parse_view_table(given.table, &server->table) || !GET_FIELD(tuple, server, ping_s) || !GET_FIELD(tuple, server, peer_timeout_s) ||
-        !GET_FIELD(tuple, search, records_bytes_max) || !GET_FIELD(tuple, search, gap_bytes) || !GET_FIELD(tuple, search, read_bytes))
+        !parse_view_table(given.table, &server->table) || !GET_FIELD(tuple, server, ping_s) ||
+        !GET_FIELD(tuple, server, peer_timeout_s) || !GET_FIELD(tuple, search, records_bytes_max) ||
+        !GET_FIELD(tuple, search, gap_bytes) || !GET_FIELD(tuple, search, read_bytes))
         return false;
     server->link.message_bytes_max = REQUEST_BYTES_MAX;
     server->sent_us = server->heard_us = now_us();

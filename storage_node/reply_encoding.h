@@ -1,4 +1,5 @@
-/* Encodes the result of a search as a ReadPagesReply, in two passes: the first has no buffer, and only measures the size. */
+/* Encodes the result of a search as a ReadPagesReply, in two passes: the first has no buffer, and only measures the
+ * size. */
 #pragma once
 #include "layer_search.h"
 
@@ -9,15 +10,18 @@ enum { PARTS_MAX = 1024, PART_BYTES_MIN = 1024 };
 typedef struct {
     u8 *data;
     size_t size;
-    /* If there are `parts`, they describe the reply, and large pieces stay where they are. The caller provides the first part. */
+    /* If there are `parts`, they describe the reply, and large pieces stay where they are. The caller provides the
+     * first part. */
     struct iovec *parts;
     size_t part_count;
 } Output;
 
 static void add_part(Output *output, const void *data, size_t size) {
     struct iovec *last = &output->parts[output->part_count - 1];
-    if ((u8 *)last->iov_base + last->iov_len == data) last->iov_len += size;
-    else output->parts[output->part_count++] = (struct iovec){(void *)data, size};
+    if ((u8 *)last->iov_base + last->iov_len == data)
+        last->iov_len += size;
+    else
+        output->parts[output->part_count++] = (struct iovec){(void *)data, size};
 }
 
 static void emit(Output *output, const void *data, size_t size) {
@@ -39,14 +43,25 @@ static void emit_values(Output *output, const Search *search, u8 key) {
         const Page *page = &search->pages[i];
         if (page->is_in_block && !page->oldest) continue;
         switch (key) {
-        case KEY_PAGE_LSN: emit_varint(output, page->lsn); break;
-        case KEY_IMAGE_SIZE: emit_varint(output, page->image.left); break;
-        case KEY_IMAGE_CRC: emit_varint(output, page->image_crc); break;
-        case KEY_RECORDS_SIZE: emit_varint(output, page->records_size); break;
-        case KEY_PAGE: emit_varint(output, search->asked.numbers[i]); break;
-        case KEY_PARTS:
-            emit(output, page->image.at, page->image.left);
-            for (const Changes *changes = page->oldest; changes; changes = changes->newer) emit(output, changes->records.at, changes->records.left);
+            case KEY_PAGE_LSN:
+                emit_varint(output, page->lsn);
+                break;
+            case KEY_IMAGE_SIZE:
+                emit_varint(output, page->image.left);
+                break;
+            case KEY_IMAGE_CRC:
+                emit_varint(output, page->image_crc);
+                break;
+            case KEY_RECORDS_SIZE:
+                emit_varint(output, page->records_size);
+                break;
+            case KEY_PAGE:
+                emit_varint(output, search->asked.numbers[i]);
+                break;
+            case KEY_PARTS:
+                emit(output, page->image.at, page->image.left);
+                for (const Changes *changes = page->oldest; changes; changes = changes->newer)
+                    emit(output, changes->records.at, changes->records.left);
         }
     }
 }
@@ -64,8 +79,10 @@ static void emit_reply(Output *output, const Search *search, u64 id) {
         if (keys[i] != KEY_PAGE || search->block_count) emit_values(&measured, search, keys[i]);
         if (!measured.size) continue;
         emit_field(output, keys[i], measured.size);
-        if (output->data) emit_values(output, search, keys[i]);
-        else output->size += measured.size;
+        if (output->data)
+            emit_values(output, search, keys[i]);
+        else
+            output->size += measured.size;
     }
     for (int i = search->block_count; i--;) {
         emit_field(output, KEY_BLOCK, search->blocks[i].size);

@@ -1,4 +1,5 @@
-/* Reads the content of an immutable file in any thread, as EncryptedFile and CompressedFile do. The caller verifies the bytes. */
+/* Reads the content of an immutable file in any thread, as EncryptedFile and CompressedFile do. The caller verifies the
+ * bytes. */
 #pragma once
 #include "fields.h"
 
@@ -9,8 +10,10 @@
 #include <unistd.h>
 
 enum { AES_KEY_BYTES = 32, AES_BLOCK_BYTES = 16 };
-enum { CHUNK_BYTES_MAX = 32 * 1024 };   /* layers/compressed_file.py */
-enum { QUICK_READ_BYTES = 128 * 1024 }; /* a larger read waits for the disk, because trying it twice would cost too much */
+enum { CHUNK_BYTES_MAX = 32 * 1024 }; /* layers/compressed_file.py */
+enum {
+    QUICK_READ_BYTES = 128 * 1024
+}; /* a larger read waits for the disk, because trying it twice would cost too much */
 
 /* AES-CTR, from the libcrypto that Python's hashlib has loaded */
 
@@ -49,17 +52,24 @@ typedef struct {
 /* Opens a descriptor of its own, and borrows everything else. `chunks` may be None. */
 static bool open_shared_file(SharedFile *file, PyObject *content, PyObject *chunks) {
     static u64 last_id;
-    struct { int fd; PyObject *key; } given;
+    struct {
+        int fd;
+        PyObject *key;
+    } given;
     file->id = ++last_id;
-    if (!GET_FIELD(content, &given, fd) || !GET_FIELD(content, file, offset) || !GET_FIELD(content, &given, key)) return false;
+    if (!GET_FIELD(content, &given, fd) || !GET_FIELD(content, file, offset) || !GET_FIELD(content, &given, key))
+        return false;
     if (given.key != Py_None) {
         if (!GET_FIELD(given.key, file, secret)) return false;
-        if (file->secret.left != AES_KEY_BYTES || !aes.cipher) return PyErr_Format(PyExc_OSError, "C cannot decrypt this file");
+        if (file->secret.left != AES_KEY_BYTES || !aes.cipher)
+            return PyErr_Format(PyExc_OSError, "C cannot decrypt this file");
     }
     if (chunks != Py_None) {
-        if (!GET_FIELD(chunks, file, size) || !GET_FIELD(chunks, file, chunk_bytes) || !GET_FIELD(chunks, file, starts) || !GET_FIELD(chunks, file, expand))
+        if (!GET_FIELD(chunks, file, size) || !GET_FIELD(chunks, file, chunk_bytes) ||
+            !GET_FIELD(chunks, file, starts) || !GET_FIELD(chunks, file, expand))
             return false;
-        if (!file->chunk_bytes || file->chunk_bytes > CHUNK_BYTES_MAX || file->starts.left / 8 != (file->size - 1) / file->chunk_bytes + 2)
+        if (!file->chunk_bytes || file->chunk_bytes > CHUNK_BYTES_MAX ||
+            file->starts.left / 8 != (file->size - 1) / file->chunk_bytes + 2)
             return PyErr_Format(PyExc_OSError, "C cannot read the chunks of this file");
     }
     return (file->fd = fcntl(given.fd, F_DUPFD_CLOEXEC, 0)) >= 0 || PyErr_SetFromErrno(PyExc_OSError);
@@ -89,7 +99,8 @@ static bool decrypt_at(FileReader *reader, const SharedFile *file, u64 offset, u
     const void *kind = reader->cipher ? NULL : aes.cipher();
     const u8 *key = reader->keyed_file == file->id ? NULL : file->secret.at;
     reader->keyed_file = file->id;
-    bool is_ok = (reader->cipher || (reader->cipher = aes.create())) && aes.begin(reader->cipher, kind, NULL, key, nonce) &&
+    bool is_ok = (reader->cipher || (reader->cipher = aes.create())) &&
+                 aes.begin(reader->cipher, kind, NULL, key, nonce) &&
                  aes.update(reader->cipher, skipped, &done, skipped, (int)(offset % AES_BLOCK_BYTES)) &&
                  aes.update(reader->cipher, data, &done, data, (int)size);
     if (!is_ok) reset_file_reader(reader);
@@ -120,7 +131,8 @@ static u64 original_bytes(const SharedFile *file, u64 first, u64 after) {
     return (end < file->size ? end : file->size) - first * file->chunk_bytes;
 }
 
-/* The package zstandard exports no C functions, so this calls Python, which releases the GIL again while it decompresses. */
+/* The package zstandard exports no C functions, so this calls Python, which releases the GIL again while it
+ * decompresses. */
 static bool expand_chunk(const SharedFile *file, u64 number, u8 *chunk, size_t stored_size) {
     Input original;
     PyGILState_STATE gil = PyGILState_Ensure();
@@ -135,7 +147,8 @@ static bool expand_chunk(const SharedFile *file, u64 number, u8 *chunk, size_t s
 
 static bool load_chunk(FileReader *reader, SharedFile *file, u64 number) {
     if (reader->chunk_file == file->id && reader->chunk_number == number) return true;
-    u64 start = chunk_start(file, number), stored = chunk_start(file, number + 1) - start, size = original_bytes(file, number, number + 1);
+    u64 start = chunk_start(file, number), stored = chunk_start(file, number + 1) - start,
+        size = original_bytes(file, number, number + 1);
     reader->chunk_file = 0;
     if (stored > size || !read_stored(reader, file, start, stored, reader->chunk)) return false;
     if (stored < size && !expand_chunk(file, number, reader->chunk, stored)) return false;
@@ -148,9 +161,11 @@ static bool read_content(FileReader *reader, SharedFile *file, u64 offset, size_
     if (!size || offset > INT64_MAX / 2) return false;
     if (!file->expand) return read_stored(reader, file, offset, size, to);
     if (offset + size > file->size) return false;
-    u64 number = offset / file->chunk_bytes, skip = offset % file->chunk_bytes, after = (offset + size - 1) / file->chunk_bytes + 1;
+    u64 number = offset / file->chunk_bytes, skip = offset % file->chunk_bytes,
+        after = (offset + size - 1) / file->chunk_bytes + 1;
     if (chunk_start(file, after) - chunk_start(file, number) == original_bytes(file, number, after))
-        return read_stored(reader, file, chunk_start(file, number) + skip, size, to); /* none of these chunks is compressed */
+        return read_stored(reader, file, chunk_start(file, number) + skip, size,
+                           to); /* none of these chunks is compressed */
     for (size_t piece; size; number++, skip = 0, to += piece, size -= piece) {
         if (!load_chunk(reader, file, number)) return false;
         piece = file->chunk_bytes - skip < size ? file->chunk_bytes - skip : size;

@@ -1,6 +1,7 @@
 /* A layer that several threads search at once. They share its verified index blocks and its Bloom filter.
  *
- * Both are built on demand, within a budget for the process, and stay until the layer is freed. So a search takes no lock.
+ * Both are built on demand, within a budget for the process, and stay until the layer is freed. So a search takes no
+ * lock.
  */
 #pragma once
 #include "layer_search.h"
@@ -9,7 +10,11 @@
 enum { INDEX_BLOCK_BYTES_MAX = 4096, INDEX_BLOCK_END = 8 }; /* layer_file.py */
 /* Almost every read ends in an image, so deltas may not fill the whole cache. */
 enum { INDEX_CACHE_BYTES = 32 << 20, DELTA_INDEX_CACHE_BYTES = 24 << 20, ALL_FILTERS_BYTES = 16 << 20 };
-enum { FILTER_WORDS_PER_BLOCK = 32, FILTERED_BLOCKS_MAX = 2048, FILTER_STEP_BLOCKS = QUICK_READ_BYTES / INDEX_BLOCK_BYTES_MAX };
+enum {
+    FILTER_WORDS_PER_BLOCK = 32,
+    FILTERED_BLOCKS_MAX = 2048,
+    FILTER_STEP_BLOCKS = QUICK_READ_BYTES / INDEX_BLOCK_BYTES_MAX
+};
 
 typedef enum { FILTER_INCOMPLETE, FILTER_GROWING, FILTER_COMPLETE, FILTER_IMPOSSIBLE } FilterState;
 
@@ -45,7 +50,8 @@ static void free_within(atomic_size_t *used, void *memory, size_t size) {
 
 static void free_layer(PyObject *capsule) {
     SharedLayer *layer = PyCapsule_GetPointer(capsule, "layer");
-    for (size_t i = 0; layer->blocks && i < block_count(layer); i++) free_within(&index_cache_used, layer->blocks[i], layer->block_bytes);
+    for (size_t i = 0; layer->blocks && i < block_count(layer); i++)
+        free_within(&index_cache_used, layer->blocks[i], layer->block_bytes);
     free_within(&filters_used, layer->filter, 8 * layer->filter_words);
     if (layer->file.fd >= 0) close(layer->file.fd);
     Py_DECREF(layer->owner);
@@ -54,12 +60,16 @@ static void free_layer(PyObject *capsule) {
 }
 
 static bool parse_layer(PyObject *tuple, SharedLayer *layer) {
-    struct { PyObject *content, *chunks; } given;
-    if (!GET_FIELD(tuple, layer, lsn_from) || !GET_FIELD(tuple, layer, first_page) || !GET_FIELD(tuple, layer, last_page) ||
-        !GET_FIELD(tuple, layer, blobs) || !GET_FIELD(tuple, layer, index_offset) || !GET_FIELD(tuple, layer, block_bytes) ||
+    struct {
+        PyObject *content, *chunks;
+    } given;
+    if (!GET_FIELD(tuple, layer, lsn_from) || !GET_FIELD(tuple, layer, first_page) ||
+        !GET_FIELD(tuple, layer, last_page) || !GET_FIELD(tuple, layer, blobs) ||
+        !GET_FIELD(tuple, layer, index_offset) || !GET_FIELD(tuple, layer, block_bytes) ||
         !GET_FIELD(tuple, layer, sparse) || !GET_FIELD(tuple, &given, content) || !GET_FIELD(tuple, &given, chunks))
         return false;
-    if (layer->blobs == BLOBS_UNKNOWN || !block_count(layer) || layer->block_bytes < INDEX_BLOCK_END || layer->block_bytes > INDEX_BLOCK_BYTES_MAX)
+    if (layer->blobs == BLOBS_UNKNOWN || !block_count(layer) || layer->block_bytes < INDEX_BLOCK_END ||
+        layer->block_bytes > INDEX_BLOCK_BYTES_MAX)
         return PyErr_Format(PyExc_OSError, "C cannot search this kind of layer");
     if (!(layer->blocks = calloc(block_count(layer), sizeof *layer->blocks))) return PyErr_NoMemory();
     layer->filter_state = block_count(layer) <= FILTERED_BLOCKS_MAX ? FILTER_INCOMPLETE : FILTER_IMPOSSIBLE;
@@ -89,7 +99,9 @@ static bool read_index(FileReader *reader, SharedLayer *layer, size_t first, siz
     size_t size = layer->block_bytes;
     if (!read_content(reader, &layer->file, layer->index_offset + first * size, count * size, to)) return false;
     for (const u8 *block = to; count--; block += size)
-        if (get32(block + size - 4) != extend_checksum(0, block, size - 4) || entries_of(layer, block).left > size - INDEX_BLOCK_END) return false;
+        if (get32(block + size - 4) != extend_checksum(0, block, size - 4) ||
+            entries_of(layer, block).left > size - INDEX_BLOCK_END)
+            return false;
     return true;
 }
 
@@ -98,11 +110,12 @@ static void cache_index_block(SharedLayer *layer, size_t number, const u8 *block
     u8 *copy = allocate_within(&index_cache_used, budget, layer->block_bytes), *none = NULL;
     if (!copy) return;
     memcpy(copy, block, layer->block_bytes);
-    if (!atomic_compare_exchange_strong(&layer->blocks[number], &none, copy)) free_within(&index_cache_used, copy, layer->block_bytes);
+    if (!atomic_compare_exchange_strong(&layer->blocks[number], &none, copy))
+        free_within(&index_cache_used, copy, layer->block_bytes);
 }
 
-/* The Bloom filter covers the whole layer. A block of four pages selects one word, and two groups of four bits in it, which have a
- * bit for each page. So a read hashes its pages once, and then tests one word for each layer. */
+/* The Bloom filter covers the whole layer. A block of four pages selects one word, and two groups of four bits in it,
+ * which have a bit for each page. So a read hashes its pages once, and then tests one word for each layer. */
 
 typedef struct {
     u32 hash;
@@ -117,7 +130,9 @@ static Probe probe_for(u32 page, u8 mask) {
     return (Probe){(u32)(hash >> 32), {hash >> 26 & 60, hash >> 22 & 60}, mask};
 }
 
-static u64 *filter_word(const SharedLayer *layer, Probe probe) { return &layer->filter[(u64)probe.hash * layer->filter_words >> 32]; }
+static u64 *filter_word(const SharedLayer *layer, Probe probe) {
+    return &layer->filter[(u64)probe.hash * layer->filter_words >> 32];
+}
 
 static bool filter_admits(const SharedLayer *layer, Probe probe) {
     u64 word = *filter_word(layer, probe);
@@ -126,16 +141,20 @@ static bool filter_admits(const SharedLayer *layer, Probe probe) {
 
 static void add_to_filter(SharedLayer *layer, Input entries) {
     for (const u8 *entry; (entry = take(&entries, ENTRY_BYTES));) {
-        Probe probe = probe_for(get32(entry), layer->blobs == BLOBS_BLOCKS ? entry[ENTRY_MASK] : bit_of_page(get32(entry)));
+        Probe probe =
+            probe_for(get32(entry), layer->blobs == BLOBS_BLOCKS ? entry[ENTRY_MASK] : bit_of_page(get32(entry)));
         *filter_word(layer, probe) |= (u64)probe.mask << probe.shifts[0] | (u64)probe.mask << probe.shifts[1];
     }
 }
 
 static FilterState filter_more_blocks(FileReader *reader, SharedLayer *layer, u8 *scratch) {
-    size_t left = block_count(layer) - layer->filtered_blocks, count = left < FILTER_STEP_BLOCKS ? left : FILTER_STEP_BLOCKS;
-    if (!layer->filter && !(layer->filter = allocate_within(&filters_used, ALL_FILTERS_BYTES, 8 * layer->filter_words))) return FILTER_IMPOSSIBLE;
+    size_t left = block_count(layer) - layer->filtered_blocks,
+           count = left < FILTER_STEP_BLOCKS ? left : FILTER_STEP_BLOCKS;
+    if (!layer->filter && !(layer->filter = allocate_within(&filters_used, ALL_FILTERS_BYTES, 8 * layer->filter_words)))
+        return FILTER_IMPOSSIBLE;
     reader->may_wait = reader->would_wait = false;
-    if (!read_index(reader, layer, layer->filtered_blocks, count, scratch)) return reader->would_wait ? FILTER_INCOMPLETE : FILTER_IMPOSSIBLE;
+    if (!read_index(reader, layer, layer->filtered_blocks, count, scratch))
+        return reader->would_wait ? FILTER_INCOMPLETE : FILTER_IMPOSSIBLE;
     for (size_t i = 0; i < count; i++) add_to_filter(layer, entries_of(layer, scratch + i * layer->block_bytes));
     layer->filtered_blocks += count;
     return count == left ? FILTER_COMPLETE : FILTER_INCOMPLETE;
@@ -144,5 +163,6 @@ static FilterState filter_more_blocks(FileReader *reader, SharedLayer *layer, u8
 /* Adds a few index blocks to the filter, unless another thread is doing so. `scratch` has QUICK_READ_BYTES. */
 static void grow_filter(FileReader *reader, SharedLayer *layer, u8 *scratch) {
     FilterState expected = FILTER_INCOMPLETE;
-    if (atomic_compare_exchange_strong(&layer->filter_state, &expected, FILTER_GROWING)) layer->filter_state = filter_more_blocks(reader, layer, scratch);
+    if (atomic_compare_exchange_strong(&layer->filter_state, &expected, FILTER_GROWING))
+        layer->filter_state = filter_more_blocks(reader, layer, scratch);
 }

@@ -1,4 +1,5 @@
-/* An index by page of a segment's log in memory (MemoryTable.frames). The event loop extends it while threads search it. */
+/* An index by page of a segment's log in memory (MemoryTable.frames). The event loop extends it while threads search
+ * it. */
 #pragma once
 #include "frames.h"
 #include "records.h"
@@ -59,7 +60,9 @@ static bool index_frame(SharedLog *log, Input frame) {
     while (frame.left) {
         const u8 *record = take(&frame, RECORD_HEADER);
         if (!record || !take(&frame, get32(record + RECORD_SIZE))) return false;
-        if ((log->count == log->capacity && !grow_entries(log)) || (2 * log->page_count == log->slot_count && !grow_slots(log))) return false;
+        if ((log->count == log->capacity && !grow_entries(log)) ||
+            (2 * log->page_count == log->slot_count && !grow_slots(log)))
+            return false;
         LogSlot *slot = slot_of(log, get32(record + RECORD_PAGE));
         log->page_count += !slot->newest;
         log->entries[log->count++] = (LogEntry){record, slot->newest};
@@ -68,7 +71,8 @@ static bool index_frame(SharedLog *log, Input frame) {
     return true;
 }
 
-/* Indexes the frames that were added to the list. Returns False, also in future, if one is malformed or memory is short. */
+/* Indexes the frames that were added to the list. Returns False, also in future, if one is malformed or memory is
+ * short. */
 static PyObject *index_log(PyObject *Py_UNUSED(module), PyObject *capsule) {
     SharedLog *log = PyCapsule_GetPointer(capsule, "log");
     if (!log) return NULL;

@@ -1,7 +1,7 @@
 /* Searches a view for pages, without the GIL. The result is a Search (layer_search.h).
  *
- * A function that returns false leaves the read to Python. Once the reader `would_wait`, the result is void, and the search continues
- * only to start the disk reads that its repetition will need.
+ * A function that returns false leaves the read to Python. Once the reader `would_wait`, the result is void, and the
+ * search continues only to start the disk reads that its repetition will need.
  */
 #pragma once
 #include "view_table.h"
@@ -49,9 +49,11 @@ static void search_log(Search *search, SharedLog *log) {
     bool is_visible = log->count && get64(log->entries[0].record) <= search->read_lsn;
     for (int i = 0; is_visible && i < search->asked.count; i++) {
         Page *page = &search->pages[i];
-        for (u32 at = slot_of(log, search->asked.numbers[i])->newest; at && page->state == WANTED; at = log->entries[at - 1].older) {
+        for (u32 at = slot_of(log, search->asked.numbers[i])->newest; at && page->state == WANTED;
+             at = log->entries[at - 1].older) {
             const u8 *record = log->entries[at - 1].record;
-            if (is_needed(search, page, record)) add_changes(search, page, (Input){record, RECORD_HEADER + get32(record + RECORD_SIZE)}, get64(record));
+            if (is_needed(search, page, record))
+                add_changes(search, page, (Input){record, RECORD_HEADER + get32(record + RECORD_SIZE)}, get64(record));
         }
     }
     pthread_mutex_unlock(&log->lock);
@@ -64,8 +66,10 @@ static bool take_needed_records(Search *search, Page *page, const Entry *entry) 
         const u8 *record = take(&rest, RECORD_HEADER);
         if (!record || !take(&rest, get32(record + RECORD_SIZE))) return false;
         if (!is_needed(search, page, record)) continue;
-        if (!start || record[RECORD_FLAGS] & FLAG_WHOLE_PAGE) start = record;
-        else if (record != end) return false;
+        if (!start || record[RECORD_FLAGS] & FLAG_WHOLE_PAGE)
+            start = record;
+        else if (record != end)
+            return false;
         last = record;
         end = rest.at;
         if (get64(record) == entry->lsn) break; /* if the last record comes first, older ones follow it */
@@ -79,7 +83,8 @@ static bool take_needed_records(Search *search, Page *page, const Entry *entry) 
 static bool take_entry(Search *search, const SharedLayer *layer, const Entry *entry) {
     if (layer->blobs != BLOBS_RECORDS) return take_blob(search, &(Layer){.blobs = layer->blobs}, entry);
     Page *page = wanted_page(search, entry->page);
-    return page && extend_checksum(0, entry->blob.at, entry->blob.left) == entry->crc && take_needed_records(search, page, entry);
+    return page && extend_checksum(0, entry->blob.at, entry->blob.left) == entry->crc &&
+           take_needed_records(search, page, entry);
 }
 
 /* Finds the entries of one index block for the wanted pages from `at` to before `end`. Returns their number. */
@@ -111,9 +116,11 @@ static int list_entries(ViewSearch *it, SharedLayer *layer, bool lacks_filter, E
             if (it->reader.would_wait) continue;
             return -1;
         }
-        int added = match_entries(layer, entries_of(layer, cached ?: it->index_block), wanted->numbers + at, wanted->numbers + end, found + count);
+        int added = match_entries(layer, entries_of(layer, cached ?: it->index_block), wanted->numbers + at,
+                                  wanted->numbers + end, found + count);
         count += added;
-        /* A filter will soon spare small reads most blocks. A scan returns only to a block in which it falls between two entries. */
+        /* A filter will soon spare small reads most blocks. A scan returns only to a block in which it falls between
+         * two entries. */
         if (!cached && (it->probe_count ? !lacks_filter : !added)) cache_index_block(layer, after - 1, it->index_block);
     }
     return count;
@@ -150,7 +157,9 @@ static bool search_layer(ViewSearch *it, SharedLayer *layer, bool is_oldest) {
 static bool may_have_wanted(const ViewSearch *it, const SharedLayer *layer) {
     const Pages *wanted = &it->search.wanted;
     if (layer->lsn_from >= it->search.read_lsn) return false;
-    if (wanted->numbers[wanted->count - 1] < layer->first_page || key_of(BLOBS_BLOCKS, wanted->numbers[0]) > layer->last_page) return false;
+    if (wanted->numbers[wanted->count - 1] < layer->first_page ||
+        key_of(BLOBS_BLOCKS, wanted->numbers[0]) > layer->last_page)
+        return false;
     if (!it->probe_count || layer->filter_state != FILTER_COMPLETE) return true;
     for (int i = 0; i < it->probe_count; i++)
         if (filter_admits(layer, it->probes[i])) return true;
@@ -160,7 +169,8 @@ static bool may_have_wanted(const ViewSearch *it, const SharedLayer *layer) {
 /* The filters are rarely in the processor's cache, so their words are loaded together. */
 static void prefetch_filters(const ViewSearch *it, const View *view) {
     for (Py_ssize_t i = 0; it->probe_count && i < view->layer_count; i++)
-        if (view->layers[i]->filter_state == FILTER_COMPLETE) __builtin_prefetch(filter_word(view->layers[i], it->probes[0]));
+        if (view->layers[i]->filter_state == FILTER_COMPLETE)
+            __builtin_prefetch(filter_word(view->layers[i], it->probes[0]));
 }
 
 /* Searches for the pages in `search.asked`. The result is valid while the view is held. */
@@ -177,7 +187,8 @@ static bool search_view(ViewSearch *it, const View *view, u64 read_lsn, bool may
     update_wanted(it);
     prefetch_filters(it, view);
     for (Py_ssize_t i = 0; search->wanted.count && i < view->layer_count; i++)
-        if (may_have_wanted(it, view->layers[i]) && !search_layer(it, view->layers[i], i + 1 == view->layer_count)) return false;
+        if (may_have_wanted(it, view->layers[i]) && !search_layer(it, view->layers[i], i + 1 == view->layer_count))
+            return false;
     for (int i = 0; i < search->asked.count; i++)
         if (search->pages[i].state == UNUSUAL) return false;
     return !it->reader.would_wait;

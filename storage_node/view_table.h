@@ -10,7 +10,7 @@ typedef struct View {
     u64 volume, group, promised, timeline_epoch, scl, lsn_min, lsn_max;
     Input annulled;
     SharedLog *log;
-    struct View *next;  /* in its bucket */
+    struct View *next; /* in its bucket */
     atomic_int holders; /* the table and the threads; together they have one reference to `capsule` */
     atomic_ullong pages_served;
     PyObject *capsule, *owner;
@@ -24,13 +24,15 @@ typedef struct {
     View *buckets[VIEW_BUCKETS];
 } ViewTable;
 
-static View **bucket_of(ViewTable *table, u64 volume, u64 group) { return &table->buckets[(volume * 389 + group) % VIEW_BUCKETS]; }
+static View **bucket_of(ViewTable *table, u64 volume, u64 group) {
+    return &table->buckets[(volume * 389 + group) % VIEW_BUCKETS];
+}
 
 /* ReadView.serves. `ask` has the request's integer fields. */
 static bool view_serves(const View *view, const u64 *ask) {
-    return view->volume == ask[ASK_VOLUME] && view->group == ask[ASK_GROUP] && (!ask[ASK_EPOCH] || ask[ASK_EPOCH] >= view->promised) &&
-           ask[ASK_TIMELINE_EPOCH] <= view->timeline_epoch && ask[ASK_REQUIRED] <= view->scl && ask[ASK_READ_LSN] >= view->lsn_min &&
-           ask[ASK_READ_LSN] <= view->lsn_max;
+    return view->volume == ask[ASK_VOLUME] && view->group == ask[ASK_GROUP] &&
+           (!ask[ASK_EPOCH] || ask[ASK_EPOCH] >= view->promised) && ask[ASK_TIMELINE_EPOCH] <= view->timeline_epoch &&
+           ask[ASK_REQUIRED] <= view->scl && ask[ASK_READ_LSN] >= view->lsn_min && ask[ASK_READ_LSN] <= view->lsn_max;
 }
 
 static View *hold_view(ViewTable *table, const u64 *ask) {
@@ -67,7 +69,9 @@ static PyObject *new_view_table(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED
     return capsule;
 }
 
-static int parse_view_table(PyObject *capsule, void *into) { return (*(ViewTable **)into = PyCapsule_GetPointer(capsule, "views")) != NULL; }
+static int parse_view_table(PyObject *capsule, void *into) {
+    return (*(ViewTable **)into = PyCapsule_GetPointer(capsule, "views")) != NULL;
+}
 
 static void free_view(PyObject *capsule) {
     View *view = PyCapsule_GetPointer(capsule, "view");
@@ -78,18 +82,22 @@ static void free_view(PyObject *capsule) {
 static bool parse_view(PyObject *tuple, PyObject *layers, View *view) {
     PyObject *log;
     for (; view->layer_count < PyTuple_Size(layers); view->layer_count++)
-        if (!(view->layers[view->layer_count] = PyCapsule_GetPointer(PyTuple_GetItem(layers, view->layer_count), "layer"))) return false;
+        if (!(view->layers[view->layer_count] =
+                  PyCapsule_GetPointer(PyTuple_GetItem(layers, view->layer_count), "layer")))
+            return false;
     return GET_FIELD(tuple, view, volume) && GET_FIELD(tuple, view, group) && GET_FIELD(tuple, view, promised) &&
            GET_FIELD(tuple, view, timeline_epoch) && GET_FIELD(tuple, view, scl) && GET_FIELD(tuple, view, lsn_min) &&
-           GET_FIELD(tuple, view, lsn_max) && GET_FIELD(tuple, view, annulled) && get_object(tuple, INTERNED("log"), &log) &&
-           (view->log = PyCapsule_GetPointer(log, "log"));
+           GET_FIELD(tuple, view, lsn_max) && GET_FIELD(tuple, view, annulled) &&
+           get_object(tuple, INTERNED("log"), &log) && (view->log = PyCapsule_GetPointer(log, "log"));
 }
 
 /* Takes the table and a ReadView. Returns the handle for `take_page_count` and `withdraw_view`. */
 static PyObject *publish_view(PyObject *Py_UNUSED(module), PyObject *args) {
     ViewTable *table;
     PyObject *tuple, *layers;
-    if (!PyArg_ParseTuple(args, "O&O", parse_view_table, &table, &tuple) || !get_object(tuple, INTERNED("layers"), &layers) || PyTuple_Size(layers) < 0) return NULL;
+    if (!PyArg_ParseTuple(args, "O&O", parse_view_table, &table, &tuple) ||
+        !get_object(tuple, INTERNED("layers"), &layers) || PyTuple_Size(layers) < 0)
+        return NULL;
     View *view = calloc(1, sizeof *view + (size_t)PyTuple_Size(layers) * sizeof *view->layers);
     PyObject *capsule = view ? PyCapsule_New(view, "view", free_view) : PyErr_NoMemory();
     if (!capsule) return free(view), NULL;
@@ -111,7 +119,9 @@ static PyObject *publish_view(PyObject *Py_UNUSED(module), PyObject *args) {
 static PyObject *withdraw_view(PyObject *Py_UNUSED(module), PyObject *args) {
     ViewTable *table;
     PyObject *capsule;
-    View *view = PyArg_ParseTuple(args, "O&O", parse_view_table, &table, &capsule) ? PyCapsule_GetPointer(capsule, "view") : NULL;
+    View *view = PyArg_ParseTuple(args, "O&O", parse_view_table, &table, &capsule)
+                     ? PyCapsule_GetPointer(capsule, "view")
+                     : NULL;
     if (!view) return NULL;
     pthread_mutex_lock(&table->lock);
     View **at = bucket_of(table, view->volume, view->group);

@@ -25,7 +25,8 @@ typedef struct {
 static const u8 *content_of(PyObject *bytes) {
     Input input;
     if (!open_input(bytes, &input)) return NULL;
-    return input.left == PAGE_BYTES ? input.at : (const u8 *)PyErr_Format(PyExc_ValueError, "%zu bytes are no page", input.left);
+    return input.left == PAGE_BYTES ? input.at
+                                    : (const u8 *)PyErr_Format(PyExc_ValueError, "%zu bytes are no page", input.left);
 }
 
 /* Describes the change of one page. `version` is None or a Version. */
@@ -80,7 +81,8 @@ static bool finish_frame(Commit *commit, u64 group, u32 records, size_t body_siz
     to = put64(put64(put64(put64(to, get64(first + RECORD_GROUP_PREV)), get64(first)), last_lsn), commit->vdl);
     to = put32(to, (u32)body_size);
     put32(to, frame_checksum(frame));
-    return append_new(commit->frames, Py_BuildValue("(KKy#)", group, last_lsn, frame, (Py_ssize_t)(FRAME_HEADER + body_size)));
+    return append_new(commit->frames,
+                      Py_BuildValue("(KKy#)", group, last_lsn, frame, (Py_ssize_t)(FRAME_HEADER + body_size)));
 }
 
 /* Builds the frames of the group whose first change has this index. */
@@ -112,7 +114,8 @@ static bool frame_group(Commit *commit, Py_ssize_t index, PyObject *chain_of) {
 static bool frame_changes(Commit *commit, PyObject *next_stamp, PyObject *chain_of) {
     PyObject *stamp = PyObject_CallNoArgs(next_stamp);
     bool is_done = stamp && open_input(stamp, &commit->stamp);
-    if (is_done && commit->stamp.left != COMMIT_STAMP_BYTES) is_done = PyErr_Format(PyExc_ValueError, "the stamp has a wrong size");
+    if (is_done && commit->stamp.left != COMMIT_STAMP_BYTES)
+        is_done = PyErr_Format(PyExc_ValueError, "the stamp has a wrong size");
     for (Py_ssize_t i = 0; is_done && i < commit->count; i++)
         is_done = commit->changes[i].is_framed || frame_group(commit, i, chain_of);
     Py_XDECREF(stamp);
@@ -123,18 +126,22 @@ static bool frame_changes(Commit *commit, PyObject *next_stamp, PyObject *chain_
 static PyObject *frame_pages(PyObject *Py_UNUSED(module), PyObject *args) {
     PyObject *pages, *versions, *next_stamp, *chain_of, *result = NULL;
     Commit commit = {.count = 0};
-    if (!PyArg_ParseTuple(args, "O!O!OO(KKKKK)(KKK)", &PyDict_Type, &pages, &PyList_Type, &versions, &next_stamp, &chain_of,
-                          &commit.volume, &commit.epoch, &commit.pages_per_group, &commit.first_lsn, &commit.vdl,
-                          &commit.whole_one_in, &commit.large_change_bytes, &commit.body_bytes_max))
+    if (!PyArg_ParseTuple(args, "O!O!OO(KKKKK)(KKK)", &PyDict_Type, &pages, &PyList_Type, &versions, &next_stamp,
+                          &chain_of, &commit.volume, &commit.epoch, &commit.pages_per_group, &commit.first_lsn,
+                          &commit.vdl, &commit.whole_one_in, &commit.large_change_bytes, &commit.body_bytes_max))
         return NULL;
-    if (!lz4.stream || !commit.pages_per_group || !commit.whole_one_in) return PyErr_Format(PyExc_ValueError, "no lz4, or a limit of 0");
+    if (!lz4.stream || !commit.pages_per_group || !commit.whole_one_in)
+        return PyErr_Format(PyExc_ValueError, "no lz4, or a limit of 0");
     size_t count = (size_t)PyDict_Size(pages), all_bytes = count * RECORD_BYTES_MAX;
     commit.changes = PyMem_Malloc(count * sizeof(Change));
-    commit.frame = PyMem_Malloc(FRAME_HEADER + (all_bytes < commit.body_bytes_max ? all_bytes : commit.body_bytes_max) + 2 * RECORD_BYTES_MAX);
+    commit.frame = PyMem_Malloc(FRAME_HEADER + (all_bytes < commit.body_bytes_max ? all_bytes : commit.body_bytes_max) +
+                                2 * RECORD_BYTES_MAX);
     commit.frames = PyList_New(0);
     PyObject *changed = PyList_New(0);
-    if (!commit.changes || !commit.frame || !commit.frames || !changed) PyErr_NoMemory();
-    else if (find_changes(&commit, pages, versions, changed) && (!commit.count || frame_changes(&commit, next_stamp, chain_of)))
+    if (!commit.changes || !commit.frame || !commit.frames || !changed)
+        PyErr_NoMemory();
+    else if (find_changes(&commit, pages, versions, changed) &&
+             (!commit.count || frame_changes(&commit, next_stamp, chain_of)))
         result = PyTuple_Pack(2, changed, commit.frames);
     PyMem_Free(commit.changes);
     PyMem_Free(commit.frame);

@@ -66,7 +66,7 @@ enum { RECEIVE_BYTES = 64 * 1024 };
 typedef struct {
     int fd;
     PyObject *decrypt, *encrypt; /* borrowed; None without TLS */
-    PyObject *unread, *unsent;   /* the bytes to hand back to the stream, or NULL */
+    PyObject *unread, *unsent; /* the bytes to hand back to the stream, or NULL */
 } Channel;
 
 static inline int parse_channel(PyObject *tuple, void *into) {
@@ -90,7 +90,8 @@ static inline bool receive(Channel *channel, bool (*handle)(void *, Input), void
         }
     }
     for (rest = input; take_message(&input, &message) && handle(context, message);) rest = input;
-    if (rest.left && !PyErr_Occurred()) channel->unread = PyBytes_FromStringAndSize((const char *)rest.at, (Py_ssize_t)rest.left);
+    if (rest.left && !PyErr_Occurred())
+        channel->unread = PyBytes_FromStringAndSize((const char *)rest.at, (Py_ssize_t)rest.left);
     Py_XDECREF(plain);
     return !rest.left;
 }
@@ -149,7 +150,8 @@ static inline int parse_loop(PyObject *tuple, void *into) {
 
 static inline void watch(Loop *loop, int fd) { loop->lent[loop->count++] = (struct pollfd){fd, POLLIN, 0}; }
 
-/* While the lent descriptors are muted in the event loop's epoll set, that set is readable only if the loop has other work. */
+/* While the lent descriptors are muted in the event loop's epoll set, that set is readable only if the loop has other
+ * work. */
 static inline void set_muted(Loop *loop, bool is_muted) {
     for (int i = 0; is_muted != loop->is_muted && i < loop->count; i++) {
         struct epoll_event event = {.events = is_muted ? 0 : EPOLLIN};
@@ -164,7 +166,8 @@ static inline void set_muted(Loop *loop, bool is_muted) {
 static inline bool wait_for_input(Loop *loop, long long until_us, long long yield_from_us) {
     long long now = now_us();
     bool yields = now >= yield_from_us;
-    long long limit_us = yields ? loop->until_us : yield_from_us, left_us = (until_us < limit_us ? until_us : limit_us) - now;
+    long long limit_us = yields ? loop->until_us : yield_from_us,
+              left_us = (until_us < limit_us ? until_us : limit_us) - now;
     if (left_us <= 0) return false;
     set_muted(loop, true);
     loop->lent[loop->count] = (struct pollfd){yields ? loop->epoll_fd : -1, POLLIN, 0};

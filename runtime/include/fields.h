@@ -16,7 +16,8 @@ static inline bool get_object(PyObject *tuple, PyObject *name, PyObject **value)
 
 static inline bool get_u64(PyObject *tuple, PyObject *name, u64 *value) {
     PyObject *field;
-    return get_object(tuple, name, &field) && ((*value = PyLong_AsUnsignedLongLong(field)) != (u64)-1 || !PyErr_Occurred());
+    return get_object(tuple, name, &field) &&
+           ((*value = PyLong_AsUnsignedLongLong(field)) != (u64)-1 || !PyErr_Occurred());
 }
 
 static inline bool get_int(PyObject *tuple, PyObject *name, int *value) {
@@ -41,9 +42,19 @@ static inline bool get_input(PyObject *tuple, PyObject *name, Input *value) {
     return get_object(tuple, name, &field) && open_input(field, value);
 }
 
-/* A new string for each lookup would miss Python's cache of attributes, and displace its entries. NULL after an exception. */
-#define INTERNED(text) ({ static PyObject *interned; interned ?: (interned = PyUnicode_InternFromString(text)); })
+/* A new string for each lookup would miss Python's cache of attributes, and displace its entries. NULL after an
+ * exception. */
+#define INTERNED(text)                                             \
+    ({                                                             \
+        static PyObject *interned;                                 \
+        interned ?: (interned = PyUnicode_InternFromString(text)); \
+    })
 
-#define GET_FIELD(tuple, into, name)                                                                               \
-    _Generic((into)->name, u64: get_u64, int: get_int, double: get_double, bool: get_bool, Input: get_input, \
-             PyObject *: get_object)(tuple, INTERNED(#name), &(into)->name)
+#define GET_FIELD(tuple, into, name) \
+    _Generic((into)->name,           \
+        u64: get_u64,                \
+        int: get_int,                \
+        double: get_double,          \
+        bool: get_bool,              \
+        Input: get_input,            \
+        PyObject *: get_object)(tuple, INTERNED(#name), &(into)->name)

@@ -1,7 +1,7 @@
 /* The blocking socket of a stream that a thread owns (runtime/rpc/link.py).
  *
- * One thread may receive while another one sends. Only `parse_link` and `clear_link` need the GIL. With TLS, the other functions
- * take it, so their callers must not hold a lock for which a thread with the GIL may wait.
+ * One thread may receive while another one sends. Only `parse_link` and `clear_link` need the GIL. With TLS, the other
+ * functions take it, so their callers must not hold a lock for which a thread with the GIL may wait.
  */
 #pragma once
 #include "fast_path.h"
@@ -20,7 +20,7 @@ typedef struct {
     size_t message_bytes_max;
     u8 *data, *encrypted;
     size_t at, size, capacity; /* the bytes of `data` from `at` up to `size` are not consumed yet */
-    bool has_ended;            /* the connection is closed, or the peer has sent something other than messages and pings */
+    bool has_ended; /* the connection is closed, or the peer has sent something other than messages and pings */
 } Link;
 
 /* Drops the consumed bytes, and makes room for `more`. */
@@ -39,13 +39,18 @@ static inline bool reserve_on_link(Link *link, size_t more) {
 /* Converts a link.Link. The caller calls `clear_link`, also after a failure. */
 static inline int parse_link(PyObject *tuple, void *into) {
     Link *link = into;
-    struct { PyObject *decrypt, *encrypt; Input unread; } given;
+    struct {
+        PyObject *decrypt, *encrypt;
+        Input unread;
+    } given;
     *link = (Link){.message_bytes_max = LINK_MESSAGE_BYTES_MAX};
-    if (!GET_FIELD(tuple, link, fd) || !GET_FIELD(tuple, &given, decrypt) || !GET_FIELD(tuple, &given, encrypt) || !GET_FIELD(tuple, &given, unread))
+    if (!GET_FIELD(tuple, link, fd) || !GET_FIELD(tuple, &given, decrypt) || !GET_FIELD(tuple, &given, encrypt) ||
+        !GET_FIELD(tuple, &given, unread))
         return 0;
     link->decrypt = Py_NewRef(given.decrypt);
     link->encrypt = Py_NewRef(given.encrypt);
-    if (!reserve_on_link(link, given.unread.left + LINK_READ_BYTES) || (link->decrypt != Py_None && !(link->encrypted = malloc(TLS_READ_BYTES))))
+    if (!reserve_on_link(link, given.unread.left + LINK_READ_BYTES) ||
+        (link->decrypt != Py_None && !(link->encrypted = malloc(TLS_READ_BYTES))))
         return PyErr_NoMemory(), 0;
     link->size = given.unread.left;
     memcpy(link->data, given.unread.at, link->size);
@@ -105,7 +110,9 @@ static inline bool fill_link(Link *link) {
     ssize_t size = -1;
     /* The new bytes may complete a TLS record that began earlier. */
     if (!link->has_ended && reserve_on_link(link, wanted + TLS_RECORD_BYTES)) {
-        do size = recv(link->fd, is_plain ? link->data + link->size : link->encrypted, wanted, waits_for_all ? MSG_WAITALL : 0);
+        do
+            size = recv(link->fd, is_plain ? link->data + link->size : link->encrypted, wanted,
+                        waits_for_all ? MSG_WAITALL : 0);
         while (size < 0 && errno == EINTR);
         if (size < 0 && errno == EAGAIN) return false;
     }
@@ -119,8 +126,9 @@ static inline bool fill_link(Link *link) {
 /* Sends the parts as they are, and changes the array. */
 static inline bool send_parts(int fd, struct iovec *parts, size_t count, int flags) {
     while (count) {
-        ssize_t sent = count == 1 ? send(fd, parts->iov_base, parts->iov_len, flags | MSG_NOSIGNAL)
-                                  : sendmsg(fd, &(struct msghdr){.msg_iov = parts, .msg_iovlen = count}, flags | MSG_NOSIGNAL);
+        ssize_t sent = count == 1
+                           ? send(fd, parts->iov_base, parts->iov_len, flags | MSG_NOSIGNAL)
+                           : sendmsg(fd, &(struct msghdr){.msg_iov = parts, .msg_iovlen = count}, flags | MSG_NOSIGNAL);
         if (sent < 0 && errno == EINTR) continue;
         if (sent < 0) return shutdown(fd, SHUT_RDWR), false;
         for (; count && (size_t)sent >= parts->iov_len; count--) sent -= (ssize_t)parts++->iov_len;
@@ -158,4 +166,6 @@ static inline bool send_on_link(Link *link, const u8 *data, size_t size, int fla
     return send_parts(link->fd, &(struct iovec){(void *)data, size}, 1, flags);
 }
 
-static inline bool ping_link(Link *link, int flags) { return send_on_link(link, (const u8[]){0, 0, 0, 0, PACKET_PING}, PACKET_HEAD, flags); }
+static inline bool ping_link(Link *link, int flags) {
+    return send_on_link(link, (const u8[]){0, 0, 0, 0, PACKET_PING}, PACKET_HEAD, flags);
+}

@@ -17,7 +17,8 @@
 #undef Py_RETURN_RICHCOMPARE
 #pragma GCC poison Py_RETURN_NONE Py_RETURN_TRUE Py_RETURN_FALSE Py_RETURN_NOTIMPLEMENTED Py_RETURN_RICHCOMPARE
 
-/* The headers of Python 3.13 no longer choose these variants, without which 3.11 and 3.12 refuse the formats with '#'. */
+/* The headers of Python 3.13 no longer choose these variants, without which 3.11 and 3.12 refuse the formats with '#'.
+ */
 #if PY_VERSION_HEX >= 0x030D0000
 #define PyArg_Parse _PyArg_Parse_SizeT
 #define PyArg_ParseTuple _PyArg_ParseTuple_SizeT
@@ -37,10 +38,24 @@ typedef unsigned long long u64;
 typedef uint32_t u32;
 typedef uint8_t u8;
 
-static inline u32 get32(const u8 *at) { u32 value; memcpy(&value, at, 4); return value; }
-static inline u64 get64(const u8 *at) { u64 value; memcpy(&value, at, 8); return value; }
-static inline u8 *put32(u8 *to, u32 value) { memcpy(to, &value, 4); return to + 4; }
-static inline u8 *put64(u8 *to, u64 value) { memcpy(to, &value, 8); return to + 8; }
+static inline u32 get32(const u8 *at) {
+    u32 value;
+    memcpy(&value, at, 4);
+    return value;
+}
+static inline u64 get64(const u8 *at) {
+    u64 value;
+    memcpy(&value, at, 8);
+    return value;
+}
+static inline u8 *put32(u8 *to, u32 value) {
+    memcpy(to, &value, 4);
+    return to + 4;
+}
+static inline u8 *put64(u8 *to, u64 value) {
+    memcpy(to, &value, 8);
+    return to + 8;
+}
 
 /* Appends `item`, and drops the caller's reference to it. */
 static inline bool append_new(PyObject *list, PyObject *item) {
@@ -56,9 +71,11 @@ static inline void *function_of(const char *path, const char *name) {
     return library ? dlsym(library, name) : NULL;
 }
 
-/* Returns XXH3 from the Python package xxhash, or NULL. The first function exists only on x86-64, where it selects the widest
- * SIMD instructions of the CPU. */
-static inline void *xxh3_in(const char *path) { return function_of(path, "XXH3_64bits_dispatch") ?: function_of(path, "XXH3_64bits"); }
+/* Returns XXH3 from the Python package xxhash, or NULL. The first function exists only on x86-64, where it selects the
+ * widest SIMD instructions of the CPU. */
+static inline void *xxh3_in(const char *path) {
+    return function_of(path, "XXH3_64bits_dispatch") ?: function_of(path, "XXH3_64bits");
+}
 
 /* CRC-32C, as volume/page.py computes it */
 
@@ -85,7 +102,8 @@ enum { LANE_BYTES = 224 };
 static u32 lane_shift[4][256]; /* for each byte of a CRC: its value after LANE_BYTES zero bytes */
 
 static inline u32 after_lane(u32 crc) {
-    return lane_shift[0][crc & 255] ^ lane_shift[1][crc >> 8 & 255] ^ lane_shift[2][crc >> 16 & 255] ^ lane_shift[3][crc >> 24];
+    return lane_shift[0][crc & 255] ^ lane_shift[1][crc >> 8 & 255] ^ lane_shift[2][crc >> 16 & 255] ^
+           lane_shift[3][crc >> 24];
 }
 
 CRC_TARGET static void fill_lane_shift(void) {
@@ -118,7 +136,8 @@ static inline PyObject *create_module(PyModuleDef *definition) {
     return PyModule_Create(definition);
 }
 
-/* All input is read through `take`. Keys and varints are protobuf's: https://protobuf.dev/programming-guides/encoding */
+/* All input is read through `take`. Keys and varints are protobuf's: https://protobuf.dev/programming-guides/encoding
+ */
 
 enum { VARINT_BYTES_MAX = 10 };
 

@@ -1,4 +1,5 @@
-/* Packs and unpacks pages with the lz4 library inside the Python package of that name, which the Python fallbacks use. */
+/* Packs and unpacks pages with the lz4 library inside the Python package of that name, which the Python fallbacks use.
+ */
 #pragma once
 #include "records.h"
 
@@ -39,7 +40,8 @@ static inline u32 compress(const u8 *from, int size, const u8 *before, u8 *to) {
 }
 
 static inline bool decompress(Input packed, u8 *to, int size, const u8 *before) {
-    return packed.left <= INT_MAX && lz4.decompress(packed.at, to, (int)packed.left, size, before, before ? PAGE_BYTES : 0) == size;
+    return packed.left <= INT_MAX &&
+           lz4.decompress(packed.at, to, (int)packed.left, size, before, before ? PAGE_BYTES : 0) == size;
 }
 
 /* Applies the records to `page`, which holds the earlier content if `has_content`. Otherwise they apply to zeros. */
@@ -55,5 +57,6 @@ static inline bool apply_records(Input records, u32 number, u8 *page, bool has_c
         if (!decompress(payload, page, PAGE_BYTES, is_whole ? NULL : before)) return false;
     }
     if (!has_content) memset(page, 0, PAGE_BYTES);
-    return !header || (get32(header + RECORD_PAGE) == number && get32(header + RECORD_CRC) == extend_checksum(0, page, PAGE_BYTES));
+    return !header || (get32(header + RECORD_PAGE) == number &&
+                       get32(header + RECORD_CRC) == extend_checksum(0, page, PAGE_BYTES));
 }

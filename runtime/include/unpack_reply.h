@@ -23,9 +23,10 @@ static bool take_id(Input *input, u64 *id) { return take_key(input, KEY_ID) && t
 static bool parse_reply(Input input, Reply *reply) {
     u64 id;
     if (!take_id(&input, &id) || !take_optional(&input, KEY_PAGE_LSN, &reply->lsns) ||
-        !take_optional(&input, KEY_IMAGE_SIZE, &reply->image_sizes) || !take_optional(&input, KEY_IMAGE_CRC, &reply->image_crcs) ||
-        !take_optional(&input, KEY_RECORDS_SIZE, &reply->records_sizes) || !take_optional(&input, KEY_PARTS, &reply->parts) ||
-        !take_optional(&input, KEY_PAGE, &reply->pages))
+        !take_optional(&input, KEY_IMAGE_SIZE, &reply->image_sizes) ||
+        !take_optional(&input, KEY_IMAGE_CRC, &reply->image_crcs) ||
+        !take_optional(&input, KEY_RECORDS_SIZE, &reply->records_sizes) ||
+        !take_optional(&input, KEY_PARTS, &reply->parts) || !take_optional(&input, KEY_PAGE, &reply->pages))
         return false;
     reply->blocks = input;
     for (Input block; input.left && *input.at == KEY_BLOCK;)
@@ -61,7 +62,8 @@ static bool unpack_block(Input block, Result *result) {
 static bool unpack_blocks(Reply reply, Result *result) {
     for (Input block; take_bytes(&reply.blocks, KEY_BLOCK, &block);) {
         const u8 *crc = take(&reply.block_crcs, 4);
-        if (!crc || get32(crc) != extend_checksum(0, block.at, block.left) || !unpack_block(block, result)) return false;
+        if (!crc || get32(crc) != extend_checksum(0, block.at, block.left) || !unpack_block(block, result))
+            return false;
     }
     return !reply.block_crcs.left;
 }
@@ -71,10 +73,13 @@ static bool unpack_single(Reply *reply, int index, Result *result) {
     if (!take_varint(&reply->lsns, &result->lsns[index]) || !take_varint(&reply->image_sizes, &image_size) ||
         !take_varint(&reply->image_crcs, &image_crc) || !take_varint(&reply->records_sizes, &records_size))
         return false;
-    Input image = {take(&reply->parts, image_size), image_size}, records = {take(&reply->parts, records_size), records_size};
+    Input image = {take(&reply->parts, image_size), image_size},
+          records = {take(&reply->parts, records_size), records_size};
     u8 *page = result->content + index * PAGE_BYTES;
     if (!image.at || !records.at) return false;
-    if (image_size && (extend_checksum(0, image.at, image_size) != image_crc || !decompress(image, page, PAGE_BYTES, NULL))) return false;
+    if (image_size &&
+        (extend_checksum(0, image.at, image_size) != image_crc || !decompress(image, page, PAGE_BYTES, NULL)))
+        return false;
     bool has_content = image_size || result->is_found[index];
     result->is_found[index] = true;
     return apply_records(records, result->pages.numbers[index], page, has_content);
@@ -91,7 +96,8 @@ static bool unpack_singles(Reply reply, Result *result) {
         if (index < 0 || is_described[index] || !unpack_single(&reply, index, result)) return false;
         is_described[index] = true;
     }
-    return !(reply.lsns.left || reply.image_sizes.left || reply.image_crcs.left || reply.records_sizes.left || reply.pages.left);
+    return !(reply.lsns.left || reply.image_sizes.left || reply.image_crcs.left || reply.records_sizes.left ||
+             reply.pages.left);
 }
 
 /* Fills `content` and `lsns` for the result's `pages`. Returns false for a corrupt or unusual reply. */
@@ -99,10 +105,12 @@ static bool unpack_pages(Input message, Result *result) {
     Reply reply = {.parts = {message.at, 0}};
     size_t count = (size_t)result->pages.count;
     memset(result->is_found, false, count);
-    return parse_reply(message, &reply) && unpack_blocks(reply, result) && unpack_singles(reply, result) && !memchr(result->is_found, false, count);
+    return parse_reply(message, &reply) && unpack_blocks(reply, result) && unpack_singles(reply, result) &&
+           !memchr(result->is_found, false, count);
 }
 
-/* Returns the memory of a memoryview of `count` pages, which stays in place while the view exists. This needs the GIL. */
+/* Returns the memory of a memoryview of `count` pages, which stays in place while the view exists. This needs the GIL.
+ */
 static u8 *memory_of(PyObject *view, Py_ssize_t count) {
     Py_buffer buffer;
     if (!PyMemoryView_Check(view)) return (u8 *)PyErr_Format(PyExc_TypeError, "the pages need a memoryview");
