@@ -1,5 +1,4 @@
-/* The storage node's fast path: receive, verify, append, sync, acknowledge. fast_append.py describes grant and report.
- */
+/* The storage node's fast path: receive, verify, append, sync, acknowledge. See fast_append.py for the grant. */
 #include "fast_path.h"
 
 enum { BLOCK_BYTES = 4096, SEGMENTS_MAX = 8, ACK_BYTES_MAX = PACKET_HEAD + 2 * (2 + VARINT_BYTES_MAX) };
