@@ -1396,10 +1396,12 @@ class GossipRequest(_message.Message):
     ASK_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     LAYER_FORMAT_FIELD_NUMBER: _builtins.int
+    WANTS_DIGEST_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     """the requesting node,"""
     layer_format: _builtins.int
     """and the newest format that it can read"""
+    wants_digest: _builtins.bool
     @_builtins.property
     def ask(self) -> _containers.RepeatedCompositeFieldContainer[Global___GossipAsk]: ...
     def __init__(
@@ -1408,10 +1410,11 @@ class GossipRequest(_message.Message):
         ask: _abc.Iterable[Global___GossipAsk] | None = ...,
         node: _builtins.str = ...,
         layer_format: _builtins.int = ...,
+        wants_digest: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ask", b"ask", "layer_format", b"layer_format", "node", b"node"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ask", b"ask", "layer_format", b"layer_format", "node", b"node", "wants_digest", b"wants_digest"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1423,19 +1426,25 @@ class GossipReply(_message.Message):
 
     ANSWER_FIELD_NUMBER: _builtins.int
     LAYER_FORMAT_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
     layer_format: _builtins.int
     """the newest that the node can read; 0 means 3"""
     @_builtins.property
     def answer(self) -> _containers.RepeatedCompositeFieldContainer[Global___GossipAnswer]: ...
+    @_builtins.property
+    def digest(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """of the other segments that both nodes host (storage_node/repair/digests.py)"""
+
     def __init__(
         self,
         *,
         answer: _abc.Iterable[Global___GossipAnswer] | None = ...,
         layer_format: _builtins.int = ...,
+        digest: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "layer_format", b"layer_format"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "digest", b"digest", "layer_format", b"layer_format"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1629,16 +1638,76 @@ Global___LayerBytes: _TypeAlias = LayerBytes  # noqa: Y015
 class NodeStatusRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    CURSOR_FIELD_NUMBER: _builtins.int
+    cursor: _builtins.bytes
+    """of the last reply that the caller has applied; empty asks for all segments"""
     def __init__(
         self,
+        *,
+        cursor: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cursor", b"cursor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___NodeStatusRequest: _TypeAlias = NodeStatusRequest  # noqa: Y015
+
+@_typing.final
+class VolumeStatus(_message.Message):
+    """What all segments of a volume on one node have in common. If only this changes, a partial reply omits the segments."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOLUME_FIELD_NUMBER: _builtins.int
+    HEARS_WRITER_FIELD_NUMBER: _builtins.int
+    WRITER_IS_OVERDUE_FIELD_NUMBER: _builtins.int
+    WINDOW_FROM_FIELD_NUMBER: _builtins.int
+    volume: _builtins.int
+    hears_writer: _builtins.bool
+    writer_is_overdue: _builtins.bool
+    window_from: _builtins.int
+    """absent until the control plane has set it for all segments"""
+    def __init__(
+        self,
+        *,
+        volume: _builtins.int = ...,
+        hears_writer: _builtins.bool = ...,
+        writer_is_overdue: _builtins.bool = ...,
+        window_from: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_window_from", b"_window_from", "window_from", b"window_from"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_window_from", b"_window_from", "hears_writer", b"hears_writer", "volume", b"volume", "window_from", b"window_from", "writer_is_overdue", b"writer_is_overdue"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__window_from: _TypeAlias = _typing.Literal["window_from"]  # noqa: Y015
+    _WhichOneofArgType__window_from: _TypeAlias = _typing.Literal["_window_from", b"_window_from"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__window_from) -> _WhichOneofReturnType__window_from | None: ...
+
+Global___VolumeStatus: _TypeAlias = VolumeStatus  # noqa: Y015
+
+@_typing.final
+class DroppedSegment(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOLUME_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    volume: _builtins.int
+    group: _builtins.int
+    def __init__(
+        self,
+        *,
+        volume: _builtins.int = ...,
+        group: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DroppedSegment: _TypeAlias = DroppedSegment  # noqa: Y015
 
 @_typing.final
 class SegmentStatus(_message.Message):
@@ -1810,6 +1879,10 @@ class NodeStatusReply(_message.Message):
     CLOCK_S_FIELD_NUMBER: _builtins.int
     LACKS_FAST_PATH_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    CURSOR_FIELD_NUMBER: _builtins.int
+    IS_PARTIAL_FIELD_NUMBER: _builtins.int
+    DROPPED_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     az: _builtins.str
     free_bytes: _builtins.int
@@ -1823,8 +1896,18 @@ class NodeStatusReply(_message.Message):
     """its installation has no C extensions"""
     version: _builtins.str
     """of Sixfold; older releases send none"""
+    cursor: _builtins.bytes
+    """for the next request; older releases send none"""
+    is_partial: _builtins.bool
+    """`segment` and `dropped` are the changes since the request's cursor"""
     @_builtins.property
     def segment(self) -> _containers.RepeatedCompositeFieldContainer[Global___SegmentStatus]: ...
+    @_builtins.property
+    def dropped(self) -> _containers.RepeatedCompositeFieldContainer[Global___DroppedSegment]: ...
+    @_builtins.property
+    def volume(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeStatus]:
+        """all volumes, also in a partial reply"""
+
     def __init__(
         self,
         *,
@@ -1837,10 +1920,14 @@ class NodeStatusReply(_message.Message):
         clock_s: _builtins.float = ...,
         lacks_fast_path: _builtins.bool = ...,
         version: _builtins.str = ...,
+        cursor: _builtins.bytes = ...,
+        is_partial: _builtins.bool = ...,
+        dropped: _abc.Iterable[Global___DroppedSegment] | None = ...,
+        volume: _abc.Iterable[Global___VolumeStatus] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "clock_s", b"clock_s", "failed", b"failed", "free_bytes", b"free_bytes", "lacks_fast_path", b"lacks_fast_path", "node", b"node", "segment", b"segment", "sync_us", b"sync_us", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "clock_s", b"clock_s", "cursor", b"cursor", "dropped", b"dropped", "failed", b"failed", "free_bytes", b"free_bytes", "is_partial", b"is_partial", "lacks_fast_path", b"lacks_fast_path", "node", b"node", "segment", b"segment", "sync_us", b"sync_us", "version", b"version", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
