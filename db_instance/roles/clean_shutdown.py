@@ -69,9 +69,9 @@ class CleanShutdown:
         while not (await asyncio.wait([volume.fenced], timeout=_HEARTBEAT_S))[0]:
             heartbeat()
             self._waits_for = self._progress.waits_for or self._waits_for
-            if not volume.waits_for or volume.vdl != vdl:
+            if not volume.status.waits_for or volume.vdl != vdl:
                 answered_s, vdl = self._clock.monotonic(), volume.vdl
             elif self._clock.monotonic() - answered_s > LEASE_S:
-                self._problem = f"it was killed, because storage is unavailable: {volume.waits_for}"
+                self._problem = f"it was killed, because storage is unavailable: {volume.status.waits_for}"
                 return
         self._problem = f"it was killed, because it has lost the volume: {volume.fenced.result()}"

@@ -176,7 +176,7 @@ class BackupWorld(UncheckedWorld):
                     client, writer.clock, self.rng, VolumeSettings("az1", 1 << 20)
                 )
                 writer.instance.volume = volume
-                await volume.alone()
+                await volume.lease.alone()
                 pages = [page for page in _PAGES if page <= volume.size_pages]
                 numbers = zip(pages, map(_number_in, await volume.read(pages)), strict=True)
             except VolumeError as error:

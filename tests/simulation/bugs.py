@@ -395,9 +395,9 @@ def commits_answered_at_once() -> None:
 
 
 def lease_ignored() -> None:
-    from volume_client.volume import Volume
+    from volume_client.writing.heartbeats import WriterLease
 
-    Volume.lease_expiry_s = property(lambda self: 1e12)  # type: ignore[assignment, method-assign]
+    WriterLease.expiry_s = property(lambda self: 1e12)  # type: ignore[assignment, method-assign]
 
 
 def evicted_above_the_vdl() -> None:

@@ -33,10 +33,10 @@ def told_to_be_alone_too_early() -> None:
 def two_writers() -> None:
     """Storage accepts commits of every epoch, and a replaced writer's lease never expires."""
     from storage_node.segment.chain import Chain
-    from volume_client.volume import Volume
+    from volume_client.writing.heartbeats import WriterLease
 
     Chain.check_writer = lambda self, epoch: None  # type: ignore[method-assign]
-    Volume.lease_expiry_s = property(lambda self: 1e12)  # type: ignore[assignment, method-assign]
+    WriterLease.expiry_s = property(lambda self: 1e12)  # type: ignore[assignment, method-assign]
 
 
 def the_old_volume_keeps_its_writer_after_a_backtrack() -> None:

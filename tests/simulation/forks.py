@@ -217,7 +217,7 @@ class ForkWorld(UncheckedWorld):
                 volume = await Volume.open(client, writer.clock, self.rng, VolumeSettings("az1", 1 << 20))
                 writer.instance.volume = volume
                 await self.caches.give_to(volume)
-                await volume.alone()
+                await volume.lease.alone()
                 recovered = volume._opened.recovered
                 past.check_acknowledged(volume.vdl, recovered.timeline)
                 if volume.size_pages > _PAGES_PER_GROUP:

@@ -144,7 +144,7 @@ class Instance:
     async def _supervise_engine(self) -> None:
         """Act as watchdog and supervisor: kill an engine whose lease has expired, and start another."""
         assert self.volume is not None and self.files is not None
-        await self.volume.alone()
+        await self.volume.lease.alone()
         while True:
             if self._holds_lease() and (self.engine is None or not self.engine.alive):
                 await self._start_engine()
@@ -160,4 +160,4 @@ class Instance:
         self.engine = SqliteEngine(name, self.files, self._holds_lease, self._rng)
 
     def _holds_lease(self) -> bool:
-        return self.volume is not None and self._clock.monotonic() < self.volume.lease_expiry_s
+        return self.volume is not None and self._clock.monotonic() < self.volume.lease.expiry_s

@@ -295,7 +295,11 @@ class World:
     def _describe_writers(self) -> Iterator[str]:
         for writer in self.writers:
             volume = writer.instance.volume
-            lsns = f"vdl {volume.vdl}, waits for {volume.waits_for!r}" if volume is not None else "no volume"
+            lsns = (
+                f"vdl {volume.vdl}, waits for {volume.status.waits_for!r}"
+                if volume is not None
+                else "no volume"
+            )
             yield f"{writer.name} {writer.instance.state}: {lsns}"
 
     # Storage nodes

@@ -191,7 +191,7 @@ class SimInstance:
                 self.last_row = ""
             if self._assignment.database.HasField("region_state"):
                 await self._region.prepare(engine)
-            while not self._assignment.alone and SimClock().monotonic() > volume.lease_expiry_s:
+            while not self._assignment.alone and SimClock().monotonic() > volume.lease.expiry_s:
                 await asyncio.sleep(_START_S)
             self.engine = engine
             self._set_serves(not self._region.halted)

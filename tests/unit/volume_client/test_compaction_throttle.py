@@ -28,7 +28,7 @@ def test_the_throttle_follows_the_backlog(monkeypatch, behind, is_throttled):
                 node.compactor.on_opening()  # which keeps compaction from its work for some seconds
                 await node.flusher.flush(node.host.segment(VOLUME, GROUP))
         await soon(lambda: all(volume._nodes.clients[name].excess_deltas for name in behind), 8.0)
-        assert (volume.excess_deltas > 0, await delay_s(volume) > 0) == (is_throttled, is_throttled)
+        assert (volume.status.excess_deltas > 0, await delay_s(volume) > 0) == (is_throttled, is_throttled)
         await world.commit(volume)
         await soon(lambda: not any(client.excess_deltas for client in volume._nodes.clients.values()), 60.0)
         assert nodes[0].host.segment(VOLUME, GROUP).layers.backlog.deltas < 8

@@ -30,7 +30,7 @@ async def _evict_all(volume: Volume) -> None:
 
 def _read_from_that_node(world: World, volume: Volume, number: PageNumber) -> bytes:
     (segment,) = world.nodes["a"].host.segments.values()
-    wanted = volume._group_read(GROUP, [number])
+    wanted = volume._reads._group_read(GROUP, [number])
     return read_pages(segment, [number], wanted.read_lsn, wanted.required).unpack([number])[0][1]
 
 

@@ -373,11 +373,11 @@ def test_growth_waits_for_the_control_plane_and_is_done_once() -> None:
         first.cancel()
         others = [asyncio.create_task(volume.grow(size + pages)) for pages in (1, 2)]
         await asyncio.sleep(60)
-        assert "grow to" in volume.waits_for
+        assert "grow to" in volume.status.waits_for
         world.network.heal()
         await asyncio.gather(*others)
         assert volume.size_pages == 2 * size
-        assert not volume.waits_for
+        assert not volume.status.waits_for
         await volume.close()
 
     in_world(scenario)

@@ -61,11 +61,11 @@ def test_a_commit_is_durable_once_four_of_six_have_it_however_long_that_takes() 
         await asyncio.sleep(60)
         assert not waiting.done()
         assert not called
-        assert volume.waits_for == "4 of 6 segments of pg0 are needed, 3 answer"
+        assert volume.status.waits_for == "4 of 6 segments of pg0 are needed, 3 answer"
         world.network.heal()
         await waiting
         assert called == [lsn]
-        assert not volume.waits_for
+        assert not volume.status.waits_for
         volume.when_durable(lsn, lambda: called.append(lsn))
         assert called == [lsn, lsn], "at once, since it is durable"
         await volume.close()
@@ -95,7 +95,7 @@ def test_reads_wait_for_storage_without_limit() -> None:
         waiting = asyncio.ensure_future(again.read([ONE]))
         await asyncio.sleep(60)
         assert not waiting.done()
-        assert again.waits_for.startswith("read 1 pages of pg0: ")
+        assert again.status.waits_for.startswith("read 1 pages of pg0: ")
         world.network.heal()
         assert await waiting == [volume.get(ONE)]
         await volume.close()
@@ -114,7 +114,7 @@ def test_a_small_cache_and_many_pages() -> None:
             lsn = volume.commit({number: content[number] for number in numbers[start : start + 100]})
         await volume.durable(lsn)
         assert await volume.read(numbers) == list(content.values())
-        assert volume.cache_bytes < 100_000
+        assert volume.status.cache_bytes < 100_000
         await volume.close()
 
     in_world(scenario)
@@ -188,14 +188,14 @@ def test_a_disk_that_loses_synced_data_is_detected() -> None:
         await world.commit(volume)
         kept = world.disks["a"].synced("hot")
         await world.commit(volume)
-        await soon(lambda: volume.nodes_seen()[0].behind == 0)
+        await soon(lambda: volume.status.nodes_seen()[0].behind == 0)
         await world.nodes["a"].stop()
         world.network.kill("a")
         world.disks["a"].unsync("hot", kept)
         world.disks["a"] = world.disks["a"].durable_copy()
         await world.start_node("a", "az1")
         await soon(lambda: clients(volume)["a"].lost_log)
-        assert [seen.node for seen in volume.nodes_seen() if seen.lost_log] == ["a"]
+        assert [seen.node for seen in volume.status.nodes_seen() if seen.lost_log] == ["a"]
         await soon(lambda: world.nodes["a"].host.segment(VOLUME, GROUP).chain.durable_scl == volume.vdl)
         await volume.close()
 
@@ -226,7 +226,7 @@ def test_commits_wait_while_disks_are_full_and_continue_when_there_is_room() -> 
         await asyncio.sleep(60)
         assert not waiting.done()
         assert volume.lacks_room
-        assert volume.waits_for == "4 of 6 segments of pg0 are needed, 3 answer"
+        assert volume.status.waits_for == "4 of 6 segments of pg0 are needed, 3 answer"
         for name in "abc":
             assert not world.nodes[name].must_restart.is_set()
             world.disks[name].faults.full = False

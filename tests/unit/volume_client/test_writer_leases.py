@@ -115,7 +115,7 @@ def test_a_lease_outlasts_a_standstill_and_a_newer_writer_waits_no_longer(
             await asyncio.sleep(0.05)
             if commits:
                 await world.commit(old)
-            left_s.append(old.lease_expiry_s - SimClock().monotonic())
+            left_s.append(old.lease.expiry_s - SimClock().monotonic())
         assert min(left_s[50:]) > STALL_TOLERANCE_S - 0.05
         world.cut("w", *"abcdef", "control")
         lost_s = SimClock().monotonic()

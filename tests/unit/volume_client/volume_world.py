@@ -144,7 +144,7 @@ class World:
         settings = VolumeSettings(az="az1", cache_bytes=cache_bytes)
         opened = await Volume.open(control, SimClock(), self.rng, settings)
         if alone:
-            await opened.alone()
+            await opened.lease.alone()
         return opened
 
     async def commit(self, volume: Volume) -> None:
@@ -231,7 +231,7 @@ def scl(volume: Volume) -> dict[str, Lsn]:
 
 def holds(volume: Volume) -> bool:
     """Does the writer hold its lease?"""
-    return SimClock().monotonic() < volume.lease_expiry_s
+    return SimClock().monotonic() < volume.lease.expiry_s
 
 
 def clients(volume: Volume) -> dict[str, NodeClient]:
