@@ -82,7 +82,7 @@ def _index_of(info: LayerInfo, newest_first: Sequence[LayerInfo]) -> int | None:
 
 def seems_colder(holders: Sequence[LayerHolder]) -> bool:
     """Estimate from a sample of its pages whether a bulk delta is worth rewriting. Raises CorruptPage."""
-    with holders[0].segment.detecting_corruption():
+    with holders[0].segment.condition.detecting_corruption():
         entries = list(holders[0].reader.entries())
     sample = entries[:: max(1, len(entries) // _SAMPLE_PAGES)]
     needed = (holders[0].cold_share + REWRITE_SHARE_MIN) * len(sample)
@@ -96,7 +96,7 @@ async def cold_chunks(holders: Sequence[LayerHolder], pace: Throttle) -> set[int
         return set(chunks_of(0, reader.content.size))
     if reader.format != LOG_FORMAT:
         return set()
-    with holders[0].segment.detecting_corruption():
+    with holders[0].segment.condition.detecting_corruption():
         entries = list(reader.entries())
     cold, hot = set[int](), set[int]()
     for at in range(0, len(entries), _PAGES_PER_STEP):
@@ -115,7 +115,7 @@ def _overwritten(
 ) -> list[IndexEntry]:
     """Return the entries whose pages every read resolves in newer layers. Stop early once fewer than `needed` remain."""
     for segment, lsn, newer in reads_through(holders):
-        with segment.detecting_corruption():
+        with segment.condition.detecting_corruption():
             pages = [entry.page for entry in entries]
             open_pages = set(
                 segment.layers.search(pages, lsn, segment.chain.timeline, among=newer).incomplete

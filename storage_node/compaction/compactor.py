@@ -186,7 +186,11 @@ class Compactor:
 
     def _due(self, segment: SegmentStore) -> Plan | None:
         """Return the step that is due for this segment, or None. Raises CorruptPage."""
-        wanted = segment.next_compaction(self._exemptions(segment)) if segment.failed is None else None
+        wanted = (
+            segment.planner.next_step(segment.chain, self._exemptions(segment))
+            if segment.failed is None
+            else None
+        )
         if wanted is None or wanted.kind == "drop":
             return wanted
         if wanted.kind == "images" and self._can_wait(segment, wanted):
@@ -222,7 +226,9 @@ class Compactor:
         return min(BLOCKS_FORMAT, self._host.formats.readable_in(segment.group_slot))
 
     def _can_wait(self, segment: SegmentStore, images: Plan) -> bool:
-        if segment.layer_lookups >= _LOOKUPS_PER_PAGE_MAX * sum(info.page_count for info in images.inputs):
+        if segment.planner.layer_lookups >= _LOOKUPS_PER_PAGE_MAX * sum(
+            info.page_count for info in images.inputs
+        ):
             return False
         return images.only_if_read or not (self._is_calm(segment) or backlog_of(segment) >= STEADY_DELTAS)
 

@@ -81,7 +81,7 @@ class Compressor:
         searched = set[_LayerKey]()
         for segment in list(self._host.segments.values()):
             if segment.failed is None:
-                with suppress(CorruptPage), segment.detecting_corruption():
+                with suppress(CorruptPage), segment.condition.detecting_corruption():
                     names = _searched_in(segment)
                     for holder in _holders_in(segment):
                         holders[key := _key_of(holder)].append(holder)
@@ -153,7 +153,7 @@ class Compressor:
             await self._distribute(key, writer.crc)
         except CorruptPage as error:
             if holder.is_current:
-                segment.fail(str(error), SegmentHealth.CORRUPT, error)
+                segment.condition.fail(str(error), SegmentHealth.CORRUPT, error)
             raise
         finally:
             self._remove_unfinished()

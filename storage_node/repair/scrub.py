@@ -130,7 +130,7 @@ class Scrubber:
         for segment, infos in segments.items():
             done_after = report.bytes_done + sum(info.size_bytes for info in infos)
             if self._is_here(segment):
-                await segment.check_manifest(partial(self._rewrite, _name(segment)))
+                await self._check_manifest(segment)
                 await self._check_layers(segment, infos)
             report.bytes_done = done_after
         events.info(
@@ -183,6 +183,11 @@ class Scrubber:
         return True
 
     # Segments
+
+    async def _check_manifest(self, segment: SegmentStore) -> None:
+        async with segment.lock:
+            if problem := segment.manifest.problem():
+                await self._rewrite(_name(segment), problem, segment.save())
 
     async def _check_layers(self, segment: SegmentStore, infos: tuple[LayerInfo, ...]) -> None:
         """Verify layers up to the first corrupt one, after which a peer's layers replace all of them."""
@@ -245,7 +250,7 @@ class Scrubber:
             others = await self._count_other_copies(segment)
             if others < WRITE_QUORUM:
                 return f"the segment still serves, because only {others} other copies do"
-            segment.fail(str(error), SegmentHealth.CORRUPT, error)
+            segment.condition.fail(str(error), SegmentHealth.CORRUPT, error)
         now = self._clock.monotonic()
         give_up, deadline, copied = now + _REPAIR_S_MAX, now + _NO_PROGRESS_S, 0
         while self._is_here(segment) and segment.failed is not None:

@@ -102,7 +102,7 @@ class Restorer:
                 await layer_changes.restore(segment, base, log, origin.lsn, end, origin.timeline)
             await segment.save()
         except (VolumeError, OSError) as error:
-            await self._host.guard(segment, segment.erase())
+            await self._host.guard(segment, layer_changes.erase(segment))
             return (
                 error if isinstance(error, VolumeError) else SegmentFailed(f"restore {segment.id}: {error}")
             )

@@ -13,6 +13,7 @@ from runtime.uninterrupted import uninterruptible
 from storage_node.node import StorageNode
 from storage_node.store.epoch_file import VolumeEpochs
 from storage_node.store.history import newest_time_us
+from storage_node.store.segment_reads import prepare_tail, report_tail
 from storage_node.store.segment_store import SegmentStore
 from volume.errors import InvalidRequest, StaleEpoch, VolumeError, error_as_text
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
@@ -51,7 +52,7 @@ class FencingService:
             tail.timeline = segment.chain.timeline.encode()
             # The sync comes last: log may arrive meanwhile, and only durable log may be reported.
             await self._host.sync_segments([segment])
-            segment.check_intact()
+            segment.condition.check_intact()
         return tail
 
     async def install_timeline(self, request: pb.InstallTimelineRequest) -> pb.InstallTimelineReply:
@@ -148,7 +149,7 @@ def _check_current(segment: SegmentStore, asked: _Asked, epoch: int, doing: str)
 def _check_all_current(entries: Sequence[_Entry], epoch: int, doing: str) -> None:
     for segment, asked, answer in entries:
         with _refusing(answer):
-            segment.check_intact()
+            segment.condition.check_intact()
             _check_current(segment, asked, epoch, doing)
 
 
@@ -163,8 +164,8 @@ async def _unsynced_tail(segment: SegmentStore) -> pb.PromiseReply:
     """Return the tail as it is when this returns. The caller adds the timeline at once, and then syncs the log."""
     if segment.group_slot.filling:
         return pb.PromiseReply(filling=True)
-    await segment.prepare_report()
-    tail = segment.report()
+    await prepare_tail(segment)
+    tail = report_tail(segment)
     return pb.PromiseReply(
         scl=segment.chain.scl,
         known_vdl=segment.chain.known_vdl,

@@ -90,6 +90,14 @@ class Chain:
         if epoch < self.promised:
             raise StaleEpoch(f"{doing} in epoch {epoch}: epoch {self.promised} is promised")
 
+    def check_timeline(self, epoch: Epoch) -> None:
+        """Reject a reader with a newer timeline, since ours may include log that is annulled there.
+        Raises StaleTimeline."""
+        if self.timeline.epoch < epoch:
+            raise StaleTimeline(
+                f"read in the timeline of epoch {epoch}: the segment has that of {self.timeline.epoch}"
+            )
+
     def learn_vdl(self, vdl: Lsn) -> None:
         """Record that the volume is durable up to `vdl`. The known VDL never decreases."""
         if vdl > self.known_vdl:

@@ -2,7 +2,6 @@
 
 import errno
 from collections.abc import Mapping
-from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
 
@@ -22,6 +21,9 @@ class SegmentHealth(Enum):
     DROPPED = auto()
     """It is being removed. A new segment of the group may soon use its directory."""
 
+    def may_become(self, health: "SegmentHealth") -> bool:
+        return health in _MAY_BECOME[self]
+
 
 _MAY_BECOME: Final[Mapping[SegmentHealth, frozenset[SegmentHealth]]] = {
     SegmentHealth.HEALTHY: frozenset(
@@ -36,19 +38,6 @@ _MAY_BECOME: Final[Mapping[SegmentHealth, frozenset[SegmentHealth]]] = {
 }
 """The allowed transitions. The first failure sticks, except that a corrupt segment can be repaired
 or fail in a worse way."""
-
-
-@dataclass(frozen=True, slots=True)
-class Condition:
-    """A segment's health, with the reason for a failure."""
-
-    health: SegmentHealth = SegmentHealth.HEALTHY
-    why: str = ""
-    by_disk: bool = False
-    """True if a disk error caused the failure."""
-
-    def may_become(self, health: SegmentHealth) -> bool:
-        return health in _MAY_BECOME[self.health]
 
 
 def health_after(error: BaseException) -> SegmentHealth:

@@ -160,4 +160,4 @@ class Flusher:
     def released_lsn(self, key: SegmentKey) -> Lsn:
         """Return the LSN up to which the segment no longer needs the hot log."""
         segment = self._host.segments.get(key)
-        return segment.released_lsn if segment is not None else Lsn(2**63)
+        return segment.manifest.released_lsn if segment is not None else Lsn(2**63)

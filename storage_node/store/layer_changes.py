@@ -13,8 +13,9 @@ from storage_node.layers.layer_file import LayerWriter
 from storage_node.layers.layer_map import SortedLog
 from storage_node.layers.remote import RemoteLayer
 from storage_node.segment.chain import Chain
-from storage_node.segment.condition import Condition, SegmentHealth
+from storage_node.segment.condition import SegmentHealth
 from storage_node.segment.memory_table import MemoryTable
+from storage_node.store.manifest import clear_folder
 from storage_node.store.segment_store import SegmentStore
 from volume.errors import CorruptPage, VolumeError
 from volume.ids import Lsn
@@ -25,13 +26,13 @@ async def finish(segment: SegmentStore, done: Plan, image: LayerWriter | None) -
     """Complete a compaction plan: add its image or, without one, remove its inputs.
     Do nothing if the inputs are already gone."""
     async with segment.lock:
-        segment.check_not_dropped()
+        segment.condition.check_not_dropped()
         if not segment.layers.holds(done.inputs):
             return
         gone: list[str] = []
         if image is not None:
             await segment.layers.add(image)
-            segment.layer_lookups = 0
+            segment.planner.layer_lookups = 0
         else:
             gone = [info.name for info in done.inputs]
             segment.layers.collect(gone, done.lsn_to, done.points)
@@ -70,7 +71,7 @@ async def inherit(
     if len(needed) > len(segment.layers.remote):  # without files, the directory does not exist yet
         await segment.disk.sync_folder(segment.folder)
     if bad := await segment.layers.open(needed, retained_from=lsn):
-        source.fail(f"layers damaged: {', '.join(bad)}", SegmentHealth.CORRUPT)
+        source.condition.fail(f"layers damaged: {', '.join(bad)}", SegmentHealth.CORRUPT)
         raise CorruptPage(f"fork {source.id}: {source.failed}")
     _begin_at(segment, lsn, end, timeline)
 
@@ -87,9 +88,9 @@ async def link_image(
         try:
             await segment.layers.add_linked(name, LayerAttributes(image.crc, *image.commit, image.emptied))
         except CorruptPage as error:
-            owner.fail(f"layer damaged: {error}", SegmentHealth.CORRUPT, error)
+            owner.condition.fail(f"layer damaged: {error}", SegmentHealth.CORRUPT, error)
             return
-        segment.layer_lookups = 0
+        segment.planner.layer_lookups = 0
         await segment.save()
 
 
@@ -118,7 +119,7 @@ def _begin_at(segment: SegmentStore, lsn: Lsn, end: Lsn, timeline: Timeline) -> 
 async def take_fetched(segment: SegmentStore, name: str, path: str) -> None:
     """Durably replace a remote layer with this file. Raises OSError, SegmentFailed."""
     async with segment.lock:
-        segment.check_intact()
+        segment.condition.check_intact()
         if name in segment.layers.remote:
             await segment.layers.take_fetched(name, path)
             await segment.save()
@@ -175,10 +176,16 @@ async def repair(segment: SegmentStore, copied: Mapping[str, LayerAttributes], c
         chain.learn_vdl(coverage.known_vdl)
         segment.memory = memory
         gone = await _replace_layers(segment, opened, coverage)
-        if segment.condition.may_become(SegmentHealth.HEALTHY):  # no worse failure has occurred meanwhile
-            segment.condition = Condition()
+        segment.condition.on_repaired()
         segment.layers.folder.retire(gone)
         return segment.failed is None
+
+
+async def erase(segment: SegmentStore) -> None:
+    """Remove the segment's files."""
+    async with segment.lock:
+        segment.layers.forget()
+        await clear_folder(segment.disk, segment.folder)
 
 
 async def _replace_layers(segment: SegmentStore, opened: OpenLayers, coverage: Coverage) -> list[str]:

@@ -1,12 +1,20 @@
-"""The file format of a segment's manifest: one line of JSON, and one line with the crc32c of the first."""
+"""A segment's manifest, and its file format: one line of JSON, and one line with the crc32c of the first."""
 
 import errno
 import json
-from typing import Any, Final
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
 
 from runtime.files.disk import TEMPORARY_SUFFIX, Disk, UncachedFile
+from storage_node.layers.coverage import LayerInfo
+from storage_node.layers.remote import RemoteLayer
 from volume.errors import CorruptRecord, SegmentFailed, UnknownFormat, VolumeError
+from volume.ids import LSN_ZERO, Epoch, Lsn, SegmentId, VolumeId
 from volume.page import checksum
+from volume.quorum_set import Member, QuorumSet
+from volume.timeline import EMPTY_TIMELINE, Timeline
+from volume.typed_json import as_json, as_object, typed
 
 MANIFEST: Final = "manifest"
 """The file's name in the segment's directory. A directory without a manifest holds no segment."""
@@ -18,7 +26,58 @@ _LOCAL_FORMAT: Final = 3
 """The format for a segment without remote layers. Format 2 had layers whose changes were encoded as an XOR."""
 
 
-def read_manifest(disk: Disk, folder: str) -> dict[str, Any]:
+class Manifest(NamedTuple):
+    """The durable state of a segment, apart from its log in the hot log."""
+
+    volume: VolumeId
+    id: SegmentId
+    membership: QuorumSet
+    promised: Epoch
+    timeline: Timeline
+    known_vdl: Lsn
+    flushed_lsn: Lsn
+    retained_from: Lsn
+    kept_points: frozenset[Lsn]
+    inherited_end: Lsn
+    layers: tuple[LayerInfo, ...]
+    remote: Mapping[str, RemoteLayer]
+
+
+class ManifestFile:
+    """Writes and verifies the manifest of one segment, and knows what is durable."""
+
+    def __init__(self, disk: Disk, folder: str) -> None:
+        self.saved: Manifest | None = None
+        self.released_lsn = LSN_ZERO
+        """The `flushed_lsn` on disk. The hot log need not retain log up to it."""
+        self.timeline_epoch = EMPTY_TIMELINE.epoch
+        """The epoch of the timeline on disk, in the manifest or the epoch file."""
+        self._disk = disk
+        self._folder = folder
+
+    async def write(self, manifest: Manifest) -> None:
+        """Replace the manifest atomically and durably. Raises OSError."""
+        line = json.dumps(_encode(manifest)).encode()
+        await self._disk.replace(f"{self._folder}/{MANIFEST}", b"%s\n%08x\n" % (line, checksum(line)))
+        self.on_durable(manifest)
+
+    def on_durable(self, manifest: Manifest) -> None:
+        self.saved, self.released_lsn = manifest, manifest.flushed_lsn
+        self.timeline_epoch = max(self.timeline_epoch, manifest.timeline.epoch)
+
+    def problem(self) -> str:
+        """Return what is wrong with the file on disk, or "" if it holds what was written."""
+        if self.saved is None:
+            return ""
+        try:
+            found = _encode(read_manifest(self._disk, self._folder))
+        except (VolumeError, OSError) as error:
+            return str(error)
+        wrong = [name for name, value in _encode(self.saved).items() if value != found.get(name)]
+        return f"open {self._folder}/manifest: {', '.join(wrong)} as it was before" if wrong else ""
+
+
+def read_manifest(disk: Disk, folder: str) -> Manifest:
     """Read the manifest from the disk. Raises CorruptRecord, UnknownFormat, OSError."""
     file = UncachedFile(disk.open(f"{folder}/{MANIFEST}"))
     try:
@@ -37,25 +96,63 @@ def read_manifest(disk: Disk, folder: str) -> dict[str, Any]:
         raise UnknownFormat(
             f"open {folder}/manifest: format {fields['format']}, this release knows {MANIFEST_FORMAT}"
         )
-    return fields
+    return _decode(fields)
 
 
-async def write_manifest(disk: Disk, folder: str, fields: dict[str, Any]) -> None:
-    """Replace the manifest atomically and durably. Raises OSError."""
-    line = json.dumps({"format": MANIFEST_FORMAT if "remote" in fields else _LOCAL_FORMAT, **fields}).encode()
-    await disk.replace(f"{folder}/{MANIFEST}", b"%s\n%08x\n" % (line, checksum(line)))
+def _encode(manifest: Manifest) -> dict[str, Any]:
+    return {
+        "format": MANIFEST_FORMAT if manifest.remote else _LOCAL_FORMAT,
+        "volume": manifest.volume,
+        "group": manifest.id.group,
+        "slot": manifest.id.slot,
+        "membership_epoch": manifest.membership.epoch,
+        "peers": encode_members(manifest.membership),
+        "promised": manifest.promised,
+        "timeline": manifest.timeline.encode().hex(),
+        "known_vdl": manifest.known_vdl,
+        "flushed_lsn": manifest.flushed_lsn,
+        "retained_from": manifest.retained_from,
+        "kept_points": sorted(manifest.kept_points),
+        "inherited_end": manifest.inherited_end,
+        "layers": [as_object(info) for info in manifest.layers],
+        **({"remote": json.loads(as_json(manifest.remote))} if manifest.remote else {}),
+    }
 
 
-def manifest_problem(disk: Disk, folder: str, fields: dict[str, Any]) -> str:
-    """Return what is wrong with the manifest on disk, or "" if it has these fields."""
-    try:
-        found = read_manifest(disk, folder)
-    except (VolumeError, OSError) as error:
-        return str(error)
-    # The known VDL may be older on disk, because it is not written synchronously.
-    ours = json.loads(json.dumps(fields)) | {"known_vdl": found["known_vdl"]}
-    wrong = [name for name in ours if ours[name] != found.get(name)]
-    return f"open {folder}/manifest: {', '.join(wrong)} as it was before" if wrong else ""
+def _decode(fields: dict[str, Any]) -> Manifest:
+    return Manifest(
+        volume=fields["volume"],
+        id=SegmentId(fields["group"], fields["slot"]),
+        membership=decode_membership(fields["membership_epoch"], fields["peers"]),
+        promised=fields["promised"],
+        timeline=_decode_timeline(fields["timeline"]),
+        known_vdl=fields["known_vdl"],
+        flushed_lsn=fields["flushed_lsn"],
+        retained_from=fields["retained_from"],
+        kept_points=frozenset(fields["kept_points"]),
+        inherited_end=fields["inherited_end"],
+        layers=tuple(LayerInfo(**each) for each in fields["layers"]),
+        remote={name: typed(RemoteLayer, source) for name, source in fields.get("remote", {}).items()},
+    )
+
+
+def encode_members(membership: QuorumSet) -> list[list[object]]:
+    return [[it.slot, it.node, it.address, it.az, it.filling] for it in membership.members]
+
+
+def decode_membership(epoch: int, members: list[list[object]]) -> QuorumSet:
+    return _shared_membership(epoch, tuple(map(tuple, members)))
+
+
+@lru_cache(maxsize=1024)
+def _shared_membership(epoch: int, members: tuple[tuple[Any, ...], ...]) -> QuorumSet:
+    """Return one object for equal memberships, which most segments of a node have."""
+    return QuorumSet(epoch, tuple(Member(*each) for each in members))
+
+
+@lru_cache(maxsize=64)
+def _decode_timeline(text: str) -> Timeline:
+    return Timeline.decode(bytes.fromhex(text))
 
 
 async def clear_folder(disk: Disk, folder: str) -> None:

@@ -1,10 +1,11 @@
-"""Reads a segment: pages for instances, and log for peers."""
+"""Reads a segment: pages for instances, the log's tail for writers, and log for peers."""
 
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from itertools import accumulate
 
 from storage_node.layers.native_search import search_natively
+from storage_node.segment.chain import TailReport, key_runs, keys_in, report
 from storage_node.store.segment_store import SegmentStore
 from volume.errors import LsnCollected, NotYetComplete
 from volume.ids import Lsn, PageNumber
@@ -26,7 +27,9 @@ def read_pages(
     found, newer = segment.memory.look_up(pages, read_lsn)
     missing = [page for page in pages if page not in found] if found else pages
     search = segment.layers.search(missing, read_lsn, segment.chain.timeline, newer)
-    segment.count_lookups(len(missing) * len(segment.layers.seen_at(read_lsn, segment.chain.timeline)))
+    segment.planner.count_lookups(
+        len(missing) * len(segment.layers.seen_at(read_lsn, segment.chain.timeline))
+    )
     blocks, crcs, singles = search.packed() if in_blocks else search.packed_singly(missing)
     for page in newer:
         if page in singles and not singles[page].records:
@@ -46,7 +49,7 @@ def read_natively(
 
     layers = segment.layers.search_handles(read_lsn, timeline)
     if reply := search_natively(id, pages, in_memory, layers, read_lsn, timeline, read_singly):
-        segment.count_lookups((len(pages) - len(in_memory[0])) * len(layers))
+        segment.planner.count_lookups((len(pages) - len(in_memory[0])) * len(layers))
     return reply
 
 
@@ -57,6 +60,22 @@ def _check_readable(segment: SegmentStore, page: PageNumber, read_lsn: Lsn, requ
         raise LsnCollected(f"read page {page} at lsn {read_lsn}: kept from {segment.layers.retained_from} on")
 
 
+async def prepare_tail(segment: SegmentStore) -> None:
+    """Load from the layers what `report_tail` needs."""
+    with segment.condition.detecting_corruption():
+        await segment.layers.deltas.read_runs(segment.layers.log_layers_after(segment.chain.known_vdl))
+    segment.check()  # a segment that was dropped meanwhile has no layers, and its tail would appear empty
+
+
+def report_tail(segment: SegmentStore) -> TailReport:
+    """Report the log above the known VDL. The caller syncs the log in memory."""
+    chain, layers, vdl = segment.chain, segment.layers, segment.chain.known_vdl
+    frames = [*segment.memory.frames_after(vdl), *chain.buffered_frames]
+    with segment.condition.detecting_corruption():
+        in_layers = layers.deltas.runs_in(layers.log_layers_after(vdl))
+        return report([*in_layers, *key_runs(keys_in(frames))], chain.scl, vdl)
+
+
 def frames_after(segment: SegmentStore, lsn: Lsn, room: int = GOSSIP_REPLY_BYTES_MAX) -> tuple[bytes, Lsn]:
     """Return about `room` bytes of log above `lsn` for a peer, and the LSN at which our log begins."""
     log_start = segment.layers.log_start
@@ -64,7 +83,7 @@ def frames_after(segment: SegmentStore, lsn: Lsn, room: int = GOSSIP_REPLY_BYTES
         return b"", log_start
     found: list[bytes] = []
     if lsn < segment.flushed_lsn:
-        with segment.detecting_corruption():
+        with segment.condition.detecting_corruption():
             found = segment.peer_log.frames_after(lsn, segment.chain)
     if not found:
         found = [*segment.memory.frames_after(lsn), *segment.chain.buffered_frames]

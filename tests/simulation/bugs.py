@@ -127,7 +127,7 @@ def truncation_not_persisted() -> None:
 
     async def forgetful(self: Any, timeline: Any, vdl: Any) -> None:
         async def pretend() -> None:
-            self._saved_timeline = self.chain.timeline.epoch
+            self.manifest.timeline_epoch = self.chain.timeline.epoch
 
         self.save = pretend
         try:

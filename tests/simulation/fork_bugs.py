@@ -122,9 +122,9 @@ def copies_forget_how_far_back_they_reach() -> None:
 
 def deleting_a_volume_clears_what_forks_share() -> None:
     """The files are truncated, not just unlinked."""
-    import storage_node.store.segment_store as segment_store
+    from storage_node.store import layer_changes
 
-    clear = segment_store.clear_folder
+    clear = layer_changes.clear_folder
 
     async def wiping(disk: Any, folder: str) -> None:
         for name in disk.list(folder):
@@ -132,7 +132,7 @@ def deleting_a_volume_clears_what_forks_share() -> None:
                 disk.open(f"{folder}/{name}").truncate(0)
         await clear(disk, folder)
 
-    segment_store.clear_folder = wiping
+    layer_changes.clear_folder = wiping
 
 
 def lsns_of_the_source_used_again() -> None:

@@ -441,7 +441,7 @@ class ForkWorld(UncheckedWorld):
                 if segment.chain.durable_scl >= end:
                     continue
                 with suppress(VolumeError):
-                    segment.check_timeline(moment.point.timeline_epoch)
+                    segment.chain.check_timeline(moment.point.timeline_epoch)
                     versions = segment_reads.read_pages(segment, pages, moment.point.lsn, end).unpack(pages)
                     found = {page: content for page, (_, content) in zip(pages, versions, strict=True)}
                     wanted = {page: moment.pages[page] for page in pages}

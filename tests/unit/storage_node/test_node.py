@@ -350,7 +350,7 @@ def test_a_dropped_segment_cannot_return_in_an_old_membership(
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         segment = await append_pages(node, log, [1])
         if slot == 0:
-            segment.fail("its disk")
+            segment.condition.fail("its disk")
         await segment.join(quorum_set("a n c d e f" if slot else "n b c d e f", epoch=2), _NONE)
         # A member is not dropped in its own epoch, and an older epoch gives it no other slot.
         for stale in [1] if slot else [1, 2]:
@@ -368,7 +368,7 @@ def test_a_dropped_segment_cannot_return_in_an_old_membership(
 def test_a_segment_that_can_be_repaired_is_not_recreated() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         segment = await append_pages(node, log, [1])
-        segment.fail("a bit flipped", SegmentHealth.CORRUPT)
+        segment.condition.fail("a bit flipped", SegmentHealth.CORRUPT)
         await node.create_segment(VOLUME, SegmentId(GROUP, 0), quorum_set("n b c d e f", epoch=2))
         assert node.host.segment(VOLUME, GROUP) is segment
         assert segment.group_slot.membership.epoch == 2
@@ -379,7 +379,7 @@ def test_a_segment_that_can_be_repaired_is_not_recreated() -> None:
 def test_a_segment_that_can_be_repaired_still_can_when_its_flush_is_refused() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         segment = await append_pages(node, log, [1])
-        segment.fail("a bit flipped", SegmentHealth.CORRUPT)
+        segment.condition.fail("a bit flipped", SegmentHealth.CORRUPT)
         await node.flusher.flush(segment)
         assert (segment.failed, segment.condition.health) == ("a bit flipped", SegmentHealth.CORRUPT)
 
@@ -441,7 +441,7 @@ def test_compaction_ends_when_the_layers_of_a_peer_take_the_place_of_its_own(
         for page in range(1, 5):
             segment = await append_pages(node, log, [page], vdl=page)
             await segment.flush()
-        assert segment.next_compaction() is not None
+        assert segment.planner.next_step(segment.chain) is not None
 
         async def take_over() -> None:
             assert await layer_changes.adopt(segment, {}, replace(reach_of(segment), complete=Lsn(99)))

@@ -71,7 +71,7 @@ def test_a_failed_segment_does_not_interrupt_the_others_of_its_node() -> None:
         volume = await _written(world, 2)
         node = world.nodes["a"]
         stream = node.leases.writers[VOLUME]
-        node.host.segment(VOLUME, 1).fail("for the test")
+        node.host.segment(VOLUME, 1).condition.fail("for the test")
         await volume.durable(volume.commit({2 * PER_GROUP: page("new")}))
         await asyncio.sleep(7)
         assert clients(volume)["a"]._queue.groups == {GROUP}

@@ -272,7 +272,7 @@ def test_deltas_count_as_history_once_an_image_has_replaced_them() -> None:
         assert history == 0
         for node in world.nodes.values():
             for segment in node.host.segments.values():
-                if wanted := segment.next_compaction():
+                if wanted := segment.planner.next_step(segment.chain):
                     await node.compactor._make_image(segment, wanted)
         live, history = await sizes()
         assert 0 < live < history

@@ -52,7 +52,9 @@ def test_a_fork_links_an_image_that_a_crash_kept_from_it() -> None:
     async def work(disk: SimDisk, source: Branch) -> None:
         await source.write(4)
         fork = await source.fork()
-        await source.node.compactor._make_image(source.segment, source.segment.next_compaction())
+        await source.node.compactor._make_image(
+            source.segment, source.segment.planner.next_step(source.segment.chain)
+        )
         fork.node = node_on(disk.crash())
         await fork.node.open()
         await compact(fork.node)
@@ -105,7 +107,9 @@ def test_an_image_of_another_history_does_not_fit(differs: str) -> None:
             await taker.write(4)
         elif differs == "timeline":
             await taker.segment.install(taker.log.timeline.annul(Epoch(9), Lsn(2), Lsn(3)), Lsn(0))
-        await source.node.compactor._make_image(owner.segment, owner.segment.next_compaction())
+        await source.node.compactor._make_image(
+            owner.segment, owner.segment.planner.next_step(owner.segment.chain)
+        )
         assert not image_fits(owner.segment, taker.segment, owner.segment.layers.layers[0])
 
     with_source(work)

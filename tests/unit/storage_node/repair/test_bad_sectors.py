@@ -44,7 +44,7 @@ def test_a_bad_sector_can_be_repaired_after_any_operation_that_meets_it(
             await append_pages(node, log, [1, 1, 1])
             await node.flusher.flush(segment)
         if segment.failed is None:
-            with pytest.raises(CorruptPage), segment.detecting_corruption():
+            with pytest.raises(CorruptPage), segment.condition.detecting_corruption():
                 read(segment, 1, log.end, LSN_ZERO)
         assert segment.failed is not None
         assert segment.condition.health is SegmentHealth.CORRUPT, segment.failed

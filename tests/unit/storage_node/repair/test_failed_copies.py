@@ -40,7 +40,7 @@ def test_layers_copied_for_a_segment_that_cannot_take_them_any_more_are_removed(
         await peer.flush()
         copied = await copy_layers(peer, disk, ours)
         if meanwhile == "damaged":
-            ours.fail("a read met a flipped bit", SegmentHealth.CORRUPT)
+            ours.condition.fail("a read met a flipped bit", SegmentHealth.CORRUPT)
         else:
             await ours.join(quorum_set("s7 s2 s3 s4 s5 s6", epoch=4), Epoch(0))
         with pytest.raises(VolumeError):

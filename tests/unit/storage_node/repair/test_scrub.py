@@ -218,7 +218,7 @@ def test_a_manifest_that_was_never_written_is_detected() -> None:
         await six.segment("s1").promise(Epoch(2))
         await six.disks["s1"].replace(path, old)
         report = await six.scrubbed("s1")
-        assert "promised as it was before" in report.found[0]
+        assert "promised, known_vdl as it was before" in report.found[0]
         assert len(report.mended) == 1
         assert (await six.restart("s1")).host.segment(VOLUME, GROUP).chain.promised == 2
 
@@ -262,7 +262,7 @@ def test_corruption_is_left_in_service_while_too_few_others_serve(monkeypatch: p
 
 def test_a_segment_that_cannot_be_repaired_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     async def work(six: SixNodes) -> None:
-        six.segment("s1").fail("hot log: [Errno 5] Input/output error")
+        six.segment("s1").condition.fail("hot log: [Errno 5] Input/output error")
         report = await six.scrubbed("s1")
         assert report.found == [
             "pg0/a of volume 7: hot log: [Errno 5] Input/output error; "

@@ -180,7 +180,7 @@ async def test_metrics_and_compaction_learn_of_the_reads(node: Node) -> None:
     for name in "pages_read", "thread_pages_read":
         assert registry_of(node.node).get_sample_value(f"sixfold_{name}_total") == len(PAGES)
     await node.store.save()
-    assert node.store.layer_lookups == len(PAGES) and compressed.expanded_bytes
+    assert node.store.planner.layer_lookups == len(PAGES) and compressed.expanded_bytes
 
 
 async def test_views_exist_only_while_they_are_used(node: Node, monkeypatch) -> None:

@@ -13,7 +13,7 @@ from storage_node.node import StorageNode
 from storage_node.repair import gossip
 from storage_node.rpc.server import StorageService
 from storage_node.segment.group_slot import GroupMembership
-from storage_node.store.segment_store import SegmentStore
+from storage_node.store.loading import load_segment
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
@@ -166,7 +166,7 @@ def test_a_removed_or_failed_segment_is_reported_to_the_writer() -> None:
     async def work(wired: ServedNode, writer: Writer) -> None:
         await wired.join("g b c d e f")
         await writer.hear()
-        wired.node.host.segment(VOLUME, SECOND_GROUP).fail("its disk")
+        wired.node.host.segment(VOLUME, SECOND_GROUP).condition.fail("its disk")
         await writer.tell(pages=(1,), more=_in_group(SECOND_GROUP), knows={GROUP: 2})
         reply = await writer.hear()
         assert (_acknowledged(reply), sorted(reply.failed_group), list(reply.newer)) == ({}, [0, 1], [])
@@ -292,7 +292,7 @@ def test_a_heartbeat_of_a_writer_that_does_not_know_the_members_is_not_confirmed
 def test_without_its_segment_of_group_0_a_node_confirms_nothing(lost: str) -> None:
     async def work(wired: ServedNode, writer: Writer) -> None:
         if lost == "failed":
-            wired.segment.fail("its disk")
+            wired.segment.condition.fail("its disk")
         else:
             await wired.node.drop_segment(VOLUME, GROUP, 2)
         await writer.tell(beat=77)
@@ -387,7 +387,7 @@ def test_a_replacement_promises_durably_and_reports_no_tail() -> None:
         request = pb.PromiseRequest(volume=VOLUME, group=GROUP, epoch=2, membership_epoch=2)
         reply = pb.PromiseReply.FromString(await wired.ask("Promise", request))
         assert reply == pb.PromiseReply(filling=True)
-        loaded = await SegmentStore.load(wired.disk.durable_copy(), "n", "segments/7-0")
+        loaded = await load_segment(wired.disk.durable_copy(), "n", "segments/7-0")
         assert loaded.chain.promised == 2
 
     _with_served_node(work)
@@ -505,7 +505,7 @@ def test_a_segment_that_gets_its_membership_reports_its_state() -> None:
             data = await wired.ask("SetMembership", _set_membership("n b c d e f+g", 4, promised=3))
             reply = pb.SetMembershipReply.FromString(data)
             assert (reply.scl, reply.timeline_epoch, reply.promised, reply.membership_epoch) == (1, 1, 3, 4)
-        loaded = await SegmentStore.load(wired.disk.durable_copy(), "n", "segments/7-0")
+        loaded = await load_segment(wired.disk.durable_copy(), "n", "segments/7-0")
         assert (loaded.group_slot.membership, loaded.chain.promised) == (quorum_set("n b c d e f+g", 4), 3)
 
     _with_served_node(work)
@@ -538,7 +538,7 @@ def test_a_membership_is_refused(
 
 def test_a_segment_that_has_failed_or_is_not_there_learns_nothing() -> None:
     async def work(wired: ServedNode, writer: Writer) -> None:
-        wired.segment.fail("its disk")
+        wired.segment.condition.fail("its disk")
         with pytest.raises(SegmentFailed):
             await wired.ask("SetMembership", _set_membership("n b c d e f+g", 2))
         await wired.node.drop_segment(VOLUME, GROUP, 2)
@@ -731,7 +731,7 @@ def test_a_layer_that_a_peer_has_asked_for_is_written_though_the_peer_goes_away(
         await asyncio.wait([asking])
         assert asking.cancelled()
         await asyncio.sleep(2)
-        assert wired.segment.released_lsn == wired.log.end
+        assert wired.segment.manifest.released_lsn == wired.log.end
         assert not wired.segment.memory.frames
 
     _with_served_node(work)

@@ -2,7 +2,7 @@ import errno
 
 import pytest
 
-from storage_node.segment.condition import Condition, SegmentHealth, health_after, is_disk_error
+from storage_node.segment.condition import SegmentHealth, health_after, is_disk_error
 from volume.errors import CorruptPage
 
 
@@ -23,7 +23,7 @@ from volume.errors import CorruptPage
 def test_allowed_state_transitions(
     why: str, before: SegmentHealth, after: SegmentHealth, possible: bool
 ) -> None:
-    assert Condition(before).may_become(after) is possible
+    assert before.may_become(after) is possible
 
 
 def _raised_because_of(error: OSError) -> CorruptPage:

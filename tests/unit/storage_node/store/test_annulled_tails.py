@@ -8,6 +8,8 @@ from collections.abc import Sequence
 import pytest
 
 from storage_node.store import layer_changes
+from storage_node.store.loading import load_segment
+from storage_node.store.segment_reads import report_tail
 from storage_node.store.segment_store import SegmentStore
 from tests.harness.seeds import seeds
 from tests.simulation.sim_disk import SimDisk
@@ -57,7 +59,7 @@ class _RandomScenario:
             await self._compact()
         self._verify()
         if rng.random() < 0.3:
-            self._store = await SegmentStore.load(self._disk, NODE, FOLDER)
+            self._store = await load_segment(self._disk, NODE, FOLDER)
             assert self._store.failed is None
             await self._take(self._missing())
 
@@ -81,7 +83,7 @@ class _RandomScenario:
             await self._compact()
 
     async def _compact(self) -> None:
-        while (wanted := self._store.next_compaction()) is not None:
+        while (wanted := self._store.planner.next_step(self._store.chain)) is not None:
             if wanted.kind == "drop":
                 await layer_changes.finish(self._store, wanted, None)
                 continue
@@ -98,7 +100,7 @@ class _RandomScenario:
             for lsn in {scl, *self._rng.sample(counted, min(2, len(counted)))}:
                 if lsn >= store.layers.retained_from:
                     assert read(store, page, lsn, scl) == log.page_at(page, lsn)
-        told = [lsn for first, last in store.report().runs for lsn in range(first, last + 1)]
+        told = [lsn for first, last in report_tail(store).runs for lsn in range(first, last + 1)]
         told = [lsn for lsn in told if lsn <= scl and log.timeline.counts(Lsn(lsn))]
         assert told == [lsn for lsn in counted if lsn > store.chain.known_vdl]
 

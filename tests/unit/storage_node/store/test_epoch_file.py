@@ -123,7 +123,7 @@ def test_a_timeline_that_annuls_flushed_log_also_changes_the_manifest(is_interru
         else:
             await _install(node, timeline)
         segment = node.host.segment(VOLUME, GROUP)
-        assert segment.chain.scl == segment.flushed_lsn == segment.released_lsn == end
+        assert segment.chain.scl == segment.flushed_lsn == segment.manifest.released_lsn == end
 
     with_node(work, groups=2)
 
@@ -196,7 +196,7 @@ def test_a_volume_is_forgotten_only_with_its_last_directory() -> None:
 def test_read_views_learn_of_a_promise_and_of_a_timeline() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         seen = []
-        node.host.segment(VOLUME, GROUP).watch(lambda is_final: seen.append(_epochs(node)[0]))
+        node.host.segment(VOLUME, GROUP).condition.watch(lambda is_final: seen.append(_epochs(node)[0]))
         await _promise(node, 2)
         await _install(node, Timeline(2))
         assert seen == [(2, 1), (2, 2)]

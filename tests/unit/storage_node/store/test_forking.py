@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from runtime.files.disk import RealDisk
 from storage_node.node import StorageNode
 from storage_node.store.forking import SegmentOrigin
+from storage_node.store.segment_reads import report_tail
 from storage_node.store.segment_store import SegmentStore
 from tests.simulation.sim_disk import SimDisk
 from tests.unit.storage_node.log_model import GROUP, VOLUME, GroupLog, framed
@@ -41,7 +42,7 @@ async def _fork(node: StorageNode, origin: SegmentOrigin) -> SegmentStore:
 
 def _check(fork: SegmentStore, log: GroupLog, origin: SegmentOrigin) -> None:
     assert (fork.state, fork.chain.durable_scl, fork.chain.known_vdl) == ("ok", origin.end, origin.lsn)
-    assert fork.report().runs == [], "nothing that a new writer would have to look at"
+    assert report_tail(fork).runs == [], "nothing that a new writer would have to look at"
     for page in range(1, 5):
         assert read(fork, page, origin.lsn, origin.end) == log.page_at(page, origin.lsn)
 
@@ -113,7 +114,7 @@ def test_a_source_that_lacks_the_state_is_not_forked(why: str, refused: type[Vol
             log.truncate(2)
             origin = _origin(log, 2)
         elif why == "failed":
-            segment.fail("its disk")
+            segment.condition.fail("its disk")
         with pytest.raises(refused):
             await _fork(node, origin)
         assert (_FORK, GROUP) not in node.host.segments

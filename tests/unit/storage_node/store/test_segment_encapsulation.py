@@ -1,4 +1,4 @@
-"""Only SegmentStore and layer_changes.py change a segment's chain, log in memory and map of layers."""
+"""Only SegmentStore, loading.py and layer_changes.py change a segment's chain, log in memory and map of layers."""
 
 import ast
 import re
@@ -19,5 +19,5 @@ def test_other_files_change_a_segment_only_through_its_methods() -> None:
                 pattern = _PART if isinstance(node.ctx, ast.Store) else _CHANGE
                 if pattern.search(name := ast.unparse(node)):
                     changes.setdefault(file.name, []).append(name)
-    assert changes.pop("segment_store.py") and changes.pop("layer_changes.py")
+    assert changes.pop("segment_store.py") and changes.pop("layer_changes.py") and changes.pop("loading.py")
     assert not changes

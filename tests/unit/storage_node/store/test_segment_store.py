@@ -15,6 +15,8 @@ from storage_node.segment import hot_pages
 from storage_node.segment.chain import Chain
 from storage_node.segment.condition import SegmentHealth
 from storage_node.store import layer_changes, segment_reads
+from storage_node.store.loading import load_segment
+from storage_node.store.segment_reads import prepare_tail, report_tail
 from storage_node.store.segment_store import SegmentStore
 from tests.harness.waiting import wait_until_async
 from tests.simulation.sim_disk import SimDisk, SimFile
@@ -79,7 +81,7 @@ def test_a_manifest_survives_a_power_cut(writes: int, lost: int, vdl: int, promi
         await store.install(log.timeline, Lsn(min(vdl, max(0, writes - lost))))
         await store.promise(Epoch(2 + promised_more))
         for found in (disk.durable_copy(), disk.crash()):
-            assert _says(await SegmentStore.load(found, NODE, FOLDER)) == _says(store)
+            assert _says(await load_segment(found, NODE, FOLDER)) == _says(store)
 
     with_store(work)
 
@@ -95,7 +97,7 @@ def test_any_flipped_bit_of_a_manifest_is_refused() -> None:
             other = SimDisk(random.Random(1))
             other.open(_MANIFEST, create=True).append(bytes(damaged))
             with pytest.raises(CorruptRecord):
-                await SegmentStore.load(other, NODE, FOLDER)
+                await load_segment(other, NODE, FOLDER)
 
     with_store(work)
 
@@ -116,7 +118,7 @@ def test_a_manifest_is_refused(why: str, content: bytes, refused: type[Exception
 
     async def main() -> None:
         with pytest.raises(refused, match="manifest"):
-            await SegmentStore.load(disk, NODE, FOLDER)
+            await load_segment(disk, NODE, FOLDER)
 
     run(main())
 
@@ -127,7 +129,7 @@ def test_a_segment_whose_layer_is_gone_is_failed_and_says_which() -> None:
         await store.flush()
         name = store.layers.layers[0].name
         disk.remove(f"{FOLDER}/{name}")
-        loaded = await SegmentStore.load(disk, NODE, FOLDER)
+        loaded = await load_segment(disk, NODE, FOLDER)
         assert loaded.failed == f"layers missing or damaged: {name}"
         with pytest.raises(SegmentFailed, match=name):
             loaded.check()
@@ -185,7 +187,7 @@ def test_a_failed_flush_leaves_its_log_in_memory(cancelled: bool) -> None:
             assert read(store, page, log.end, log.end) == log.page_at(page, log.end)
         if cancelled:
             await store.flush()
-            again = await SegmentStore.load(disk.durable_copy(), NODE, FOLDER)
+            again = await load_segment(disk.durable_copy(), NODE, FOLDER)
             for page in (1, 2):
                 assert read(again, page, log.end, log.end) == log.page_at(page, log.end)
 
@@ -195,7 +197,7 @@ def test_a_failed_flush_leaves_its_log_in_memory(cancelled: bool) -> None:
 def test_a_promise_is_durable_when_it_is_returned_and_kept_after_that() -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         await store.promise(Epoch(4))
-        loaded = await SegmentStore.load(disk.durable_copy(), NODE, FOLDER)
+        loaded = await load_segment(disk.durable_copy(), NODE, FOLDER)
         with pytest.raises(StaleEpoch):
             await loaded.promise(Epoch(3))
         await loaded.promise(Epoch(4))
@@ -224,7 +226,7 @@ def test_a_change_is_durable_when_answered_even_if_its_first_caller_was_cancelle
         assert not first.done()
         first.cancel()
         await ask()
-        left = await SegmentStore.load(disk.durable_copy(), NODE, FOLDER)
+        left = await load_segment(disk.durable_copy(), NODE, FOLDER)
         assert (left.chain.promised, left.chain.timeline) == (store.chain.promised, store.chain.timeline)
         assert left.group_slot.membership == store.group_slot.membership
 
@@ -289,13 +291,13 @@ class DrivenSegment:
     async def _compact(self, floor: int) -> None:
         store = self.store
         store.retention.read_floor = Lsn(floor)
-        if (wanted := store.next_compaction()) is not None:
+        if (wanted := store.planner.next_step(store.chain)) is not None:
             await _carry_out(store, wanted, self.log)
 
     async def _reload(self) -> None:
         """Simulate a crash: read the manifest back, and replay every frame from the hot log."""
         self.disk = self.disk.kill()
-        self.store = await SegmentStore.load(self.disk, NODE, FOLDER)
+        self.store = await load_segment(self.disk, NODE, FOLDER)
         for record in self.log.records:
             self.store.offer(*framed([record], self.log.epoch_of[record.lsn]))
         _synced(self.store)
@@ -330,7 +332,7 @@ class DrivenSegment:
             )
 
     def check_report(self) -> None:
-        found = self.store.report()
+        found = report_tail(self.store)
         vdl = self.store.chain.known_vdl
         reported = {lsn for first, last in found.runs for lsn in range(first, last + 1)}
         counted = {lsn for lsn in reported if self.log.timeline.counts(Lsn(lsn))}
@@ -452,7 +454,7 @@ def test_corrupt_layers_are_replaced_by_a_peers(
             for store in stores:
                 store.offer(*frame)
         acknowledged = ours.chain.scl
-        ours.fail("a bit flipped", SegmentHealth.CORRUPT)
+        ours.condition.fail("a bit flipped", SegmentHealth.CORRUPT)
         if timeline != "same":
             log.truncate(log.end if timeline == "newer" else log.chain[len(log.chain) // 2].lsn)
             await peer.install(log.timeline, LSN_ZERO)
@@ -494,7 +496,7 @@ def test_a_peers_layers_change_nothing_if_one_cannot_be_fetched(
         await peer.flush()
         _synced(ours)
         if mended:
-            ours.fail("a bit flipped", SegmentHealth.CORRUPT)
+            ours.condition.fail("a bit flipped", SegmentHealth.CORRUPT)
         take = layer_changes.repair if mended else layer_changes.adopt
         before, files, frames = _says(ours), other.list(FOLDER), ours.memory.frames
         copied = await copy_layers(peer, disk, ours)
@@ -549,11 +551,11 @@ def test_corruption_is_not_repaired_once_the_disk_has_failed_as_well(fault: str)
         await peer.flush()
         flushing = asyncio.create_task(ours.flush())
         await asyncio.sleep(0)
-        ours.fail("a bit flipped", SegmentHealth.CORRUPT)
+        ours.condition.fail("a bit flipped", SegmentHealth.CORRUPT)
         setattr(other.faults, fault, True)
         await asyncio.gather(flushing, return_exceptions=True)
         setattr(other.faults, fault, False)
-        ours.fail("another bit flipped", SegmentHealth.CORRUPT)
+        ours.condition.fail("another bit flipped", SegmentHealth.CORRUPT)
         assert ours.failed is not None
         assert ours.failed.startswith("write ")
         assert ours.condition.health is (SegmentHealth.FULL if fault == "full" else SegmentHealth.FAILED)
@@ -569,12 +571,12 @@ def test_a_segment_that_fails_while_it_is_repaired_stays_failed() -> None:
         ours = await opened_store(other, log)
         peer.offer(*framed([log.write(1)]))
         await peer.flush()
-        ours.fail("a bit flipped", SegmentHealth.CORRUPT)
+        ours.condition.fail("a bit flipped", SegmentHealth.CORRUPT)
         copied = await copy_layers(peer, disk, ours)
         repairing = asyncio.create_task(layer_changes.repair(ours, copied, reach_of(peer)))
         await asyncio.sleep(0)
         assert not repairing.done()
-        ours.fail("its hot log")
+        ours.condition.fail("its hot log")
         assert not await repairing
         assert ours.failed == "its hot log"
 
@@ -596,7 +598,7 @@ def test_a_peers_layers_take_the_place_of_ours(flushes: int, own: int, held: int
         for record in newer:
             target.offer(*framed([record]))  # waits for the gap to close
         await layer_changes.adopt(target, await copy_layers(source, disk, target), reach_of(source))
-        for store in (target, await SegmentStore.load(other.durable_copy(), NODE, FOLDER)):
+        for store in (target, await load_segment(other.durable_copy(), NODE, FOLDER)):
             for record in newer:
                 store.offer(*framed([record]))
             _synced(store)
@@ -641,13 +643,13 @@ def test_nothing_is_reported_durable_before_the_manifest_names_its_layers(doing:
             task = asyncio.create_task(target.flush())
         looks = 0
         while not task.done():
-            left = await SegmentStore.load(other.durable_copy(), NODE, FOLDER)
+            left = await load_segment(other.durable_copy(), NODE, FOLDER)
             assert target.chain.durable_scl <= left.chain.scl
-            assert target.released_lsn <= left.flushed_lsn
+            assert target.manifest.released_lsn <= left.flushed_lsn
             looks += 1
             await asyncio.sleep(0.01)
         assert looks > 5
-        assert target.released_lsn == source.flushed_lsn
+        assert target.manifest.released_lsn == source.flushed_lsn
 
     with_store(work)
 
@@ -671,7 +673,7 @@ def test_log_of_a_new_timeline_is_taken_once_the_manifest_has_it() -> None:
                 refused += 1
                 await asyncio.sleep(0.01)
                 continue
-            assert (await SegmentStore.load(left, NODE, FOLDER)).chain.timeline == log.timeline
+            assert (await load_segment(left, NODE, FOLDER)).chain.timeline == log.timeline
         assert refused > 1
         store.offer(*new)
         assert store.chain.scl == log.end
@@ -688,12 +690,12 @@ def test_a_copied_layer_that_is_missing_is_repaired_under_another_name() -> None
         assert await layer_changes.adopt(ours, await copy_layers(peer, disk, ours), reach_of(peer))
         (info,) = ours.layers.layers
         own_disk.remove(f"{FOLDER}/{info.name}")
-        again = await SegmentStore.load(own_disk, NODE, FOLDER)
+        again = await load_segment(own_disk, NODE, FOLDER)
         assert again.condition.health is SegmentHealth.CORRUPT
         assert await layer_changes.repair(again, await copy_layers(peer, disk, again), reach_of(peer))
         for page in (1, 2):
             assert read(again, page, log.end, log.end) == log.page_at(page, log.end)
-        assert (await SegmentStore.load(own_disk.durable_copy(), NODE, FOLDER)).failed is None
+        assert (await load_segment(own_disk.durable_copy(), NODE, FOLDER)).failed is None
 
     with_store(work)
 
@@ -710,18 +712,18 @@ def test_a_repaired_segment_knows_the_vdl_below_which_its_peer_has_no_log() -> N
         peer.chain.known_vdl = peer.retention.read_floor = log.end
         await _compact(peer, log)
         assert [info.kind for info in peer.layers.layers] == ["image"]
-        ours.fail("a bit flipped", SegmentHealth.CORRUPT)
+        ours.condition.fail("a bit flipped", SegmentHealth.CORRUPT)
         layers = await copy_layers(peer, disk, ours)
         assert await layer_changes.repair(ours, layers, reach_of(peer))
-        assert (ours.chain.known_vdl, ours.report().runs) == (log.end, [])
-        loaded = await SegmentStore.load(own_disk.durable_copy(), NODE, FOLDER)
+        assert (ours.chain.known_vdl, report_tail(ours).runs) == (log.end, [])
+        loaded = await load_segment(own_disk.durable_copy(), NODE, FOLDER)
         assert loaded.chain.known_vdl == log.end
 
     with_store(work)
 
 
 async def _compact(store: SegmentStore, log: GroupLog) -> None:
-    while (wanted := store.next_compaction()) is not None:
+    while (wanted := store.planner.next_step(store.chain)) is not None:
         await _carry_out(store, wanted, log)
 
 
@@ -749,7 +751,7 @@ def test_a_tail_that_counts_again_and_comes_in_parts_is_read_and_reported() -> N
             _synced(store)
             await store.flush()
             scl = store.chain.scl
-            assert store.report().runs == [(1, 10)]
+            assert report_tail(store).runs == [(1, 10)]
             assert read(store, 1, scl, scl) == log.page_at(1, scl)
         assert store.flushed_lsn == 10
 
@@ -763,7 +765,7 @@ def test_a_newer_membership_is_durable_when_acknowledged_and_an_older_one_is_ref
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         newer = quorum_set("s1 s2 s3 s4 s5 s7", epoch=5)
         assert await store.join(newer, Epoch(0))
-        loaded = await SegmentStore.load(disk.durable_copy(), NODE, FOLDER)
+        loaded = await load_segment(disk.durable_copy(), NODE, FOLDER)
         assert (loaded.group_slot.membership, store.group_slot.membership) == (newer, newer)
         with pytest.raises(StaleMembership, match="in membership epoch 4: it is 5"):
             await store.join(quorum_set("s1 s2 s3 s4 s5 s6", epoch=4), Epoch(0))
@@ -776,7 +778,7 @@ def test_a_newer_membership_is_durable_when_acknowledged_and_an_older_one_is_ref
 def test_a_membership_carries_the_promises_of_the_group() -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         assert not await store.join(MEMBERSHIP, Epoch(7)), "it is no newer membership"
-        loaded = await SegmentStore.load(disk.durable_copy(), NODE, FOLDER)
+        loaded = await load_segment(disk.durable_copy(), NODE, FOLDER)
         for each in (store, loaded):
             with pytest.raises(StaleEpoch):
                 await each.promise(Epoch(6))
@@ -854,13 +856,13 @@ def test_a_removed_segment_refuses_everything_but_membership_changes() -> None:
 
 def test_a_reader_is_not_served_in_a_timeline_older_than_its_own() -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
-        store.check_timeline(Epoch(1))
-        with pytest.raises(StaleTimeline, match="read in the timeline of epoch 2: pg0/a has that of 1"):
-            store.check_timeline(Epoch(2))
+        store.chain.check_timeline(Epoch(1))
+        with pytest.raises(StaleTimeline, match="read in the timeline of epoch 2: the segment has that of 1"):
+            store.chain.check_timeline(Epoch(2))
         log.truncate(0)
         await store.install(log.timeline, LSN_ZERO)
-        store.check_timeline(Epoch(2))
-        store.check_timeline(Epoch(1))  # a newer timeline includes no annulled record
+        store.chain.check_timeline(Epoch(2))
+        store.chain.check_timeline(Epoch(1))  # a newer timeline includes no annulled record
 
     with_store(work)
 
@@ -869,7 +871,7 @@ def test_a_segment_that_is_erased_leaves_nothing_behind() -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         store.offer(*framed([log.write(1)]))
         await store.flush()
-        await store.erase()
+        await layer_changes.erase(store)
         assert disk.list(FOLDER) == []
         for found in (disk.durable_copy(), disk.crash()):
             assert not found.exists(_MANIFEST)
@@ -900,20 +902,20 @@ def test_layers_are_read_once_for_repeated_reports_of_a_long_tail(
             _synced(store)
             await store.flush()
         monkeypatch.setattr(SimFile, "read", counted)
-        preparing = asyncio.create_task(store.prepare_report())
+        preparing = asyncio.create_task(prepare_tail(store))
         await asyncio.sleep(0)
         preparing.cancel()  # the caller has timed out
         await asyncio.gather(preparing, return_exceptions=True)
         of_one_layer = reads
-        await store.prepare_report()
+        await prepare_tail(store)
         assert reads == 5 * of_one_layer
         for _ in range(3):
-            told = store.report()
+            told = report_tail(store)
             assert (told.runs, told.chain_base) == ([(1, 50)], LSN_ZERO)
         assert reads == 5 * of_one_layer
         # Later log is reported too.
         store.offer(*framed([log.write(1)]))
         await store.flush()
-        assert store.report().runs == [(1, 51)]
+        assert report_tail(store).runs == [(1, 51)]
 
     with_store(work)

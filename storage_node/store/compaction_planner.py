@@ -1,0 +1,42 @@
+"""Plans the compaction of one segment. layers/compaction.py has the rules, and compactor.py runs the steps."""
+
+from dataclasses import replace
+from functools import partial
+
+from storage_node.layers.compaction import NO_EXEMPTIONS, Exemptions, Plan, plan
+from storage_node.layers.layer_map import LayerMap
+from storage_node.segment.chain import Chain
+from storage_node.store.retention import Retention
+
+
+class CompactionPlanner:
+    """A segment's cached plan, and the read amplification that makes the plan urgent."""
+
+    def __init__(self, layers: LayerMap, retention: Retention) -> None:
+        self.layer_lookups = 0
+        """The number of layers searched since the last image was written, summed over the pages read."""
+        self._layers = layers
+        self._retention = retention
+        self._planned: tuple[object, Plan | None] = None, None
+        """The state for which compaction was last planned, and the plan."""
+
+    def count_lookups(self, count: int) -> None:
+        self.layer_lookups += count
+
+    def next_step(self, chain: Chain, exempt: Exemptions = NO_EXEMPTIONS) -> Plan | None:
+        """Return the next compaction step, or None if there is nothing to do."""
+        layers, kept = self._layers, self._retention.kept
+        if layers.remote:
+            return None
+        since = max(kept.since, layers.inherited_end)  # a fork has no history before its fork point
+        # LSNs above the layers do not affect the plan. Capping them keeps the cached plan valid until the layers
+        # change.
+        vdl, since = (min(lsn, layers.complete_lsn) for lsn in (chain.known_vdl, since))
+        facts = layers.layers, chain.timeline.epoch, vdl, since, kept.points, exempt
+        if facts != self._planned[0]:
+            counted_end = partial(layers.deltas.counted_end, timeline=chain.timeline)
+            wanted = plan(
+                layers.layers, counted_end, vdl, replace(kept, since=since), exempt, layers.page_span
+            )
+            self._planned = facts, wanted
+        return self._planned[1]
