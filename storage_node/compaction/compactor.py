@@ -21,6 +21,7 @@ from storage_node.layers.compaction import BULK_PER_DELTA, Exemptions, Plan
 from storage_node.layers.image_writing import write_image
 from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, LayerWriter
 from storage_node.store import layer_changes
+from storage_node.store.activity import Sweep
 from storage_node.store.flusher import Flusher
 from storage_node.store.leases import Leases
 from storage_node.store.segment_host import SegmentHost
@@ -37,6 +38,9 @@ _IDLE_TICK_S: Final = 1.0
 
 _SLICE_STEPS: Final = 16
 """A slice of work ends after SLICE_S or this many steps, whichever comes first."""
+
+_PLANS_PER_TURN: Final = 128
+"""A round sleeps after this many segments. A new writer wakes all segments of its volume."""
 
 _BUSY_BATCHES_PER_S: Final = 0.5 / BATCH_S
 """Compaction gives way to log that arrives at this rate. Under load, even a node outside the thrifty quorum gets more."""
@@ -78,6 +82,10 @@ def _frees_expired_history(segment: SegmentStore, wanted: Plan) -> bool:
     return wanted.kind != "drop" and any(inherited_end < info.lsn_to <= since for info in wanted.inputs)
 
 
+def _with_layers(segments: list[SegmentStore]) -> list[SegmentStore]:
+    return [each for each in dict.fromkeys(segments) if each.layers.layers]
+
+
 class Compactor:
     """The background task that compacts, garbage-collects and compresses the layers of all segments of a node."""
 
@@ -88,6 +96,12 @@ class Compactor:
         self._compressor = Compressor(host, self._pace, self._is_calm)
         self._host = host
         self._clock = host.clock
+        self._changed = host.activity.work_list()
+        self._flushing = host.activity.work_list()
+        self._sweep = Sweep(host.segments)
+        self._round: list[SegmentStore] = []
+        """The segments of the round in progress."""
+        self._was_nearly_full = False
         self._opening_until_s = 0.0
         self._slice_began_s = 0.0
         self._slice_steps = 0
@@ -120,27 +134,39 @@ class Compactor:
             found_work = await self.compact_all() or await self.compress()
             if not found_work:
                 self._backlogs = {}  # a slower writer would not help
-            retired = sum(segment.layers.folder.retired_bytes for segment in self._host.segments.values())
-            if self._host.free_bytes + retired < _HISTORY_BYTES:
-                self._shorten_history()
+            if is_nearly_full := self._host.free_bytes < _HISTORY_BYTES:
+                self._free_space()
+            self._was_nearly_full = is_nearly_full
 
     async def compact_all(self) -> bool:
-        """Run one step for each segment. Return False if there was nothing to do.
+        """Run one step for each segment that may need one. Return False if there was nothing to do.
 
         A segment without a writer gets an image only if no earlier one had work, so a writer waits for at most one such
         image.
         """
         found_work = False
-        for segment in sorted(self._host.segments.values(), key=self._has_writer, reverse=True):
+        self._round = _with_layers([*self._sweep.step(), *self._changed.take()])
+        for count, segment in enumerate(sorted(self._round, key=self._has_writer, reverse=True), 1):
             if segment.failed is None:
                 layers = segment.layers.layers
                 self._begin_slice()
                 step = self.compact(segment, may_write=self._has_writer(segment) or not found_work)
                 await self._host.guard(segment, step)
                 found_work |= segment.layers.layers is not layers
+                if segment.planner.has_step:
+                    self._changed.keep(segment)
                 if self._worked_s > PAUSE_S:  # after a restart, even planning reads layers
                     await asyncio.sleep(PAUSE_S)
+                elif count % _PLANS_PER_TURN == 0:
+                    await self._sleep()
+        self._round = []
         return found_work
+
+    def _may_have_work(self) -> list[SegmentStore]:
+        """Return the segments to look at during a long step. The next round still gets them."""
+        for segment in self._sweep.step():
+            self._changed.keep(segment)
+        return _with_layers([*self._round, *self._changed.select(lambda _: True)])
 
     async def compress(self) -> bool:
         """Run one step of compression. Return False if there was nothing to do."""
@@ -155,6 +181,15 @@ class Compactor:
 
     def _has_writer(self, segment: SegmentStore) -> bool:
         return self._leases.hears_writer(segment.volume)
+
+    def _free_space(self) -> None:
+        """On a nearly full disk, expired history does not wait for the sweep. Other history is removed only after it."""
+        segments = self._host.segments.values()
+        for segment in segments:
+            self._changed.keep(segment)
+        retired = sum(segment.layers.folder.retired_bytes for segment in segments)
+        if self._was_nearly_full and self._host.free_bytes + retired < _HISTORY_BYTES:
+            self._shorten_history()
 
     def _shorten_history(self) -> None:
         """Remove some history of the segment with the largest layers. The next iteration shows whether that was enough."""
@@ -239,7 +274,7 @@ class Compactor:
         async def look(segment: SegmentStore) -> None:
             waiting.append(self._due(segment) is not None)
 
-        for segment in list(filter(self._has_writer, self._host.segments.values())):
+        for segment in filter(self._has_writer, self._may_have_work()):
             await self._host.guard(segment, look(segment))
         return any(waiting)
 
@@ -283,7 +318,7 @@ class Compactor:
                 await layer_changes.finish(segment, wanted, None)
 
         self._is_overdue = False
-        for segment in list(self._host.segments.values()):
+        for segment in self._may_have_work():
             await self._host.guard(segment, collect(segment))
             if self._worked_s > PAUSE_S:
                 await self._sleep()
@@ -321,8 +356,8 @@ class Compactor:
                 batches_per_s >= _BUSY_BATCHES_PER_S and self._host.free_bytes >= _HISTORY_BYTES
             )
             self._surveyed_s, self._backlogs = now_s, {}
-            for segment in self._host.segments.values():
-                if segment.failed is None and not self._is_calm(segment) and not segment.layers.remote:
+            for segment in self._flushing.select(lambda each: not self._is_calm(each)):
+                if segment.failed is None and not segment.layers.remote:
                     known = self._backlogs.get(segment.volume, 0)
                     self._backlogs[segment.volume] = max(known, backlog_of(segment))
 

@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Set
 from contextlib import closing, suppress
 from functools import partial
+from itertools import filterfalse
 from typing import Final
 
 from runtime.logs import get_logger
@@ -26,6 +27,7 @@ from storage_node.layers.coverage import Identity
 from storage_node.layers.layer_file import LOG_FORMAT
 from storage_node.segment.condition import SegmentHealth
 from storage_node.store import layer_changes
+from storage_node.store.activity import Sweep
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
 from volume.errors import CorruptPage
@@ -53,10 +55,13 @@ class Compressor:
         self._host = host
         self._pace = pace
         self._is_calm = is_calm
+        self._changed = host.activity.work_list()
+        self._sweep = Sweep(host.segments)
         self._plan_at_s = 0.0
         self._planned: list[list[LayerHolder]] = []
-        self._sampled: dict[_LayerKey, frozenset[int]] = {}
+        self._sampled: dict[GroupId, dict[Identity, frozenset[int]]] = {}
         """For bulk deltas: how many newer layers each read searched when their pages were last sampled."""
+        host.activity.when_removed(lambda segment: self._sampled.pop(segment.id.group, None))
 
     async def step(self) -> bool:
         """Rewrite one layer. Return False if none needs it."""
@@ -77,9 +82,16 @@ class Compressor:
 
     async def _plan(self) -> None:
         """List the layers that may need a step, each with all its holders."""
+        segments = [each for each in (*self._sweep.step(), *self._changed.take()) if each.layers.layers]
+        for segment in filterfalse(self._is_calm, segments):
+            self._changed.keep(segment)
+        for group in dict.fromkeys(each.id.group for each in segments):
+            await self._plan_group(group)
+
+    async def _plan_group(self, group: GroupId) -> None:
         holders = defaultdict[_LayerKey, list[LayerHolder]](list)
         searched = set[_LayerKey]()
-        for segment in list(self._host.segments.values()):
+        for segment in self._host.segments_in(group):
             if segment.failed is None:
                 with suppress(CorruptPage), segment.condition.detecting_corruption():
                     names = _searched_in(segment)
@@ -88,8 +100,9 @@ class Compressor:
                         if holder.info.name in names:
                             searched.add(key)
                 await self._pace()
-        self._sampled = {key: value for key, value in self._sampled.items() if key in holders}
-        self._planned = [each for key, each in holders.items() if _may_need_step(each, key in searched)]
+        if sampled := self._sampled.pop(group, None):
+            self._sampled[group] = {id: depths for id, depths in sampled.items() if (group, id) in holders}
+        self._planned += [each for key, each in holders.items() if _may_need_step(each, key in searched)]
 
     async def _examine(self, holders: list[LayerHolder]) -> bool:
         """Rewrite the layer if that is worthwhile. Raises CorruptPage, OSError."""
@@ -126,10 +139,11 @@ class Compressor:
             for file in filter(None, (holder.compressed for holder in holders)):
                 file.expanded_bytes = 0
             return True
-        key = _key_of(holders[0])
-        if self._sampled.get(key) == depths or not all(self._is_calm(holder.segment) for holder in holders):
+        group, id = _key_of(holders[0])
+        sampled = self._sampled.setdefault(group, {})
+        if sampled.get(id) == depths or not all(self._is_calm(holder.segment) for holder in holders):
             return False
-        self._sampled[key] = depths
+        sampled[id] = depths
         return holders[0].reader.format == LOG_FORMAT and seems_colder(holders)
 
     async def _rewrite(self, holder: LayerHolder, cold: Set[int]) -> None:
@@ -169,10 +183,9 @@ class Compressor:
     async def _distribute(self, key: _LayerKey, crc: int) -> None:
         """Switch all current holders of the layer to the new file, including forks that were
         created while it was written."""
-        segments = [each for each in self._host.segments.values() if each.id.group == key[0]]
         holders = [
             holder
-            for segment in segments
+            for segment in self._host.segments_in(key[0])
             if segment.failed is None
             for holder in _holders_in(segment)
             if _key_of(holder) == key

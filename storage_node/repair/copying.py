@@ -137,11 +137,12 @@ class Copier:
         If one layer cannot be copied, the others are removed again.
         """
         now = asyncio.get_running_loop().time()
-        here = self._host.local_layers()
+        here = self._host.local_layers(segment.id.group)
         missing = (layer.size for layer in listed.layer if _identity(layer) not in here)
         progress = CopyProgress(source.node, sum(missing), now)
         stream = StorageClient(self._transport, source.address).open_stream(pb.CopyLayerRequest)
         self.progress[segment] = progress
+        segment.condition.wake()
         copied: dict[str, LayerAttributes] = {}
         syncing: asyncio.Task[None] | None = None
         try:

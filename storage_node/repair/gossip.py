@@ -5,24 +5,26 @@ host. The request carries the node's SCLs. The reply carries log above them, a n
 higher VDL. It omits log for segments to which a writer is streaming. While replies bring progress, the node asks again
 immediately. Requests and replies also state which layer formats their sender can read (peer_formats.py).
 
-If the peer's log begins above our SCL, the node copies the peer's layers (copying.py). It also copies layers to fill a
-replacement and to repair corrupt layers. Copies run concurrently with gossip, from several peers at a time.
+If both host more segments than one request can name, it names those that are known to lack log or receive some, and asks
+for a digest of the others (digests.py). The next requests name the segments that may differ.
+
+If the peer's log begins above our SCL, the node copies the peer's layers (copy_scheduler.py).
 """
 
-import asyncio
 import random
 from typing import Final
 
 from clients.storage import StorageClient
 from proto import storage_pb2 as pb
-from runtime.clock import until_tick
 from runtime.logs import get_logger
 from runtime.loops import Signal
 from runtime.rpc.storage_messages import membership_message, membership_of
 from runtime.rpc.transport import Transport
 from storage_node.layers.layer_file import LAYER_FORMAT
-from storage_node.repair.copying import Copier, pick_source
-from storage_node.segment.condition import SegmentHealth
+from storage_node.log.hot_log import SegmentKey
+from storage_node.repair.copy_scheduler import CopyScheduler, is_corrupt
+from storage_node.repair.copying import Copier
+from storage_node.repair.digests import Digests
 from storage_node.store import segment_reads
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
@@ -30,7 +32,6 @@ from volume.errors import VolumeError
 from volume.frame import split_frames
 from volume.ids import GroupId, Lsn, VolumeId
 from volume.limits import CALL_TIMEOUT_S, GOSSIP_REPLY_BYTES_MAX
-from volume.quorum_set import Member
 from volume.timeline import Timeline
 
 events = get_logger("storage_node.gossip")
@@ -50,15 +51,12 @@ _UNRESPONSIVE_SHARE: Final = 0.2
 
 _ASKS_MAX: Final = 64
 _ROUNDS_MAX: Final = 1000
-_COPIES_MAX: Final = 2
-"""How many segments of a node may copy layers at the same time."""
-
-_COPY_EVERY_S: Final = 0.2
-_QUIET_COPY_EVERY_S: Final = 1.0
+_FRUITLESS_MAX: Final = 3
+"""An exchange ends after this many requests in a row without new log. A difference may be the peer's to repair."""
 
 
 class Gossip:
-    """A node's side of the gossip protocol. It also schedules the copying of layers from peers."""
+    """A node's side of the gossip protocol."""
 
     def __init__(self, host: SegmentHost, transport: Transport, rng: random.Random) -> None:
         self._host = host
@@ -71,12 +69,14 @@ class Gossip:
         """The current timeout. It grows while no peer responds in time, since all of them may be busy."""
         self._unresponsive: set[tuple[str, str]] = set()
         """The peers that did not respond the last time."""
-        self._copying: dict[SegmentStore, asyncio.Task[None]] = {}
-        self._filled: set[SegmentStore] = set()
-        """The segments that already have a peer's layers. Gossip brings the remaining log."""
-        self._tried: set[SegmentStore] = set()
-        """The segments for which a copy was started before."""
+        self._digests = Digests(host.activity)
+        self._may_differ: dict[str, list[SegmentKey]] = {}
+        """For each peer: the segments that its last digest has left to ask about."""
+        self._incomplete = host.activity.work_list()
+        self._behind = host.activity.work_list()
+        self._streaming = host.activity.work_list()
         self.copier = Copier(host, transport)
+        self.copies = CopyScheduler(host, self.copier, rng, self.now)
 
     def now(self) -> None:
         """Start a round immediately, because a client is waiting for the log."""
@@ -88,7 +88,8 @@ class Gossip:
             longest_s = _IDLE_EVERY_S if self._host.is_idle and not self._unresponsive else _QUIET_EVERY_S
             every_s = _EVERY_S if self._expects_progress() else min(2 * every_s, longest_s)
             await self._wake.wait(every_s * self._rng.uniform(0.5, 1.5))
-            peers = sorted({peer for s in self._host.segments.values() for peer in _nodes_of(s)})
+            peers = self._digests.peers()
+            self._may_differ = {node: self._may_differ.get(node, []) for node, _ in peers}
             if peers:
                 await self._exchange_with(*self._choose(peers))
 
@@ -110,95 +111,55 @@ class Gossip:
 
     def lacks_log(self) -> bool:
         """Return whether some segment has a gap in its log, or corrupt layers."""
-        return any(s.chain.has_gap or _is_corrupt(s) for s in self._host.segments.values())
-
-    async def run_copies(self) -> None:
-        """Fill replacements and repair corrupt segments, until cancelled."""
-        try:
-            while True:
-                if self._copying or any(map(self._needs_layers, self._host.segments.values())):
-                    await asyncio.sleep(_COPY_EVERY_S * self._rng.uniform(0.5, 1.5))
-                else:
-                    await asyncio.sleep(until_tick(_QUIET_COPY_EVERY_S * (2 if self._host.is_idle else 1)))
-                for segment in filter(self._needs_layers, self._host.segments.values()):
-                    self._begin_copy(segment)
-        finally:
-            for task in self._copying.values():
-                task.cancel()
-            await asyncio.gather(*self._copying.values(), return_exceptions=True)
-
-    def _needs_layers(self, segment: SegmentStore) -> bool:
-        """Return whether the segment must be filled or repaired."""
-        fills = segment.group_slot.filling and segment.failed is None and segment not in self._filled
-        return fills or _is_corrupt(segment)
-
-    def _begin_copy(self, segment: SegmentStore, source: Member | None = None) -> None:
-        """Start to copy layers from `source`, or from some voting peer, unless too many copies are in progress."""
-        # Only one copy runs for each group: volumes may share layers, and the next volume can then link what was copied
-        # for the first.
-        groups = {other.id.group for other in self._copying}
-        if len(groups) >= _COPIES_MAX or segment.id.group in groups:
-            return
-        if source is None:
-            # The first peer is the same for all volumes, so that a fork's peer shares files with its source's peer.
-            same = random.Random(f"{segment.group_slot.node} {segment.id.group}")
-            source = pick_source(segment, self._rng if segment in self._tried else same)
-            self._tried.add(segment)
-        if source is not None:
-            self._copying[segment] = asyncio.create_task(self._copy(source, segment))
-
-    async def _copy(self, source: Member, segment: SegmentStore) -> None:
-        try:
-            if _is_corrupt(segment):
-                taken = await self.copier.repair(source, segment)
-            else:
-                taken = await self.copier.copy(source, segment)
-                self._filled.add(segment)  # if the peer has no layers that we lack, its log is enough
-            if taken:
-                await self._host.sync_segments([segment])
-                self._host.notify_watchers(segment)
-            self.now()  # fetch the log that follows the layers
-        except VolumeError as error:
-            events.info("segment.copy_failed", segment=str(segment.id), source=source.node, reason=str(error))
-        except OSError as error:
-            events.error("gossip.disk_failed", source=source.node, reason=str(error))
-        finally:
-            self._copying.pop(segment, None)
-
-    async def forget(self, segment: SegmentStore) -> None:
-        """Stop copying layers for a segment that is being removed, since a new segment may soon use its directory."""
-        self._filled.discard(segment)
-        self._tried.discard(segment)
-        copying = self._copying.pop(segment, None)
-        if copying is not None:
-            copying.cancel()
-            await asyncio.gather(copying, return_exceptions=True)
-
-    def _waits_for_layers(self, segment: SegmentStore) -> bool:
-        """Return whether the segment needs a peer's layers before log is useful to it."""
-        return segment in self._copying or (segment.group_slot.filling and segment not in self._filled)
+        return bool(self._incomplete.select(lambda each: each.chain.has_gap or is_corrupt(each), 1))
 
     async def _exchange_with(self, node: str, address: str) -> None:
-        self._made_progress = False
+        self._made_progress, fruitless = False, 0
         for _ in range(_ROUNDS_MAX):
-            shared = [s for s in self._host.segments.values() if (node, address) in _nodes_of(s)]
-            self._rng.shuffle(shared)
             try:
-                gained = await self._ask(node, address, _most_urgent(shared))
+                gained, lacks = await self._ask(node, address)
                 self._unresponsive.discard((node, address))
-                if not gained:
-                    return
-                self._made_progress = True
             except VolumeError:
                 self._unresponsive.add((node, address))
                 return  # the next round asks another peer
             except OSError as error:
                 events.error("gossip.disk_failed", source=address, reason=str(error))
                 return
+            fruitless = 0 if gained else fruitless + 1
+            if fruitless >= _FRUITLESS_MAX or not ((gained and lacks) or self._may_differ.get(node)):
+                return
+            self._made_progress |= gained
 
-    async def _ask(self, node: str, address: str, segments: list[SegmentStore]) -> bool:
-        """Ask the peer once, and apply its reply. Return True if that made progress, and the peer
-        has more log that we need."""
+    def _next_request(self, node: str) -> tuple[list[SegmentStore], bool]:
+        """Choose the segments of one request, and whether it asks for a digest.
+
+        Up to half are those that are known to lack log, which a client may wait for.
+        """
+        common, left = self._digests.common_with(node), self._may_differ.setdefault(node, [])
+        if len(common) <= _ASKS_MAX:
+            left.clear()
+            return self._rng.sample(list(common), len(common)), False
+        chosen = self._behind.select(self._is_behind, _ASKS_MAX // 2)
+        room = _ASKS_MAX - len(chosen)
+        if wants_digest := not left:
+            chosen += self._streaming.select(self._host.is_streaming, room)
+        chosen += filter(None, map(self._host.segments.get, left[-room:]))
+        del left[-room:]
+        return [each for each in dict.fromkeys(chosen) if each in common], wants_digest
+
+    def _takes_log(self, segment: SegmentStore) -> bool:
+        is_member = segment.failed is None and not segment.group_slot.removed
+        return is_member and not self.copies.waits_for_layers(segment)
+
+    def _is_behind(self, segment: SegmentStore) -> bool:
+        chain = segment.chain
+        lacks_log = chain.has_gap or chain.scl < segment.wanted_scl or segment.group_slot.filling
+        return lacks_log and self._takes_log(segment)
+
+    async def _ask(self, node: str, address: str) -> tuple[bool, bool]:
+        """Ask the peer once, and apply its reply. Return whether log has arrived, and whether the peer has more."""
+        chosen, wants_digest = self._next_request(node)
+        segments = list(filter(self._takes_log, chosen))
         asks = [
             pb.GossipAsk(
                 volume=segment.volume,
@@ -210,16 +171,24 @@ class Gossip:
                 no_frames=self._host.is_streaming(segment),
             )
             for segment in segments
-            if segment.failed is None
-            and not segment.group_slot.removed
-            and not self._waits_for_layers(segment)
         ]
-        if not asks and self._host.formats.has_heard(node):
-            return False
-        request = pb.GossipRequest(ask=asks, node=self._host.id, layer_format=LAYER_FORMAT)
+        if not asks and not wants_digest and self._host.formats.has_heard(node):
+            return False, False
+        request = pb.GossipRequest(
+            ask=asks, node=self._host.id, layer_format=LAYER_FORMAT, wants_digest=wants_digest
+        )
         reply = await self._call(address, request)
         self._made_progress |= not self._host.formats.has_heard(node)
         self._host.formats.hear(node, reply.layer_format)
+        if wants_digest:
+            differing = self._digests.differing(node, reply.digest[:], set(segments))
+            self._may_differ[node] = [each.key for each in differing if self._takes_log(each)]
+            self._rng.shuffle(self._may_differ[node])
+        return await self._take_all(address, asks, reply)
+
+    async def _take_all(
+        self, address: str, asks: "list[pb.GossipAsk]", reply: pb.GossipReply
+    ) -> tuple[bool, bool]:
         wanted = {(ask.volume, ask.group) for ask in asks if not ask.no_frames}
         gained = lacks = False
         for answer in reply.answer:
@@ -227,8 +196,11 @@ class Gossip:
             if segment is None:
                 continue  # it was dropped meanwhile
             gained |= await self._take(address, segment, answer)
-            lacks |= answer.scl > segment.chain.scl and segment.key in wanted
-        return gained and lacks
+            if answer.scl > segment.chain.scl and segment.key in wanted:
+                lacks = True
+                if segment.chain.timeline.counts(Lsn(answer.scl)):
+                    segment.expect_log(Lsn(max(answer.scl, segment.wanted_scl)))
+        return gained, lacks
 
     async def _call(self, address: str, request: pb.GossipRequest) -> pb.GossipReply:
         timeout_s = self._timeout_s
@@ -251,7 +223,7 @@ class Gossip:
         segment.on_peer_status(Lsn(answer.known_vdl))
         if answer.log_start > segment.chain.scl:
             peers = (peer for peer in segment.group_slot.peers if peer.address == address)
-            self._begin_copy(segment, next(peers, None))
+            self.copies.begin(segment, next(peers, None))
         elif answer.frames:
             await self._host.take_from_peer(segment, split_frames(answer.frames))
         return bool(answer.frames) and segment.chain.scl > before
@@ -259,7 +231,7 @@ class Gossip:
     def on_peer_request(self, node: str, layer_format: int) -> None:
         """Learn a peer's format from its request. A peer that started after us counts as
         unresponsive, so we rarely ask it."""
-        if any(peer.node == node for s in self._host.segments.values() for peer in s.group_slot.peers):
+        if self._digests.common_with(node):
             self._host.formats.hear(node, layer_format)
 
     def answer(self, asks: "list[pb.GossipAsk]") -> pb.GossipReply:
@@ -290,22 +262,6 @@ class Gossip:
                 room -= len(answer.frames)
         return reply
 
-
-def _most_urgent(segments: list[SegmentStore]) -> list[SegmentStore]:
-    """Choose the segments of one request. Up to half are those that are known to lack log, which a client may wait for."""
-    if len(segments) <= _ASKS_MAX:
-        return segments
-    behind = [s for s in segments if s.chain.has_gap or s.chain.scl < s.wanted_scl or s.group_slot.filling]
-    return list(dict.fromkeys([*behind[: _ASKS_MAX // 2], *segments[:_ASKS_MAX]]))[:_ASKS_MAX]
-
-
-def _is_corrupt(segment: SegmentStore) -> bool:
-    return segment.condition.health is SegmentHealth.CORRUPT
-
-
-def _nodes_of(segment: SegmentStore) -> list[tuple[str, str]]:
-    return (
-        [(peer.node, peer.address) for peer in segment.group_slot.peers]
-        if not segment.group_slot.removed
-        else []
-    )
+    def digest_for(self, request: pb.GossipRequest) -> list[int]:
+        named = (self._host.segments.get((VolumeId(ask.volume), GroupId(ask.group))) for ask in request.ask)
+        return self._digests.digest(request.node, filter(None, named))

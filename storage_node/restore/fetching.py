@@ -101,7 +101,8 @@ class LayerFetcher:
         try:
             try:
                 disk.remove(_INCOMING)
-                if here := self._host.local_layers().get(info.identity):  # a fork shares its source's file
+                # A fork shares its source's file.
+                if here := self._host.local_layers(segment.id.group).get(info.identity):
                     disk.link(here[0].path(here[1]), _INCOMING)
                 else:
                     await self._download(segment, info, source)

@@ -1,5 +1,6 @@
 """A segment's membership in its protection group: its slot and its peers. Pure."""
 
+from functools import cached_property
 from typing import Final
 
 from volume.errors import StaleMembership, UnknownSegment
@@ -20,7 +21,7 @@ class GroupMembership:
         self.filling: Final = own is not None and own.filling and not self.removed
         """True if the segment is a replacement that has not caught up yet, and does not vote."""
 
-    @property
+    @cached_property
     def peers(self) -> tuple[Member, ...]:
         return tuple(member for member in self.membership.members if member.node != self.node)
 

@@ -20,6 +20,11 @@ class CompactionPlanner:
         self._planned: tuple[object, Plan | None] = None, None
         """The state for which compaction was last planned, and the plan."""
 
+    @property
+    def has_step(self) -> bool:
+        """True if the last plan has a step that does not wait for reads."""
+        return (step := self._planned[1]) is not None and not step.only_if_read
+
     def count_lookups(self, count: int) -> None:
         self.layer_lookups += count
 

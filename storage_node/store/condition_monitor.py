@@ -11,6 +11,10 @@ from volume.ids import SegmentId, VolumeId
 events = get_logger("storage_node.segment")
 
 
+def _nothing() -> None:
+    pass
+
+
 class ConditionMonitor:
     """The health of one segment, with the reason for a failure."""
 
@@ -19,6 +23,8 @@ class ConditionMonitor:
         self.failure: str | None = None
         self.by_disk = False
         """True if a disk error caused the failure."""
+        self.wake: Callable[[], object] = _nothing
+        """Tells the node's background tasks that the segment has changed (activity.py)."""
         self._volume = volume
         self._id = id
         self._watcher: Callable[[bool], None] | None = None
@@ -30,7 +36,11 @@ class ConditionMonitor:
         """
         self._watcher = watcher
 
+    def wake_with(self, wake: Callable[[], object] | None) -> None:
+        self.wake = wake or _nothing
+
     def on_change(self, *, is_final: bool = False) -> None:
+        self.wake()
         if self._watcher is not None:
             self._watcher(is_final)
 
@@ -48,6 +58,7 @@ class ConditionMonitor:
         """Mark a corrupt segment as healthy, unless a worse failure has occurred meanwhile."""
         if self.health.may_become(SegmentHealth.HEALTHY):
             self.health, self.failure, self.by_disk = SegmentHealth.HEALTHY, None, False
+            self.wake()
 
     @contextmanager
     def detecting_corruption(self) -> Iterator[None]:

@@ -61,13 +61,24 @@ class Flusher:
         self._flushed_at = WeakKeyDictionary[SegmentStore, float]()
         self._size_since = WeakKeyDictionary[SegmentStore, tuple[int, float]]()
         self._bytes_since_check = 0
+        self._uncounted = host.activity.work_list()
+        self._may_be_due = host.activity.work_list()
+        self._sizes: dict[SegmentStore, int] = {}
+        """The healthy segments with log in memory, and its size when it was last counted."""
+        self._total_bytes = 0
+        host.activity.when_removed(lambda segment: self._count(segment, 0))
 
     @property
     def hot_bytes(self) -> int:
         """The size of the log in memory. Failed segments are excluded, because they are never flushed."""
-        return sum(
-            segment.memory.size_bytes for segment in self._host.segments.values() if segment.failed is None
-        )
+        for segment in self._uncounted.take():
+            self._count(segment, segment.memory.size_bytes if segment.failed is None else 0)
+        return self._total_bytes
+
+    def _count(self, segment: SegmentStore, size: int) -> None:
+        self._total_bytes += size - self._sizes.pop(segment, 0)
+        if size:
+            self._sizes[segment] = size
 
     def admits(self, size: int) -> bool:
         """Count this much log, and return whether memory has space for it. If not, call `wait_for_memory`."""
@@ -103,6 +114,8 @@ class Flusher:
         """Write the segment's log from memory to a layer."""
         await self._host.guard(segment, segment.flush(lambda: self._host.end_bulk_file(segment)))
         self._flushed_at[segment] = self._host.clock.monotonic()
+        self._size_since.pop(segment, None)
+        segment.condition.wake()
         self._host.memory_freed.set()
 
     def on_start(self) -> None:
@@ -114,22 +127,32 @@ class Flusher:
         return self._host.clock.monotonic() - self._flushed_at.get(segment, -inf)
 
     def _due(self) -> list[SegmentStore]:
-        live = [each for each in self._host.segments.values() if each.failed is None and each.can_flush]
-        log_bytes = self._host.log.size_bytes
-        if log_bytes > _HOT_LOG_FLUSH_BYTES or (
-            self._host.is_idle and log_bytes > self.hot_bytes + _IDLE_SURPLUS_BYTES
-        ):
-            return live
+        log_bytes, hot_bytes, is_idle = self._host.log.size_bytes, self.hot_bytes, self._host.is_idle
+        if log_bytes > _HOT_LOG_FLUSH_BYTES or (is_idle and log_bytes > hot_bytes + _IDLE_SURPLUS_BYTES):
+            return [segment for segment in self._sizes if segment.can_flush]
         due = [
             segment
-            for segment in live
+            for segment in self._may_be_due.select(self._has_much_log)
             if self._is_full(segment)
             or self._is_idle_with_much_log(segment)
-            or (self._host.is_idle and segment.memory.record_count >= _IDLE_FLUSH_RECORDS)
+            or (is_idle and segment.memory.record_count >= _IDLE_FLUSH_RECORDS)
         ]
-        if not due and live and self.hot_bytes > _NODE_FLUSH_BYTES:
-            due = [max(live, key=lambda segment: segment.memory.size_bytes)]
-        return due
+        return due or self._largest(hot_bytes - _NODE_FLUSH_BYTES)
+
+    def _largest(self, excess_bytes: int) -> list[SegmentStore]:
+        """Return the fewest segments whose flush frees this much memory."""
+        found = []
+        for segment in sorted(self._sizes, key=self._sizes.__getitem__)[::-1] if excess_bytes > 0 else ():
+            if excess_bytes > 0 and segment.can_flush:
+                found.append(segment)
+                excess_bytes -= self._sizes[segment]
+        return found
+
+    def _has_much_log(self, segment: SegmentStore) -> bool:
+        """Return whether the segment may become due without more log."""
+        memory = segment.memory
+        is_large = memory.size_bytes >= _IDLE_FLUSH_BYTES or memory.record_count >= _IDLE_FLUSH_RECORDS
+        return segment.failed is None and segment.can_flush and (is_large or self._is_full(segment))
 
     def _is_full(self, segment: SegmentStore) -> bool:
         memory = segment.memory

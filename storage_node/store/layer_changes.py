@@ -145,6 +145,7 @@ async def adopt(segment: SegmentStore, copied: Mapping[str, LayerAttributes], co
         gone = await _replace_layers(segment, opened, coverage)
         if coverage.complete > chain.scl:
             segment.memory = MemoryTable(chain.jump(coverage.complete))
+            segment.condition.wake()
         segment.layers.folder.retire(gone)
         return True
 

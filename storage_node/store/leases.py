@@ -4,6 +4,7 @@ A node grants a lease with every heartbeat that it confirms. A newer writer asks
 and waits. A lease that the node has granted or taken over is never shortened.
 """
 
+from storage_node.store.heartbeats import Heartbeats
 from storage_node.store.segment_host import SegmentHost
 from volume.ids import Epoch, VolumeId
 from volume.limits import LEASE_S
@@ -12,10 +13,11 @@ from volume.limits import LEASE_S
 class Leases:
     """The writer leases that this node has granted, one for each volume. They are kept only in memory."""
 
-    def __init__(self, host: SegmentHost) -> None:
+    def __init__(self, host: SegmentHost, heartbeats: Heartbeats) -> None:
         self.writers: dict[VolumeId, object] = {}
         """For each volume, the open connection on which its writer's last heartbeat arrived."""
         self._host = host
+        self._heartbeats = heartbeats
         self._opened_s = host.clock.monotonic()
         self._granted: dict[VolumeId, tuple[Epoch, float]] = {}
         """For each volume, the epoch that holds the lease, and its expiry."""
@@ -23,9 +25,7 @@ class Leases:
     def grant(self, volume: VolumeId, epoch: Epoch, lease_s: float = 0.0) -> None:
         """Grant a lease unless a newer epoch is promised here. Writers of older releases send no `lease_s`.
         Raises StaleEpoch."""
-        for segment in self._host.segments_of(volume):
-            if segment.failed is None:
-                segment.chain.check_promised(epoch, "heartbeat")
+        self._heartbeats.check_epoch(volume, epoch)
         now_s = self._host.clock.monotonic()
         self._granted[volume] = (epoch, max(self._last(volume)[1], now_s + (lease_s or LEASE_S)))
 

@@ -55,8 +55,9 @@ class PeerLog:
             layer, epoch, [frame for _, frame in frames], [last_lsn for last_lsn, _ in frames]
         )
 
-    def evict_if_unused(self) -> None:
-        """Free the cached frames if no peer has requested them since the last call. The node calls this periodically."""
+    def evict_if_unused(self) -> bool:
+        """Free the cached frames if no peer has requested them since the last call. Return whether some remain."""
         if not self._asked:
             self._kept = None
         self._asked = False
+        return self._kept is not None

@@ -83,6 +83,7 @@ def frames_after(segment: SegmentStore, lsn: Lsn, room: int = GOSSIP_REPLY_BYTES
         return b"", log_start
     found: list[bytes] = []
     if lsn < segment.flushed_lsn:
+        segment.condition.wake()  # housekeeping frees the cached frames
         with segment.condition.detecting_corruption():
             found = segment.peer_log.frames_after(lsn, segment.chain)
     if not found:

@@ -53,7 +53,7 @@ class SegmentStore:
         self.streamed_at = -inf
         """When a writer last sent log in this timeline, by the node's clock."""
         self.wanted_scl = LSN_ZERO
-        """The end of the group's log when a writer last installed its timeline. It is only a hint for gossip."""
+        """The end of the group's log, as a writer or a peer has last reported it. It is only a hint for gossip."""
         self.memory = MemoryTable()
         self.load_detector = LoadDetector()
         self.lacks_room = False
@@ -86,6 +86,7 @@ class SegmentStore:
 
     def expect_log(self, end: Lsn) -> None:
         self.wanted_scl = end
+        self.condition.wake()
 
     def check(self) -> None:
         self.condition.check_intact()
@@ -130,6 +131,7 @@ class SegmentStore:
         """
         if header.epoch > self.manifest.timeline_epoch:
             raise StaleTimeline(f"take frame of epoch {header.epoch}: its timeline is not durable here")
+        self.condition.wake()
         taken = self.chain.offer(header, frame)
         for each in taken.chained:
             self.memory.add(each, header if each is frame else read_header(each))
@@ -146,6 +148,7 @@ class SegmentStore:
         size = self.memory.extend(frames, last_lsns, records)
         self.chain.scl = self.chain.durable_scl = last_lsns[-1]
         self.load_detector.on_small_frames(len(frames))
+        self.condition.wake()
         return size
 
     def on_streamed(self, now_s: float) -> None:
@@ -153,16 +156,19 @@ class SegmentStore:
 
     def on_synced(self, scl: Lsn) -> None:
         self.chain.on_synced(scl)
+        self.condition.wake()
 
     def on_writer_message(self, epoch: Epoch, vdl: Lsn, read_floor: Lsn) -> None:
         """Learn the VDL and the read floor from a writer, if it has our timeline."""
         if epoch == self.chain.timeline.epoch:
-            self.chain.learn_vdl(vdl)
+            self.on_peer_status(vdl)
             if read_floor > self.retention.read_floor:
                 self.retention.read_floor = read_floor
 
     def on_peer_status(self, vdl: Lsn) -> None:
         """Learn the VDL that a peer knows. The peer's timeline must not be newer than ours."""
+        if self.chain.known_vdl < vdl:
+            self.condition.wake()
         self.chain.learn_vdl(vdl)
 
     @uninterruptible
@@ -228,7 +234,7 @@ class SegmentStore:
                 else:
                     self.manifest.timeline_epoch = timeline.epoch
                     self.condition.on_change()
-            self.chain.learn_vdl(vdl)
+            self.on_peer_status(vdl)
 
     def counted_scl(self, scl: Lsn, timeline: Timeline) -> Lsn:
         """Return the last valid LSN of our chain at or below `scl`."""
@@ -289,6 +295,7 @@ class SegmentStore:
 
     def on_copy_planned(self, *, fits: bool) -> None:
         self.lacks_room = not fits
+        self.condition.wake()
 
     def close(self) -> None:
         self.condition.on_change(is_final=True)

@@ -1,5 +1,6 @@
-"""Forwards a volume's pins and retention window to its segments on this node. retention.py applies them."""
+"""Sets the pins and the retention window that a volume's segments on this node share. retention.py applies them."""
 
+from storage_node.store.retention import Retention
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
 from volume.ids import GroupId, Lsn, VolumeId
@@ -25,13 +26,10 @@ class VolumeRetention:
 
         Segments that are being filled or repaired are pinned, too, because their new layers may contain the LSN.
         """
-        until_s = self._host.clock.monotonic() + PIN_S
-        own = self._host.segments_of(volume)
-        for segment in own:
-            segment.retention.pin(holder, lsn, until_s)
+        self._of(volume).pin(holder, lsn, self._host.clock.monotonic() + PIN_S)
         return [
             segment.id.group
-            for segment in own
+            for segment in self._host.segments_of(volume)
             if segment.failed is None and not segment.group_slot.filling and segment.layers.retains(lsn)
         ]
 
@@ -40,10 +38,15 @@ class VolumeRetention:
         return any(lsn in segment.layers.kept_points for segment in self._host.segments_of(volume))
 
     def unpin(self, volume: VolumeId, holder: str) -> None:
-        for segment in self._host.segments_of(volume):
-            segment.retention.unpin(holder)
+        self._of(volume).unpin(holder)
 
     def set_window(self, volume: VolumeId, window_from: Lsn) -> None:
         """Set the LSN from which the volume retains its history."""
-        for segment in self._host.segments_of(volume):
-            segment.retention.set_window(window_from)
+        self._of(volume).set_window(window_from)
+
+    def window_of(self, volume: VolumeId) -> Lsn | None:
+        return self._of(volume).volume_window
+
+    def _of(self, volume: VolumeId) -> Retention:
+        """Any segment stands for the whole volume. Without one, a change has no effect."""
+        return next((each.retention for each in self._host.segments_of(volume)), None) or Retention()

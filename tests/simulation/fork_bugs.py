@@ -93,7 +93,7 @@ def a_new_writer_drops_the_pins() -> None:
 
     async def dropping(self: Any, timeline: Any, vdl: Any, *, is_stored: bool) -> None:
         await adopt_timeline(self, timeline, vdl, is_stored=is_stored)
-        self.retention._pins.clear()
+        self.retention._holds.pins.clear()
         self.retention.pin = lambda holder, lsn, until_s: None
         self.layers.kept_points = frozenset()
 

@@ -32,6 +32,7 @@ import storage_node.log.hot_log
 import storage_node.log.native_log
 import storage_node.node
 import storage_node.repair.copying
+import storage_node.repair.digests
 import storage_node.repair.gossip
 import storage_node.repair.scrub
 import storage_node.rpc.read_stream
@@ -39,6 +40,7 @@ import storage_node.rpc.server
 import storage_node.segment.chain
 import storage_node.segment.hot_pages
 import storage_node.segment.memory_table
+import storage_node.store.activity
 import storage_node.store.flusher
 import storage_node.store.leases
 import storage_node.store.read_views
@@ -141,7 +143,9 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     storage_node.store.read_views: {"_TICK_S": 0.5, "_UNUSED_TICKS": 2, "_SEGMENTS_MAX": 4, "_VIEWS_MAX": 2},
     storage_node.rpc.read_stream: {"_THREADS_MAX": 3, "_RETRY_S": 0.2},
     storage_node.rpc.server: {"LAYER_CHUNK_BYTES": 2_000},
-    storage_node.repair.gossip: {"GOSSIP_REPLY_BYTES_MAX": 10_000},
+    storage_node.repair.gossip: {"GOSSIP_REPLY_BYTES_MAX": 10_000, "_ASKS_MAX": 4},
+    storage_node.repair.digests: {"_BUCKETS": 8},
+    storage_node.store.activity: {"_SWEEP_SEGMENTS": 3},
     storage_node.repair.copying: {"_SYNC_BYTES": 4_000, "_SYNC_AHEAD_BYTES": 8_000},
     volume.page_parts: {"_RECORDS_BYTES_MAX": 400},
     volume.frame: {"FRAME_BYTES_MAX": 3_000},

@@ -118,8 +118,8 @@ def test_gossip_prefers_the_segment_that_a_recovery_waits_for(monkeypatch: pytes
         await volume.durable(commit(volume))
         await volume.close()
         again = await world.open("w2", alone=False)
-        lagging, *others = world.nodes["a"].host.segments_of(VOLUME)
-        assert gossip._most_urgent([*others, lagging]) == [lagging, others[0]]
+        node = world.nodes["a"]
+        assert node.gossip._next_request("b")[0][0] is node.host.segment(VOLUME, GROUP)
         await again.close()
 
     in_world(scenario)

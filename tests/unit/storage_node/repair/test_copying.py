@@ -185,7 +185,7 @@ def test_layers_that_are_here_already_are_checked_after_the_others_are_copied(
                 return 0
 
         host = BusyHost("g", disk, SimClock())
-        monkeypatch.setattr(host, "local_layers", lambda: {new.identity: (fork.folder, new.name)})
+        monkeypatch.setattr(host, "local_layers", lambda _: {new.identity: (fork.folder, new.name)})
         copier = Copier(host, seven.nodes["g"].gossip._transport)
         segment = SegmentStore(disk, "g", VOLUME, SegmentId(GROUP, 5), FILLING)
         source = next(peer for peer in segment.group_slot.peers if peer.node == "a")

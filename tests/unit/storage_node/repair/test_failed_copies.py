@@ -96,7 +96,7 @@ def test_a_copy_that_does_not_fit_leaves_the_free_space_to_the_log(
         room = newest + other + oldest // 2  # five times what the log needs
         monkeypatch.setattr(disk, "_capacity", disk._capacity - disk.free_bytes() + room)
         await seven.begin()
-        await seven.until(lambda: seven.nodes["g"].gossip._copying != {})
+        await seven.until(lambda: seven.nodes["g"].gossip.copies._copying != {})
         disk.faults.sync_s = (0.2, 0.2)
         appends = []
 

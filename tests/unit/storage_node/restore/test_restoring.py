@@ -125,7 +125,7 @@ async def test_a_fork_reads_from_the_backup_and_then_shares_the_files(group: Res
     await group.restart("a")
     await group.ask(volume=fork)
     await group.until_fetched()
-    assert group.a.host.shared_bytes()[fork, GROUP] == group.segment("a").layers.size_bytes
+    assert group.a.host.shared_bytes(GROUP)[fork, GROUP] == group.segment("a").layers.size_bytes
 
 
 @_restored

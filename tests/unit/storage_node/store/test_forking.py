@@ -173,7 +173,7 @@ def test_a_fork_shares_the_image_that_its_source_makes() -> None:
         assert len(fork.layers.layers) == 4
         await asyncio.sleep(2 * PIN_S)
         assert [info.kind for info in fork.layers.layers] == ["image"]
-        assert node.host.shared_bytes()[fork.key] == fork.layers.size_bytes
+        assert node.host.shared_bytes(GROUP)[fork.key] == fork.layers.size_bytes
 
     _in_the_background(work)
 
