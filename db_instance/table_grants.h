@@ -10,7 +10,7 @@ typedef struct {
     u64 ino;
     PyObject *grant; /* None if the file is not granted. It owns the other objects. */
     u64 size, write_alignment, blocks_max, holes_max;
-    int precedes_log, needs_old_content;
+    bool precedes_log, needs_old_content;
     PyObject *extents, *written, *frozen;
     PyObject *memory, *overlay, *shared, *storage;
     PageFile overlay_file, cache_file;
@@ -50,8 +50,9 @@ static int parse_tables(PyObject *tuple, void *into) {
     tables->count = tables->route_count = 0;
     tables->remote = NULL;
     memset(&tables->totals, 0, sizeof tables->totals);
-    return PyArg_Parse(tuple, "(iiOOOO)", &tables->device, &tables->returns, &tables->grant, &tables->book, &remote,
-                       &tables->route) &&
+    return GET_FIELD(tuple, tables, device) && GET_FIELD(tuple, tables, returns) && GET_FIELD(tuple, tables, grant) &&
+           GET_FIELD(tuple, tables, book) && GET_FIELD(tuple, tables, route) &&
+           get_object(tuple, INTERNED("remote"), &remote) &&
            (remote == Py_None || (tables->remote = PyCapsule_GetPointer(remote, READS_CAPSULE)));
 }
 
@@ -75,14 +76,31 @@ static bool book_tables(Tables *tables) {
     return !PyErr_Occurred();
 }
 
+/* file.LentFile */
+static bool parse_lent_file(PyObject *tuple, Table *it) {
+    return GET_FIELD(tuple, it, size) && GET_LIST(tuple, it, extents) && GET_DICT(tuple, it, written) &&
+           GET_DICT(tuple, it, frozen);
+}
+
+/* places.LentCache */
+static bool parse_lent_cache(PyObject *tuple, Table *it) {
+    return PARSE_FIELD(tuple, file, parse_page_file, &it->cache_file) && GET_FIELD(tuple, it, slots) &&
+           GET_FIELD(tuple, it, tags) && GET_FIELD(tuple, it, hashes) && GET_FIELD(tuple, it, used);
+}
+
+/* places.PagePlaces */
+static bool parse_places(PyObject *tuple, Table *it) {
+    return GET_DICT(tuple, it, memory) && GET_DICT(tuple, it, overlay) &&
+           PARSE_FIELD(tuple, overlay_file, parse_page_file, &it->overlay_file) &&
+           PARSE_FIELD(tuple, cache, parse_lent_cache, it) && GET_FIELD(tuple, it, storage) &&
+           GET_FIELD(tuple, it, shared) && (it->shared == Py_None || GET_LIST(tuple, it, shared));
+}
+
 static bool parse_table(Table *it) {
-    return PyArg_Parse(it->grant, "((KO!O!O!)KKKpp(O!O!O&(O&KOOO)OO))", &it->size, &PyList_Type, &it->extents,
-                       &PyDict_Type, &it->written, &PyDict_Type, &it->frozen, &it->write_alignment, &it->blocks_max,
-                       &it->holes_max, &it->precedes_log, &it->needs_old_content, &PyDict_Type, &it->memory,
-                       &PyDict_Type, &it->overlay, parse_page_file, &it->overlay_file, parse_page_file, &it->cache_file,
-                       &it->slots, &it->tags, &it->hashes, &it->used, &it->shared, &it->storage) &&
-           (it->shared == Py_None || PyList_Check(it->shared) ||
-            PyErr_Format(PyExc_TypeError, "the shared pages are no list"));
+    PyObject *tuple = it->grant;
+    return PARSE_FIELD(tuple, file, parse_lent_file, it) && GET_FIELD(tuple, it, write_alignment) &&
+           GET_FIELD(tuple, it, blocks_max) && GET_FIELD(tuple, it, holes_max) && GET_FIELD(tuple, it, precedes_log) &&
+           GET_FIELD(tuple, it, needs_old_content) && PARSE_FIELD(tuple, places, parse_places, it);
 }
 
 /* Returns the file's grant, for which it asks Python once. Returns NULL if there is none. */

@@ -27,7 +27,7 @@ struct Run {
     long long offset;
     PyObject *encrypt; /* borrowed; None without encryption at rest */
     Py_buffer blocks; /* has no buffer unless the file is open for direct I/O */
-    Py_ssize_t room, frame_bytes_max;
+    u64 room, frame_bytes_max;
     double slow_sync_s;
     Buffer unsynced;
     PyObject *sync_times;
@@ -48,7 +48,7 @@ static bool are_ordinary(Writer *writer, Input frames) {
         if (!frame || memcmp(frame, FRAME_BEGIN, sizeof FRAME_BEGIN)) return false;
         u64 body_size = get32(frame + FRAME_BODY_SIZE), first = get64(frame + FRAME_FIRST),
             last = get64(frame + FRAME_LAST);
-        if (!body_size || FRAME_HEADER + body_size > (u64)writer->run->frame_bytes_max || !take(&frames, body_size))
+        if (!body_size || FRAME_HEADER + body_size > writer->run->frame_bytes_max || !take(&frames, body_size))
             return false;
         Segment *segment = segment_of(writer, get32(frame + FRAME_GROUP));
         if (!segment || get64(frame + FRAME_VOLUME) != writer->volume || get64(frame + FRAME_EPOCH) != writer->epoch)
@@ -68,13 +68,13 @@ static bool accept_message(void *context, Input message) {
     u64 vdl, read_floor;
     Input frames;
     if (!parse_append(message, &vdl, &read_floor, &frames)) return false;
-    if (!frames.left || (Py_ssize_t)frames.left > run->room || !are_ordinary(writer, frames)) return false;
+    if (!frames.left || frames.left > run->room || !are_ordinary(writer, frames)) return false;
 
     u8 *to = reserve(&run->unsynced, frames.left);
     if (!to) return false;
     memcpy(to, frames.at, frames.left);
     run->unsynced.size += frames.left;
-    run->room -= (Py_ssize_t)frames.left;
+    run->room -= frames.left;
     while (frames.left) {
         size_t size = FRAME_HEADER + get32(frames.at + FRAME_BODY_SIZE);
         const u8 *frame = take(&frames, size);
@@ -197,13 +197,14 @@ static void serve(Run *run) {
 
 /* Grant and report */
 
-static bool parse_writer(Run *run, PyObject *tuple) {
+/* Parses a fast_append.GrantedWriter. */
+static bool parse_writer(Run *run, PyObject *tuple, PyObject *channel) {
     if (run->writer_count == DESCRIPTORS_MAX) return PyErr_Format(PyExc_ValueError, "too many writers");
     Writer *writer = &run->writers[run->writer_count++];
     *writer = (Writer){.run = run};
     PyObject *scls;
-    if (!PyArg_Parse(tuple, "(O&KKO!)", parse_channel, &writer->channel, &writer->volume, &writer->epoch, &PyList_Type,
-                     &scls))
+    if (!(parse_channel(channel, &writer->channel) && GET_FIELD(tuple, writer, volume) &&
+          GET_FIELD(tuple, writer, epoch) && get_typed(tuple, INTERNED("scls"), &PyList_Type, &scls)))
         return false;
     if (PyList_Size(scls) > SEGMENTS_MAX) return PyErr_Format(PyExc_ValueError, "too many segments");
     watch(&run->loop, writer->channel.fd);
@@ -217,11 +218,33 @@ static bool parse_writer(Run *run, PyObject *tuple) {
     return true;
 }
 
-static bool parse_blocks(Run *run, PyObject *blocks) {
+static bool parse_blocks(PyObject *blocks, Run *run) {
     if (blocks == Py_None) return true;
     if (PyObject_GetBuffer(blocks, &run->blocks, PyBUF_WRITABLE) < 0) return false;
     return (run->blocks.len && run->blocks.len % BLOCK_BYTES == 0) ||
            PyErr_Format(PyExc_ValueError, "expected whole blocks");
+}
+
+/* Parses a fast_path.FileEnd. */
+static bool parse_file_end(PyObject *tuple, Run *run) {
+    return get_int(tuple, INTERNED("fd"), &run->file) && GET_FIELD(tuple, run, offset) &&
+           GET_FIELD(tuple, run, encrypt) && PARSE_FIELD(tuple, blocks, parse_blocks, run);
+}
+
+/* Parses a native_append.AppendRun, except for its message. */
+static bool parse_run(PyObject *tuple, Run *run) {
+    struct {
+        PyObject *writers, *channels;
+    } it;
+    bool is_parsed = PARSE_FIELD(tuple, loop, parse_loop, &run->loop) && PARSE_FIELD(tuple, end, parse_file_end, run) &&
+                     GET_FIELD(tuple, run, room) && GET_FIELD(tuple, run, frame_bytes_max) &&
+                     GET_FIELD(tuple, run, slow_sync_s) && GET_LIST(tuple, &it, writers) &&
+                     GET_LIST(tuple, &it, channels);
+    for (Py_ssize_t i = 0; is_parsed && i < PyList_Size(it.writers); i++) {
+        PyObject *channel = PyList_GetItem(it.channels, i);
+        is_parsed = channel && parse_writer(run, PyList_GetItem(it.writers, i), channel);
+    }
+    return is_parsed;
 }
 
 static PyObject *report(Run *run) {
@@ -254,20 +277,16 @@ static void clear_run(Run *run) {
     PyBuffer_Release(&run->blocks);
 }
 
-static PyObject *run_append(PyObject *Py_UNUSED(module), PyObject *args) {
+static PyObject *run_append(PyObject *Py_UNUSED(module), PyObject *tuple) {
     Run run;
     run.loop = (Loop){0};
     run.writer_count = 0;
     run.unsynced = (Buffer){0};
     run.blocks = (Py_buffer){0};
-    PyObject *message, *writers, *blocks, *found = NULL;
+    PyObject *found = NULL;
     Input first;
-    if (!PyArg_ParseTuple(args, "O&SO!(iLOO)nnd", parse_loop, &run.loop, &message, &PyList_Type, &writers, &run.file,
-                          &run.offset, &run.encrypt, &blocks, &run.room, &run.frame_bytes_max, &run.slow_sync_s))
-        return NULL;
-    bool is_parsed = (run.sync_times = PyList_New(0)) && open_input(message, &first) && parse_blocks(&run, blocks);
-    for (Py_ssize_t i = 0; is_parsed && i < PyList_Size(writers); i++)
-        is_parsed = parse_writer(&run, PyList_GetItem(writers, i));
+    bool is_parsed =
+        (run.sync_times = PyList_New(0)) && get_input(tuple, INTERNED("message"), &first) && parse_run(tuple, &run);
     if (is_parsed && run.writer_count && accept_message(run.writers, first)) {
         serve(&run);
         set_muted(&run.loop, false);
@@ -279,7 +298,7 @@ static PyObject *run_append(PyObject *Py_UNUSED(module), PyObject *args) {
     return found;
 }
 
-static PyMethodDef functions[] = {{"run_append", run_append, METH_VARARGS, NULL}, {NULL, NULL, 0, NULL}};
+static PyMethodDef functions[] = {{"run_append", run_append, METH_O, NULL}, {NULL, NULL, 0, NULL}};
 static PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_fast_append", .m_size = -1, .m_methods = functions};
 
 PyMODINIT_FUNC PyInit__fast_append(void) { return create_module(&definition); }

@@ -123,13 +123,13 @@ static PyObject *encode_blocks(const Search *search, PyObject *target) {
     return result;
 }
 
-static PyObject *pack_blocks(PyObject *Py_UNUSED(module), PyObject *args) {
-    return with_pages_found(args, encode_blocks);
+static PyObject *pack_blocks(PyObject *Py_UNUSED(module), PyObject *grant) {
+    return with_pages_found(grant, encode_blocks);
 }
 
 static PyMethodDef functions[] = {
     {"bind_lz4", bind_lz4, METH_VARARGS, NULL},
-    {"pack_blocks", pack_blocks, METH_VARARGS, NULL},
+    {"pack_blocks", pack_blocks, METH_O, NULL},
     {NULL, NULL, 0, NULL},
 };
 static PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_image_blocks", .m_size = -1,

@@ -8,6 +8,7 @@
  * report.
  */
 #pragma once
+#include "fields.h"
 #include "page_reply.h"
 
 enum {
@@ -284,20 +285,24 @@ static bool find_entries(Search *search, const Layer *layer, Entry *found, int *
     return true;
 }
 
+static bool parse_handle(PyObject *handle, Layer *it) {
+    if (!(GET_FIELD(handle, it, blobs) && GET_FIELD(handle, it, sparse) && GET_FIELD(handle, it, index_block) &&
+          GET_FIELD(handle, it, note_hole) && GET_FIELD(handle, it, read) && GET_FIELD(handle, it, filters)))
+        return false;
+    if (!PyByteArray_Check(it->filters)) it->filters = NULL;
+    return true;
+}
+
 static bool look_in(Search *search, PyObject *handle) {
-    Layer layer = {.holes = PyTuple_GetItem(handle, 0)};
+    Layer layer;
     const Pages *wanted = &search->wanted;
     /* Most layers have none of the pages. This test is enough for all kinds of blobs, and comes before any other work.
      */
-    int is_near = layer.holes ? may_have(layer.holes, key_of(BLOBS_BLOCKS, wanted->numbers[0]),
-                                         wanted->numbers[wanted->count - 1])
-                              : -1;
+    int is_near = GET_FIELD(handle, &layer, holes) ? may_have(layer.holes, key_of(BLOBS_BLOCKS, wanted->numbers[0]),
+                                                              wanted->numbers[wanted->count - 1])
+                                                   : -1;
     if (is_near <= 0) return is_near == 0;
-    PyObject *sparse;
-    if (!PyArg_ParseTuple(handle, "OiSOOO|Y", &layer.holes, &layer.blobs, &sparse, &layer.index_block, &layer.note_hole,
-                          &layer.read, &layer.filters) ||
-        !open_input(sparse, &layer.sparse) || layer.blobs == BLOBS_UNKNOWN)
-        return false;
+    if (!parse_handle(handle, &layer) || layer.blobs == BLOBS_UNKNOWN) return false;
     Entry entries[READ_PAGES_MAX];
     int count = 0;
     if (!find_entries(search, &layer, entries, &count) || !read_blobs(search, &layer, entries, count)) return false;
@@ -318,10 +323,9 @@ static bool look_in_all(Search *search, PyObject *handles) {
 static bool begin_with(Search *search, PyObject *newer) {
     PyObject *number, *changes, *bytes;
     for (Py_ssize_t at = 0; PyDict_Next(newer, &at, &number, &changes);) {
-        u64 first_lsn, last_lsn;
-        int is_self_contained;
+        u64 last_lsn;
         Input records;
-        if (!PyArg_ParseTuple(changes, "KKpS", &first_lsn, &last_lsn, &is_self_contained, &bytes) ||
+        if (!get_u64(changes, INTERNED("last_lsn"), &last_lsn) || !get_object(changes, INTERNED("data"), &bytes) ||
             !open_input(bytes, &records))
             return false;
         Page *page = wanted_page(search, PyLong_AsUnsignedLongLong(number));
@@ -333,7 +337,7 @@ static bool begin_with(Search *search, PyObject *newer) {
 
 /* Completes the pages in `known`, which maps them to PageParts. */
 static bool complete_with(Search *search, PyObject *known) {
-    PyObject *number, *parts, *image, *records;
+    PyObject *number, *parts;
     Changes *spare = search->spare;
     for (Py_ssize_t at = 0; PyDict_Next(known, &at, &number, &parts);) {
         int index = index_of(&search->asked, PyLong_AsUnsignedLongLong(number));
@@ -341,9 +345,9 @@ static bool complete_with(Search *search, PyObject *known) {
         Page *page = &search->pages[index];
         *page = (Page){.state = COMPLETE, .oldest = &spare[index]};
         spare[index].newer = NULL;
-        if (!PyArg_ParseTuple(parts, "KSIS", &page->lsn, &image, &page->image_crc, &records) ||
-            PyList_Append(search->kept, parts) < 0 || !open_input(image, &page->image) ||
-            !open_input(records, &spare[index].records))
+        if (!(GET_FIELD(parts, page, lsn) && GET_FIELD(parts, page, image) && GET_FIELD(parts, page, image_crc) &&
+              GET_FIELD(parts, &spare[index], records)) ||
+            PyList_Append(search->kept, parts) < 0)
             return false;
         page->records_size = spare[index].records.left;
     }
@@ -370,25 +374,29 @@ static bool complete_unusual(Search *search, PyObject *read_singly) {
 
 typedef PyObject *(*Encode)(const Search *search, PyObject *target);
 
-static PyObject *search_and_encode(Search *search, PyObject *args, Encode encode) {
-    PyObject *target, *pages, *known, *newer, *layers, *annulled, *read_singly;
-    if (!PyArg_ParseTuple(args, "OO!O!O!OKS(KKKK)O", &target, &PyList_Type, &pages, &PyDict_Type, &known, &PyDict_Type,
-                          &newer, &layers, &search->read_lsn, &annulled, &search->records_bytes_max, &search->gap_bytes,
-                          &search->read_bytes, &search->hole_pages, &read_singly) ||
-        !open_input(annulled, &search->annulled) || !parse_pages(pages, &search->asked))
+static PyObject *search_and_encode(Search *search, PyObject *grant, Encode encode) {
+    struct {
+        PyObject *target, *pages, *known, *newer, *layers, *read_singly;
+    } it;
+    if (!(GET_FIELD(grant, &it, target) && GET_LIST(grant, &it, pages) && GET_DICT(grant, &it, known) &&
+          GET_DICT(grant, &it, newer) && GET_FIELD(grant, &it, layers) && GET_FIELD(grant, &it, read_singly) &&
+          GET_FIELD(grant, search, read_lsn) && GET_FIELD(grant, search, annulled) &&
+          GET_FIELD(grant, search, records_bytes_max) && GET_FIELD(grant, search, gap_bytes) &&
+          GET_FIELD(grant, search, read_bytes) && GET_FIELD(grant, search, hole_pages) &&
+          parse_pages(it.pages, &search->asked)))
         return NULL;
     begin_search(search);
-    if (!complete_with(search, known) || !begin_with(search, newer)) return NULL;
+    if (!complete_with(search, it.known) || !begin_with(search, it.newer)) return NULL;
     list_wanted(search);
-    return look_in_all(search, layers) && complete_unusual(search, read_singly) ? encode(search, target) : NULL;
+    return look_in_all(search, it.layers) && complete_unusual(search, it.read_singly) ? encode(search, it.target)
+                                                                                      : NULL;
 }
 
-/* Returns what `encode` makes of the pages, or None to leave them to Python. The first argument is passed on to
- * `encode`. */
-static PyObject *with_pages_found(PyObject *args, Encode encode) {
+/* Returns what `encode` makes of the pages of a native_search.SearchGrant, or None to leave them to Python. */
+static PyObject *with_pages_found(PyObject *grant, Encode encode) {
     Search *search = PyMem_Malloc(sizeof *search);
     if (!search) return PyErr_NoMemory();
-    PyObject *result = (search->kept = PyList_New(0)) ? search_and_encode(search, args, encode) : NULL;
+    PyObject *result = (search->kept = PyList_New(0)) ? search_and_encode(search, grant, encode) : NULL;
     Py_XDECREF(search->kept);
     PyMem_Free(search);
     return result || PyErr_Occurred() ? result : Py_NewRef(Py_None);

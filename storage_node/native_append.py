@@ -1,12 +1,25 @@
 """Performs the runs of fast_append.py with _fast_append.c, on the real sockets and the real file."""
 
 from collections.abc import Callable
-from typing import cast
+from typing import NamedTuple, cast
 
-from runtime.fast_path import LoopMonitor
+from runtime.fast_path import Channel, FileEnd, LoopMonitor, LoopState
 from runtime.files.disk import QUICK_SYNC_S
 from runtime.rpc.socket_stream import SocketStream
-from storage_node.fast_append import AppendGrant, AppendReport, RunAppend
+from storage_node.fast_append import AppendGrant, AppendReport, GrantedWriter, RunAppend
+
+
+class AppendRun(NamedTuple):
+    """The argument of the C loop: an AppendGrant, with the descriptors of its streams and its file."""
+
+    message: bytes
+    writers: list[GrantedWriter]
+    channels: list[Channel]
+    end: FileEnd
+    loop: LoopState
+    room: int
+    frame_bytes_max: int
+    slow_sync_s: float = QUICK_SYNC_S
 
 
 def native_append() -> RunAppend | None:
@@ -24,10 +37,13 @@ def native_append() -> RunAppend | None:
         if channels[0] is None or (end := grant.file.lend_end()) is None:
             return False
         lent = [index for index, channel in enumerate(channels) if channel is not None]
-        writers = [(channels[index], *grant.writers[index][1:]) for index in lent]
-        limits = grant.room, grant.frame_bytes_max, QUICK_SYNC_S
+        writers, usable = [grant.writers[index] for index in lent], list(filter(None, channels))
         try:
-            result = run_append(loop.state(), grant.message, writers, end, *limits)
+            result = run_append(
+                AppendRun(
+                    grant.message, writers, usable, end, loop.state(), grant.room, grant.frame_bytes_max
+                )
+            )
         except Exception as error:
             book(error)
             for index in lent:

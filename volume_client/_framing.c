@@ -1,5 +1,6 @@
 /* Encodes the pages of a commit as log frames. writing/commit_framing.py names the Python fallback, which produces the
  * same bytes. */
+#include "fields.h"
 #include "frames.h"
 #include "packing.h"
 
@@ -15,6 +16,7 @@ typedef struct {
 typedef struct {
     u64 volume, epoch, pages_per_group, first_lsn, vdl;
     u64 whole_one_in, large_change_bytes, body_bytes_max;
+    PyObject *pages, *versions, *next_stamp, *chain_of; /* borrowed */
     Input stamp;
     Change *changes;
     Py_ssize_t count;
@@ -35,16 +37,17 @@ static bool parse_change(PyObject *page, PyObject *content, PyObject *version, C
     if (PyErr_Occurred() || !version || !(change->after = content_of(content))) return false;
     if (!change->page) return PyErr_Format(PyExc_ValueError, "there is no page 0");
     if (version == Py_None) return true;
-    if (!PyArg_ParseTuple(version, "KS", &change->page_prev_lsn, &content)) return false;
+    if (!get_u64(version, INTERNED("lsn"), &change->page_prev_lsn) || !get_object(version, INTERNED("data"), &content))
+        return false;
     return !change->page_prev_lsn || (change->before = content_of(content));
 }
 
 /* Fills `commit->changes`, and appends their page numbers to `changed`. */
-static bool find_changes(Commit *commit, PyObject *pages, PyObject *versions, PyObject *changed) {
+static bool find_changes(Commit *commit, PyObject *changed) {
     PyObject *page, *content;
-    for (Py_ssize_t position = 0, i = 0; PyDict_Next(pages, &position, &page, &content); i++) {
+    for (Py_ssize_t position = 0, i = 0; PyDict_Next(commit->pages, &position, &page, &content); i++) {
         Change *change = &commit->changes[commit->count];
-        if (!parse_change(page, content, PyList_GetItem(versions, i), change)) return false;
+        if (!parse_change(page, content, PyList_GetItem(commit->versions, i), change)) return false;
         if (change->before && !memcmp(change->before, change->after, PAGE_BYTES)) continue;
         change->group = (change->page - 1) / commit->pages_per_group;
         commit->count++;
@@ -86,9 +89,9 @@ static bool finish_frame(Commit *commit, u64 group, u32 records, size_t body_siz
 }
 
 /* Builds the frames of the group whose first change has this index. */
-static bool frame_group(Commit *commit, Py_ssize_t index, PyObject *chain_of) {
+static bool frame_group(Commit *commit, Py_ssize_t index) {
     u64 group = commit->changes[index].group, last_lsn, page_base;
-    PyObject *chain = PyObject_CallFunction(chain_of, "K", group);
+    PyObject *chain = PyObject_CallFunction(commit->chain_of, "K", group);
     bool is_known = chain && PyArg_ParseTuple(chain, "KK", &last_lsn, &page_base);
     Py_XDECREF(chain);
     if (!is_known) return false;
@@ -111,28 +114,39 @@ static bool frame_group(Commit *commit, Py_ssize_t index, PyObject *chain_of) {
     return finish_frame(commit, group, records, body_size, last_lsn);
 }
 
-static bool frame_changes(Commit *commit, PyObject *next_stamp, PyObject *chain_of) {
-    PyObject *stamp = PyObject_CallNoArgs(next_stamp);
+static bool frame_changes(Commit *commit) {
+    PyObject *stamp = PyObject_CallNoArgs(commit->next_stamp);
     bool is_done = stamp && open_input(stamp, &commit->stamp);
     if (is_done && commit->stamp.left != COMMIT_STAMP_BYTES)
         is_done = PyErr_Format(PyExc_ValueError, "the stamp has a wrong size");
     for (Py_ssize_t i = 0; is_done && i < commit->count; i++)
-        is_done = commit->changes[i].is_framed || frame_group(commit, i, chain_of);
+        is_done = commit->changes[i].is_framed || frame_group(commit, i);
     Py_XDECREF(stamp);
     return is_done;
 }
 
+/* Parses a frames.Position. */
+static bool parse_position(PyObject *tuple, Commit *it) {
+    return GET_FIELD(tuple, it, volume) && GET_FIELD(tuple, it, epoch) && GET_FIELD(tuple, it, pages_per_group) &&
+           GET_FIELD(tuple, it, first_lsn);
+}
+
+/* Parses a commit_framing.FramingGrant. */
+static bool parse_commit(PyObject *tuple, Commit *it) {
+    return PARSE_FIELD(tuple, position, parse_position, it) && GET_DICT(tuple, it, pages) &&
+           GET_LIST(tuple, it, versions) && GET_FIELD(tuple, it, next_stamp) && GET_FIELD(tuple, it, chain_of) &&
+           GET_FIELD(tuple, it, vdl) && GET_FIELD(tuple, it, body_bytes_max) && GET_FIELD(tuple, it, whole_one_in) &&
+           GET_FIELD(tuple, it, large_change_bytes);
+}
+
 /* The two callbacks must not change `pages` or `versions`, whose bytes are borrowed. */
-static PyObject *frame_pages(PyObject *Py_UNUSED(module), PyObject *args) {
-    PyObject *pages, *versions, *next_stamp, *chain_of, *result = NULL;
+static PyObject *frame_pages(PyObject *Py_UNUSED(module), PyObject *grant) {
+    PyObject *result = NULL;
     Commit commit = {.count = 0};
-    if (!PyArg_ParseTuple(args, "O!O!OO(KKKKK)(KKK)", &PyDict_Type, &pages, &PyList_Type, &versions, &next_stamp,
-                          &chain_of, &commit.volume, &commit.epoch, &commit.pages_per_group, &commit.first_lsn,
-                          &commit.vdl, &commit.whole_one_in, &commit.large_change_bytes, &commit.body_bytes_max))
-        return NULL;
+    if (!parse_commit(grant, &commit)) return NULL;
     if (!lz4.stream || !commit.pages_per_group || !commit.whole_one_in)
         return PyErr_Format(PyExc_ValueError, "no lz4, or a limit of 0");
-    size_t count = (size_t)PyDict_Size(pages), all_bytes = count * RECORD_BYTES_MAX;
+    size_t count = (size_t)PyDict_Size(commit.pages), all_bytes = count * RECORD_BYTES_MAX;
     commit.changes = PyMem_Malloc(count * sizeof(Change));
     commit.frame = PyMem_Malloc(FRAME_HEADER + (all_bytes < commit.body_bytes_max ? all_bytes : commit.body_bytes_max) +
                                 2 * RECORD_BYTES_MAX);
@@ -140,8 +154,7 @@ static PyObject *frame_pages(PyObject *Py_UNUSED(module), PyObject *args) {
     PyObject *changed = PyList_New(0);
     if (!commit.changes || !commit.frame || !commit.frames || !changed)
         PyErr_NoMemory();
-    else if (find_changes(&commit, pages, versions, changed) &&
-             (!commit.count || frame_changes(&commit, next_stamp, chain_of)))
+    else if (find_changes(&commit, changed) && (!commit.count || frame_changes(&commit)))
         result = PyTuple_Pack(2, changed, commit.frames);
     PyMem_Free(commit.changes);
     PyMem_Free(commit.frame);
@@ -152,7 +165,7 @@ static PyObject *frame_pages(PyObject *Py_UNUSED(module), PyObject *args) {
 
 static PyMethodDef functions[] = {
     {"bind_lz4", bind_lz4, METH_VARARGS, NULL},
-    {"frame_pages", frame_pages, METH_VARARGS, NULL},
+    {"frame_pages", frame_pages, METH_O, NULL},
     {NULL, NULL, 0, NULL},
 };
 static PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_framing", .m_size = -1, .m_methods = functions};

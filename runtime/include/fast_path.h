@@ -3,6 +3,7 @@
  * A function that returns false or NULL may have set an exception. The fast path then stops and raises it.
  */
 #pragma once
+#include "fields.h"
 #include "frames.h"
 
 #include <errno.h>
@@ -69,9 +70,8 @@ typedef struct {
     PyObject *unread, *unsent; /* the bytes to hand back to the stream, or NULL */
 } Channel;
 
-static inline int parse_channel(PyObject *tuple, void *into) {
-    Channel *channel = into;
-    return PyArg_Parse(tuple, "(iOO)", &channel->fd, &channel->decrypt, &channel->encrypt);
+static inline bool parse_channel(PyObject *tuple, Channel *channel) {
+    return GET_FIELD(tuple, channel, fd) && GET_FIELD(tuple, channel, decrypt) && GET_FIELD(tuple, channel, encrypt);
 }
 
 /* Reads once, and passes each message to `handle`. Returns false if the connection is closed, or if bytes remain: an
@@ -143,7 +143,7 @@ typedef struct {
 static inline int parse_loop(PyObject *tuple, void *into) {
     Loop *loop = into;
     int idle_ms;
-    if (!PyArg_Parse(tuple, "(ii)", &loop->epoll_fd, &idle_ms)) return 0;
+    if (!GET_FIELD(tuple, loop, epoll_fd) || !get_int(tuple, INTERNED("idle_ms"), &idle_ms)) return 0;
     loop->until_us = now_us() + 1000LL * idle_ms;
     return 1;
 }

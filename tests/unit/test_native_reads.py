@@ -211,10 +211,7 @@ def test_a_corrupt_reply_is_refused_or_unpacked_as_by_the_twin(seed: int) -> Non
 
 
 def _with_handle(reader: LayerReader, **changed: object) -> SimpleNamespace:
-    names = "holes", "blobs", "sparse", "index_block", "note_hole", "read"
-    return SimpleNamespace(
-        search_handle=tuple((dict(zip(names, reader.search_handle, strict=True)) | changed).values())
-    )
+    return SimpleNamespace(search_handle=reader.search_handle._replace(**changed))
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -303,7 +300,9 @@ def test_the_handles_follow_the_lsn_and_new_layers() -> None:
     for _ in range(2):
         for lsn in (log.chain[0].lsn, log.lsn, log.lsn):
             expected = [reader.search_handle for reader in segment.readers_at(lsn)]
-            assert [each[:6] for each in layers.search_handles(lsn, log.timeline)] == expected
+            assert [
+                each._replace(filters=None) for each in layers.search_handles(lsn, log.timeline)
+            ] == expected
         record = encode_record(log.write(100, cpl=True))
         run(layers.write_delta({100: [record]}, layers.complete_lsn, log.lsn, log.timeline))
 

@@ -11,12 +11,28 @@ from typing import NamedTuple
 from lz4.block import _block
 
 from volume import frame
-from volume.ids import Lsn, PageNumber
+from volume.ids import GroupId, Lsn, PageNumber
+from volume_client.versions import Version
 from volume_client.writing.durable_frontier import SentCommit
-from volume_client.writing.frames import Frame, Framer
+from volume_client.writing.frames import Frame, Framer, Position
 from volume_client.writing.redo import Redo
 
-_FramePages = Callable[..., tuple[list[PageNumber], list[tuple[int, int, bytes]]]]
+
+class FramingGrant(NamedTuple):
+    """The argument of _framing.c. Redo and Framer describe the fields."""
+
+    pages: dict[PageNumber, bytes]
+    versions: list[Version | None]
+    next_stamp: Callable[[], bytes]
+    chain_of: Callable[[GroupId], tuple[Lsn, int]]
+    position: Position
+    vdl: Lsn
+    body_bytes_max: int
+    whole_one_in: int
+    large_change_bytes: int
+
+
+_FramePages = Callable[[FramingGrant], tuple[list[PageNumber], list[tuple[int, int, bytes]]]]
 
 
 def _load() -> _FramePages | None:
@@ -48,14 +64,17 @@ def frame_commit(
         if not (changes := redo.changes_of(pages, time_s, size_pages)):
             return None
         return FramedCommit([change.page for change in changes], *framer.frames_of(changes, vdl))
-    changed, made = frame_pages(
+    grant = FramingGrant(
         dict(pages),
         redo.versions_of(pages),
         partial(redo.next_stamp, time_s, size_pages),
         framer.chain_of,
-        (*framer.position, vdl),
-        (*redo.limits, frame.FRAME_BYTES_MAX),
+        framer.position,
+        vdl,
+        frame.FRAME_BYTES_MAX,
+        *redo.limits,
     )
+    changed, made = frame_pages(grant)
     if not changed:
         return None
     frames = list(map(Frame._make, made))

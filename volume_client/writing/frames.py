@@ -34,6 +34,15 @@ class Frame(NamedTuple):
     data: bytes
 
 
+class Position(NamedTuple):
+    """Where the next commit continues the log."""
+
+    volume: VolumeId
+    epoch: Epoch
+    pages_per_group: int
+    first_lsn: Lsn
+
+
 class Framer:
     """Allocates LSNs, links each group's chain, and encodes changes as frames."""
 
@@ -84,8 +93,8 @@ class Framer:
     # For _framing.c, which does the work of `frames_of`
 
     @property
-    def position(self) -> tuple[VolumeId, Epoch, int, Lsn]:
-        return self._volume, self._epoch, self._pages_per_group, self.next_lsn
+    def position(self) -> Position:
+        return Position(self._volume, self._epoch, self._pages_per_group, self.next_lsn)
 
     def chain_of(self, group: GroupId) -> tuple[Lsn, int]:
         """Return the group's last record, and its `page_base`."""

@@ -20,6 +20,7 @@ from hypothesis import strategies as st
 
 from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
+from db_instance.mount.native_commit import CommitRun
 from db_instance.mount.native_tables import TableCalls
 from db_instance.mount.protocol import Operation
 from db_instance.volume_io.fast_commit import CommitGrant, KnownPage, Window
@@ -205,25 +206,18 @@ class _Machine:
 
 
 def _in_c(case: Case, machine: _Machine) -> Any:
-    grant = case.grant
-    device = (
+    run = CommitRun(
+        case.grant,
+        list(case.attributes),
+        [node.channel for node in machine.nodes],
+        machine.loop.state,
         machine.device.channel.fd,
         machine.buffer,
         len(case.requests[0]),
         machine.serve_other,
         TableCalls(),
     )
-    windows = [(*window, each) for window, each in zip(grant.windows, case.attributes, strict=True)]
-    return run_commits(
-        machine.loop.state,
-        device,
-        tuple(node.channel for node in machine.nodes),
-        grant.log.end,
-        int(1e6 * grant.log.hedge_s),
-        int(1e6 * grant.log.blocking_s),
-        windows,
-        *grant[2:],
-    )
+    return run_commits(run)
 
 
 def _in_twin(case: Case, machine: _Machine) -> Any:

@@ -16,6 +16,7 @@ import pytest
 from runtime.fast_path import FileEnd
 from runtime.rpc.log_messages import encode_ack, encode_log
 from storage_node.fast_append import SEGMENTS_MAX, WRITERS_MAX, GrantedWriter
+from storage_node.native_append import AppendRun
 from tests.harness.lent_sockets import (
     EventLoop,
     Link,
@@ -108,9 +109,9 @@ def _case(seed: int) -> Case:
 
 
 def _in_c(case: Case, loop: EventLoop, wires: list[Wire], end: FileEnd) -> Any:
-    writers = [(wire.channel, *writer[1:]) for wire, writer in zip(wires, case.writers, strict=True)]
+    channels = [wire.channel for wire in wires]
     limits = case.room, case.frame_bytes_max, case.slow_sync_s
-    return run_append(loop.state, case.message, writers, end, *limits)
+    return run_append(AppendRun(case.message, case.writers, channels, end, loop.state, *limits))
 
 
 def _in_twin(case: Case, loop: EventLoop, wires: list[Wire], end: FileEnd) -> Any:
