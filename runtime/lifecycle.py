@@ -32,7 +32,7 @@ def run(main: Callable[[asyncio.Event], Awaitable[int]]) -> int:
 
 
 def _allow_many_files() -> None:
-    """Raise the limit on open files. Each layer, client and peer needs one, so the usual 1,024 is too low."""
+    """Raise the limit on open files. Each open layer, client and peer needs one, so the usual 1,024 is too low."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _FILES_MAX if hard == resource.RLIM_INFINITY else min(hard, _FILES_MAX)
     if soft != resource.RLIM_INFINITY and soft < wanted:

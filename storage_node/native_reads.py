@@ -2,13 +2,13 @@
 
 import _hashlib
 import errno
-import resource
 from typing import Any, Final, NamedTuple
 
 from runtime.fast_path import FileContent
 from runtime.files.disk import content_of
 from runtime.rpc.socket_stream import SocketStream
 from runtime.rpc.transport import Stream
+from storage_node.budget import SMALLEST_BUDGET, NodeBudget
 from storage_node.layers import layer_file
 from storage_node.layers.compressed_file import ChunkTable, CompressedFile
 from storage_node.layers.layer_file import LayerReader
@@ -24,10 +24,6 @@ except ImportError:
     native = None
 else:
     native.bind_aes(getattr(_hashlib, "__file__", None))  # without it, the event loop reads encrypted layers
-
-_LAYERS_MAX: Final = 16_384
-_DESCRIPTORS_SHARE: Final = 8
-"""A shared layer has a descriptor of its own. Together they take at most an eighth of the process's limit."""
 
 
 class LayerDescription(NamedTuple):
@@ -47,11 +43,9 @@ class LayerDescription(NamedTuple):
 class NativeReads:
     """The `ReadThreads` of one node, in C."""
 
-    def __init__(self) -> None:
+    def __init__(self, budget: NodeBudget = SMALLEST_BUDGET) -> None:
         self.table: Final = native.new_view_table()
-        self.layers_max = min(
-            _LAYERS_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // _DESCRIPTORS_SHARE
-        )
+        self.layers_max = budget.open_layers
 
     async def start(self, stream: Stream, request: bytes) -> ReadThread | None:
         if not isinstance(stream, SocketStream):
@@ -95,6 +89,6 @@ class NativeReads:
         return int(native.pages_served(self.table))
 
 
-def native_reads() -> ReadThreads | None:
+def native_reads(budget: NodeBudget = SMALLEST_BUDGET) -> ReadThreads | None:
     """Return the native read threads, or None without the C extension."""
-    return NativeReads() if native else None
+    return NativeReads(budget) if native else None

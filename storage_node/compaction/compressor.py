@@ -30,7 +30,7 @@ from storage_node.store import layer_changes
 from storage_node.store.activity import Sweep
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
-from volume.errors import CorruptPage
+from volume.errors import CorruptPage, VolumeBusy
 from volume.ids import GroupId
 from volume.limits import GIB, MIB
 
@@ -75,7 +75,7 @@ class Compressor:
                     return True
             except CorruptPage:
                 pass  # the segment is marked as corrupt, and a peer's layers will replace its own
-            except OSError as error:
+            except (OSError, VolumeBusy) as error:
                 events.warning("layer.not_compressed", node=self._host.id, reason=str(error))
             await self._pace()
         return False
@@ -93,7 +93,7 @@ class Compressor:
         searched = set[_LayerKey]()
         for segment in self._host.segments_in(group):
             if segment.failed is None:
-                with suppress(CorruptPage), segment.condition.detecting_corruption():
+                with suppress(CorruptPage, VolumeBusy), segment.condition.detecting_corruption():
                     names = _searched_in(segment)
                     for holder in _holders_in(segment):
                         holders[key := _key_of(holder)].append(holder)

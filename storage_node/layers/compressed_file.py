@@ -65,15 +65,31 @@ class CompressedFile:
             raise self._damaged("it is too short")
         header, footer = self._read(0, _HEADER.size), self._read(footer_at, file.size)
         self._chunk_bytes: int = _HEADER.unpack(header)[1]
-        self.size, self.crc, cold, crc = _FOOTER.unpack(footer)
+        self.size, self.crc, cold, _ = _FOOTER.unpack(footer)
         count = -(-self.size // max(1, self._chunk_bytes))
         if not 0 < count * _U32 <= footer_at - _HEADER.size:
             raise self._damaged("its footer does not match")
-        table = self._read(footer_at - count * _U32, footer_at)
-        if checksum(header + table + footer[:-_U32]) != crc:
-            raise self._damaged("its table of chunks does not match")
         self.cold_share: float = cold / count
-        self._starts = array("Q", accumulate(array("I", table), initial=_HEADER.size))
+        self.table_bytes: int = 2 * count * _U32
+        """The size of the table of chunks in memory."""
+        self._table_range = footer_at - count * _U32, footer_at
+        self._header, self._footer = header, footer
+        self._loaded_starts: array[int] | None = self._read_starts()
+
+    def _read_starts(self) -> "array[int]":
+        table = self._read(*self._table_range)
+        if checksum(self._header + table + self._footer[:-_U32]) != _FOOTER.unpack(self._footer)[-1]:
+            raise self._damaged("its table of chunks does not match")
+        return array("Q", accumulate(array("I", table), initial=_HEADER.size))
+
+    @property
+    def _starts(self) -> "array[int]":
+        if self._loaded_starts is None:
+            self._loaded_starts = self._read_starts()
+        return self._loaded_starts
+
+    def release_memory(self) -> None:
+        self._loaded_starts = None
 
     def read(self, offset: int, size: int) -> bytes:
         end = min(offset + size, self.size)

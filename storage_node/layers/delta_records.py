@@ -38,6 +38,9 @@ class DeltaRecords:
         self._index: _Index | None = None
         """Of the layer that `commits_of` has read last. The search for a restore point asks for it several times."""
 
+    def release_memory(self) -> None:
+        self._index = None
+
     def counted_end(self, info: LayerInfo, timeline: Timeline) -> Lsn:
         """Return the layer's last valid LSN, or 0 if it has none. An image has only one LSN."""
         if timeline.counts(info.lsn_to):
@@ -69,6 +72,7 @@ class DeltaRecords:
                 array("Q", (each.lsn for each in commits)),
                 array("Q", (each.time_us for each in commits)),
             )
+            self._folder.cache.charge(self, self._index.lsns.itemsize * (len(records) + 2 * len(commits)))
         pairs = zip(map(Lsn, self._index.commit_lsns), self._index.commit_stamps, strict=True)
         return [Commit(lsn, stamp) for lsn, stamp in pairs if timeline.counts(lsn)]
 

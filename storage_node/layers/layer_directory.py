@@ -3,11 +3,13 @@
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import cached_property
 from typing import Final, NamedTuple
 
 from runtime.files.disk import TOO_MANY_FILES, Disk, File
 from storage_node.layers.coverage import LayerInfo
 from storage_node.layers.delta_writing import LoggedRecords
+from storage_node.layers.layer_cache import CachedFile, LayerCache
 from storage_node.layers.layer_file import (
     KIND_DELTA,
     KIND_IMAGE,
@@ -18,8 +20,12 @@ from storage_node.layers.layer_file import (
 from storage_node.layers.remote import RemoteFile, RemoteReader
 from volume.errors import VolumeError
 from volume.ids import LSN_ZERO, Lsn
+from volume.limits import MIB
 
 _KIND_NAMES: Final = {KIND_DELTA: "delta", KIND_IMAGE: "image"}
+
+_OWN_FILES_MAX: Final = 16
+_OWN_BYTES_MAX: Final = 8 * MIB
 
 OpenLayers = dict[LayerInfo, LayerReader]
 """Layers that are open for reading, but not in the map yet."""
@@ -49,6 +55,16 @@ class LayerDirectory:
         """The number of outstanding `hold` calls for each file."""
         self._remove_when_released: dict[str, int] = {}
         """Files that were retired while they were held, and their sizes in bytes."""
+
+    @cached_property
+    def cache(self) -> LayerCache:
+        """The node's cache, or a small one of its own while the segment is being loaded or created."""
+        return LayerCache(_OWN_FILES_MAX, _OWN_BYTES_MAX)
+
+    def use(self, cache: LayerCache) -> None:
+        if self.readers:
+            self.cache.clear()
+        self.cache = cache
 
     def open(self, names: Sequence[str]) -> list[str]:
         """Open these layers, and remove all others. Return the names of those that are missing or corrupt."""
@@ -118,12 +134,14 @@ class LayerDirectory:
         return RemoteReader(self.remote[name], name) if name in self.remote else self._local_reader(name)
 
     def _local_reader(self, name: str) -> LayerReader:
-        file = self.open_file(name)
+        file = CachedFile(self, name)
         try:
-            return LayerReader(file, name)
+            reader = LayerReader(file, name)
         except BaseException:
             file.close()
             raise
+        file.charge_for(reader)
+        return reader
 
     def _open_complete(self, layers: Mapping[str, LayerAttributes]) -> OpenLayers:
         """Open layers that are complete on disk: either all of them or none. Raises CorruptPage, UnknownFormat, OSError."""

@@ -14,7 +14,7 @@ from storage_node.store.segment_store import SegmentStore
 from volume.errors import VolumeBusy
 from volume.frame import FrameHeader
 from volume.ids import Lsn
-from volume.limits import HOT_BYTES_MAX, MIB
+from volume.limits import HOT_BYTES_MAX, MIB, RESERVE_BYTES
 
 _SEGMENT_FLUSH_BYTES: Final = 16 * MIB
 _SEGMENT_FLUSH_RECORDS: Final = 32_768
@@ -31,6 +31,10 @@ if all of them flushed in the same second, commits would stall."""
 
 _NODE_FLUSH_BYTES: Final = HOT_BYTES_MAX // 2
 _HOT_LOG_FLUSH_BYTES: Final = 2 * HOT_BYTES_MAX
+
+_SEGMENTS_PER_FACTOR: Final = 8
+"""Both limits are multiplied by the number of segments with log, divided by this, as far as the node's budget allows.
+Otherwise their deltas would be tiny. With few segments, more log would only make a restart slower."""
 
 _IDLE_S: Final = 5.0
 _IDLE_GROWTH_BYTES: Final = MIB // 4
@@ -75,6 +79,15 @@ class Flusher:
             self._count(segment, segment.memory.size_bytes if segment.failed is None else 0)
         return self._total_bytes
 
+    @property
+    def _bytes_max(self) -> int:
+        return self._host.budget.log_factor * HOT_BYTES_MAX
+
+    def _factor(self) -> int:
+        factor = min(self._host.budget.log_factor, len(self._sizes) // _SEGMENTS_PER_FACTOR)
+        # The disk's reserve is sized for the smallest limits.
+        return factor if factor > 1 and self._host.free_bytes > 2 * factor * RESERVE_BYTES else 1
+
     def _count(self, segment: SegmentStore, size: int) -> None:
         self._total_bytes += size - self._sizes.pop(segment, 0)
         if size:
@@ -83,7 +96,7 @@ class Flusher:
     def admits(self, size: int) -> bool:
         """Count this much log, and return whether memory has space for it. If not, call `wait_for_memory`."""
         self._bytes_since_check += size
-        if self._bytes_since_check >= _CHECK_EVERY_BYTES and self.hot_bytes <= HOT_BYTES_MAX:
+        if self._bytes_since_check >= _CHECK_EVERY_BYTES and self.hot_bytes <= self._bytes_max:
             self._bytes_since_check = 0
         return self._bytes_since_check < _CHECK_EVERY_BYTES
 
@@ -94,7 +107,7 @@ class Flusher:
         self._bytes_since_check = 0
         try:
             async with asyncio.timeout(_MEMORY_WAIT_S):
-                while self.hot_bytes > HOT_BYTES_MAX:
+                while self.hot_bytes > self._bytes_max:
                     self._host.memory_freed.clear()
                     await self._host.memory_freed.wait()
         except TimeoutError:
@@ -128,7 +141,10 @@ class Flusher:
 
     def _due(self) -> list[SegmentStore]:
         log_bytes, hot_bytes, is_idle = self._host.log.size_bytes, self.hot_bytes, self._host.is_idle
-        if log_bytes > _HOT_LOG_FLUSH_BYTES or (is_idle and log_bytes > hot_bytes + _IDLE_SURPLUS_BYTES):
+        factor = self._factor()
+        if log_bytes > factor * _HOT_LOG_FLUSH_BYTES or (
+            is_idle and log_bytes > hot_bytes + _IDLE_SURPLUS_BYTES
+        ):
             return [segment for segment in self._sizes if segment.can_flush]
         due = [
             segment
@@ -137,7 +153,7 @@ class Flusher:
             or self._is_idle_with_much_log(segment)
             or (is_idle and segment.memory.record_count >= _IDLE_FLUSH_RECORDS)
         ]
-        return due or self._largest(hot_bytes - _NODE_FLUSH_BYTES)
+        return due or self._largest(hot_bytes - factor * _NODE_FLUSH_BYTES)
 
     def _largest(self, excess_bytes: int) -> list[SegmentStore]:
         """Return the fewest segments whose flush frees this much memory."""

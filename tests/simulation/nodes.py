@@ -67,6 +67,7 @@ import volume_client.writing.send_queue
 import volume_client.writing.thrifty_quorum
 from runtime.encryption.ciphers import Key
 from runtime.objects.keyring import Keyring
+from storage_node.budget import NodeBudget
 from storage_node.encryption import disk_for
 from storage_node.node import StorageNode
 from storage_node.rpc.server import StorageService
@@ -85,6 +86,9 @@ _HEDGE_S: Final = 0.0055
 
 LEASE_S: Final = 0.6
 """An instance is idle without a lease, and a new instance starts after every few faults."""
+
+_BUDGET: Final = NodeBudget(open_layers=3, index_bytes=4_000)
+"""Layers are closed and opened again all the time."""
 
 _SMALL: Final[dict[Any, dict[str, Any]]] = {
     storage_node.node: {"_IDLE_TICK_S": 0.1, "_FAST_PATH_TICK_S": 0.1},
@@ -233,7 +237,7 @@ async def start_node(
     disk.faults.quick = rng.choice((0.0, 0.0, 0.5))
 
     async def serve() -> StorageNode:
-        node = StorageNode(name, az, disk_for(disk, key), host, clock, rng, keyring, run_append)
+        node = StorageNode(name, az, disk_for(disk, key), host, clock, rng, keyring, run_append, _BUDGET)
         if run_append is not None:
             run_append.node = node
         await node.open()

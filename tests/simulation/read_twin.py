@@ -4,6 +4,7 @@ It uses nothing of a segment but the views. tests/unit/storage_node/test_read_tw
 """
 
 from array import array
+from copy import copy
 from dataclasses import dataclass, field
 from itertools import pairwise
 
@@ -48,7 +49,13 @@ class ReadTwin:
         self._pages = 0
 
     def share_layer(self, reader: LayerReader) -> LayerReader:
-        return reader  # a simulated file stays readable after it is closed or removed
+        # A simulated file stays readable after it is closed or removed, like a descriptor of the thread's own.
+        own = copy(reader)
+        own.file = own.content = reader.file.opened()
+        if reader.content is not reader.file:
+            own.content = copy(reader.content)
+            own.content._file = own.file
+        return own
 
     def share_log(self, frames: list[bytes]) -> _SharedLog:
         return _SharedLog(frames)
