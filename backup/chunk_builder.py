@@ -7,7 +7,7 @@ from backup.chunks import encode_chunk
 from backup.contents import LogPosition
 from volume.errors import CorruptRecord
 from volume.frame import HEADER_SIZE, FrameHeader, clip_frame, read_header, split_frames
-from volume.ids import Lsn
+from volume.ids import LSN_ZERO, Lsn
 from volume.redo_record import NO_COMMIT, Commit, commit_of, split_records
 from volume.timeline import Timeline
 
@@ -49,19 +49,18 @@ class ChunkBuilder:
         Each valid LSN is one record, so counting them also detects the log of a group that was never fetched.
         """
         start, timeline = self._start, self._timeline
-        kept = [_up_to(self._frames[group], up_to) for group in range(groups)]
+        kept = {group: below for group, frames in self._frames.items() if (below := _up_to(frames, up_to))}
         wanted = sum(last - first + 1 for first, last in timeline.kept(Lsn(start.lsn + 1), up_to))
-        found = sum(header.record_count for frames in kept for header, _ in frames)
-        ends = tuple(
-            frames[-1][0].last_lsn if frames else start.end_of(group) for group, frames in enumerate(kept)
-        )
-        if found != wanted or not all(map(timeline.counts, ends)):
+        found = sum(header.record_count for frames in kept.values() for header, _ in frames)
+        ends, sections = [*start.ends, *[LSN_ZERO] * groups][:groups], [b""] * groups
+        for group, frames in kept.items():
+            ends[group], sections[group] = frames[-1][0].last_lsn, b"".join(frame for _, frame in frames)
+        unchecked = [ends[group] for group in kept] if timeline == start.timeline else ends
+        if found != wanted or not all(map(timeline.counts, unchecked)):
             raise CorruptRecord(f"the nodes have {found} of the {wanted} records after lsn {start.lsn}")
-        commit = _last_commit(each for frames in kept for each in frames)
-        end = LogPosition(up_to, commit.time_us or start.time_us, timeline, ends)
-        return encode_chunk(
-            start.lsn, end, commit.lsn, [b"".join(frame for _, frame in each) for each in kept]
-        )
+        commit = _last_commit(each for frames in kept.values() for each in frames)
+        end = LogPosition(up_to, commit.time_us or start.time_us, timeline, tuple(ends))
+        return encode_chunk(start.lsn, end, commit.lsn, sections)
 
 
 def _clipped(frame: bytes, after: int, up_to: Lsn) -> tuple[FrameHeader, bytes]:

@@ -6,6 +6,7 @@ the volume, epoch and VDL in the frame headers are stale.
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 
 from backup.contents import LogPosition
 from backup.envelope import unwrap, wrap, wrapped_size
@@ -50,7 +51,7 @@ class Section:
             yield from split_records(frame, HEADER_SIZE)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class LogChunk:
     """A stored log chunk: its name and its decoded header."""
 
@@ -58,7 +59,7 @@ class LogChunk:
     head: ChunkHeader
     head_bytes: int
 
-    @property
+    @cached_property
     def sections(self) -> dict[GroupId, Section]:
         """The sections of the groups that have log in this chunk."""
         found, offset = {}, self.head_bytes
@@ -75,7 +76,9 @@ class LogChunk:
 
 def encode_chunk(after: Lsn, end: LogPosition, commit_lsn: Lsn, frames: Sequence[bytes]) -> bytes:
     """Encode a log chunk. `frames` has one entry for each group."""
-    head = ChunkHeader(after, end, commit_lsn, tuple((len(each), checksum(each)) for each in frames))
+    head = ChunkHeader(
+        after, end, commit_lsn, tuple((len(each), checksum(each)) if each else (0, 0) for each in frames)
+    )
     return b"".join((wrap(head), *frames))
 
 

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from functools import partial
+from functools import cached_property, partial
 from typing import Final
 
 from backup.chunks import LogChunk, Section
@@ -44,7 +44,7 @@ class GroupRestorePlan:
     sections: tuple[Section, ...]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class RestorePlan:
     """A restore plan: a base backup, and the log chunks from there to the restore point."""
 
@@ -63,7 +63,7 @@ class RestorePlan:
     def groups(self) -> list[GroupId]:
         return [GroupId(group) for group in range(len(self.mark.ends))]
 
-    @property
+    @cached_property
     def timeline(self) -> Timeline:
         """The restored volume's first timeline, which annuls everything above the restore point."""
         lsn, old = self.mark.lsn, self.mark.timeline
@@ -72,7 +72,9 @@ class RestorePlan:
 
     def of_group(self, group: GroupId) -> GroupRestorePlan:
         complete, end = self.base.complete(group), self.mark.end_of(group)
-        needed = (each for each in self.chunks if complete < min(end, each.head.end.end_of(group)))
+        needed = (
+            [each for each in self.chunks if complete < each.head.end.end_of(group)] if complete < end else []
+        )
         sections = tuple(section for each in needed if (section := each.sections.get(group)))
         return GroupRestorePlan(self.base.layers_of(group), complete, end, sections)
 

@@ -25,7 +25,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.pki.certificate_authority import is_open_to_all
 from control_plane.probes.deployment_clock import DeploymentClock
 from control_plane.probes.node_poller import NodePoller
-from control_plane.probes.rpc_clients import RpcClients, member_messages
+from control_plane.probes.rpc_clients import RpcClients
 from control_plane.regions.router import RegionRouter
 from control_plane.state import rules
 from control_plane.state.clusters import multi_writer
@@ -34,11 +34,11 @@ from control_plane.state.clusters.software import misleading_label
 from control_plane.state.models.core import Node, NodeId, PlacedVolume, segments_by_node
 from control_plane.state.models.machines import LOOPBACK
 from control_plane.state.state import State
-from control_plane.state.volumes.ancestors import ancestors_of
 from control_plane.status.cluster_status import StatusSources, describe
 from control_plane.status.machine_status import add_machines, add_metadata, add_rotation
 from control_plane.upgrades.rpc import UpgradeHandlers
 from control_plane.volumes.controller import Volumes
+from control_plane.volumes.layouts import volume_message
 from proto import control_pb2 as pb
 from proto.status_pb2 import ClockStatus
 from runtime.encryption.master_key import master_id_in
@@ -46,22 +46,10 @@ from runtime.rpc.transport import Handlers
 from runtime.uninterrupted import uninterrupted
 from volume.errors import InvalidRequest, VolumeError
 from volume.ids import MAIN_VOLUME, Epoch, GroupId
-from volume.read_point import Ancestor
 from volume.typed_json import as_object
 
 STATUS_POLL_S: Final = 0.3
 """How long `status` waits for storage nodes. For slower ones, it shows their last report."""
-
-
-def _ancestor_message(ancestor: Ancestor) -> pb.Ancestor:
-    return pb.Ancestor(
-        volume=ancestor.volume,
-        first_opened_us=ancestor.first_opened_us,
-        lsn=ancestor.point.lsn,
-        timeline_epoch=ancestor.point.timeline_epoch,
-        group=ancestor.point.group_ends.keys(),
-        group_end=ancestor.point.group_ends.values(),
-    )
 
 
 class ControlServer:
@@ -109,39 +97,27 @@ class ControlServer:
 
     async def open_volume(self, request: pb.OpenVolumeRequest) -> pb.Volume:
         volume = await self._volumes.open(request.volume or MAIN_VOLUME, request.instance)
-        opened = await self._message_of(volume)
+        opened = await self._message_of(volume, request)
         opened.lease_left_ms = math.ceil(1000 * self._volumes.leases.left_s(volume.id))
         return opened
 
     async def get_volume(self, request: pb.GetVolumeRequest) -> pb.Volume:
         volume = await self._volumes.confirm(request.volume or MAIN_VOLUME, Epoch(request.epoch))
-        return await self._message_of(volume)
+        return await self._message_of(volume, request)
 
     async def add_group(self, request: pb.AddGroupRequest) -> pb.Volume:
         name, group = request.volume or MAIN_VOLUME, GroupId(request.group)
-        return await self._message_of(await self._volumes.add_group(name, group, Epoch(request.epoch)))
-
-    async def _message_of(self, volume: PlacedVolume) -> pb.Volume:
-        state = await self._metadata.state()
-        nodes = {node.id: node for node in state.nodes}
-        return pb.Volume(
-            volume=volume.id,
-            name=volume.name,
-            epoch=volume.epoch,
-            writer=volume.writer,
-            segment_size=volume.segment_size,
-            first_opened_us=volume.first_opened_us,
-            ancestor=map(_ancestor_message, ancestors_of(state, volume)),
-            clock_s=self._volumes.clock.now(),
-            group=[
-                pb.Group(
-                    group=group.id,
-                    membership_epoch=group.membership_epoch,
-                    member=member_messages(group, nodes),
-                )
-                for group in volume.groups
-            ],
+        return await self._message_of(
+            await self._volumes.add_group(name, group, Epoch(request.epoch)), request
         )
+
+    async def _message_of(
+        self, volume: PlacedVolume, request: pb.OpenVolumeRequest | pb.GetVolumeRequest | pb.AddGroupRequest
+    ) -> pb.Volume:
+        known = request.known_layout if request.HasField("known_layout") else None
+        message = volume_message(await self._metadata.state(), volume, known)
+        message.clock_s = self._volumes.clock.now()
+        return message
 
     async def add_node(self, request: pb.AddNodeRequest) -> pb.AddNodeReply:
         if (await self._metadata.state()).machines and not (request.node or request.address):
@@ -258,7 +234,7 @@ class ControlServer:
         cluster = request.cluster or MAIN_VOLUME
         state = await self._metadata.state()
         sources = await self._sources(state, cluster)
-        status = describe(sources)
+        status = describe(sources, brief=request.brief)
         status.engine, status.deployment = state.engine_of(cluster), self._deployment
         status.api_engine_version = misleading_label(state, cluster)
         status.clock.CopyFrom(clock_status(self._poller.deployment_clock))
@@ -272,8 +248,7 @@ class ControlServer:
             status.upgrade.CopyFrom(upgrade)
         if self._capacity:
             self._capacity.add_to(status, state, cluster)
-        reports = (seen.report for seen in sources.node_reports.values())
-        if restore := restore_status(state, cluster, reports):
+        if restore := restore_status(state, cluster, sources.reports.values()):
             status.restore.CopyFrom(restore)
         status.endpoint = await self._clusters.routing_table.writer_address(cluster)
         if state.machines:
@@ -289,6 +264,8 @@ class ControlServer:
             status.backup.CopyFrom(backup)
         if self._regions and (regions := await self._regions.status(cluster)):
             status.regions.CopyFrom(regions)
+        if request.brief or request.without_json:
+            return pb.StatusReply(status=status)
         return pb.StatusReply(status=status, json=json.dumps(json_object(status)))
 
     async def _sources(self, state: State, cluster: str) -> StatusSources:

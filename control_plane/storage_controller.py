@@ -79,7 +79,7 @@ class StorageController:
     def _has_changed(self) -> bool:
         """Has a segment changed since the last call?"""
         before = self._seen
-        self._seen = [each.report.segments for each in self._node_poller.node_reports().values()]
+        self._seen = [each.report.volumes for each in self._node_poller.node_reports().values()]
         return self._seen != before
 
     async def reconcile(self) -> None:

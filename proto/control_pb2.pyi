@@ -61,6 +61,8 @@ class Volume(_message.Message):
     FIRST_OPENED_US_FIELD_NUMBER: _builtins.int
     CLOCK_S_FIELD_NUMBER: _builtins.int
     ANCESTOR_FIELD_NUMBER: _builtins.int
+    LAYOUT_VERSION_FIELD_NUMBER: _builtins.int
+    LAYOUT_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     name: _builtins.str
     epoch: _builtins.int
@@ -75,6 +77,10 @@ class Volume(_message.Message):
     """since 1970: distinguishes volumes of different clusters with the same number; 0: unknown"""
     clock_s: _builtins.float
     """the deployment's time, in seconds since 1970; the writer stamps its commits by it"""
+    layout_version: _builtins.bytes
+    """For a request with `known_layout`, these replace `group` and `ancestor`. Older releases set neither."""
+    layout: _builtins.bytes
+    """a Layout; empty if the request has named this version"""
     @_builtins.property
     def group(self) -> _containers.RepeatedCompositeFieldContainer[Global___Group]: ...
     @_builtins.property
@@ -94,14 +100,50 @@ class Volume(_message.Message):
         first_opened_us: _builtins.int = ...,
         clock_s: _builtins.float = ...,
         ancestor: _abc.Iterable[Global___Ancestor] | None = ...,
+        layout_version: _builtins.bytes = ...,
+        layout: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestor", b"ancestor", "clock_s", b"clock_s", "epoch", b"epoch", "first_opened_us", b"first_opened_us", "group", b"group", "lease_left_ms", b"lease_left_ms", "name", b"name", "segment_size", b"segment_size", "volume", b"volume", "writer", b"writer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestor", b"ancestor", "clock_s", b"clock_s", "epoch", b"epoch", "first_opened_us", b"first_opened_us", "group", b"group", "layout", b"layout", "layout_version", b"layout_version", "lease_left_ms", b"lease_left_ms", "name", b"name", "segment_size", b"segment_size", "volume", b"volume", "writer", b"writer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Volume: _TypeAlias = Volume  # noqa: Y015
+
+@_typing.final
+class Layout(_message.Message):
+    """Most groups have the same members as many others, so each takes only a byte or two."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MEMBERSHIP_FIELD_NUMBER: _builtins.int
+    MEMBERSHIP_OF_FIELD_NUMBER: _builtins.int
+    ANCESTOR_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def membership(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """each distinct Group, without its number"""
+
+    @_builtins.property
+    def membership_of(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """by group: an index of that list"""
+
+    @_builtins.property
+    def ancestor(self) -> _containers.RepeatedCompositeFieldContainer[Global___Ancestor]: ...
+    def __init__(
+        self,
+        *,
+        membership: _abc.Iterable[_builtins.bytes] | None = ...,
+        membership_of: _abc.Iterable[_builtins.int] | None = ...,
+        ancestor: _abc.Iterable[Global___Ancestor] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestor", b"ancestor", "membership", b"membership", "membership_of", b"membership_of"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Layout: _TypeAlias = Layout  # noqa: Y015
 
 @_typing.final
 class Ancestor(_message.Message):
@@ -149,20 +191,26 @@ class OpenVolumeRequest(_message.Message):
 
     INSTANCE_FIELD_NUMBER: _builtins.int
     VOLUME_FIELD_NUMBER: _builtins.int
+    KNOWN_LAYOUT_FIELD_NUMBER: _builtins.int
     instance: _builtins.str
     volume: _builtins.str
     """name; "main" when empty"""
+    known_layout: _builtins.bytes
+    """the last `layout_version` that the sender has received; empty at first"""
     def __init__(
         self,
         *,
         instance: _builtins.str = ...,
         volume: _builtins.str = ...,
+        known_layout: _builtins.bytes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_known_layout", b"_known_layout", "known_layout", b"known_layout"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance", b"instance", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_known_layout", b"_known_layout", "instance", b"instance", "known_layout", b"known_layout", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__known_layout: _TypeAlias = _typing.Literal["known_layout"]  # noqa: Y015
+    _WhichOneofArgType__known_layout: _TypeAlias = _typing.Literal["_known_layout", b"_known_layout"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__known_layout) -> _WhichOneofReturnType__known_layout | None: ...
 
 Global___OpenVolumeRequest: _TypeAlias = OpenVolumeRequest  # noqa: Y015
 
@@ -172,20 +220,25 @@ class GetVolumeRequest(_message.Message):
 
     VOLUME_FIELD_NUMBER: _builtins.int
     EPOCH_FIELD_NUMBER: _builtins.int
+    KNOWN_LAYOUT_FIELD_NUMBER: _builtins.int
     volume: _builtins.str
     epoch: _builtins.int
     """the writer's own: if it is the latest, the writer's lease is renewed. 0: the sender is not a writer"""
+    known_layout: _builtins.bytes
     def __init__(
         self,
         *,
         volume: _builtins.str = ...,
         epoch: _builtins.int = ...,
+        known_layout: _builtins.bytes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_known_layout", b"_known_layout", "known_layout", b"known_layout"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_known_layout", b"_known_layout", "epoch", b"epoch", "known_layout", b"known_layout", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__known_layout: _TypeAlias = _typing.Literal["known_layout"]  # noqa: Y015
+    _WhichOneofArgType__known_layout: _TypeAlias = _typing.Literal["_known_layout", b"_known_layout"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__known_layout) -> _WhichOneofReturnType__known_layout | None: ...
 
 Global___GetVolumeRequest: _TypeAlias = GetVolumeRequest  # noqa: Y015
 
@@ -196,23 +249,28 @@ class AddGroupRequest(_message.Message):
     VOLUME_FIELD_NUMBER: _builtins.int
     GROUP_FIELD_NUMBER: _builtins.int
     EPOCH_FIELD_NUMBER: _builtins.int
+    KNOWN_LAYOUT_FIELD_NUMBER: _builtins.int
     volume: _builtins.str
     group: _builtins.int
     """an existing group stays unchanged"""
     epoch: _builtins.int
     """the writer's own: refused unless it is the latest"""
+    known_layout: _builtins.bytes
     def __init__(
         self,
         *,
         volume: _builtins.str = ...,
         group: _builtins.int = ...,
         epoch: _builtins.int = ...,
+        known_layout: _builtins.bytes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_known_layout", b"_known_layout", "known_layout", b"known_layout"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "group", b"group", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_known_layout", b"_known_layout", "epoch", b"epoch", "group", b"group", "known_layout", b"known_layout", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__known_layout: _TypeAlias = _typing.Literal["known_layout"]  # noqa: Y015
+    _WhichOneofArgType__known_layout: _TypeAlias = _typing.Literal["_known_layout", b"_known_layout"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__known_layout) -> _WhichOneofReturnType__known_layout | None: ...
 
 Global___AddGroupRequest: _TypeAlias = AddGroupRequest  # noqa: Y015
 
@@ -1523,15 +1581,24 @@ class StatusRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     CLUSTER_FIELD_NUMBER: _builtins.int
+    BRIEF_FIELD_NUMBER: _builtins.int
+    WITHOUT_JSON_FIELD_NUMBER: _builtins.int
     cluster: _builtins.str
+    brief: _builtins.bool
+    """List the segments of only a few groups: the last ones, and one of each set of groups whose members and states are
+    the same. This implies `without_json`.
+    """
+    without_json: _builtins.bool
     def __init__(
         self,
         *,
         cluster: _builtins.str = ...,
+        brief: _builtins.bool = ...,
+        without_json: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["brief", b"brief", "cluster", b"cluster", "without_json", b"without_json"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

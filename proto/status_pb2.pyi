@@ -43,6 +43,7 @@ class ClusterStatus(_message.Message):
     TROUBLE_FIELD_NUMBER: _builtins.int
     IDLE_FIELD_NUMBER: _builtins.int
     WITHOUT_READ_QUORUM_FIELD_NUMBER: _builtins.int
+    DEGRADED_GROUPS_FIELD_NUMBER: _builtins.int
     CONTROL_PLANE_FIELD_NUMBER: _builtins.int
     ENDPOINT_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
@@ -73,6 +74,8 @@ class ClusterStatus(_message.Message):
     """why there is no writer, while the control plane can do nothing about it"""
     idle: _builtins.bool
     """it is stopped or has no instance; `trouble` says which"""
+    degraded_groups: _builtins.int
+    """those with fewer than six available copies"""
     control_plane: _builtins.str
     """"running"; "down" if the command line had to do without it"""
     endpoint: _builtins.str
@@ -177,6 +180,7 @@ class ClusterStatus(_message.Message):
         trouble: _builtins.str = ...,
         idle: _builtins.bool = ...,
         without_read_quorum: _abc.Iterable[Global___LostGroup] | None = ...,
+        degraded_groups: _builtins.int = ...,
         control_plane: _builtins.str = ...,
         endpoint: _builtins.str = ...,
         backup: _archive_pb2.BackupStatus | None = ...,
@@ -199,7 +203,7 @@ class ClusterStatus(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "capacity", b"capacity", "clock", b"clock", "epoch", b"epoch", "gateway", b"gateway", "metadata", b"metadata", "regions", b"regions", "restore", b"restore", "rotation", b"rotation", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "allowed_networks", b"allowed_networks", "api_engine_version", b"api_engine_version", "backup", b"backup", "capacity", b"capacity", "changes", b"changes", "claimed_by", b"claimed_by", "clock", b"clock", "cluster", b"cluster", "control_plane", b"control_plane", "deployment", b"deployment", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "foreign_hosts", b"foreign_hosts", "gateway", b"gateway", "idle", b"idle", "instances", b"instances", "machines", b"machines", "master_key", b"master_key", "metadata", b"metadata", "nodes", b"nodes", "paused", b"paused", "processes", b"processes", "regions", b"regions", "restore", b"restore", "rotation", b"rotation", "segments", b"segments", "trouble", b"trouble", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "allowed_networks", b"allowed_networks", "api_engine_version", b"api_engine_version", "backup", b"backup", "capacity", b"capacity", "changes", b"changes", "claimed_by", b"claimed_by", "clock", b"clock", "cluster", b"cluster", "control_plane", b"control_plane", "degraded_groups", b"degraded_groups", "deployment", b"deployment", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "foreign_hosts", b"foreign_hosts", "gateway", b"gateway", "idle", b"idle", "instances", b"instances", "machines", b"machines", "master_key", b"master_key", "metadata", b"metadata", "nodes", b"nodes", "paused", b"paused", "processes", b"processes", "regions", b"regions", "restore", b"restore", "rotation", b"rotation", "segments", b"segments", "trouble", b"trouble", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__epoch: _TypeAlias = _typing.Literal["epoch"]  # noqa: Y015
     _WhichOneofArgType__epoch: _TypeAlias = _typing.Literal["_epoch", b"_epoch"]  # noqa: Y015

@@ -19,20 +19,20 @@ INSTANCE_S_MAX: Final = 2.0
 
 
 def status_of(
-    data_dir: DataDirectory, cluster: str = MAIN_VOLUME, address: str | None = None
+    data_dir: DataDirectory, cluster: str = MAIN_VOLUME, address: str | None = None, *, brief: bool = True
 ) -> pb.ClusterStatus:
     """Return the status, from pid files and the instances if the control plane is down. `address` is
-    --control.
+    --control, and `brief` is as in StatusRequest.
     """
     if address is not None:
         with connect(data_dir.path, address) as control:
-            return complete_machines(control, control.status(cluster))
+            return complete_machines(control, control.status(cluster, brief=brief))
     spec = data_dir.load()
     foreign_hosts = ConflictFiles(data_dir).foreign_hosts() if spec.machine else []
     if spec.machine or _is_running(data_dir, spec.control):
         try:
             with connect(data_dir.path) as control:
-                return complete_machines(control, control.status(cluster))
+                return complete_machines(control, control.status(cluster, brief=brief))
         except (NotTrusted, NotAllowed):
             if not foreign_hosts:
                 raise

@@ -5,11 +5,13 @@ A new field with a default therefore needs no migration.
 
 import json
 from base64 import b64decode, b64encode
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import fields
 from functools import cache, partial
+from itertools import starmap
+from operator import call
 from types import NoneType
-from typing import Any, Final, get_args, get_origin, get_type_hints
+from typing import Any, Final, cast, get_args, get_origin, get_type_hints
 
 from volume.stored_names import stored_name
 
@@ -47,13 +49,21 @@ def _plain(optional: Mapping[type, Collection[str]], value: Any) -> Any:
 
 def typed(kind: Any, value: Any) -> Any:
     """Turn parsed JSON into an `X | None`, a tuple, a dataclass, an enum, bytes or a plain value."""
+    return _decoder(kind)(value)
+
+
+@cache
+def _decoder(kind: Any) -> Callable[[Any], Any]:
     inner = get_args(kind)
     if NoneType in inner:
-        return None if value is None else typed(inner[0], value)
+        present = _decoder(inner[0])
+        return lambda value: None if value is None else present(value)
     if get_origin(kind) is tuple:
-        kinds = inner[:1] * len(value) if inner[-1] is ... else inner
-        return tuple(typed(*pair) for pair in zip(kinds, value, strict=True))
+        parts = [_decoder(each) for each in inner if each is not ...]
+        if inner[-1] is ...:
+            return lambda value: tuple(map(parts[0], value))
+        return lambda value: tuple(starmap(call, zip(parts, value, strict=True)))
     if not hasattr(kind, "__dataclass_fields__"):
-        return b64decode(value) if kind is bytes else kind(value)
-    known = stored_fields(kind)
-    return kind(**{known[key][0]: typed(known[key][1], each) for key, each in value.items()})
+        return b64decode if kind is bytes else cast(Callable[[Any], Any], kind)
+    known = {key: (name, _decoder(each)) for key, (name, each) in stored_fields(kind).items()}
+    return lambda value: kind(**{known[key][0]: known[key][1](each) for key, each in value.items()})

@@ -1,14 +1,16 @@
 """A volume's client of the control plane: requests an epoch, a new protection group, or the current memberships."""
 
 from dataclasses import dataclass
-from typing import Final
+from functools import lru_cache
+from typing import Final, NamedTuple
 
-from google.protobuf.message import Message
+from google.protobuf.message import DecodeError
 
 from clients.control import CONTROL
 from proto import control_pb2
 from runtime.rpc.storage_messages import membership_of
 from runtime.rpc.transport import Transport
+from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, Lsn, VolumeId
 from volume.limits import CALL_TIMEOUT_S, PAGE_SIZE_BYTES
 from volume.quorum_set import QuorumSet
@@ -16,6 +18,8 @@ from volume.read_point import Ancestor, ReadPoint
 
 _TIMEOUT_S: Final = 10.0
 """Creating a group's six segments takes several disk syncs on each of six nodes."""
+
+_Request = control_pb2.OpenVolumeRequest | control_pb2.GetVolumeRequest | control_pb2.AddGroupRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +31,7 @@ class VolumeLayout:
     epoch: Epoch
     pages_per_group: int
     groups: dict[GroupId, QuorumSet]
+    """Successive layouts share this object while no group changes."""
     lease_left_s: float = 0.0
     """The remaining lease that the control plane has granted to an older writer, during which it may still serve reads."""
     first_opened_us: int = 0
@@ -35,6 +40,14 @@ class VolumeLayout:
     """The deployment's time when the control plane responded. 0 if unknown."""
     ancestors: tuple[Ancestor, ...] = ()
     """For a fork: its source, that one's source, and so on. The list may end early."""
+
+
+class _Groups(NamedTuple):
+    """The part of a layout that the control plane sends only when it has changed."""
+
+    version: bytes
+    members: dict[GroupId, QuorumSet]
+    ancestors: tuple[Ancestor, ...]
 
 
 class VolumeControl:
@@ -46,6 +59,7 @@ class VolumeControl:
         self._address = address
         self.instance = instance
         self._volume = volume
+        self._known = _Groups(b"", {}, ())
 
     async def open_volume(self) -> VolumeLayout:
         """Obtain a new epoch. A segment that has promised this epoch rejects every older writer."""
@@ -66,29 +80,46 @@ class VolumeControl:
         """Return the current layout without checking an epoch."""
         return await self.confirm(Epoch(0), CALL_TIMEOUT_S)
 
-    async def _ask(self, request: Message, timeout_s: float = _TIMEOUT_S) -> VolumeLayout:
-        return _layout(
-            await CONTROL.ask(self.transport, self._address, request, control_pb2.Volume, timeout_s)
+    async def _ask(self, request: _Request, timeout_s: float = _TIMEOUT_S) -> VolumeLayout:
+        groups = self._known  # a concurrent request may replace it
+        request.known_layout = groups.version
+        volume = await CONTROL.ask(self.transport, self._address, request, control_pb2.Volume, timeout_s)
+        if not volume.layout_version or volume.layout_version != groups.version:
+            groups = self._known = _groups_of(volume)
+        return VolumeLayout(
+            VolumeId(volume.volume),
+            volume.name,
+            Epoch(volume.epoch),
+            volume.segment_size // PAGE_SIZE_BYTES,
+            groups.members,
+            volume.lease_left_ms / 1000,
+            volume.first_opened_us,
+            volume.clock_s,
+            groups.ancestors,
         )
 
 
-def _layout(volume: control_pb2.Volume) -> VolumeLayout:
-    return VolumeLayout(
-        VolumeId(volume.volume),
-        volume.name,
-        Epoch(volume.epoch),
-        volume.segment_size // PAGE_SIZE_BYTES,
-        {
-            GroupId(each.group): membership_of(
-                each.membership_epoch, each.member, f"read members of pg{each.group}"
-            )
-            for each in volume.group
-        },
-        volume.lease_left_ms / 1000,
-        volume.first_opened_us,
-        volume.clock_s,
-        ancestors=tuple(map(_ancestor, volume.ancestor)),
-    )
+def _groups_of(volume: control_pb2.Volume) -> _Groups:
+    """Raises InvalidRequest if the reply is inconsistent."""
+    if not volume.layout_version:  # an older release
+        members = {
+            GroupId(it.group): membership_of(it.membership_epoch, it.member, f"read members of pg{it.group}")
+            for it in volume.group
+        }
+        return _Groups(b"", members, tuple(map(_ancestor, volume.ancestor)))
+    try:
+        layout = control_pb2.Layout.FromString(volume.layout)
+        distinct = list(map(_membership, layout.membership))
+        members = {GroupId(group): distinct[at] for group, at in enumerate(layout.membership_of)}
+    except (DecodeError, IndexError):
+        raise InvalidRequest(f"read the layout of {volume.name}: it is malformed") from None
+    return _Groups(volume.layout_version, members, tuple(map(_ancestor, layout.ancestor)))
+
+
+@lru_cache(maxsize=4096)
+def _membership(encoded: bytes) -> QuorumSet:
+    group = control_pb2.Group.FromString(encoded)
+    return membership_of(group.membership_epoch, group.member, "read the members of a group")
 
 
 def _ancestor(it: control_pb2.Ancestor) -> Ancestor:

@@ -43,7 +43,7 @@ async def run_script(
         raise ApiError("Busy", message, 429)
     async with _runs:
         await _until_resumed(control, cluster, instance)
-        status = (await control.ask(pb.StatusRequest(cluster=cluster), pb.StatusReply)).status
+        status = (await control.ask(pb.StatusRequest(cluster=cluster, brief=True), pb.StatusReply)).status
         chosen = _instance(status, instance)
         login = Login(chosen.report.login.user, database or chosen.report.login.database)
         # A driver is slow to import, and a cluster needs only one.

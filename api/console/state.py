@@ -39,7 +39,7 @@ async def state(control: ControlClient, *, cluster: str = "") -> dict[str, Any]:
     found: dict[str, Any] = {"clusters": list(clusters.values()), "cluster": chosen}
     if chosen["ready"] and not chosen["is_snapshot"]:
         status, writers = await asyncio.gather(
-            control.ask(pb.StatusRequest(cluster=chosen["name"]), pb.StatusReply, QUERY_S_MAX),
+            control.ask(pb.StatusRequest(cluster=chosen["name"], brief=True), pb.StatusReply, QUERY_S_MAX),
             control.ask(pb.GetWritersRequest(cluster=chosen["name"]), pb.GetWritersReply, QUERY_S_MAX),
         )
         found |= {"status": _status(status.status), "failovers": _failovers(writers.writer)}

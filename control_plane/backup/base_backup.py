@@ -69,16 +69,19 @@ class BaseCopier:
                 reusable.add(await self._archive.base(entry))
         if not continues or self.progress.bytes_done:  # an interrupted copy may have left layers
             reusable.parts.update(await self._archive.objects.sizes(f"layers/{index.generation}"))
-        source_segments = await self._nodes.source_segments(volume)
         groups = [GroupId(group) for group in range(len(mark.ends))]
         chosen = {group: (node, last.layers[group]) for group, node in zip(groups, last.nodes, strict=False)}
-        sizes: dict[GroupId, tuple[SourceSegment, int]] = {}
+        changed = []
         for group in groups:
             node, _ = chosen.setdefault(group, ("", ()))
             if not mark.end_of(group):
                 chosen[group] = node, ()
             elif not continues or last.mark.end_of(group) != mark.end_of(group):
-                sizes[group] = await self._choose(source_segments[group], node, mark)
+                changed.append(group)
+        source_segments = await self._nodes.source_segments(volume, changed)
+        sizes = {
+            group: await self._choose(source_segments[group], chosen[group][0], mark) for group in changed
+        }
         self.progress = BaseProgress(sum(size for _, size in sizes.values()))
         for group, (source_segment, _) in sizes.items():
             chosen[group] = source_segment.node, await self._copy_group(source_segment, mark, reusable)

@@ -62,7 +62,7 @@ class BackupController:
         marks = LogPositions(metadata, RestorePointFinder(metadata, rpc_clients))
         history = (clock if isinstance(clock, DeploymentClock) else DeploymentClock(clock, metadata)).history
         self.context: Final = BackupContext(
-            metadata, BackupNodes(metadata, transport), marks, clock, pace, configured, history
+            metadata, BackupNodes(metadata, rpc_clients, transport), marks, clock, pace, configured, history
         )
         self.uploaders: Final[dict[str, Uploader]] = {}
         self.unopened: Final[dict[str, str]] = {}

@@ -1,5 +1,7 @@
 """Fetches the log for one log chunk from the storage nodes."""
 
+from heapq import heappop, heappush
+
 from backup.chunk_builder import ChunkBuilder
 from backup.contents import LogPosition
 from control_plane.backup.nodes import BackupNodes, SourceSegment
@@ -14,7 +16,8 @@ async def known_end(nodes: BackupNodes, volume: VolumeId, start: LogPosition) ->
 
     Log above the VDL may still be annulled.
     """
-    found = [each for group in await nodes.source_segments(volume) for each in group]
+    active = await nodes.source_segments(volume, await nodes.active_groups(volume, start))
+    found = [each for group in active.values() for each in group]
     timeline = max([start.timeline, *(each.timeline for each in found)], key=lambda each: each.epoch)
     vdl = max((each.known_vdl for each in found), default=LSN_ZERO)
     return vdl, max((each.scl for each in found), default=LSN_ZERO), timeline
@@ -23,7 +26,8 @@ async def known_end(nodes: BackupNodes, volume: VolumeId, start: LogPosition) ->
 async def is_collected(nodes: BackupNodes, volume: VolumeId, mark: LogPosition) -> bool:
     """Has a node deleted log above the mark? Then a search for its commit may find an older one that a pin has kept."""
     try:
-        for group, source_segments in enumerate(await nodes.source_segments(volume)):
+        active = await nodes.source_segments(volume, await nodes.active_groups(volume, mark))
+        for group, source_segments in active.items():
             await nodes.frames_after(source_segments[0], mark.end_of(group))
     except LsnCollected:
         return True
@@ -40,19 +44,20 @@ async def fetch_chunk(
     if not timeline.counts(start.lsn):
         raise LsnCollected(f"the volume has lost lsn {start.lsn}")
     # The segments are queried after the VDL is known, so one of any three has the group's log up to there.
-    groups = [
-        [each for each in group if each.timeline.epoch >= timeline.epoch]
-        for group in await nodes.source_segments(volume)
-    ]
-    goals = [min(vdl, max((each.scl for each in group), default=LSN_ZERO)) for group in groups]
-    builder = ChunkBuilder(start, timeline)
-    while lacking := [group for group, goal in enumerate(goals) if builder.reached(group) < goal]:
-        last = min(lacking, key=builder.reached)
-        ahead_bytes = (len(lacking) - 1) * min(chunk_bytes, GOSSIP_REPLY_BYTES_MAX)
-        if builder.size_bytes - ahead_bytes >= chunk_bytes and builder.reached(last) > start.lsn:
-            return builder.seal(builder.reached(last), len(groups))
+    active = await nodes.source_segments(volume, await nodes.active_groups(volume, start))
+    groups = {id: [it for it in found if it.timeline.epoch >= timeline.epoch] for id, found in active.items()}
+    goals = {id: min(vdl, max((it.scl for it in found), default=LSN_ZERO)) for id, found in groups.items()}
+    builder, count = ChunkBuilder(start, timeline), await nodes.count_groups(volume)
+    lacking = sorted((builder.reached(id), id) for id, goal in goals.items() if builder.reached(id) < goal)
+    while lacking:
+        reached, last = heappop(lacking)
+        ahead_bytes = len(lacking) * min(chunk_bytes, GOSSIP_REPLY_BYTES_MAX)
+        if builder.size_bytes - ahead_bytes >= chunk_bytes and reached > start.lsn:
+            return builder.seal(reached, count)
         await _fetch_more(nodes, builder, last, groups[last])
-    return builder.seal(vdl, len(groups))
+        if builder.reached(last) < goals[last]:
+            heappush(lacking, (builder.reached(last), last))
+    return builder.seal(vdl, count)
 
 
 async def _fetch_more(

@@ -4,14 +4,19 @@ They are the peers' gossip and copy RPCs, so no commit waits for them.
 """
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections import defaultdict
+from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from backup.contents import BackupLayer, LogPosition
 from clients.storage import StorageClient
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.fan_out import gather_responses
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.state.models.node_reports import SegmentReport
+from control_plane.state.volumes.irregular_groups import segment_report, similar_groups
 from proto import storage_pb2 as pb
 from runtime.rpc.transport import Stream, Transport
 from volume.errors import (
@@ -23,6 +28,7 @@ from volume.errors import (
     UnknownFormat,
 )
 from volume.ids import GroupId, Lsn, VolumeId
+from volume.limits import CALL_TIMEOUT_S
 from volume.quorum import READ_QUORUM
 from volume.timeline import EMPTY_TIMELINE, Timeline
 
@@ -50,26 +56,58 @@ class SourceSegment:
 class BackupNodes:
     """The backup's client for storage nodes."""
 
-    def __init__(self, metadata: Metadata, transport: Transport) -> None:
+    def __init__(self, metadata: Metadata, rpc_clients: RpcClients, transport: Transport) -> None:
+        self._rpc_clients = rpc_clients
         self._metadata = metadata
         self._transport = transport
 
-    async def source_segments(self, volume: VolumeId) -> list[list[SourceSegment]]:
-        """Return the reachable segments of each group. Raises QuorumLost."""
+    async def active_groups(self, id: VolumeId, mark: LogPosition) -> list[GroupId]:
+        """Return the groups that may have durable log above the mark, and the first one, which tells the timeline.
+
+        A group is left out only if a read quorum of its segments responds now, and none has such log.
+        """
+        state = await self._metadata.state()
+        volume = state.live_record(id).volume
+        active = {group.id for group in volume.groups[:1]}
+        if len(active) == len(volume.groups):
+            return sorted(active)
+        nodes = [node for node in state.nodes if node.id in volume.placement.load]
+        answers = await gather_responses(
+            self._rpc_clients.node_status(it.address, CALL_TIMEOUT_S) for it in nodes
+        )
+        reports = {node.id: report for node, report in zip(nodes, answers, strict=True) if report}
+        for groups in similar_groups(volume, reports):
+            found = (segment_report(reports, id, groups[0].id, voter.node) for voter in groups[0].voters)
+            if sum(each.state.serves for each in found if each) < READ_QUORUM:
+                active.update(group.id for group in groups)
+        for node, report in reports.items():
+            segments = report.volume(id).segments
+            active |= volume.placement.cached(
+                ("above", node), [mark.lsn, segments], partial(_above, mark.lsn, segments)
+            )
+        return sorted(group for group in active if group < len(volume.groups))
+
+    async def count_groups(self, volume: VolumeId) -> int:
+        return len((await self._metadata.state()).live_record(volume).volume.groups)
+
+    async def source_segments(
+        self, volume: VolumeId, wanted: Sequence[GroupId]
+    ) -> dict[GroupId, list[SourceSegment]]:
+        """Return the reachable segments of each of these groups. Raises QuorumLost."""
         state = await self._metadata.state()
         groups = state.live_record(volume).volume.groups
-        held = {
-            node: ids
-            for node in state.nodes
-            if (ids := [group.id for group in groups if any(each.node == node.id for each in group.voters)])
-        }
-        found: list[list[SourceSegment]] = [[] for _ in groups]
+        on_node: dict[str, set[GroupId]] = defaultdict(set)
+        for id in wanted:
+            for voter in groups[id].voters:
+                on_node[voter.node].add(id)
+        held = {node: on_node[node.id] for node in state.nodes if node.id in on_node}
+        found: dict[GroupId, list[SourceSegment]] = {id: [] for id in wanted}
         for answer in await gather_responses(
             self._ask(volume, ids, node.id, node.address) for node, ids in held.items()
         ):
             for each in answer or ():
                 found[each.group].append(each)
-        for group, source_segments in enumerate(found):
+        for group, source_segments in found.items():
             if len(source_segments) < READ_QUORUM:
                 raise QuorumLost(
                     f"only {len(source_segments)} segments of pg{group} are responding; {READ_QUORUM} are needed"
@@ -77,13 +115,14 @@ class BackupNodes:
         return found
 
     async def _ask(
-        self, volume: VolumeId, groups: list[GroupId], node: str, address: str
+        self, volume: VolumeId, groups: set[GroupId], node: str, address: str
     ) -> list[SourceSegment]:
         asks = [
             pb.GossipAsk(volume=volume, group=group, membership_epoch=_ANY, no_frames=True, for_backup=True)
-            for group in groups
+            for group in sorted(groups)
         ]
         reply = await StorageClient(self._transport, address).ask(pb.GossipRequest(ask=asks), pb.GossipReply)
+        timelines = {it: Timeline.decode(it) for it in {each.timeline for each in reply.answer} if it}
         return [
             SourceSegment(
                 volume,
@@ -93,7 +132,7 @@ class BackupNodes:
                 Lsn(each.scl),
                 Lsn(each.flushed_lsn),
                 Lsn(each.known_vdl),
-                Timeline.decode(each.timeline) if each.timeline else EMPTY_TIMELINE,
+                timelines.get(each.timeline, EMPTY_TIMELINE),
             )
             for each in reply.answer
             if each.group in groups
@@ -135,6 +174,10 @@ class BackupNodes:
     def open_files(self, source_segment: SourceSegment) -> Stream:
         """Open a stream for `chunks_of`. The node keeps its layers until the stream is cancelled."""
         return StorageClient(self._transport, source_segment.address).open_stream(pb.CopyLayerRequest)
+
+
+def _above(lsn: Lsn, segments: Mapping[GroupId, SegmentReport]) -> set[GroupId]:
+    return {group for group, report in segments.items() if report.scl > lsn}
 
 
 async def chunks_of(

@@ -34,7 +34,14 @@ from runtime.logs import get_logger
 from runtime.loops import ErrorLog, Signal, cancel_and_wait
 from runtime.objects.access import ObjectStoreAccess
 from runtime.objects.keyring import Keyring
-from volume.errors import ArchiveDamaged, InvalidRequest, NotRestorable, UnknownFormat, VolumeError
+from volume.errors import (
+    ArchiveDamaged,
+    InvalidRequest,
+    NotRestorable,
+    PeerUnavailable,
+    UnknownFormat,
+    VolumeError,
+)
 from volume.ids import GroupId, VolumeId
 from volume.quorum import COPIES, WRITE_QUORUM
 
@@ -42,6 +49,7 @@ events = get_logger("control.restores")
 
 _ROUND_S: Final = 1.0
 _POLL_S: Final = 0.05
+_SEGMENTS_AT_ONCE: Final = 64
 _NODES_S: Final = 5.0
 """How long a restore waits for nodes that may be starting.
 
@@ -145,7 +153,7 @@ class RestoreController:
                 await self._complete(id, restored)
             else:
                 access = self._keyring.access(restored.request.url)
-                stuck = {node for node, it in reports.items() if any(s.remote_problem for s in it.segments)}
+                stuck = {node for node, it in reports.items() if any(s.remote_problem for s in it.troubled)}
                 await gather_responses(
                     self._rpc_clients.set_keys(access, it.address) for it in state.nodes if it.id in stuck
                 )
@@ -210,13 +218,8 @@ class RestoreController:
         made: set[tuple[GroupId, NodeId]] = set()
         deadline_s = self._clock.monotonic() + _NODES_S
         while await self._still_exists(volume):
-            left = [
-                (g, member) for g in volume.groups for member in g.members if (g.id, member.node) not in made
-            ]
-            answers = await asyncio.gather(
-                *(self._restore_segment(volume, restore_plan, *each) for each in left)
-            )
-            made |= {(g.id, member.node) for (g, member), it in zip(left, answers, strict=True) if it is True}
+            on_nodes = (self._restore_on(node, volume, restore_plan, made) for node in volume.placement.load)
+            answers = [each for of_node in await asyncio.gather(*on_nodes) for each in of_node]
             errors = [each for each in answers if isinstance(each, VolumeError)]
             copies = Counter(group for group, _ in made)
             if any(copies[group.id] < WRITE_QUORUM for group in volume.groups):
@@ -227,6 +230,25 @@ class RestoreController:
                 return await self._still_exists(volume)
             await self._record_problem(volume, str(errors[0]) if errors else "")
         return False
+
+    async def _restore_on(
+        self, node: NodeId, volume: PlacedVolume, restore_plan: RestorePlan, made: set[tuple[GroupId, NodeId]]
+    ) -> list[bool | VolumeError]:
+        """Ask for the node's remaining segments, a few at a time, and add to `made`. Stop if the node is unreachable."""
+        groups = [
+            volume.groups[id] for id in sorted(volume.placement.by_node[node]) if (id, node) not in made
+        ]
+        answers: list[bool | VolumeError] = []
+        for at in range(0, len(groups), _SEGMENTS_AT_ONCE):
+            asked = [
+                (g, it) for g in groups[at : at + _SEGMENTS_AT_ONCE] for it in g.members if it.node == node
+            ]
+            found = await asyncio.gather(*(self._restore_segment(volume, restore_plan, *it) for it in asked))
+            made.update((g.id, node) for (g, _), it in zip(asked, found, strict=True) if it is True)
+            answers += found
+            if any(isinstance(each, PeerUnavailable) for each in found):
+                break
+        return answers
 
     async def _restore_segment(
         self, volume: PlacedVolume, restore_plan: RestorePlan, group: Group, member: SlotHolder

@@ -1,10 +1,11 @@
 """The RPC handler that starts a restore, and the restore's part of a cluster's status."""
 
-from collections.abc import Iterable
+from collections.abc import Collection
 
 from cluster.states import RestorePhase
 from control_plane.backup.restore_controller import RestoreController
-from control_plane.state.models.core import NodeReport, RestoreSpec, RestoreState
+from control_plane.state.models.core import RestoreSpec, RestoreState
+from control_plane.state.models.node_reports import NodeReport, sizes_of
 from control_plane.state.rules import check_name
 from control_plane.state.state import State
 from control_plane.volumes.restore_rules import restore_of
@@ -29,16 +30,16 @@ class RestoreHandlers:
         await uninterrupted(self._restores.begin(access, spec))
 
 
-def restore_status(state: State, cluster: str, reports: Iterable[NodeReport]) -> RestoreStatus | None:
+def restore_status(state: State, cluster: str, reports: Collection[NodeReport]) -> RestoreStatus | None:
     if not state.has_volume(cluster):
         return _last_attempt(state, cluster)
     volume = state.volume(cluster)
     if (restored := restore_of(state, volume)) is None:
         return None
     found = _status(restored, RestorePhase.COMPLETE if restored.complete else RestorePhase.FETCHING)
-    for each in (each for report in reports for each in report.segments if each.volume == volume.id):
-        found.bytes_total += each.layer_bytes
-        found.bytes_done += max(0, each.layer_bytes - each.remote_bytes)
+    sizes = sizes_of(volume.id, reports)
+    found.bytes_total, found.bytes_done = sizes.layer_bytes, max(0, sizes.layer_bytes - sizes.remote_bytes)
+    for each in (each for report in reports for each in report.volume(volume.id).troubled.values()):
         if each.remote_problem and not found.damaged:
             found.problem, found.damaged = each.remote_problem, each.remote_damaged
     return found

@@ -1,6 +1,5 @@
 """Builds the response to `Describe` (proto/clusters.proto) from the metadata and the latest reports."""
 
-from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
 from clients.capacity import capacity_message, scaling_message
@@ -14,27 +13,24 @@ from cluster.routing.endpoint import (
 )
 from cluster.settings.parameters import ClusterParameters, canonical_name
 from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.reports import without_ages
 from control_plane.state.clusters.software import known_version
-from control_plane.state.models.core import Instance, InstanceReport, SegmentReport
+from control_plane.state.models.core import Instance, InstanceReport
 from control_plane.state.state import State, VolumeRecord
 from control_plane.state.volumes.history_starts import readable_samples
+from control_plane.state.volumes.irregular_groups import Reports
 from control_plane.state.volumes.retention import forkable_from, time_of
 from control_plane.status.upgrade_status import upgrade_status
 from proto import clusters_pb2 as pb
-from volume.ids import VolumeId
-from volume.quorum import WRITE_QUORUM
 
 
 def describe_all(state: State, poller: NodePoller, targets: Iterable[Target]) -> pb.DescribeReply:
-    segments: dict[VolumeId, list[SegmentReport]] = defaultdict(list)
-    for seen in poller.node_reports().values():
-        for segment in seen.report.segments:
-            segments[segment.volume].append(segment)
+    nodes = without_ages(poller.node_reports())
     reports = {id: seen.report for id, seen in poller.instance_reports().items()}
     serving = {(each.cluster, each.id) for each in targets if each.serves}
     reply = pb.DescribeReply()
     for name, record in state.named().items():
-        cluster = _cluster(state, record, segments[record.volume.id])
+        cluster = _cluster(state, record, nodes)
         for each in state.instances_of(name):
             report = reports.get(each.id, InstanceReport())
             cluster.instance.append(_instance(state, each, report, serves=(name, each.id) in serving))
@@ -46,7 +42,7 @@ def describe_all(state: State, poller: NodePoller, targets: Iterable[Target]) ->
     return reply
 
 
-def _cluster(state: State, record: VolumeRecord, segments: list[SegmentReport]) -> pb.Cluster:
+def _cluster(state: State, record: VolumeRecord, nodes: Reports) -> pb.Cluster:
     volume, spec = record.volume, record.spec
     addresses = {each.name: each.address for each in state.endpoints if each.cluster == volume.name}
     return pb.Cluster(
@@ -56,7 +52,7 @@ def _cluster(state: State, record: VolumeRecord, segments: list[SegmentReport]) 
         requested=software_message(spec.software),
         number=record.number,
         is_snapshot=not state.is_cluster(volume.name),
-        ready=bool(volume.groups) and all(each.created_count >= WRITE_QUORUM for each in volume.groups),
+        ready=bool(volume.groups) and volume.placement.is_writable,
         source=state.source_of(volume.name),
         has_regions=bool(state.region_state(volume.name).others),
         created_s=record.created_s,
@@ -80,7 +76,7 @@ def _cluster(state: State, record: VolumeRecord, segments: list[SegmentReport]) 
             for it in spec.backup_schedules
         ],
         window_s=volume.window_s,
-        readable_since_s=time_of(forkable_from(volume, segments), readable_samples(state, volume.id)) or 0,
+        readable_since_s=time_of(forkable_from(volume, nodes), readable_samples(state, volume.id)) or 0,
         endpoint=addresses.get(WRITER_ENDPOINT, ""),
         reader_endpoint=addresses.get(SAME_PORT_READER_ENDPOINT) or addresses.get(READER_ENDPOINT, ""),
         options=_options(spec.options),

@@ -6,18 +6,20 @@ from collections.abc import Iterable
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.reports import without_ages
 from control_plane.state import rules
 from control_plane.state.clusters.cluster_specs import check_not_idle
 from control_plane.state.clusters.imports import check_no_import
 from control_plane.state.clusters.regions import check_backtrack_allowed
-from control_plane.state.models.core import PlacedVolume, SegmentReport
+from control_plane.state.models.core import PlacedVolume
+from control_plane.state.models.node_reports import sizes_of
 from control_plane.state.volumes.fork_points import ANY_LSN, ANY_TIME, Bound, RestorePoint
 from control_plane.state.volumes.history_starts import readable_samples
+from control_plane.state.volumes.irregular_groups import Reports
 from control_plane.state.volumes.retention import VdlSample, forkable_from, time_of
 from proto import control_pb2 as pb
 from runtime.uninterrupted import uninterrupted
 from volume.ids import MAIN_VOLUME, Lsn
-from volume.quorum import WRITE_QUORUM
 
 
 class VolumeHandlers:
@@ -39,7 +41,7 @@ class VolumeHandlers:
         state = await self._metadata.state()
         volumes = state.volumes()
         past = {each.volume: each for each in state.retired_volumes()}
-        reports = [each for seen in self._poller.node_reports().values() for each in seen.report.segments]
+        reports = without_ages(self._poller.node_reports())
         members = {each.volume: each.id for each in state.members_with_volume()}
         reply = pb.GetClustersReply()
         for volume in volumes:
@@ -88,23 +90,20 @@ def moment_of(restore_point: RestorePoint) -> pb.Moment:
 def volume_summary(
     volume: PlacedVolume,
     volumes: Iterable[PlacedVolume],
-    reports: Iterable[SegmentReport],
+    reports: Reports,
     samples: Iterable[VdlSample],
 ) -> pb.VolumeFacts:
-    own = [report for report in reports if report.volume == volume.id]
+    sizes = sizes_of(volume.id, reports.values())
     source = volume.origin.source if volume.origin is not None else None
-    shared_bytes = sum(report.shared_bytes for report in own)
-    layer_bytes = sum(report.layer_bytes for report in own)
-    history_bytes = sum(report.history_bytes for report in own)
     return pb.VolumeFacts(
         name=volume.name,
         engine=volume.engine,
         source=next((each.name for each in volumes if each.id == source), ""),
         window_s=volume.window_s,
-        readable_since_s=math.ceil(time_of(forkable_from(volume, own), samples) or 0),
-        own_bytes=layer_bytes - shared_bytes,
-        shared_bytes=shared_bytes,
-        live_bytes=layer_bytes - history_bytes,
-        history_bytes=history_bytes,
-        ready=bool(volume.groups) and all(each.created_count >= WRITE_QUORUM for each in volume.groups),
+        readable_since_s=math.ceil(time_of(forkable_from(volume, reports), samples) or 0),
+        own_bytes=sizes.layer_bytes - sizes.shared_bytes,
+        shared_bytes=sizes.shared_bytes,
+        live_bytes=sizes.layer_bytes - sizes.history_bytes,
+        history_bytes=sizes.history_bytes,
+        ready=bool(volume.groups) and volume.placement.is_writable,
     )

@@ -13,7 +13,6 @@ from typing import Final
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.fan_out import gather_responses
 from control_plane.probes.rpc_clients import RpcClients
-from control_plane.state.models.core import NodeReport, PlacedVolume, SegmentReport
 from volume.ids import GroupId
 from volume.quorum import READ_QUORUM
 
@@ -39,12 +38,9 @@ async def check_writer_lease(
     answers = await gather_responses(
         rpc_clients.node_status(addresses[member.node], _ANSWER_S_MAX) for member in volume.groups[0].voters
     )
-    segments = [each for report in answers if report is not None for each in _of_group_0(report, volume)]
+    held = [report.volume(volume.id) for report in answers if report is not None]
+    segments = [each for each in held if GroupId(0) in each.segments]
     if sum(not each.hears_writer for each in segments) >= READ_QUORUM:
         return LeaseStatus.LOST
     is_overdue = sum(each.writer_is_overdue for each in segments) >= READ_QUORUM
     return LeaseStatus.OVERDUE if is_overdue else LeaseStatus.ALIVE
-
-
-def _of_group_0(report: NodeReport, volume: PlacedVolume) -> list[SegmentReport]:
-    return [each for each in report.segments if (each.volume, each.id.group) == (volume.id, GroupId(0))]

@@ -1,6 +1,6 @@
 """Group commit for the metadata: stores concurrent changes with one write.
 
-A write encodes all protection groups of a volume. When a node is lost, many groups change at once, and a
+A write stores all protection groups of a volume. When a node is lost, many groups change at once, and a
 write for each of them would have quadratic cost.
 """
 

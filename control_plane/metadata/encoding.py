@@ -7,12 +7,14 @@ one needs an entry in volume/stored_names.py.
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import replace
+from functools import lru_cache
 from typing import Any, Final
 
 from cluster.versions import PREVIOUS
 from control_plane.state.audit_entries import AuditEntry
 from control_plane.state.legacy_records import NEW_FIELDS, to_format_8
-from control_plane.state.models.core import ApiRecord, Event
+from control_plane.state.models.core import ApiRecord, Event, Group, Members, Placement, SlotHolder
 from control_plane.state.state import State, VolumeRecord
 from volume.errors import UnknownFormat
 from volume.stored_names import API_RECORD_PREFIX
@@ -46,10 +48,43 @@ def encode_changes(old: State, new: State) -> dict[str, bytes | None]:
 
 def _changes_of(prefix: str, before: Mapping[Any, Any], after: Mapping[Any, Any]) -> dict[str, bytes | None]:
     return {f"{prefix}{id}": None for id in before.keys() - after.keys()} | {
-        f"{prefix}{id}": as_json(value, NEW_FIELDS)
+        f"{prefix}{id}": _encode_record(value)
+        if isinstance(value, VolumeRecord)
+        else as_json(value, NEW_FIELDS)
         for id, value in after.items()
         if value is not before.get(id) and value != before.get(id)
     }
+
+
+def _encode_record(record: VolumeRecord) -> bytes:
+    rest = as_json(replace(record, volume=replace(record.volume, groups=())), NEW_FIELDS)
+    head, tail = rest.split(b'"groups":[]')  # the quotes within a string are escaped
+    placement = record.volume.placement
+    return b"".join(
+        (head, b'"groups":[', placement.cached("json", [], lambda: _encode_groups(placement)), b"]", tail)
+    )
+
+
+def _encode_groups(placement: Placement) -> bytes:
+    """Encode the groups as `as_json` would without their defaults, but each distinct list of members only once."""
+    distinct = (groups[0].members for groups in placement.by_members)
+    members = {id(each): _encode_members(each) for each in distinct}
+    return b",".join(
+        b'{"id":%d,"membership_epoch":%d,"members":%s%s%s}'
+        % (
+            group.id,
+            group.membership_epoch,
+            members[id(group.members)],
+            b',"loss_accepted":true' if group.loss_accepted else b"",
+            b"" if group.inherited_end is None else b',"inherited_end":%d' % group.inherited_end,
+        )
+        for group in placement
+    )
+
+
+@lru_cache(maxsize=4096)
+def _encode_members(members: Members) -> bytes:
+    return as_json(members, {SlotHolder: ("created", "reason")})
 
 
 def decode(stored: Mapping[str, bytes]) -> State:
@@ -65,8 +100,20 @@ def decode_values(stored: Mapping[str, bytes]) -> dict[str, Any]:
 def _decode_value(key: str, found: Any) -> Any:
     for prefix, _, kind in _ONE_KEY_EACH.values():
         if key.startswith(prefix):
-            return typed(kind, found)
+            return _decode_record(found) if kind is VolumeRecord else typed(kind, found)
     return typed(stored_fields(State)[key][1], found)
+
+
+def _decode_record(found: Any) -> VolumeRecord:
+    """Decode each distinct list of members only once."""
+    members: dict[str, Members] = {}
+    groups = []
+    for each in found["volume"]["groups"]:
+        if (text := repr(each["members"])) not in members:
+            members[text] = typed(Members, each["members"])
+        groups.append(Group(**each | {"members": members[text]}))
+    record: VolumeRecord = typed(VolumeRecord, found | {"volume": found["volume"] | {"groups": ()}})
+    return replace(record, volume=replace(record.volume, groups=tuple(groups)))
 
 
 def state_of(values: Mapping[str, Any]) -> State:

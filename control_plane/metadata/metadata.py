@@ -16,7 +16,7 @@ from control_plane.state.state import Rule, State, unchanged
 from runtime.encryption.master_key import DataKey
 from volume.errors import PeerUnavailable, VolumeBusy
 
-_PAGE_KEYS: Final = 256
+_PAGE_BYTES: Final = 64 * 1024
 
 P = ParamSpec("P")
 
@@ -88,12 +88,14 @@ class Metadata:
 
     async def _decode(self, stored: Mapping[str, bytes]) -> State:
         """Decode the keys in pages, and let other tasks run in between."""
-        items = list(stored.items())
         values: dict[str, Any] = {}
-        for at in range(0, len(items), _PAGE_KEYS):
-            if at:
+        page_bytes = 0
+        for key, value in stored.items():
+            if page_bytes > _PAGE_BYTES:
+                page_bytes = 0
                 await asyncio.sleep(0)
-            values |= decode_values(self._encryption.open(dict(items[at : at + _PAGE_KEYS])))
+            values |= decode_values(self._encryption.open({key: value}))
+            page_bytes += len(value)
         return state_of(values)
 
     async def move_to(self, store: Store, rule: Rule, commit: Callable[[], None]) -> None:

@@ -143,9 +143,9 @@ class UsageMeter:
         whole: Counter[VolumeId] = Counter()
         shared: Counter[VolumeId] = Counter()
         for seen in self._node_poller.node_reports().values():
-            for segment in seen.report.segments:
-                whole[segment.volume] += segment.layer_bytes + segment.hot_bytes
-                shared[segment.volume] += segment.shared_bytes
+            for id, held in seen.report.volumes.items():
+                whole[id] += held.sizes.layer_bytes + held.sizes.hot_bytes
+                shared[id] += held.sizes.shared_bytes
         return {id: 1 - shared[id] / size for id, size in whole.items() if size}
 
     def _count(self, instance: Instance, size: str, report: InstanceReport, capacity: Capacity) -> None:

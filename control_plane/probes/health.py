@@ -20,14 +20,8 @@ from typing import Final
 
 from cluster.processes import DesiredState, ProcessStatus
 from cluster.states import ProcessState
-from control_plane.state.models.core import (
-    InstanceReport,
-    Node,
-    NodeId,
-    NodeReport,
-    PlacedVolume,
-    segments_by_node,
-)
+from control_plane.state.models.core import InstanceReport, Node, NodeId, PlacedVolume, segments_by_node
+from control_plane.state.models.node_reports import NodeReport
 from volume.segment_state import SegmentState
 
 SUSPECT_AFTER_S: Final = 3.0
@@ -151,7 +145,7 @@ def node_observations(
             report is not None,
             node.draining,
             held[node.id],
-            _disk_failure(report) if report is not None else "",
+            disk_failure(report) if report is not None else "",
             report.sync_us if report is not None else 0,
             read_us.get(node.id, 0),
             node.id in lost_log,
@@ -159,8 +153,8 @@ def node_observations(
     return observed
 
 
-def _disk_failure(report: NodeReport) -> str:
-    failures = (each.failure for each in report.segments if each.state is SegmentState.DISK_FAILED)
+def disk_failure(report: NodeReport) -> str:
+    failures = (each.failure for each in report.troubled if each.state is SegmentState.DISK_FAILED)
     return next(failures, report.failed)
 
 

@@ -13,7 +13,8 @@ from control_plane.probes.health import GONE_AFTER_S, NodeHealth, answers, node_
 from control_plane.probes.out_of_space import NodesOutOfSpace
 from control_plane.probes.reports import RESTART_S, AgedReport
 from control_plane.probes.rpc_clients import RpcClients
-from control_plane.state.models.core import InstanceReport, Node, NodeId, NodeReport
+from control_plane.state.models.core import InstanceReport, Node, NodeId, segments_by_node
+from control_plane.state.models.node_reports import NodeReport
 from runtime.clock import Clock
 from runtime.loops import cancel_and_wait
 from volume.errors import VolumeError
@@ -21,6 +22,9 @@ from volume.segment_state import SegmentState
 
 ANSWER_S_MAX: Final = 1.0
 """The timeout of a storage node's status request. A healthy node needs a millisecond."""
+
+_SEGMENTS_PER_S: Final = 1000
+"""The timeout is a second longer for each so many segments, because a node's first reply lists them all."""
 
 _REMOVED_INSTANCE_S: Final = RESTART_S
 """The last report of a removed instance is kept for as long as the meter may count it."""
@@ -64,16 +68,19 @@ class NodePoller:
             for id, (report, when) in self._instances.items()
             if id in instances or now - when < _REMOVED_INSTANCE_S
         }
+        load = segments_by_node((await self._metadata.state()).volumes())
         for node in nodes:
             if node.id not in self._requests or self._requests[node.id].done():
-                self._requests[node.id] = asyncio.create_task(self._poll_node(node))
+                self._requests[node.id] = asyncio.create_task(self._poll_node(node, load[node.id]))
         if self._requests:
             await asyncio.wait(self._requests.values(), timeout=wait_s)
 
-    async def _poll_node(self, node: Node) -> None:
+    async def _poll_node(self, node: Node, segments: int) -> None:
         asked_s = self._clock.monotonic()
         try:
-            report = await self._rpc_clients.node_status(node.address, ANSWER_S_MAX)
+            report = await self._rpc_clients.node_status(
+                node.address, ANSWER_S_MAX + segments // _SEGMENTS_PER_S
+            )
         except VolumeError:
             return  # the last report is kept, and its age shows how long the node has been unreachable
         self._nodes[node.id], self._answered_s[node.id] = report, self._clock.monotonic()
@@ -116,7 +123,7 @@ class NodePoller:
         failed = {
             id
             for id, report in self._nodes.items()
-            if report.failed or any(each.state is SegmentState.DISK_FAILED for each in report.segments)
+            if report.failed or any(each.state is SegmentState.DISK_FAILED for each in report.troubled)
         }
         return self.answering() - failed
 

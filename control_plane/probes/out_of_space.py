@@ -7,7 +7,8 @@ since the failure.
 import math
 from typing import Final
 
-from control_plane.state.models.core import NodeId, NodeReport
+from control_plane.state.models.core import NodeId
+from control_plane.state.models.node_reports import NodeReport
 from volume.segment_state import SegmentState
 
 REFUSED_S: Final = 300.0
@@ -31,7 +32,7 @@ class NodesOutOfSpace:
 
     def note_report(self, node: NodeId, report: NodeReport, now_s: float) -> None:
         """Update the node's entry from its report."""
-        if any(segment.state is SegmentState.LACKS_ROOM for segment in report.segments):
+        if any(segment.state is SegmentState.LACKS_ROOM for segment in report.troubled):
             self._since[node] = now_s, report.free_bytes
         elif node in self._since:
             when_s, fewest = self._since[node]

@@ -1,8 +1,10 @@
 """What storage nodes and instances have reported to the control plane. Pure."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
+from control_plane.state.models.core import NodeId
 from volume.ids import Epoch, Lsn
 
 Report = TypeVar("Report")
@@ -14,6 +16,10 @@ class AgedReport(Generic[Report]):
 
     report: Report
     ago_s: float
+
+
+def without_ages(reports: Mapping[NodeId, AgedReport[Report]]) -> dict[NodeId, Report]:
+    return {node: seen.report for node, seen in reports.items()}
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,8 @@
 """The control plane's RPCs to storage nodes and instances, translated from and to its own data model."""
 
 import math
-from collections.abc import Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Mapping
 from typing import Final
 
 from backup.envelope import wrap
@@ -10,19 +11,11 @@ from clients.instance import INSTANCE, software_message
 from clients.storage import StorageClient
 from cluster.engine import UpgradeCheck
 from cluster.engines.software import Download, Software
+from control_plane.probes.node_status import NodeStatus
 from control_plane.probes.reports import MembershipAck
 from control_plane.probes.request_queues import RequestQueues
-from control_plane.state.models.core import (
-    Fill,
-    Group,
-    InstanceReport,
-    Node,
-    NodeId,
-    NodeReport,
-    PlacedVolume,
-    SegmentReport,
-    SlotHolder,
-)
+from control_plane.state.models.core import Group, InstanceReport, Node, NodeId, PlacedVolume, SlotHolder
+from control_plane.state.models.node_reports import NodeReport
 from control_plane.state.volumes.fork_points import Bound, CommitLookup
 from proto import instance_pb2
 from proto import storage_pb2 as pb
@@ -30,12 +23,10 @@ from proto.archive_pb2 import ObjectAccess
 from runtime.objects.access import ObjectStoreAccess
 from runtime.rpc.storage_messages import tail_of
 from runtime.rpc.transport import Transport
-from volume.errors import InvalidRequest
-from volume.ids import Epoch, GroupId, Lsn, SegmentId, VolumeId
+from volume.ids import Epoch, GroupId, Lsn, VolumeId
 from volume.limits import CALL_TIMEOUT_S
 from volume.recovery import SegmentTail
 from volume.redo_record import Commit
-from volume.segment_state import SegmentState
 from volume.timeline import Timeline
 
 _START_FILES_S: Final = 5.0
@@ -47,11 +38,8 @@ class RpcClients:
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self._queues = RequestQueues(transport)
-        self._status_cache: dict[str, tuple[Sequence[pb.SegmentStatus], tuple[SegmentReport, ...]]] = {}
-        """By node address: its last segment statuses and their translation.
-
-        An idle node sends the same ones again.
-        """
+        self._statuses: dict[str, NodeStatus] = defaultdict(NodeStatus)
+        """By node address."""
 
     def _node(self, address: str, timeout_s: float = CALL_TIMEOUT_S) -> StorageClient:
         return StorageClient(self._transport, address, timeout_s)
@@ -173,14 +161,7 @@ class RpcClients:
         return reply.node, reply.az
 
     async def node_status(self, address: str, timeout_s: float) -> NodeReport:
-        reply = await self._node(address, timeout_s).ask(pb.NodeStatusRequest(), pb.NodeStatusReply)
-        message, segments = self._status_cache.get(address, ([], ()))
-        if reply.segment != message:
-            segments = tuple(_segment_report(each) for each in reply.segment)
-            self._status_cache[address] = reply.segment, segments
-        return NodeReport(
-            segments, reply.free_bytes, reply.sync_us, reply.failed, reply.clock_s, reply.lacks_fast_path
-        )
+        return await self._statuses[address].ask(self._node(address, timeout_s))
 
     async def checkpoint(self, address: str, wait_s: float) -> Mapping[str, bytes]:
         """Make the writer's engine write a checkpoint, and wait for it up to `wait_s`. Returns its settings files, for
@@ -274,39 +255,3 @@ def _origin(volume: PlacedVolume, group: Group) -> pb.Origin | None:
         source_epoch=origin.source_epoch,
         timeline=origin.timeline.encode(),
     )
-
-
-def _segment_report(message: pb.SegmentStatus) -> SegmentReport:
-    fill = message.fill
-    return SegmentReport(
-        volume=VolumeId(message.volume),
-        id=SegmentId(GroupId(message.group), message.slot),
-        scl=Lsn(message.scl),
-        known_vdl=Lsn(message.known_vdl),
-        promised_epoch=Epoch(message.promised_epoch),
-        timeline_epoch=Epoch(message.timeline_epoch),
-        membership_epoch=Epoch(message.membership_epoch),
-        state=_state_of(message.state),
-        hot_bytes=message.hot_bytes,
-        delta_layers=message.delta_layers,
-        image_layers=message.image_layers,
-        layer_bytes=message.layer_bytes,
-        fill=Fill(fill.source, fill.bytes_done, fill.bytes_total, fill.bytes_per_s) if fill.source else None,
-        retained_from=Lsn(message.retained_from),
-        shared_bytes=message.shared_bytes,
-        history_bytes=message.history_bytes,
-        window_from=Lsn(message.window_from),
-        hears_writer=message.hears_writer,
-        writer_is_overdue=message.writer_is_overdue,
-        failure=message.failure,
-        remote_bytes=message.remote_bytes,
-        remote_problem=message.remote_problem,
-        remote_damaged=message.remote_damaged,
-    )
-
-
-def _state_of(message: pb.SegmentStatus.State.ValueType) -> SegmentState:
-    try:
-        return SegmentState[pb.SegmentStatus.State.Name(message)]
-    except (ValueError, KeyError):
-        raise InvalidRequest(f"unknown segment state {message}: it may come from a later release") from None

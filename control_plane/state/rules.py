@@ -20,6 +20,7 @@ from control_plane.state.models.core import (
     NodeId,
     Origin,
     PlacedVolume,
+    Placement,
     Reason,
     SlotHolder,
     WriterTerm,
@@ -50,10 +51,12 @@ def put_nodes(state: State, nodes: Sequence[Node], instances: Sequence[Instance]
         known[node.id] = replace(node, draining=old.draining)
         if (old.az, old.address) != (node.az, node.address):
             moved.add(node.id)
-    for volume in state.volumes():
-        for group in volume.groups:
-            if any(member.node in moved for member in group.members):
-                state = _with_group(state, volume.name, _next_membership(group, group.members))
+    for volume in state.volumes() if moved else ():
+        groups = (
+            _next_membership(group, group.members) if any(it.node in moved for it in group.members) else group
+            for group in volume.groups
+        )
+        state = change_volume(state, volume.id, groups=tuple(groups))
     state = replace(state, nodes=tuple(known[id] for id in sorted(known)))
     by_id = {each.id: each for each in state.instances}
     for each in instances:
@@ -144,7 +147,9 @@ def create_fork(
 ) -> State:
     """Add a volume that starts as a copy of the source. Its epoch is that of its first timeline."""
     check_name_unused(state, name, f"cannot copy {source.name}")
-    id, placed = _next_id(state), tuple(_checked(state, group) for group in groups)
+    id, placed = _next_id(state), Placement(groups)
+    if any(_checked(state, each[0]) is not each[0] for each in placed.by_members):
+        placed = Placement(_checked(state, group) for group in groups)
     fork = PlacedVolume(
         id,
         name,
@@ -393,10 +398,12 @@ def _checked(state: State, group: Group) -> Group:
         if member.node not in free or not 0 <= member.slot < COPIES:
             raise InvalidRequest(f"place pg{group.id}: {member.node} cannot hold slot {member.slot}")
         free.remove(member.node)
-    return replace(group, members=tuple(sorted(group.members, key=lambda each: (each.slot, each.filling))))
+    members = tuple(sorted(group.members, key=lambda each: (each.slot, each.filling)))
+    return group if members == group.members else replace(group, members=members)
 
 
 def _with_group(state: State, name: str, group: Group) -> State:
     volume = state.volume(name)
-    groups = (*volume.groups[: group.id], _checked(state, group), *volume.groups[group.id + 1 :])
-    return change_volume(state, volume.id, groups=groups)
+    groups = list(volume.groups)
+    groups[group.id : group.id + 1] = [_checked(state, group)]
+    return change_volume(state, volume.id, groups=Placement(groups))

@@ -2,7 +2,8 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from functools import cached_property
+from typing import Any, Final
 
 from cluster.engine import Login
 from cluster.instance_state import InstanceState, state_of
@@ -18,28 +19,31 @@ from control_plane.probes.health import (
     process_detail,
     process_state,
 )
-from control_plane.probes.reports import AgedReport
+from control_plane.probes.reports import AgedReport, without_ages
 from control_plane.state.models.core import (
     Group,
     Instance,
     InstanceReport,
     Node,
     NodeId,
-    NodeReport,
     PlacedVolume,
-    SegmentReport,
     SlotHolder,
     WriterGroup,
     segments_by_node,
 )
+from control_plane.state.models.node_reports import NodeReport, SegmentReport, sizes_of
+from control_plane.state.volumes.irregular_groups import Reports, segment_report, similar_groups
 from control_plane.volumes.placement_rules import replacement_for
 from proto import status_pb2 as pb
 from volume.ids import MAIN_VOLUME, GroupId, Lsn, VolumeId
-from volume.quorum import READ_QUORUM
+from volume.quorum import COPIES, READ_QUORUM
 from volume.segment_state import SERVING_STATES
 
+LAST_GROUPS: Final = 8
+"""A brief status lists the segments of at least this many groups."""
 
-@dataclass(frozen=True, slots=True)
+
+@dataclass(frozen=True)
 class StatusSources:
     """The inputs from which a cluster's status is built."""
 
@@ -62,10 +66,19 @@ class StatusSources:
     """For volumes whose history is shorter than their retention window: when the history starts."""
     writer_group: WriterGroup | None = None
 
+    @cached_property
+    def reports(self) -> Reports:
+        return without_ages(self.node_reports)
 
-def describe(sources: StatusSources) -> pb.ClusterStatus:
+    @cached_property
+    def reachable_nodes(self) -> set[NodeId]:
+        return {node for node in self.node_reports if _is_reachable(self, node)}
+
+
+def describe(sources: StatusSources, *, brief: bool = False) -> pb.ClusterStatus:
+    """`brief` is as in StatusRequest."""
     main = next((volume for volume in sources.volumes if volume.name == sources.volume), None)
-    return pb.ClusterStatus(
+    status = pb.ClusterStatus(
         cluster=sources.cluster,
         writer=main.writer or None if main and not sources.writer_group else None,
         writer_group=_writer_group(sources, sources.writer_group) if sources.writer_group else None,
@@ -75,12 +88,13 @@ def describe(sources: StatusSources) -> pb.ClusterStatus:
         processes=_processes(sources),
         instances=[_instance(sources, instance) for instance in sources.instances],
         nodes=_nodes(sources, main),
-        segments=_segments(sources, main) if main else [],
         changes=_changes(sources, main) if main else [],
         trouble=sources.trouble,
         control_plane=ProcessState.RUNNING,
-        without_read_quorum=_without_read_quorum(sources, main) if main else [],
     )
+    if main:
+        _add_groups(status, sources, main, brief)
+    return status
 
 
 def _writer_group(sources: StatusSources, group: WriterGroup) -> pb.WriterGroupStatus:
@@ -97,9 +111,7 @@ def _fields(report: object | None, *names: str) -> dict[str, Any]:
 def _volume(sources: StatusSources, volume: PlacedVolume) -> pb.VolumeSize:
     writer = sources.instance_reports.get(volume.writer)
     names = [each.volume for each in sources.writer_group.members] if sources.writer_group else [volume.name]
-    copies = [
-        it for each in sources.volumes if each.name in names for it in _reports_of(sources, each.id).values()
-    ]
+    copies = [sizes_of(each.id, sources.reports.values()) for each in sources.volumes if each.name in names]
     disk_bytes = sum(report.layer_bytes + report.hot_bytes for report in copies)
     history_bytes = sum(report.history_bytes for report in copies)
     return pb.VolumeSize(
@@ -122,17 +134,8 @@ def _vdl(sources: StatusSources, volume: PlacedVolume | None) -> int:
     writer = sources.instance_reports.get(volume.writer)
     if writer is not None and _is_reachable(sources, volume.writer):
         return writer.report.vdl
-    known_vdls = [report.known_vdl for report in _reports_of(sources, volume.id).values()]
+    known_vdls = [report.volume(volume.id).known_vdl for report in sources.reports.values()]
     return max([*known_vdls, writer.report.vdl if writer is not None else Lsn(0)])
-
-
-def _reports_of(sources: StatusSources, volume: VolumeId) -> dict[tuple[NodeId, GroupId], SegmentReport]:
-    return {
-        (node, report.id.group): report
-        for node, seen in sources.node_reports.items()
-        for report in seen.report.segments
-        if report.volume == volume
-    }
 
 
 def _processes(sources: StatusSources) -> list[pb.Process]:
@@ -238,25 +241,23 @@ def _stuck(
     usable: Collection[NodeId],
 ) -> list[pb.Node.Slot]:
     """The node's segments that no other node has room for."""
-    held = [
-        (group, member.slot)
-        for group in volume.groups
-        for member in group.voters
-        if member.node == node and all(other.slot != member.slot for other in group.replacements)
-    ]
-    return [
-        pb.Node.Slot(group=group.id, slot=slot)
-        for group, slot in held
-        if replacement_for(group, slot, sources.nodes, load, usable) is None
-    ]
+    stuck = (
+        (group.id, member.slot)
+        for groups in volume.placement.by_members
+        for member in groups[0].voters
+        if member.node == node
+        and all(other.slot != member.slot for other in groups[0].replacements)
+        and replacement_for(groups[0], member.slot, sources.nodes, load, usable) is None
+        for group in groups
+    )
+    return [pb.Node.Slot(group=group, slot=slot) for group, slot in sorted(stuck)]
 
 
 def _health_of_nodes(sources: StatusSources) -> dict[NodeId, NodeHealth]:
     """The health of each node, from its reports. Local processes that have just died are unreachable at once."""
-    reports = {node: seen.report for node, seen in sources.node_reports.items()}
     silent_s = {node: seen.ago_s for node, seen in sources.node_reports.items()} | dict(sources.silent_s)
     writers = [seen.report for id, seen in sources.instance_reports.items() if _is_reachable(sources, id)]
-    observed = node_observations(sources.nodes, sources.volumes, reports, silent_s, writers)
+    observed = node_observations(sources.nodes, sources.volumes, sources.reports, silent_s, writers)
     healths = node_health(observed, sources.gone_after_s)
     for node, each in healths.items():
         dead = each.health not in (Health.GONE, Health.UNREACHABLE) and not _is_reachable(sources, node)
@@ -267,12 +268,12 @@ def _health_of_nodes(sources: StatusSources) -> dict[NodeId, NodeHealth]:
 
 def _changes(sources: StatusSources, volume: PlacedVolume) -> list[pb.Change]:
     """Segments that are being replaced, and how much of the new one is filled."""
-    reports = _reports_of(sources, volume.id)
+    changing = (group for groups in volume.placement.unfinished if groups[0].replacements for group in groups)
     rows = []
-    for group in volume.groups:
+    for group in sorted(changing, key=lambda group: group.id):
         for member in group.replacements:
             voter = group.voter_of(member.slot)
-            report = reports.get((member.node, group.id))
+            report = segment_report(sources.reports, volume.id, group.id, member.node)
             fill = report.fill if report is not None else None
             left = fill.bytes_total - fill.bytes_done if fill else 0
             rows.append(
@@ -290,37 +291,38 @@ def _changes(sources: StatusSources, volume: PlacedVolume) -> list[pb.Change]:
     return rows
 
 
-def _without_read_quorum(sources: StatusSources, volume: PlacedVolume) -> list[pb.LostGroup]:
-    """Groups with fewer copies than a read quorum: no new writer can open a volume with such a group."""
-    reports = _reports_of(sources, volume.id)
-    counts = ((group, _copies(sources, group, reports)) for group in volume.groups)
-    return [
-        pb.LostGroup(group=group.id, copies=copies, needed=READ_QUORUM, loss_accepted=group.loss_accepted)
-        for group, copies in counts
-        if group.created_count and copies < READ_QUORUM
-    ]
+def _add_groups(status: pb.ClusterStatus, sources: StatusSources, volume: PlacedVolume, brief: bool) -> None:
+    """Add the segments, and the groups that lack copies. Without a read quorum, no new writer can open the volume."""
+    listed = {group.id: group for group in (volume.groups[-LAST_GROUPS:] if brief else volume.groups)}
+    lost: list[tuple[GroupId, int, bool]] = []
+    for groups in similar_groups(volume, sources.reports):
+        listed[groups[0].id] = groups[0]
+        copies = _copies(sources, volume, groups[0])
+        status.degraded_groups += len(groups) if copies < COPIES else 0
+        if groups[0].created_count and copies < READ_QUORUM:
+            lost += [(group.id, copies, group.loss_accepted) for group in groups]
+    for id, copies, accepted in sorted(lost):
+        status.without_read_quorum.add(group=id, copies=copies, needed=READ_QUORUM, loss_accepted=accepted)
+    _add_segments(status, sources, volume, [listed[id] for id in sorted(listed)])
 
 
-def _copies(
-    sources: StatusSources, group: Group, reports: Mapping[tuple[NodeId, GroupId], SegmentReport]
-) -> int:
-    states = (
-        _segment_state(sources, member, reports.get((member.node, group.id))) for member in group.voters
+def _copies(sources: StatusSources, volume: PlacedVolume, group: Group) -> int:
+    reports = ((it, segment_report(sources.reports, volume.id, group.id, it.node)) for it in group.voters)
+    return sum(_segment_state(sources, member, report) in SERVING_STATES for member, report in reports)
+
+
+def _add_segments(
+    status: pb.ClusterStatus, sources: StatusSources, volume: PlacedVolume, groups: Sequence[Group]
+) -> None:
+    az_of, names = (
+        {node.id: node.az for node in sources.nodes},
+        list(pb.Segment.Report.DESCRIPTOR.fields_by_name),
     )
-    return sum(state in SERVING_STATES for state in states)
-
-
-def _segments(sources: StatusSources, volume: PlacedVolume) -> list[pb.Segment]:
-    reports = _reports_of(sources, volume.id)
-    az_of = {node.id: node.az for node in sources.nodes}
-    furthest: dict[GroupId, int] = {}
-    for (_, id), each in reports.items():
-        furthest[id] = max(furthest.get(id, 0), each.scl)
-    rows = []
-    for group in volume.groups:
-        for member in group.members:
-            report = reports.get((member.node, group.id))
-            row = pb.Segment(
+    for group in groups:
+        reports = [segment_report(sources.reports, volume.id, group.id, it.node) for it in group.members]
+        furthest = max((each.scl for each in reports if each), default=0)
+        for member, report in zip(group.members, reports, strict=True):
+            row = status.segments.add(
                 group=group.id,
                 slot=member.slot,
                 node=member.node,
@@ -329,15 +331,13 @@ def _segments(sources: StatusSources, volume: PlacedVolume) -> list[pb.Segment]:
                 state=_segment_state(sources, member, report),
             )
             if report is not None:
-                row.scl, row.lag = report.scl, furthest[group.id] - report.scl
-                for name in row.report.DESCRIPTOR.fields_by_name:
-                    setattr(row.report, name, getattr(report, name))
-            rows.append(row)
-    return rows
+                row.scl, row.lag, details = report.scl, furthest - report.scl, row.report
+                for name in names:
+                    setattr(details, name, getattr(report, name))
 
 
 def _segment_state(sources: StatusSources, member: SlotHolder, report: SegmentReport | None) -> str:
-    if not _is_reachable(sources, member.node):
+    if member.node not in sources.reachable_nodes:
         return "unreachable" if member.created else "not created"
     if report is None:
         return "missing" if member.created else "not created"

@@ -70,7 +70,12 @@ class Gauges:
             "volume_epoch": {each.name: each.epoch for each in volumes},
             "volume_groups": {each.name: len(each.groups) for each in volumes},
             "volume_segments_uncreated": {
-                each.name: sum(not member.created for group in each.groups for member in group.members)
+                each.name: sum(
+                    len(groups)
+                    for groups in each.placement.unfinished
+                    for it in groups[0].members
+                    if not it.created
+                )
                 for each in volumes
             },
             "node_answering": {each.id: each.id in answering for each in nodes},

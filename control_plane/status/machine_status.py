@@ -10,9 +10,11 @@ from control_plane.machines.placement_rules import advertised_machine, port_of
 from control_plane.machines.rebalance_rules import instances_to_move
 from control_plane.probes.health import answers
 from control_plane.probes.reports import AgedReport
-from control_plane.state.models.core import NodeId, NodeReport, segments_by_node
+from control_plane.state.models.core import Group, NodeId, PlacedVolume, segments_by_node
 from control_plane.state.models.machines import Machine
+from control_plane.state.models.node_reports import NodeReport
 from control_plane.state.state import State
+from control_plane.state.volumes.irregular_groups import segment_report, similar_groups
 from proto import status_pb2 as pb
 from volume.quorum import COPIES, READ_QUORUM, WRITE_QUORUM
 
@@ -93,31 +95,29 @@ def _segments_to_move(state: State) -> Counter[str]:
     nodes, found = {each.id: each for each in state.nodes}, Counter[str]()
     in_zone = Counter(each.az for each in state.machines if each.is_schedulable)
     for volume in state.volumes():
-        for group in volume.groups:
-            holders = [nodes[each.node] for each in group.voters]
-            found.update(each.machine for each in holders if each.draining)
+        for groups in volume.placement.by_members:
+            holders = [nodes[each.node] for each in groups[0].voters]
             staying = Counter((each.machine, each.az) for each in holders if not each.draining)
-            found.update(
-                machine for (machine, az), copies in staying.items() if copies > 1 and in_zone[az] > 1
-            )
+            crowded = [machine for (machine, az), copies in staying.items() if copies > 1 and in_zone[az] > 1]
+            for machine in crowded + [each.machine for each in holders if each.draining]:
+                found[machine] += len(groups)
     return found
 
 
 def _copies_without(state: State, reports: Mapping[NodeId, AgedReport[NodeReport]]) -> dict[str, int]:
     """Return, for each machine, the fewest healthy copies that any group has on the other machines."""
-    good = {
-        (node, segment.volume, segment.id.group)
-        for node, seen in reports.items()
-        if answers(seen.ago_s)
-        for segment in seen.report.segments
-        if segment.state.serves
-    }
+    answering = {node: seen.report for node, seen in reports.items() if answers(seen.ago_s)}
     machine_of = {each.id: each.machine for each in state.nodes}
+
+    def spread(volume: PlacedVolume, group: Group) -> tuple[str, ...]:
+        found = {it.node: segment_report(answering, volume.id, group.id, it.node) for it in group.voters}
+        return tuple(machine_of[node] for node, report in found.items() if report and report.state.serves)
+
     spreads = {
-        tuple(machine_of[each.node] for each in group.voters if (each.node, volume.id, group.id) in good)
+        spread(volume, groups[0])
         for volume in state.volumes()
-        for group in volume.groups
-        if group.created_count == COPIES or volume.epoch
+        for groups in similar_groups(volume, answering)
+        if groups[0].created_count == COPIES or volume.epoch
     }
     return {
         machine.name: min((len(each) - each.count(machine.name) for each in spreads), default=0)

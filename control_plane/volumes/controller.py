@@ -144,9 +144,8 @@ class Volumes:
         """Are all segments created, is none being replaced, and are all nodes reachable?"""
         state = await self._metadata.state()
         volumes, nodes = state.volumes(), state.nodes
-        groups = [group for volume in volumes for group in volume.groups]
-        settled = all(member.created and not member.filling for group in groups for member in group.members)
-        return bool(groups) and settled and len(self._node_poller.answering()) == len(nodes)
+        settled = any(it.groups for it in volumes) and not any(it.placement.unfinished for it in volumes)
+        return settled and len(self._node_poller.answering()) == len(nodes)
 
     async def _delete_incomplete_forks(self, volumes: Sequence[PlacedVolume]) -> None:
         """Delete forks that are not complete in time, so that their source need not keep its history for them."""

@@ -12,7 +12,8 @@ from itertools import islice
 from typing import Final
 
 from cluster import volume_names
-from control_plane.state.models.core import NodeId, NodeReport, Origin, PlacedVolume, RestoreState
+from control_plane.state.models.core import NodeId, Origin, PlacedVolume, RestoreState
+from control_plane.state.models.node_reports import NodeReport
 from control_plane.state.state import State, VolumeRecord
 from control_plane.volumes.restore_rules import first_ancestor, unfinished
 from volume.ids import LSN_ZERO, Epoch, GroupId, VolumeId
@@ -47,8 +48,9 @@ def orphan_segments(
         OrphanSegment(node.id, each.volume, each.id.group, Epoch(each.membership_epoch + 1))
         for node in state.nodes
         if node.id in answering and node.id in reports
-        for each in reports[node.id].segments
-        if each.volume <= highest and each.volume not in live
+        for id, held in reports[node.id].volumes.items()
+        if id <= highest and id not in live
+        for each in held.segments.values()
     ]
 
 

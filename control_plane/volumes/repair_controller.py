@@ -6,20 +6,23 @@ segments have been failing, are kept solely in memory. After a restart they are 
 
 import asyncio
 import math
-from collections.abc import Callable, Collection, Sequence
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
 from control_plane.metadata.batches import ChangeBatcher
 from control_plane.metadata.metadata import Metadata
-from control_plane.probes.health import SUSPECT_AFTER_S, RepairTimeouts, answers
+from control_plane.probes.health import SUSPECT_AFTER_S, RepairTimeouts, answers, disk_failure
 from control_plane.probes.node_poller import NodePoller
-from control_plane.probes.reports import MembershipAck
+from control_plane.probes.reports import MembershipAck, without_ages
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state import rules
-from control_plane.state.models.core import Group, Node, NodeId, PlacedVolume, SegmentReport, SlotHolder
+from control_plane.state.models.core import Group, Node, NodeId, PlacedVolume, SlotHolder
+from control_plane.state.models.node_reports import SegmentReport
 from control_plane.state.rules import begin_change, end_change
 from control_plane.state.state import State
+from control_plane.state.volumes.irregular_groups import Reports, irregular_on
 from control_plane.volumes.deletion_rules import OrphanSegment, orphan_segments, prune_records
 from control_plane.volumes.repair_rules import (
     Begin,
@@ -47,11 +50,39 @@ _STEPS_AT_ONCE: Final = 64
 _STEPS_PER_NODE: Final = 8
 """More nodes can fill more segments at once."""
 
+_IRREGULAR_MAX: Final = 512
+_TURN_S: Final = 60.0
+"""A round examines only so many irregular segments of a volume on each node, and this much later the next ones."""
+
 _FROZEN_S: Final = 20.0
 """A longer gap between rounds means that the control plane itself was frozen.
 
 Missing responses of nodes then mean nothing. This is longer than all timeouts of one round together.
 """
+
+
+def in_turn(irregular: list[GroupId], groups: int, now_s: float) -> list[GroupId]:
+    """Choose among the sorted irregular groups of a node, so that those that cannot be repaired block no others."""
+    first = bisect_left(irregular, int(now_s / _TURN_S) * _IRREGULAR_MAX % max(1, groups))
+    return (irregular[first:] + irregular[:first])[:_IRREGULAR_MAX]
+
+
+class _SegmentReports(Mapping[Key, SegmentReport]):
+    """A view of the nodes' reports by segment."""
+
+    def __init__(self, reports: Reports) -> None:
+        self._reports = reports
+
+    def __getitem__(self, key: Key) -> SegmentReport:
+        volume, group, node = key
+        return self._reports[node].volumes[volume].segments[group]
+
+    def __iter__(self) -> Iterator[Key]:
+        for node, report in self._reports.items():
+            yield from ((id, group, node) for id, held in report.volumes.items() for group in held.segments)
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
 
 
 class RepairController:
@@ -82,13 +113,13 @@ class RepairController:
         """Run one round. Whatever fails is planned again in the next round."""
         state = await self._metadata.state()
         volumes, nodes = state.volumes(), state.nodes
-        inputs = self._inputs(volumes, nodes)
+        at_once = max(_STEPS_AT_ONCE, _STEPS_PER_NODE * len(nodes))
+        inputs = self._inputs(volumes, nodes, at_once)
         if await self._note_created(volumes, inputs):
             volumes = (await self._metadata.state()).volumes()
         steps = plan_membership(volumes, inputs, self._timeouts)
         by_id = {node.id: node for node in nodes}
-        at_once = max(_STEPS_AT_ONCE, _STEPS_PER_NODE * len(nodes))
-        await asyncio.gather(*(self._execute(step, by_id) for step in steps[:at_once]))
+        await asyncio.gather(*(self._execute(step, by_id) for step in steps))
         await self._collect_garbage(at_once)
 
     async def _collect_garbage(self, at_once: int) -> None:
@@ -111,7 +142,7 @@ class RepairController:
         except VolumeError as error:
             events.info("segment.not_dropped", node=orphan.node, volume=orphan.volume, reason=str(error))
 
-    def _inputs(self, volumes: Sequence[PlacedVolume], nodes: Sequence[Node]) -> RepairInputs:
+    def _inputs(self, volumes: Sequence[PlacedVolume], nodes: Sequence[Node], at_once: int) -> RepairInputs:
         now = self._clock.monotonic()
         if now - self._acted_s > _FROZEN_S:
             self._watching_since_s = now
@@ -120,15 +151,29 @@ class RepairController:
         silent_s = {
             node.id: self._silent_s(seen[node.id].ago_s if node.id in seen else None, now) for node in nodes
         }
-        reports: dict[Key, SegmentReport] = {
-            (report.volume, report.id.group, node): report
+        reports = _SegmentReports(without_ages(seen))
+        irregular = {
+            (volume.id, id, node): volume.groups[id]
+            for volume in volumes
+            if not volume.is_restoring
             for node, one in seen.items()
-            for report in one.report.segments
+            for id in in_turn(irregular_on(volume, node, one.report), len(volume.groups), now)
         }
-        self._note_bad(volumes, reports, now)
-        unfit = [node.id for node in nodes if node.id not in seen or seen[node.id].report.failed]
+        self._note_bad(irregular, reports, now)
+        unfit = [node.id for node in nodes if node.id not in seen or disk_failure(seen[node.id].report)]
         refusing = self._node_poller.refusing()
-        return RepairInputs(now, nodes, silent_s, reports, self._bad_since_s, self._fences, unfit, refusing)
+        return RepairInputs(
+            now,
+            nodes,
+            silent_s,
+            reports,
+            self._bad_since_s,
+            self._fences,
+            unfit,
+            refusing,
+            irregular,
+            at_once,
+        )
 
     def _silent_s(self, ago_s: float | None, now: float) -> float:
         """Return how long the node has been unreachable while the control plane was running.
@@ -141,7 +186,7 @@ class RepairController:
         return min(ago_s, max(listened_s, math.nextafter(SUSPECT_AFTER_S, math.inf)))
 
     def _note_bad(
-        self, volumes: Sequence[PlacedVolume], reports: dict[Key, SegmentReport], now: float
+        self, irregular: Mapping[Key, Group], reports: Mapping[Key, SegmentReport], now: float
     ) -> None:
         """Record since when segments have been failed or missing on reachable nodes."""
         refusing = self._node_poller.refusing()
@@ -149,16 +194,18 @@ class RepairController:
             id: seen.ago_s for id, seen in self._node_poller.node_reports().items() if answers(seen.ago_s)
         }
         bad: dict[Key, float] = {}
-        for volume in volumes:
-            for group in volume.groups:
-                for member in group.members:
-                    key = (volume.id, group.id, member.node)
-                    if (report := reports.get(key)) is not None:
-                        is_bad = report.state.has_failed
-                    else:
-                        is_bad = not (self._is_creating(*key) or will_be_created(group, member, refusing))
-                    if is_bad and member.node in ago_s:
-                        bad[key] = self._bad_since_s.get(key, now - ago_s[member.node])
+        for key, group in irregular.items():
+            _, _, node = key
+            if node not in ago_s or not (
+                member := next((it for it in group.members if it.node == node), None)
+            ):
+                continue
+            if (report := reports.get(key)) is not None:
+                is_bad = report.state.has_failed
+            else:
+                is_bad = not (self._is_creating(*key) or will_be_created(group, member, refusing))
+            if is_bad:
+                bad[key] = self._bad_since_s.get(key, now - ago_s[node])
         self._bad_since_s = bad
 
     async def _note_created(self, volumes: Sequence[PlacedVolume], inputs: RepairInputs) -> bool:
@@ -166,15 +213,19 @@ class RepairController:
         found = [
             (volume, group, voter)
             for volume in volumes
-            for group in volume.groups
-            for voter in group.voters
+            if not volume.is_restoring
+            for groups in volume.placement.unfinished
+            for voter in groups[0].voters
             if not voter.created
-            and (report := inputs.reports.get((volume.id, group.id, voter.node))) is not None
+            and answers(inputs.silent_s.get(voter.node))
+            and not self._is_creating(volume.id, groups[0].id, voter.node)
+            for group in groups
+            if (report := inputs.reports.get((volume.id, group.id, voter.node))) is not None
             and report.id.slot == voter.slot
         ]
 
         def note(state: State) -> State:
-            for volume, group, voter in found:
+            for volume, group, voter in found[:_IRREGULAR_MAX]:
                 state = rules.mark_created(state, volume.name, group.id, voter.slot, voter.node)
             return state
 

@@ -16,22 +16,25 @@ If an operator has accepted the loss of a read quorum, fewer segments suffice fo
 group has a read quorum again.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import chain, islice
 from typing import Final
 
 from control_plane.probes.health import SUSPECT_AFTER_S, RepairTimeouts
 from control_plane.probes.reports import MembershipAck
 from control_plane.state.models.core import (
     Group,
+    Members,
     Node,
     NodeId,
     PlacedVolume,
     Reason,
-    SegmentReport,
     SlotHolder,
     segments_by_node,
 )
+from control_plane.state.models.node_reports import SegmentReport
 from control_plane.volumes.placement_rules import replacement_for
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
 from volume.limits import LEASE_S
@@ -73,6 +76,10 @@ class RepairInputs:
     """Nodes whose log has failed, or that have never responded."""
     refusing: Collection[NodeId] = ()
     """Nodes that respond, but recently had no disk space to create or fill a segment."""
+    irregular: Collection[Key] | None = None
+    """The irregular segments to examine (irregular_groups.py). None means all segments."""
+    steps_max: int | None = None
+    """Planning stops after this many steps."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,7 +154,7 @@ def plan_membership(
     volumes = list(volumes)
     planner = _Planner(volumes, inputs, timeouts)
     volumes = [each for each in volumes if not each.is_restoring]
-    return [step for volume in volumes for group in volume.groups for step in planner.steps(volume, group)]
+    return list(islice(chain.from_iterable(map(planner.plan, volumes)), inputs.steps_max))
 
 
 def will_be_created(group: Group, member: SlotHolder, refusing: Collection[NodeId]) -> bool:
@@ -193,20 +200,44 @@ class _Planner:
         self._timeouts = timeouts
         self._nodes = {node.id: node for node in inputs.nodes}
         self._load = segments_by_node(volumes)
-        self._usable = self._find_usable()
+        irregular = [*inputs.reports, *inputs.bad_since_s] if inputs.irregular is None else inputs.irregular
+        reported = {key: report for key in irregular if (report := inputs.reports.get(key))}
+        self._usable = self._find_usable(reported)
         self._present = {id for id in self._nodes if self._silent_s(id) < timeouts.unreachable_s}
         by_load = sorted(self._usable, key=self._load.__getitem__, reverse=True)
         self._least_load = {self._nodes[id].az: self._load[id] for id in by_load}
         """By zone: the fewest segments on a usable node."""
         self._holders: dict[tuple[VolumeId, GroupId], list[NodeId]] = {}
-        """By group: the nodes that report a segment of it."""
-        for of_volume, of_group, node_id in inputs.reports:
+        """By group: the nodes that report an irregular segment of it."""
+        for of_volume, of_group, node_id in reported:
             self._holders.setdefault((of_volume, of_group), []).append(node_id)
+        self._irregular: dict[VolumeId, set[GroupId]] = defaultdict(set)
+        for of_volume, of_group, _ in irregular:
+            self._irregular[of_volume].add(of_group)
+        unfinished = (groups for volume in volumes for groups in volume.placement.unfinished)
         self._moves = sum(
-            member.reason is Reason.MOVE for v in volumes for group in v.groups for member in group.members
+            len(each) for each in unfinished for it in each[0].members if it.reason is Reason.MOVE
         )
+        self._settled: set[Members] = set()
+        """Regular groups with these members need no step."""
 
-    def steps(self, volume: PlacedVolume, group: Group) -> list[Step]:
+    def plan(self, volume: PlacedVolume) -> Iterator[Step]:
+        """Yield the volume's steps: first for the irregular groups, which include the changes in progress."""
+        placement = volume.placement
+        changing = (group for groups in placement.unfinished if groups[0].replacements for group in groups)
+        irregular = self._irregular[volume.id] | {
+            it.id for it in chain(changing, placement.with_accepted_loss)
+        }
+        for group in (group for group in placement if group.id in irregular) if irregular else ():
+            yield from self._steps(volume, group)
+        for groups in placement.by_members:
+            for group in (group for group in groups if group.id not in irregular):
+                if group.members in self._settled or not (steps := self._steps(volume, group)):
+                    self._settled.add(group.members)
+                    break
+                yield from steps
+
+    def _steps(self, volume: PlacedVolume, group: Group) -> list[Step]:
         if group.loss_accepted and self._count_healthy(volume, group) >= READ_QUORUM:
             return [EndLoss(volume, group)]
         if self._needs_no_step(volume, group):
@@ -226,8 +257,7 @@ class _Planner:
                 return False
             if report is None or report.membership_epoch < group.membership_epoch:
                 return False
-        holders = self._holders.get((volume.id, group.id), ())
-        return len(holders) == len(group.members) and not self._unsettled(group)
+        return (volume.id, group.id) not in self._holders and not self._unsettled(group)
 
     def _change(self, volume: PlacedVolume, group: Group) -> Begin | Finish | Revert | None:
         for replacement in group.replacements:
@@ -456,9 +486,9 @@ class _Planner:
     def _answers(self, node: NodeId) -> bool:
         return self._silent_s(node) <= SUSPECT_AFTER_S
 
-    def _find_usable(self) -> Collection[NodeId]:
+    def _find_usable(self, irregular: Mapping[Key, SegmentReport]) -> Collection[NodeId]:
         """Nodes that segments may be placed on."""
-        reports = self._inputs.reports.items()
+        reports = irregular.items()
         failed = {node for (_, _, node), report in reports if report.state is SegmentState.DISK_FAILED}
         return {
             node.id

@@ -16,14 +16,15 @@ from control_plane.state.models.core import (
     ClusterSpec,
     Group,
     NodeId,
-    NodeReport,
     PlacedVolume,
     RestoreSpec,
     RestoreState,
     segments_by_node,
 )
+from control_plane.state.models.node_reports import NodeReport
 from control_plane.state.rules import HISTORIES_UNREPORTED, change_volume, delete_volume
 from control_plane.state.state import State, VolumeRecord
+from control_plane.state.volumes.irregular_groups import segment_report
 from control_plane.volumes.placement_rules import place
 from volume.commit_stamps import wall_us
 from volume.errors import InvalidRequest
@@ -149,16 +150,12 @@ def first_ancestor(state: State, volume: PlacedVolume) -> PlacedVolume:
 
 def is_complete(state: State, restored: RestoreState, reports: Mapping[NodeId, NodeReport]) -> bool:
     """Has every member of the volume and of its forks reported that it has all layers?"""
-    whole = {
-        (each.volume, each.id.group, node)
-        for node, report in reports.items()
-        for each in report.segments
-        if not each.remote_bytes
-    }
     return all(
-        not volume.is_restoring and (volume.id, group.id, member.node) in whole
+        not volume.is_restoring
+        and (report := segment_report(reports, volume.id, group.id, member.node)) is not None
+        and not report.remote_bytes
         for volume in state.volumes()
         if restore_of(state, volume) is restored
-        for group in volume.groups
+        for group in reversed(volume.groups)  # nodes fetch the last groups last
         for member in group.voters
     )

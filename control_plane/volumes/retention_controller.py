@@ -7,9 +7,10 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state import rules
-from control_plane.state.models.core import NodeId, PlacedVolume, SegmentReport
+from control_plane.state.models.core import PlacedVolume
 from control_plane.state.state import State
 from control_plane.state.volumes.backups import needed_by_backups
+from control_plane.state.volumes.irregular_groups import Reports
 from control_plane.state.volumes.retention import (
     VdlSample,
     forkable_from,
@@ -53,18 +54,18 @@ class RetentionController:
         state = await self._metadata.state()
         volumes = state.volumes()
         addresses = {node.id: node.address for node in state.nodes}
-        held, backed_up = self._segments(), needed_by_backups(state)
+        reports, backed_up = self._reports(), needed_by_backups(state)
         live = {each.id for each in volumes}
         self.short_since_s = {id: since_s for id, since_s in self.short_since_s.items() if id in live}
         incomplete = [each for each in volumes if is_incomplete_fork(each)]
         for volume in volumes:
-            own = held.get(volume.id, [])
+            own = [(node, it.volumes[volume.id]) for node, it in reports.items() if volume.id in it.volumes]
             history = self._node_poller.deployment_clock.history()
             trusted_s = history.now_s - history.skipped_s(volume.window_s)
             present = VdlSample(history.now_s, max((each.known_vdl for _, each in own), default=LSN_ZERO))
             samples = await self._sampled(volume, present, trusted_s - volume.window_s)
             begins = window_from(volume, samples, trusted_s, incomplete)
-            self._compare(volume, begins, forkable_from(volume, (each for _, each in own)), samples)
+            self._compare(volume, begins, forkable_from(volume, reports), samples)
             if volume.id in backed_up:
                 begins = min(begins, self.backed_up_to(volume.id))
             wrong = {node for node, each in own if each.window_from != begins and node in addresses}
@@ -81,14 +82,12 @@ class RetentionController:
             events.warning("window.short", volume=volume.name, since_s=since_s, window_s=volume.window_s)
         self.short_since_s[volume.id] = since_s
 
-    def _segments(self) -> dict[VolumeId, list[tuple[NodeId, SegmentReport]]]:
-        """Return the reachable nodes' segment reports, by volume."""
-        held: dict[VolumeId, list[tuple[NodeId, SegmentReport]]] = {}
+    def _reports(self) -> Reports:
+        """Return the reports of the reachable nodes."""
         answering = self._node_poller.answering()
-        for node, seen in self._node_poller.node_reports().items():
-            for each in seen.report.segments if node in answering else ():
-                held.setdefault(each.volume, []).append((node, each))
-        return held
+        return {
+            node: seen.report for node, seen in self._node_poller.node_reports().items() if node in answering
+        }
 
     async def _sampled(
         self, volume: PlacedVolume, present: VdlSample, needed_since_s: float

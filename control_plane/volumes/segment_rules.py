@@ -21,7 +21,12 @@ def plan_segments(volumes: Iterable[PlacedVolume], answering: Collection[NodeId]
         CreateSegment(volume, group, member)
         for volume in volumes
         if not volume.is_restoring
-        for group in volume.groups
-        for member in group.members
-        if group.may_be_created(member) and member.node in answering
+        for groups in volume.placement.unfinished
+        if (
+            missing := [
+                it for it in groups[0].members if groups[0].may_be_created(it) and it.node in answering
+            ]
+        )
+        for group in groups
+        for member in missing
     ]

@@ -167,7 +167,7 @@ def join(
             detach=detach,
         )
     if as_json:
-        print_json(status_object(status_of(folder)))
+        print_json(status_object(status_of(folder, brief=False)))
 
 
 def remove(

@@ -25,7 +25,7 @@ def status(
     Example:
         sixfold status --cluster dev
     """
-    found = status_of(DataDirectory(dir), cluster, control)
+    found = status_of(DataDirectory(dir), cluster, control, brief=not as_json)
     if as_json:
         print_json(status_object(found))
     else:
@@ -42,7 +42,7 @@ def top(
     Example:
         sixfold top
     """
-    read = partial(status_of, DataDirectory(dir), cluster, control)
+    read = partial(status_of, DataDirectory(dir), cluster, control, brief=not as_json)
     with suppress(KeyboardInterrupt):
         (_print_lines if as_json else _redraw)(read)
 

@@ -116,7 +116,7 @@ def up(
     with text_output(as_json=as_json):
         run(dir, settings, detach=detach, capacity=capacity)
     if as_json:
-        print_json(status_object(status_of(folder)))
+        print_json(status_object(status_of(folder, brief=False)))
 
 
 def down(

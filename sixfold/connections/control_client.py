@@ -138,13 +138,18 @@ class ControlClient:
         with ProgressLine() as line:
             return self._run(ask)
 
-    def status(self, cluster: str = MAIN_VOLUME) -> ClusterStatus:
-        """Return the cluster's status. Also raises OlderCluster."""
+    def status(self, cluster: str = MAIN_VOLUME, *, brief: bool = True) -> ClusterStatus:
+        """Return the cluster's status. `brief` is as in StatusRequest. Also raises OlderCluster."""
         # With several machines, the leader may change during the call.
         timeout_s = CHANGE_S_MAX if self._target.tls or self._target.token else QUICK_S_MAX
-        reply = self.ask(pb.StatusRequest(cluster=cluster), pb.StatusReply, timeout_s)
+        reply = self.ask(pb.StatusRequest(cluster=cluster, brief=True), pb.StatusReply, timeout_s)
         if not reply.HasField("status"):
             raise OlderCluster(_RESTART)
+        if not brief and len({each.group for each in reply.status.segments}) < reply.status.volume.groups:
+            # Only a control plane that has just responded gets the time to list a large volume.
+            reply = self.ask(
+                pb.StatusRequest(cluster=cluster, without_json=True), pb.StatusReply, CHANGE_S_MAX
+            )
         return reply.status
 
     def set_wanted(self, target: str, wanted: DesiredState) -> list[str]:

@@ -24,6 +24,7 @@ def status_object(status: pb.ClusterStatus) -> dict[str, Any]:
     shown = json_object(status)
     if status.control_plane == ProcessState.DOWN:
         del shown["volume"], shown["endpoint"], shown["restore"], shown["backup"], shown["allowed_networks"]
+        del shown["degraded_groups"]
         for process in shown["processes"]:
             del process["crashes"], process["last_exit"]
     return shown
@@ -59,7 +60,7 @@ def print_status(status: pb.ClusterStatus) -> None:
     if status.HasField("regions"):
         console.print(regions_table(status.regions))
     if status.segments:
-        console.print(segments_table(status.segments))
+        console.print(segments_table(status.segments, status.volume.groups))
     if status.changes:
         console.print(changes_table(status.changes))
 

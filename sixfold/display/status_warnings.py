@@ -22,6 +22,7 @@ from volume.quorum import COPIES, WRITE_QUORUM
 from volume.segment_state import SERVING_STATES
 
 INDEXES_SHOWN_MAX: Final = 20
+LOST_SHOWN_MAX: Final = 3
 
 _ACCEPTS_PLAIN: Final = (
     "This deployment accepts connections without TLS, so anyone who can reach its ports can read and"
@@ -34,7 +35,7 @@ def warnings(status: pb.ClusterStatus) -> list[Text]:
         *conflict_notes(status),
         *(Text(line, style="red") for line in _failures(status)),
         *(Text(line, style="yellow") for line in _crashes(status.processes)),
-        *(Text(line, style="yellow") for line in _missing_copies(status.segments)),
+        *(Text(line, style="yellow") for line in _missing_copies(status.segments, status.degraded_groups)),
         *([Text(_ACCEPTS_PLAIN, style="yellow")] if status.accepts_plain else []),
         *(Text(line, style="yellow") for line in clock_warnings(status.clock)),
         *capacity_notes(status.instances),
@@ -80,11 +81,13 @@ def _other_version(status: pb.ClusterStatus) -> Iterator[Text]:
 def _failures(status: pb.ClusterStatus) -> list[str]:
     lines = [status.trouble] if status.trouble else []
     lines += restore_advice(status)
-    lines += [without_read_quorum(group) for group in status.without_read_quorum]
+    lines += [without_read_quorum(group) for group in status.without_read_quorum[:LOST_SHOWN_MAX]]
+    if (lost := len(status.without_read_quorum)) > LOST_SHOWN_MAX:
+        lines.append(f"In all, {lost} groups have no read quorum; `sixfold status --json` lists them.")
     return lines + [f"{each.id}: {each.failure}" for each in status.instances if each.failure]
 
 
-def _missing_copies(segments: Sequence[pb.Segment]) -> Iterator[str]:
+def _missing_copies(segments: Sequence[pb.Segment], total: int) -> Iterator[str]:
     """Yield a warning about the protection group with the fewest available copies."""
     copies = Counter(dict.fromkeys((each.group for each in segments), 0))
     copies.update(
@@ -93,7 +96,8 @@ def _missing_copies(segments: Sequence[pb.Segment]) -> Iterator[str]:
     degraded = sorted((count, group) for group, count in copies.items() if count < COPIES)
     if degraded:
         count, group = degraded[0]
-        others = f" ({len(degraded)} groups lack copies)" if len(degraded) > 1 else ""
+        total = total or len(degraded)  # an older control plane lists all groups instead
+        others = f" ({total} groups lack copies)" if total > 1 else ""
         commits = "Commits continue" if count >= WRITE_QUORUM else f"Commits wait for {WRITE_QUORUM}"
         yield f"Degraded: {count} of {COPIES} copies of pg{group} are available{others}. {commits}."
 

@@ -150,7 +150,7 @@ class Cluster:
 
     def status(self) -> dict[str, Any]:
         """The output of `sixfold status --json`, without starting a process."""
-        return status_object(status_of(self.folder))
+        return status_object(status_of(self.folder, brief=False))
 
     def pids(self) -> dict[str, int]:
         return {each["id"]: each["pid"] for each in self.status()["processes"] if each["pid"]}

@@ -25,7 +25,7 @@ _POLL_S: Final = 0.2
 
 async def regions_of(control: ControlClient, cluster: str, timeout_s: float = ASK_S_MAX) -> pb.GlobalStatus:
     """Return the cluster's global status, which is empty if there are no other regions."""
-    request = control_pb2.StatusRequest(cluster=cluster)
+    request = control_pb2.StatusRequest(cluster=cluster, brief=True)
     return (await control.ask(request, control_pb2.StatusReply, timeout_s)).status.regions
 
 

@@ -65,7 +65,7 @@ async def create_db_proxy(control: ControlClient, given: Fields) -> Fields:
 
 
 async def _check_one_machine(control: ControlClient) -> None:
-    status = (await control.ask(control_pb2.StatusRequest(), control_pb2.StatusReply)).status
+    status = (await control.ask(control_pb2.StatusRequest(brief=True), control_pb2.StatusReply)).status
     if status.machines:
         raise invalid_combination(
             "a proxy needs a host of its own, which a deployment of several machines cannot give it: let the"

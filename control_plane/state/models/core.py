@@ -1,14 +1,11 @@
-"""The control plane's data model. Pure.
+"""The control plane's data model, as it is stored in the metadata. Pure."""
 
-The first half of this file is stored in the metadata. The second half, from `Fill` on, is what nodes and
-instances report about themselves, and is kept only in memory.
-"""
-
-from collections import Counter
-from collections.abc import Iterable
+from collections import Counter, defaultdict
+from collections.abc import Callable, Hashable, Iterable
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Final, NewType
+from functools import cached_property, lru_cache
+from typing import Final, NewType, TypeVar, cast
 
 from cluster import volume_names
 from cluster.capacity import NO_CAPACITY, Capacity, Scaling
@@ -21,11 +18,12 @@ from cluster.settings.parameters import NO_PARAMETERS, ClusterParameters
 from cluster.writer_group import GroupBootstrap
 from control_plane.state.models.machines import LOOPBACK
 from proto import instance_pb2
-from volume.ids import LSN_ZERO, MAIN_VOLUME, Epoch, GroupId, Lsn, SegmentId, VolumeId
+from volume.ids import MAIN_VOLUME, Epoch, GroupId, Lsn, VolumeId
 from volume.limits import MIB, TIER_DEFAULT
 from volume.quorum import COPIES, WRITE_QUORUM
-from volume.segment_state import SegmentState
 from volume.timeline import Timeline
+
+T = TypeVar("T")
 
 NodeId = NewType("NodeId", str)
 """The name of a storage node, as in `s1`."""
@@ -198,6 +196,14 @@ class SlotHolder:
         return self.reason is not None
 
 
+Members = tuple[SlotHolder, ...]
+
+
+@lru_cache(maxsize=16384)
+def _interned(members: Members) -> Members:
+    return members
+
+
 @dataclass(frozen=True, slots=True)
 class Group:
     """A protection group and its current membership."""
@@ -209,6 +215,10 @@ class Group:
     """An operator wants the group rebuilt from its remaining segments, until it has a read quorum again."""
     inherited_end: Lsn | None = None
     """For a fork's group: its last record that comes from the source. None if the group started empty."""
+
+    def __post_init__(self) -> None:
+        # Thousands of groups have the same members, and Placement recognizes them by identity.
+        object.__setattr__(self, "members", _interned(self.members))
 
     @property
     def voters(self) -> tuple[SlotHolder, ...]:
@@ -238,6 +248,71 @@ class Group:
         later is replaced and filled.
         """
         return not member.created and (member.filling or self.created_count < WRITE_QUORUM)
+
+
+class Placement(tuple[Group, ...]):
+    """The groups of a volume, with indexes that are built on demand. Callers must not modify them.
+
+    Successive states share this object until a group changes, so periodic work need not visit the groups.
+    """
+
+    @cached_property
+    def by_members(self) -> list[list[Group]]:
+        """The groups, in lists of those that have the same members."""
+        found: dict[int, list[Group]] = defaultdict(list)
+        for group in self:
+            found[id(group.members)].append(group)
+        return list(found.values())
+
+    @cached_property
+    def by_node(self) -> dict[NodeId, dict[GroupId, Epoch]]:
+        """For each node: the groups of which it is a member, with their membership epochs."""
+        found: dict[NodeId, dict[GroupId, Epoch]] = {}
+        for groups in self.by_members:
+            epochs = {group.id: group.membership_epoch for group in groups}
+            for member in groups[0].members:
+                found.setdefault(member.node, {}).update(epochs)
+        return found
+
+    @cached_property
+    def load(self) -> Counter[NodeId]:
+        """The number of segments on each node."""
+        found = Counter[NodeId]()
+        for groups in self.by_members:
+            found.update({member.node: len(groups) for member in groups[0].members})
+        return found
+
+    @cached_property
+    def unfinished(self) -> list[list[Group]]:
+        """The lists of `by_members` with a segment that is not created yet, or is being filled."""
+        return [
+            each for each in self.by_members if any(it.filling or not it.created for it in each[0].members)
+        ]
+
+    @cached_property
+    def with_accepted_loss(self) -> list[Group]:
+        return [group for group in self if group.loss_accepted]
+
+    @cached_property
+    def inherited_ends(self) -> dict[GroupId, Lsn]:
+        return {group.id: group.inherited_end for group in self if group.inherited_end is not None}
+
+    @property
+    def is_writable(self) -> bool:
+        """Does a write quorum of segments exist in every group?"""
+        return all(groups[0].created_count >= WRITE_QUORUM for groups in self.unfinished)
+
+    @cached_property
+    def _results(self) -> dict[Hashable, tuple[object, object]]:
+        return {}
+
+    def cached(self, key: Hashable, inputs: list[object], compute: Callable[[], T]) -> T:
+        """Return `compute()`, which may depend only on the groups and on `inputs`. The last result of each key is kept."""
+        before, result = self._results.get(key, (None, None))
+        if before != inputs:
+            result = compute()
+        self._results[key] = inputs, result  # the next comparison finds identical objects
+        return cast(T, result)
 
 
 @dataclass(frozen=True, slots=True)
@@ -300,6 +375,14 @@ class PlacedVolume:
     restored: RestoreState | None = None
     engine: EngineName = EngineName.POSTGRES
 
+    def __post_init__(self) -> None:
+        if not isinstance(self.groups, Placement):
+            object.__setattr__(self, "groups", Placement(self.groups))
+
+    @property
+    def placement(self) -> Placement:
+        return cast(Placement, self.groups)
+
     @property
     def is_restoring(self) -> bool:
         return volume_names.is_restoring(self.name)
@@ -307,7 +390,10 @@ class PlacedVolume:
 
 def segments_by_node(volumes: Iterable[PlacedVolume]) -> Counter[NodeId]:
     """How many segments are placed on each node."""
-    return Counter(member.node for volume in volumes for group in volume.groups for member in group.members)
+    found = Counter[NodeId]()
+    for volume in volumes:
+        found.update(volume.placement.load)
+    return found
 
 
 @dataclass(frozen=True, slots=True)
@@ -376,72 +462,6 @@ class WriterGroup:
     """When the group was created, or last backtracked."""
     generation: int
     founding: GroupBootstrap | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class Fill:
-    """A segment's progress in copying a peer's layers."""
-
-    source: str
-    bytes_done: int
-    bytes_total: int
-    bytes_per_s: int
-
-
-@dataclass(frozen=True, slots=True)
-class SegmentReport:
-    """A storage node's report on one segment."""
-
-    volume: VolumeId
-    id: SegmentId
-    scl: Lsn
-    known_vdl: Lsn
-    promised_epoch: Epoch
-    timeline_epoch: Epoch
-    membership_epoch: Epoch
-    state: SegmentState
-    hot_bytes: int
-    delta_layers: int
-    image_layers: int
-    layer_bytes: int
-    fill: Fill | None = None
-    retained_from: Lsn = LSN_ZERO
-    """Its pages can be read as of this LSN and any later one."""
-    shared_bytes: int = 0
-    """The part of `layer_bytes` that is shared with segments of other volumes on the node."""
-    window_from: Lsn = LSN_ZERO
-    """Where the volume's retention window starts, as the control plane last told the node."""
-    hears_writer: bool = False
-    """The volume's writer is connected to the node, and has a lease."""
-    writer_is_overdue: bool = False
-    """The writer is connected, but its heartbeat is so late that its lease expires soon."""
-    failure: str = ""
-    """Why it has failed, if it has."""
-    remote_bytes: int = 0
-    remote_problem: str = ""
-    remote_damaged: bool = False
-    """During a restore: the bytes still in the backup, why fetching fails, and whether they are corrupt."""
-    history_bytes: int = 0
-    """The part of `layer_bytes` that only reads of the past need. Nodes of older releases report 0."""
-
-    @property
-    def state_text(self) -> str:
-        return f"failed: {self.failure}" if self.state.has_failed else self.state
-
-
-@dataclass(frozen=True, slots=True)
-class NodeReport:
-    """A storage node's report on itself and its segments."""
-
-    segments: tuple[SegmentReport, ...]
-    free_bytes: int
-    sync_us: int = 0
-    """The recent latency of a sync on its disk."""
-    failed: str = ""
-    """Why its log has failed, if it has. It stays failed until the node is restarted."""
-    clock_s: float = 0.0
-    """Its machine's wall clock; 0 from an older release."""
-    lacks_fast_path: bool = False
 
 
 InstanceReport = instance_pb2.StatusReply

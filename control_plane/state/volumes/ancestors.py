@@ -14,7 +14,7 @@ def ancestors_of(state: State, volume: PlacedVolume) -> list[Ancestor]:
     """Return the volume's source, that one's source, and so on."""
     found: list[Ancestor] = []
     while (origin := volume.origin) and (source := state.records.get(origin.source)):
-        ends = {each.id: each.inherited_end for each in volume.groups if each.inherited_end is not None}
+        ends = volume.placement.inherited_ends
         volume = source.volume
         found.append(
             Ancestor(volume.id, volume.first_opened_us, ReadPoint(origin.lsn, origin.source_epoch, ends))

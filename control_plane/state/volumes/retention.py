@@ -6,9 +6,11 @@ It sends the nodes the newest sample that is older than the window, and they kee
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from itertools import repeat
 from typing import Final
 
-from control_plane.state.models.core import PlacedVolume, SegmentReport
+from control_plane.state.models.core import Group, PlacedVolume
+from control_plane.state.volumes.irregular_groups import Reports
 from volume.ids import LSN_ZERO, Lsn
 from volume.quorum import WRITE_QUORUM
 
@@ -52,7 +54,7 @@ def window_from(
 
 def is_incomplete_fork(volume: PlacedVolume) -> bool:
     """Is it a fork that cannot be opened yet, because too few nodes have linked the source's layers?"""
-    return volume.origin is not None and any(group.created_count < WRITE_QUORUM for group in volume.groups)
+    return volume.origin is not None and not volume.placement.is_writable
 
 
 def is_pending(fork: PlacedVolume, source: PlacedVolume) -> bool:
@@ -60,18 +62,25 @@ def is_pending(fork: PlacedVolume, source: PlacedVolume) -> bool:
     return is_incomplete_fork(fork) and fork.origin is not None and fork.origin.source == source.id
 
 
-def forkable_from(volume: PlacedVolume, reports: Iterable[SegmentReport]) -> Lsn:
+def forkable_from(volume: PlacedVolume, reports: Reports) -> Lsn:
     """The lowest LSN at which four of six segments of each group can be read."""
-    by_group: dict[int, list[Lsn]] = {group.id: [] for group in volume.groups}
-    for report in reports:
-        if report.volume == volume.id and report.id.group in by_group:
-            by_group[report.id.group].append(report.retained_from)
-    return max(
-        (
-            sorted(found)[WRITE_QUORUM - 1] if len(found) >= WRITE_QUORUM else NO_HISTORY
-            for found in by_group.values()
-        ),
-        default=NO_HISTORY,
+    retained = {node: report.volume(volume.id).retained_from for node, report in reports.items()}
+
+    def of_groups(groups: Sequence[Group]) -> Lsn:
+        ids, nodes = (
+            [group.id for group in groups],
+            [it.node for it in groups[0].members if it.node in retained],
+        )
+        if len(nodes) < WRITE_QUORUM:
+            return NO_HISTORY
+        distinct = set(
+            zip(*(map(retained[node].get, ids, repeat(NO_HISTORY)) for node in nodes), strict=True)
+        )
+        return Lsn(max(sorted(lsns)[WRITE_QUORUM - 1] for lsns in distinct))
+
+    placement = volume.placement
+    return placement.cached(
+        "forkable", [retained], lambda: max(map(of_groups, placement.by_members), default=NO_HISTORY)
     )
 
 

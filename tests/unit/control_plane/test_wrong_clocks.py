@@ -100,8 +100,8 @@ def test_history_outlives_a_jump_and_expires_after_a_retention_period_of_running
     async def scene(it: BackedUpDeployment) -> None:
         async def beginnings():
             await it.supervise(15)
-            segments = it.world.node_poller.node_reports()["a"].report.segments
-            return segments[0].window_from, (await it.archive.index()).bases[0].lsn
+            (held,) = it.world.node_poller.node_reports()["a"].report.volumes.values()
+            return held.window_from, (await it.archive.index()).bases[0].lsn
 
         await it.world.metadata.change(rules.set_window, "main", 200)
         it.backups.context = replace(it.backups.context, pace=replace(it.backups.context.pace, prune_s=10))

@@ -37,7 +37,7 @@ class FakeControl:
     ) -> None:
         pass
 
-    def status(self, cluster: str = "main") -> Any:
+    def status(self, cluster: str = "main", *, brief: bool = True) -> Any:
         self.cluster = cluster
         return ClusterStatus(**_next(self.statuses))
 

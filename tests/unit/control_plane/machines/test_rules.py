@@ -17,8 +17,8 @@ from control_plane.state import rules
 from control_plane.state.clusters.cluster_specs import assignment_of
 from control_plane.state.clusters.multi_writer import put_members
 from control_plane.state.event_log import with_events
-from control_plane.state.models.core import NodeReport, SegmentReport
 from control_plane.state.models.machines import Machine, SharedSettings
+from control_plane.state.models.node_reports import NodeReport, SegmentReport
 from control_plane.state.state import State
 from control_plane.status.machine_status import add_machines
 from control_plane.volumes.repair_rules import Begin, RepairInputs, plan_membership
@@ -74,7 +74,7 @@ def settled(state):
 def shown(state, silent=()):
     reports = {
         node.id: AgedReport(
-            NodeReport(tuple(it for key, it in reports_of(state).items() if key[2] == node.id), 0), 0
+            NodeReport.of(tuple(it for key, it in reports_of(state).items() if key[2] == node.id), 0), 0
         )
         for node in state.nodes
         if node.machine not in silent

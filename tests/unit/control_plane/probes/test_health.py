@@ -13,16 +13,8 @@ from control_plane.probes.health import (
     process_detail,
     process_state,
 )
-from control_plane.state.models.core import (
-    Group,
-    InstanceReport,
-    Node,
-    NodeId,
-    NodeReport,
-    PlacedVolume,
-    SegmentReport,
-    SlotHolder,
-)
+from control_plane.state.models.core import Group, InstanceReport, Node, NodeId, PlacedVolume, SlotHolder
+from control_plane.state.models.node_reports import NodeReport, SegmentReport
 from proto.instance_pb2 import NodeSeen
 from volume.ids import Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.segment_state import SegmentState
@@ -147,7 +139,7 @@ def test_node_state_comes_from_reports_metadata_and_the_writer() -> None:
         )
     )
     writer = InstanceReport(node=[NodeSeen(node="s1", read_us=700)])
-    reports = {NodeId("s1"): NodeReport((damaged, failed), 1, 400)}
+    reports = {NodeId("s1"): NodeReport.of((damaged, failed), 1, 400)}
     assert node_observations(nodes, [volume], reports, {NodeId("s1"): 0.5, NodeId("s2"): 9.0}, [writer]) == {
         "s1": NodeObservations(0.5, True, True, 2, _IO, 400, 700),
         "s2": NodeObservations(9.0, False),

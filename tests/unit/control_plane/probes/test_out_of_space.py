@@ -1,7 +1,8 @@
 """A node that was out of space gets no placements for a while, or until it has space again."""
 
 from control_plane.probes.out_of_space import REFUSED_S, NodesOutOfSpace
-from control_plane.state.models.core import NodeId, NodeReport, SegmentReport
+from control_plane.state.models.core import NodeId
+from control_plane.state.models.node_reports import NodeReport, SegmentReport
 from volume.ids import Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.segment_state import SegmentState
 
@@ -23,7 +24,7 @@ def _report(free_bytes: int, state: SegmentState = SegmentState.OK) -> NodeRepor
         image_layers=0,
         layer_bytes=0,
     )
-    return NodeReport((segment,), free_bytes)
+    return NodeReport.of((segment,), free_bytes)
 
 
 def test_a_node_that_failed_to_create_a_segment_is_avoided_until_it_creates_one() -> None:

@@ -8,18 +8,16 @@ from cluster.processes import DesiredState, ProcessStatus
 from control_plane.probes.health import SUSPECT_AFTER_S
 from control_plane.probes.reports import AgedReport
 from control_plane.state.models.core import (
-    Fill,
     Group,
     Instance,
     InstanceReport,
     Node,
     NodeId,
-    NodeReport,
     PlacedVolume,
     Reason,
-    SegmentReport,
     SlotHolder,
 )
+from control_plane.state.models.node_reports import Fill, NodeReport, SegmentReport
 from control_plane.status.cluster_status import StatusSources, describe
 from volume.ids import Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.segment_state import SegmentState
@@ -54,7 +52,7 @@ def node_report(slot: int, scl: int, state: SegmentState = SegmentState.OK) -> N
         layer_bytes=100,
         history_bytes=30,
     )
-    return NodeReport((report,), 1 << 30)
+    return NodeReport.of((report,), 1 << 30)
 
 
 def instance_report(state: str = "ok") -> InstanceReport:
@@ -75,7 +73,7 @@ def view(instance_ago_s: float = 0.1, state: str = "ok") -> StatusSources:
             NodeId("s1"): AgedReport(node_report(0, 99), 0.1),
             NodeId("s2"): AgedReport(node_report(1, 90, SegmentState.BEHIND), 0.1),
             NodeId("s3"): AgedReport(node_report(2, 99), SILENT),
-            NodeId("s4"): AgedReport(NodeReport((), 0), 0.1),
+            NodeId("s4"): AgedReport(NodeReport.of((), 0), 0.1),
             NodeId("s5"): AgedReport(node_report(4, 99), 0.1),
         },
         {"w1": AgedReport(instance_report(state), instance_ago_s)},
@@ -188,7 +186,7 @@ def wide_view(*replacements: SlotHolder, silent: tuple[str, ...] = (), **more: A
         for member in changed.members
     }
     seen = {
-        node.id: AgedReport(reports.get(node.id, NodeReport((), 1)), 99.0 if node.id in silent else 0.1)
+        node.id: AgedReport(reports.get(node.id, NodeReport.of((), 1)), 99.0 if node.id in silent else 0.1)
         for node in [*NODES, *SPARES]
     }
     view = StatusSources("main", [replace(volume(), groups=(changed,))], [*NODES, *SPARES], [], [], seen)
@@ -207,8 +205,8 @@ def test_a_slot_may_have_a_second_member_that_is_being_filled() -> None:
 
 def test_a_change_shows_its_source_target_reason_and_progress() -> None:
     view = wide_view(SlotHolder(2, NodeId("s8"), True, Reason.MOVE))
-    (report,) = view.node_reports[NodeId("s8")].report.segments
-    filling = NodeReport((replace(report, fill=Fill("s4", 300, 1_000, 70)),), 1)
+    (report,) = view.node_reports[NodeId("s8")].report.volumes[1].segments.values()
+    filling = NodeReport.of((replace(report, fill=Fill("s4", 300, 1_000, 70)),), 1)
     (change,) = shown(
         replace(view, node_reports={**view.node_reports, NodeId("s8"): AgedReport(filling, 0.1)})
     )["changes"]

@@ -18,15 +18,8 @@ from control_plane.probes.health import RepairTimeouts, answers
 from control_plane.probes.out_of_space import NodesOutOfSpace
 from control_plane.probes.reports import AgedReport, MembershipAck
 from control_plane.state import rules
-from control_plane.state.models.core import (
-    Group,
-    Node,
-    NodeId,
-    NodeReport,
-    PlacedVolume,
-    SegmentReport,
-    SlotHolder,
-)
+from control_plane.state.models.core import Group, Node, NodeId, PlacedVolume, SlotHolder
+from control_plane.state.models.node_reports import NodeReport, SegmentReport
 from control_plane.volumes.placement_rules import place
 from control_plane.volumes.repair_controller import RepairController
 from control_plane.volumes.repair_rules import Begin, Finish, RepairInputs, Revert, Step, plan_membership
@@ -125,7 +118,7 @@ class Machine:
                 replace(each, state=SegmentState.LACKS_ROOM) if each.state == "filling" else each
                 for each in reports
             ]
-        return NodeReport(tuple(reports), 0 if self.full or self.cramped else 1 << 30)
+        return NodeReport.of(tuple(reports), 0 if self.full or self.cramped else 1 << 30)
 
 
 def _report(group: GroupId, segment: Segment) -> SegmentReport:

@@ -21,14 +21,13 @@ from control_plane.state.models.core import (
     Group,
     Instance,
     Node,
-    NodeReport,
     Origin,
     RestoreSpec,
     RestoreState,
-    SegmentReport,
     SlotHolder,
 )
 from control_plane.state.models.machines import Machine
+from control_plane.state.models.node_reports import NodeReport, SegmentReport
 from control_plane.state.state import State
 from control_plane.volumes import restore_rules
 from control_plane.volumes.deletion_rules import (
@@ -184,7 +183,7 @@ def test_segments_of_live_and_unknown_volumes_are_not_dropped():
     segments = [
         SegmentReport(id, SegmentId(0, 0), 0, 0, 0, 0, 4, SegmentState.OK, 0, 0, 0, 0) for id in range(1, 5)
     ]
-    reports = dict.fromkeys(("s0", "s1"), NodeReport(tuple(segments), 0))
+    reports = dict.fromkeys(("s0", "s1"), NodeReport.of(tuple(segments), 0))
     assert [(it.node, it.volume, it.drop_epoch) for it in orphan_segments(state, reports, {"s0"})] == [
         ("s0", 2, 5)
     ]

@@ -13,6 +13,7 @@ from control_plane.clusters.lifecycle import Clusters
 from control_plane.clusters.volume_rpc import volume_summary
 from control_plane.failover.controller import FailoverController
 from control_plane.probes.health import RepairTimeouts
+from control_plane.probes.reports import without_ages
 from control_plane.state import rules
 from control_plane.state.models.core import Instance, NodeId, WriterTerm
 from control_plane.state.volumes.fork_points import ANY_LSN, ANY_TIME, Bound
@@ -208,9 +209,7 @@ def test_shared_layers_are_counted_apart_from_own_layers() -> None:
         await _flush(world)
         await _supervise(world, 3)
         volumes = (await world.metadata.state()).volumes()
-        reports = [
-            each for seen in world.node_poller.node_reports().values() for each in seen.report.segments
-        ]
+        reports = without_ages(world.node_poller.node_reports())
         main, copy = (volume_summary(volume, volumes, reports, ()) for volume in volumes)
         assert (copy.source, copy.own_bytes, copy.ready) == ("main", 0, True)
         assert main.shared_bytes == copy.shared_bytes > 0
@@ -256,10 +255,8 @@ def test_deltas_count_as_history_once_an_image_has_replaced_them() -> None:
         async def sizes() -> tuple[int, int]:
             await _supervise(world, 3)
             volumes = (await world.metadata.state()).volumes()
-            nodes = world.node_poller.node_reports().values()
-            facts = volume_summary(
-                volumes[0], volumes, [it for seen in nodes for it in seen.report.segments], ()
-            )
+            nodes = without_ages(world.node_poller.node_reports())
+            facts = volume_summary(volumes[0], volumes, nodes, ())
             assert facts.live_bytes + facts.history_bytes == facts.own_bytes
             return facts.live_bytes, facts.history_bytes
 

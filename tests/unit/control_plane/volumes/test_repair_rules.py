@@ -12,15 +12,8 @@ import pytest
 
 from control_plane.probes.health import RepairTimeouts
 from control_plane.probes.reports import MembershipAck
-from control_plane.state.models.core import (
-    Group,
-    Node,
-    NodeId,
-    PlacedVolume,
-    Reason,
-    SegmentReport,
-    SlotHolder,
-)
+from control_plane.state.models.core import Group, Node, NodeId, PlacedVolume, Reason, SlotHolder
+from control_plane.state.models.node_reports import SegmentReport
 from control_plane.volumes.placement_rules import replacement_for
 from control_plane.volumes.repair_rules import (
     MOVES_AT_ONCE,

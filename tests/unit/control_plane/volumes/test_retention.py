@@ -4,7 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from control_plane.state.models.core import Group, NodeId, Origin, PlacedVolume, SegmentReport, SlotHolder
+from control_plane.state.models.core import Group, NodeId, Origin, PlacedVolume, SlotHolder
+from control_plane.state.models.node_reports import NodeReport, SegmentReport
 from control_plane.state.volumes.retention import (
     NO_HISTORY,
     VdlSample,
@@ -87,9 +88,10 @@ def test_how_far_back_a_volume_can_be_forked() -> None:
         id = SegmentId(GROUP, slot)
         return SegmentReport(MAIN.id, id, *lsns, "ok", 0, 0, 0, 0, retained_from=Lsn(retained_from))
 
-    reports = [report(slot, lsn) for slot, lsn in enumerate((0, 25, 0, 15, 35, 0))]
+    lsns = (0, 25, 0, 15, 35, 0)
+    reports = {it.node: NodeReport.of([report(it.slot, lsns[it.slot])], 0) for it in SIX}
     assert forkable_from(MAIN, reports) == 15, "four of six go back so far"
     assert time_of(Lsn(15), MOMENTS) == 1050
-    assert forkable_from(MAIN, reports[:3]) == NO_HISTORY
-    assert forkable_from(replace(MAIN, groups=()), []) == NO_HISTORY
+    assert forkable_from(MAIN, dict(list(reports.items())[:3])) == NO_HISTORY
+    assert forkable_from(replace(MAIN, groups=()), {}) == NO_HISTORY
     assert time_of(NO_HISTORY, MOMENTS) is None

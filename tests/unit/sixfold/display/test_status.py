@@ -112,7 +112,7 @@ def test_changes_show_their_progress() -> None:
     assert "pg0/b s2 s7 repair s1 1.0 MiB of 1.5 GiB 2.0 MiB/s 767 s" in words
     waiting = {**change, **dict.fromkeys(("from_", "source", "bytes_total", "bytes_per_s", "seconds_left"))}
     assert "pg0/b - s7 repair - filling - -" in " ".join(drawn(changes=[waiting]).split())
-    assert "the first 20 of 21 changes" in drawn(changes=[change] * 21)
+    assert "the first 8 of 21 changes" in drawn(changes=[change] * 21)
 
 
 def test_a_group_without_its_read_quorum_has_a_line_of_its_own() -> None:

@@ -1,0 +1,111 @@
+"""Asks a storage node for the changes of its status, and applies them to its last report."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+from functools import cache
+from typing import Any
+
+from clients.storage import StorageClient
+from control_plane.state.models.node_reports import (
+    Fill,
+    NodeReport,
+    SegmentReport,
+    VolumeReport,
+    with_changes,
+)
+from proto import storage_pb2 as pb
+from volume.errors import InvalidRequest
+from volume.ids import GroupId, Lsn, SegmentId, VolumeId
+from volume.segment_state import SegmentState
+
+
+class NodeStatus:
+    """The client of one node's status. Requests may overlap: each reply is applied to the report of its own cursor."""
+
+    def __init__(self) -> None:
+        self._last: tuple[bytes, Mapping[VolumeId, VolumeReport]] = b"", {}
+
+    async def ask(self, client: StorageClient) -> NodeReport:
+        cursor, known = self._last
+        reply = await client.ask(pb.NodeStatusRequest(cursor=cursor), pb.NodeStatusReply)
+        dropped = [(VolumeId(each.volume), GroupId(each.group)) for each in reply.dropped]
+        volumes = with_changes(
+            known if reply.is_partial else {}, map(_segment_report, reply.segment), dropped
+        )
+        for each in reply.volume if reply.cursor else _volume_statuses(reply.segment):
+            if (id := VolumeId(each.volume)) in volumes:
+                volumes[id] = _with_status(volumes[id], each)
+        self._last = reply.cursor, volumes
+        return NodeReport(
+            volumes, reply.free_bytes, reply.sync_us, reply.failed, reply.clock_s, reply.lacks_fast_path
+        )
+
+
+def _with_status(report: VolumeReport, status: pb.VolumeStatus) -> VolumeReport:
+    window_from = Lsn(status.window_from) if status.HasField("window_from") else None
+    hears, is_overdue = status.hears_writer, status.writer_is_overdue
+    if (window_from, hears, is_overdue) == (
+        report.window_from,
+        report.hears_writer,
+        report.writer_is_overdue,
+    ):
+        return report
+    return replace(report, window_from=window_from, hears_writer=hears, writer_is_overdue=is_overdue)
+
+
+def _volume_statuses(segments: Iterable[pb.SegmentStatus]) -> Iterator[pb.VolumeStatus]:
+    """Derive what a node of an older release reports only with each segment."""
+    by_volume: dict[int, list[pb.SegmentStatus]] = defaultdict(list)
+    for each in segments:
+        by_volume[each.volume].append(each)
+    for volume, (first, *others) in by_volume.items():
+        yield pb.VolumeStatus(
+            volume=volume,
+            hears_writer=first.hears_writer,
+            writer_is_overdue=first.writer_is_overdue,
+            window_from=first.window_from
+            if all(it.window_from == first.window_from for it in others)
+            else None,
+        )
+
+
+def _segment_report(message: Any) -> SegmentReport:
+    """Convert a SegmentStatus. Keywords and typed ids are slower, and a fork has thousands of segments."""
+    return SegmentReport(
+        message.volume,
+        _segment_id(message.group, message.slot),
+        message.scl,
+        message.known_vdl,
+        message.promised_epoch,
+        message.timeline_epoch,
+        message.membership_epoch,
+        _state_of(message.state),
+        message.hot_bytes,
+        message.delta_layers,
+        message.image_layers,
+        message.layer_bytes,
+        _fill_of(message.fill) if message.HasField("fill") else None,
+        message.retained_from,
+        message.shared_bytes,
+        message.failure,
+        message.remote_bytes,
+        message.remote_problem,
+        message.remote_damaged,
+        message.history_bytes,
+    )
+
+
+_segment_id = cache(SegmentId)
+
+
+def _fill_of(fill: pb.Fill) -> Fill:
+    return Fill(fill.source, fill.bytes_done, fill.bytes_total, fill.bytes_per_s)
+
+
+@cache
+def _state_of(message: pb.SegmentStatus.State.ValueType) -> SegmentState:
+    try:
+        return SegmentState[pb.SegmentStatus.State.Name(message)]
+    except (ValueError, KeyError):
+        raise InvalidRequest(f"unknown segment state {message}: it may come from a later release") from None
