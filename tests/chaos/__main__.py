@@ -12,6 +12,7 @@ from cluster.engine import EngineName
 from tests.harness.chaos.faults import ALONE, FAULTS
 from tests.harness.chaos.namespace_cluster import REPLACE_AFTER_S, Cluster
 from tests.harness.chaos.runner import read_options, run_chaos
+from tests.harness.many_groups import add_many_groups_option
 from tests.harness.small_cache import add_small_cache_option
 
 _OUTPUTS: Final = {EngineName.POSTGRES: "build/chaos", EngineName.MYSQL: "build/chaos-mysql"}
@@ -20,6 +21,7 @@ _OUTPUTS: Final = {EngineName.POSTGRES: "build/chaos", EngineName.MYSQL: "build/
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.chaos", description=__doc__)
     add_small_cache_option(parser)
+    add_many_groups_option(parser)
     options = read_options(parser, FAULTS)
     make = partial(
         Cluster,
@@ -27,6 +29,7 @@ def main() -> int:
         engine=options.engine,
         small_buffers=True,
         small_cache=options.small_cache,
+        many_groups=options.many_groups,
     )
     return run_chaos(make, FAULTS, ALONE, options, _OUTPUTS)
 

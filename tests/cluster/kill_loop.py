@@ -27,6 +27,7 @@ from tests.harness import postgres_churn
 from tests.harness.dialects import DIALECTS, add_engine_option, add_version_option
 from tests.harness.large_table import LargeTable
 from tests.harness.ledger import Ledger, Verdict, run_clients
+from tests.harness.many_groups import add_many_groups_option, up
 from tests.harness.real_cluster import Cluster
 from tests.harness.schema_builder import SchemaBuilder
 from tests.harness.small_cache import add_small_cache_option, small_caches
@@ -98,6 +99,7 @@ def main() -> int:
     add_engine_option(parser)
     add_version_option(parser)
     add_small_cache_option(parser)
+    add_many_groups_option(parser)
     processes = [kind for dialect in DIALECTS.values() for kind in dialect.PROCESSES]
     parser.add_argument(
         "--kill",
@@ -121,7 +123,8 @@ def main() -> int:
     folder = Path(tempfile.mkdtemp(prefix="sixfold-kill-loop-"))
     cluster = Cluster(folder, _DEADLINE_S, found.engine, found.engine_version)
     try:
-        cluster.up("--readers", str(readers), "--set", dialect.LEAST_MEMORY, *options)
+        options += ["--readers", str(readers), "--set", dialect.LEAST_MEMORY]
+        up(cluster, *options, many_groups=found.many_groups)
         with small_caches(cluster) if found.small_cache else nullcontext():
             status = _run_rounds(cluster, found.rounds, kinds, random.Random(found.seed))
     finally:

@@ -10,13 +10,15 @@ import shutil
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from datetime import UTC, datetime
 from pathlib import Path
 
 from tests.harness.dialects import Connect, add_engine_option
 from tests.harness.ledger import Ledger, Load, read_transfers, until_acknowledged
+from tests.harness.many_groups import add_many_groups_option, add_nodes, up
 from tests.harness.real_cluster import Cluster
+from tests.harness.small_cache import add_small_cache_option, small_caches
 
 
 class TimedLedger(Ledger):
@@ -127,12 +129,16 @@ def make_history(
     return periods
 
 
-def run(cluster: Cluster, folder: Path, rounds: int, times: int, rng: random.Random) -> None:
-    cluster.up("--segment-size", "32MiB")
+def run(cluster: Cluster, folder: Path, given: argparse.Namespace) -> None:
+    rounds, times, rng = given.rounds, given.times, random.Random(given.seed)
+    up(cluster, *([] if given.many_groups else ["--segment-size", "32MiB"]), many_groups=given.many_groups)
     ledger = TimedLedger(cluster)
     ledger.set_up()
     for number in range(1, rounds + 1):
-        line = lose_everything(cluster, ledger, folder / f"backup-{number}", rng, rng.uniform(0, 6))
+        with small_caches(cluster) if given.small_cache else nullcontext():
+            line = lose_everything(cluster, ledger, folder / f"backup-{number}", rng, rng.uniform(0, 6))
+        if given.many_groups:
+            add_nodes(cluster)  # a restored deployment has six
         shutil.rmtree(folder / f"backup-{number - 1}", ignore_errors=True)
         check(cluster)
         print(f"loss {number}: {line}", flush=True)
@@ -152,6 +158,8 @@ def run(cluster: Cluster, folder: Path, rounds: int, times: int, rng: random.Ran
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     add_engine_option(parser)
+    add_small_cache_option(parser)
+    add_many_groups_option(parser)
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument("--times", type=int, default=12)
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
@@ -160,7 +168,7 @@ def main() -> None:
     print(f"seed {given.seed}; {folder} stays after a failure", flush=True)
     cluster = Cluster(folder, engine=given.engine)
     try:
-        run(cluster, folder, given.rounds, given.times, random.Random(given.seed))
+        run(cluster, folder, given)
     finally:
         cluster.down()
     shutil.rmtree(folder)

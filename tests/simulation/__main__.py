@@ -14,6 +14,7 @@ from itertools import islice
 from typing import Final
 
 from tests.simulation.simulation import SECONDS, result_line
+from tests.simulation.world import has_many_groups
 
 _SEEDS_A_PROCESS: Final = 20
 _AHEAD: Final = 8
@@ -28,12 +29,14 @@ def main() -> int:
     parser.add_argument(
         "--seconds", type=float, default=SECONDS, help="the duration of the faults, in virtual time"
     )
+    parser.add_argument("--many-groups", action="store_true", help="skip the seeds without many groups")
     parser.add_argument("--quiet", action="store_true", help="no trace")
     found = parser.parse_args()
     if found.seed is not None:
         return _one(found.seed, found.seconds, echo=not found.quiet)
     first, last = (int(part) for part in found.seeds.split("-")) if found.seeds else (0, 0)
-    return _many(_new_seeds() if found.forever else iter(range(first, last + 1)), found.seconds)
+    seeds = _new_seeds() if found.forever else iter(range(first, last + 1))
+    return _many(filter(has_many_groups, seeds) if found.many_groups else seeds, found.seconds)
 
 
 def _new_seeds() -> Iterator[int]:

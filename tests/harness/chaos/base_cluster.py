@@ -33,6 +33,8 @@ class BaseCluster(ABC):
     TARGET: str
     """For the report: the NAME for `make stress`."""
     SCRUB_S_MAX = 20.0
+    CONVERGED_S_MAX = 60.0
+    has_many_groups = False
 
     def __init__(self, engine: EngineName, password: str, nodes: list[str], instances: list[str]) -> None:
         self.engine = engine
@@ -93,7 +95,7 @@ class BaseCluster(ABC):
 
     def status(self) -> dict[str, Any] | None:
         """The control plane's status; None if it does not answer."""
-        found: dict[str, Any] | None = self._ask(lambda client: json_object(client.status()))
+        found: dict[str, Any] | None = self._ask(lambda client: json_object(client.status(brief=False)))
         return found
 
     def writer(self) -> str:

@@ -17,7 +17,6 @@ from tests.harness.ledger import ACCOUNTS, Ledger
 from tests.harness.waiting import becomes_true
 
 SERVES_S_MAX: Final = 90.0
-CONVERGED_S_MAX: Final = 60.0
 _SHOWN_MAX: Final = 5
 
 
@@ -51,7 +50,7 @@ def wait_until_served(cluster: BaseCluster) -> Finding:
 def wait_until_converged(cluster: BaseCluster) -> Finding:
     """Wait until each group has six segments with the same SCL, and none is being replaced."""
     begin = time.monotonic()
-    if cluster.until(cluster.is_converged, CONVERGED_S_MAX):
+    if cluster.until(cluster.is_converged, cluster.CONVERGED_S_MAX):
         return Finding("six copies", [], f"after {time.monotonic() - begin:.1f} s")
     status = cluster.status()
     if status is None:
@@ -59,13 +58,15 @@ def wait_until_converged(cluster: BaseCluster) -> Finding:
     scls = [
         f"pg{each['group']} at {each['node']}: {each['scl']}" for each in status["segments"] if each["lag"]
     ]
-    return Finding("six copies", [f"not within {CONVERGED_S_MAX:.0f} s", *health_problems(status), *scls])
+    return Finding(
+        "six copies", [f"not within {cluster.CONVERGED_S_MAX:.0f} s", *health_problems(status), *scls]
+    )
 
 
 def scrub_all(cluster: BaseCluster) -> Finding:
     """Scrub every node twice. The second scrub must find nothing."""
     first = {name: scrub(cluster, name) for name in cluster.nodes}
-    whole = cluster.until(cluster.is_converged, CONVERGED_S_MAX)
+    whole = cluster.until(cluster.is_converged, cluster.CONVERGED_S_MAX)
     second = {name: scrub(cluster, name) for name in cluster.nodes}
     problems = [f"{name}: {', '.join(found)}" for name, found in second.items() if found]
     problems += [f"{name} does not come to an end of it" for name, found in second.items() if found is None]

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from tests.harness.chaos.base_cluster import BaseCluster, health_problems
 from tests.harness.chaos.injector import Fault, FaultInjector
-from tests.harness.chaos.namespace_cluster import CONTROL, COPY, INSTANCES, REPLACE_AFTER_S, ZONES
+from tests.harness.chaos.namespace_cluster import CONTROL, COPY, INSTANCES, REPLACE_AFTER_S
 from tests.harness.chaos.network import FROM_HOST, TO_HOST
 from tests.harness.dialects import ERRORS
 from tests.harness.ledger import read_transfers
@@ -39,12 +39,12 @@ def zone_dies(m: FaultInjector) -> bool:
 
 def zone_and_one_more_die(m: FaultInjector) -> bool:
     zone = m.some_zone()
-    other = m.rng.choice([name for name in ZONES if name not in zone])
+    other = m.rng.choice([name for name in m.cluster.zones if name not in zone])
     return m.keep_down([*zone, other], m.rng.choice((0.0, 1.0, 4.0)))
 
 
 def everything_dies(m: FaultInjector) -> bool:
-    return m.keep_down([*ZONES, CONTROL, *INSTANCES], m.rng.choice((0.0, 1.0)))
+    return m.keep_down([*m.cluster.zones, CONTROL, *INSTANCES], m.rng.choice((0.0, 1.0)))
 
 
 def writer_dies(m: FaultInjector) -> bool:
@@ -54,10 +54,10 @@ def writer_dies(m: FaultInjector) -> bool:
 def writer_dies_half_heard(m: FaultInjector) -> bool:
     """The writer's last records reach only one or two nodes, which are down while the next writer recovers."""
     writer = m.cluster.writer()
-    heard = m.rng.sample(list(ZONES), m.rng.choice((1, 2)))
+    heard = m.rng.sample(list(m.cluster.zones), m.rng.choice((1, 2)))
     m.about(writer, "by", *heard)
     # Gossip must not reach the other nodes either.
-    undoes = [m.cluster.network.cut([writer, *heard], name) for name in ZONES if name not in heard]
+    undoes = [m.cluster.network.cut([writer, *heard], name) for name in m.cluster.zones if name not in heard]
     m.wait(m.rng.uniform(0.5, 2.0))
     for name in (writer, *heard):
         m.machine(name).keep_down()
@@ -98,7 +98,7 @@ def writer_is_replaced_while_it_lives(m: FaultInjector) -> bool:
         m.machine(writer).send(signal.SIGSTOP)
         undoes.append(lambda: m.machine(writer).send(signal.SIGCONT))
     elif hindrance == "cut off":
-        others = [name for name in (*ZONES, CONTROL, *INSTANCES) if name != writer]
+        others = [name for name in (*m.cluster.zones, CONTROL, *INSTANCES) if name != writer]
         undoes.append(m.cluster.network.cut(others, writer))
     successor = m.cluster.fail_over()
     m.about(writer, hindrance, "to", successor or "nobody")
@@ -140,21 +140,21 @@ def control_is_paused(m: FaultInjector) -> bool:
 
 def host_hears_nothing(m: FaultInjector) -> bool:
     """Drop all frames to the host, or all frames from it."""
-    name = m.rng.choice([*ZONES, CONTROL, *INSTANCES])
+    name = m.rng.choice([*m.cluster.zones, CONTROL, *INSTANCES])
     direction = m.rng.choice((TO_HOST, FROM_HOST))
     m.about(name, direction)
     return m.for_a_while_then(m.cluster.network.lose(name, direction))
 
 
 def frames_are_lost(m: FaultInjector) -> bool:
-    names = m.rng.sample([*ZONES, CONTROL, *INSTANCES], m.rng.randint(1, 3))
+    names = m.rng.sample([*m.cluster.zones, CONTROL, *INSTANCES], m.rng.randint(1, 3))
     loss = m.rng.choice(_LOSS)
     m.about(*names, f"{loss:.0%}")
     return m.for_a_while_then(*(m.cluster.network.lose(name, FROM_HOST, loss) for name in names))
 
 
 def frames_are_late(m: FaultInjector) -> bool:
-    names = m.rng.sample([*ZONES, CONTROL, *INSTANCES], m.rng.randint(1, 3))
+    names = m.rng.sample([*m.cluster.zones, CONTROL, *INSTANCES], m.rng.randint(1, 3))
     delay_s = m.rng.choice(_DELAY_S)
     m.about(*names, f"{1000 * delay_s:.0f} ms")
     return m.for_a_while_then(*(m.cluster.network.delay(name, delay_s) for name in names))
@@ -163,7 +163,7 @@ def frames_are_late(m: FaultInjector) -> bool:
 def zone_is_cut_off(m: FaultInjector) -> bool:
     """From the other nodes, the control plane and the writers: in one direction or both."""
     zone = m.some_zone()
-    others = [name for name in (*ZONES, CONTROL, *INSTANCES) if name not in zone]
+    others = [name for name in (*m.cluster.zones, CONTROL, *INSTANCES) if name not in zone]
     directions = m.rng.choice(("in", "out", "both"))
     m.about(*zone, directions)
     undoes = []
@@ -177,7 +177,7 @@ def zone_is_cut_off(m: FaultInjector) -> bool:
 def writer_is_cut_off_from_nodes(m: FaultInjector) -> bool:
     """From all or some, in one direction or both. Its clients still reach it."""
     writer, network = m.cluster.writer(), m.cluster.network
-    nodes = m.rng.sample(list(ZONES), m.rng.randint(3, len(ZONES)))
+    nodes = m.rng.sample(list(m.cluster.zones), m.rng.randint(3, len(m.cluster.zones)))
     directions = m.rng.choice(("in", "out", "both"))
     m.about(writer, *nodes, directions)
     undoes = [network.cut(nodes, writer)] if directions != "out" else []

@@ -15,7 +15,7 @@ from typing import Final
 
 from tests.harness.chaos.clients import Gate
 from tests.harness.chaos.machine import Machine
-from tests.harness.chaos.namespace_cluster import ZONES, Cluster
+from tests.harness.chaos.namespace_cluster import Cluster
 from tests.harness.chaos.network import Undo
 from tests.harness.ledger import Ledger
 
@@ -142,11 +142,11 @@ class FaultInjector:
         self._own.record.about = " ".join(names)
 
     def some_node(self) -> str:
-        return self.rng.choice(list(ZONES))
+        return self.rng.choice(list(self.cluster.zones))
 
     def some_zone(self) -> list[str]:
-        zone = self.rng.choice(sorted(set(ZONES.values())))
-        return [name for name, az in ZONES.items() if az == zone]
+        zone = self.rng.choice(sorted(set(self.cluster.zones.values())))
+        return [name for name, az in self.cluster.zones.items() if az == zone]
 
     def wait(self, seconds: float) -> None:
         """Sleep for `seconds`, or until the run ends."""

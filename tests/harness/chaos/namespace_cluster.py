@@ -24,6 +24,7 @@ from tests.harness.chaos.processes import (
     SQL_PORT,
     Processes,
 )
+from tests.harness.many_groups import SEGMENT_BYTES
 from tests.harness.small_cache import LOCAL_CACHE_MIB
 from tests.harness.waiting import wait_until
 from volume.ids import MAIN_VOLUME
@@ -55,18 +56,27 @@ class Cluster(Processes):
         *,
         small_buffers: bool = False,
         small_cache: bool = False,
+        many_groups: bool = False,
     ) -> None:
         """`replace_after_s`: a storage node that is silent for so long is taken to be gone.
 
         `small_buffers`: the database is larger than the engine's buffers and the instance's memory for pages.
         `small_cache`: it is also larger than the local cache, and does not stay in the kernel's page cache.
+        `many_groups`: it has small protection groups, on nine nodes.
         """
         self._small_buffers = small_buffers
         self._replace_after_s = replace_after_s
         self._version = version
         self._small_cache = small_cache
-        super().__init__(prefix, undoing, engine, ZONES, INSTANCES, COPY)
-        for name in ZONES:
+        self.has_many_groups = many_groups
+        self.zones = ZONES | ({"s8": "az1", "s9": "az2"} if many_groups else {})
+        self._segment_bytes = SEGMENT_BYTES[engine] if many_groups else _SEGMENT_BYTES
+        if many_groups:
+            self.SETTING = self.SETTING.replace("Seven", "Nine")
+            # After a repair, hundreds of segments move back, and only four at a time.
+            self.CONVERGED_S_MAX, self.SCRUB_S_MAX = 600.0, 120.0
+        super().__init__(prefix, undoing, engine, self.zones, INSTANCES, COPY)
+        for name in self.zones:
             _mount_disk(self.machines[name].folder, f"{prefix}-{name}", undoing)
         if small_cache:
             undoing.enter_context(evicting(self.path))
@@ -76,7 +86,7 @@ class Cluster(Processes):
             self.machines[name].expected_exits = (-signal.SIGKILL,)
 
     def command(self, name: str, zone: str) -> list[str]:
-        if name in ZONES:
+        if name in self.zones:
             words = ["storage_node", "--az", zone, "--listen", self.at(name, NODE_PORT)]
         elif name in (*INSTANCES, COPY):
             words = ["db_instance", "--az", zone, "--listen", self.at(name, INSTANCE_PORT)]
@@ -90,9 +100,14 @@ class Cluster(Processes):
                 "control_plane",
                 "--listen",
                 self.at(name, CONTROL_PORT),
-                *self.members(ZONES, INSTANCES),
+                *self.members(self.zones, INSTANCES),
             ]
-            words += ["--segment-size", str(_SEGMENT_BYTES), "--replace-after", str(self._replace_after_s)]
+            words += [
+                "--segment-size",
+                str(self._segment_bytes),
+                "--replace-after",
+                str(self._replace_after_s),
+            ]
             words += ["--engine", self.engine, "--engine-version", self._version]
         return [*words, "--metrics", self.at(name, METRICS_PORT)]
 
