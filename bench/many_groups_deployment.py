@@ -1,133 +1,70 @@
-"""The part of many_groups.py that measures a real deployment, whose data is divided into small protection groups."""
+"""The parts of many_groups.py that measure real deployments. Each deployment is a column of the table."""
 
-import json
-import re
-import time
-from collections.abc import Callable
+import argparse
+from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-from bench.commands import run
-from bench.errors import BenchFailed
-from bench.processes import cpu_seconds, memory_bytes, until_idle
-from bench.script import say
-from bench.side import PROGRAMS
-from bench.sixfold_side import SixfoldSide, sixfold_side
-from runtime.loops import poll_until_blocking
-from volume.limits import MIB, PAGE_SIZE_BYTES
-from volume.quorum import COPIES
+from bench.many_groups_data import copy_of, fill_sparse, fill_spread
+from bench.many_groups_steps import BUFFERS, Figure, Recovery, Usage, timed
+from bench.script import matching, say
+from bench.tables import TextTable
 
-COLUMNS: Final = (
-    "Groups",
-    "Load",
-    "TPC-B (fast path)",
-    "Idle CPU",
-    "Memory",
-    "Status",
-    "Node restart",
-    "Failover",
-    "Snapshot",
-    "Clone",
-)
+STEPS: Final[dict[str, type[Usage | Recovery]]] = {
+    **dict.fromkeys(("idle", "status", "metrics", "tpcb", "memory"), Usage),
+    **dict.fromkeys(("restart", "clone", "backup", "repair", "failover", "backtrack"), Recovery),
+    "growth": Usage,
+}
+"""In the order in which they run. Those that leave an instance, a volume or a table behind come last."""
 
-_IDLE_AFTER_S: Final = 40.0
-_SAMPLE_S: Final = 20
-_WAIT_S: Final = 1800.0
-_BLOCK_BYTES: Final = 8192
+_USUAL_STEPS: Final = {"deployment": "", "largest": "^(?!backup|repair)", "spread": "tpcb"}
+
+_BUFFER_MIB_PER_SCALE: Final = 5
+"""A third of the tables."""
 
 
-def _status(side: SixfoldSide) -> Any:
-    return json.loads(side.command("status", "--json"))
+def columns(counts: Iterable[int]) -> tuple[str, ...]:
+    return "Measurement", *(f"{count:,} groups" if count > 1 else "1 group" for count in counts)
 
 
-def _execute(side: SixfoldSide, *statements: str) -> None:
-    with side.connect() as connection:
-        for statement in statements:
-            connection.execute(statement.encode())
+class _Results:
+    """Fills the table as figures arrive, so that an interrupted run prints them. Ratios are to the first column."""
+
+    def __init__(self, table: TextTable) -> None:
+        self._table = table
+        self._cells: dict[str, list[str]] = {}
+        self._first: dict[str, float] = {}
+
+    def add(self, column: int, figures: Iterable[Figure], suffix: str = "") -> None:
+        for name, value, unit in figures:
+            name += suffix
+            text = f"{value:,.{2 if value < 10 else 0}f} {unit}".strip()
+            if column == 0:
+                self._first[name] = value
+            elif first := self._first.get(name):
+                text += f" ({value / first:.2f})"
+            say(f"{self._table.columns[column + 1]}: {name}: {text}")
+            self._cells.setdefault(name, [""] * (len(self._table.columns) - 1))[column] = text
+            self._table.rows[:] = [(name, *cells) for name, cells in self._cells.items()]
 
 
-def _timed(work: Callable[[], object]) -> str:
-    began_s = time.monotonic()
-    work()
-    return f"{time.monotonic() - began_s:.1f} s"
-
-
-def _load(side: SixfoldSide, volume_bytes: int) -> None:
-    """Create pgbench's tables, and fill most of the rest with blocks of one row each, which cost little WAL."""
-    run([PROGRAMS / "pgbench", "-i", "-q", "-s", "2", "-I", "dtGvp", side.dsn], timeout_s=_WAIT_S)
-    _execute(
-        side, "CREATE TABLE padding (t text) WITH (fillfactor = 10, autovacuum_enabled = off)", "CHECKPOINT"
-    )
-    rows = int(0.8 * (volume_bytes - int(_status(side)["volume"]["used_up_to"]))) // _BLOCK_BYTES
-    _execute(
-        side, f"INSERT INTO padding SELECT repeat('x', 700) FROM generate_series(1, {rows})", "CHECKPOINT"
-    )
-
-
-def _tpcb(side: SixfoldSide) -> str:
-    before = side.commits()
-    output = run([PROGRAMS / "pgbench", "-n", "-c", "4", "-T", str(_SAMPLE_S), side.dsn])
-    after, tps = side.commits(), re.search(r"tps = (\S+)", output)
-    if not (before and after and tps):
-        raise BenchFailed("pgbench or the writer has reported no commits")
-    share = (after.fast_path - before.fast_path) / (after.total - before.total)
-    return f"{float(tps[1]):,.0f} tps ({100 * share:.0f} %)"
-
-
-def _idle_cpu(side: SixfoldSide) -> str:
-    time.sleep(_IDLE_AFTER_S)
-    before_s = cpu_seconds(side.pids())
-    time.sleep(_SAMPLE_S)
-    return f"{100 * (cpu_seconds(side.pids()) - before_s) / _SAMPLE_S:.1f} %"
-
-
-def _node_restart(side: SixfoldSide) -> str:
-    """Measure from the restart of a killed node until the writer streams to it again."""
-    writer = _status(side)["writer"]
-    log = side.folder.data_dir(writer) / "log" / f"{writer}.log"
-
-    def connections() -> int:
-        return sum('"node.connected"' in line and '"s3"' in line for line in log.read_text().splitlines())
-
-    def restart() -> None:
-        before = connections()
-        side.command("faults", "restart", "s3")
-        if not poll_until_blocking(lambda: connections() > before, 0.1, _WAIT_S):
-            raise BenchFailed("the writer has not connected to s3 again")
-
-    side.command("faults", "kill", "s3")
-    return _timed(restart)
-
-
-def _failover(side: SixfoldSide) -> str:
-    """Measure from the kill of an idle writer until the next commit."""
-    side.command("instances", "add")
-    _execute(side, "CHECKPOINT")
-    side.command("faults", "kill", _status(side)["writer"])
-    return _timed(lambda: _execute(side, "INSERT INTO padding VALUES ('')"))
-
-
-def measure(groups: int, folder: Path, base_port: int, nodes: int, volume_mib: int) -> list[str]:
-    """Return a row of the table. The volume gets about this many groups; the row has the exact number."""
-    segment_bytes = volume_mib * MIB // groups // PAGE_SIZE_BYTES * PAGE_SIZE_BYTES
-    with sixfold_side(folder / str(groups), base_port, "128MB") as side:
-        side.up(0, *(("--segment-size", str(segment_bytes)) if groups > 1 else ()))
-        for _ in range(COPIES, nodes):
-            side.command("nodes", "add")
-        steps: list[Callable[[], str]] = [
-            lambda: _timed(lambda: _load(side, volume_mib * MIB)),
-            lambda: _tpcb(side),
-            lambda: _idle_cpu(side),
-            lambda: f"{memory_bytes(side.pids()) // MIB:,} MiB",
-            lambda: _timed(lambda: side.command("status")),
-            lambda: _node_restart(side),
-            lambda: _failover(side),
-            lambda: _timed(lambda: side.command("snapshots", "create", "snapshot")),
-            lambda: _timed(lambda: side.command("clone", "copy")),
-        ]
-        row = []
-        for column, step in zip(COLUMNS[1:], steps, strict=True):
-            until_idle(side.pids(), longest_s=_SAMPLE_S / 2)
-            row.append(step())
-            say(f"{groups} groups: {column}: {row[-1]}")
-        return [f"{int(_status(side)['volume']['groups']):,}", *row]
+def measure(settings: argparse.Namespace, counts: list[int], table: TextTable, work: Path) -> None:
+    results, is_spread = _Results(table), settings.part == "spread"
+    steps = matching(settings.only or _USUAL_STEPS[settings.part], STEPS)
+    all_nodes = settings.nodes or ([6, 12] if is_spread else [6])
+    for nodes in all_nodes:
+        suffix = f", {nodes} nodes" if len(all_nodes) > 1 else ""
+        for column, groups in enumerate(counts):
+            name, fill, buffers = f"groups-{groups}-on-{nodes}", partial(fill_sparse, groups, nodes), BUFFERS
+            if is_spread:
+                name, fill = (
+                    f"{name}-scale-{settings.scale}",
+                    partial(fill_spread, groups, nodes, settings.scale),
+                )
+                buffers = f"{_BUFFER_MIB_PER_SCALE * settings.scale}MB"
+            with copy_of(name, fill, buffers, settings, work) as side:
+                if settings.rounds:
+                    results.add(column, [Figure("start of the deployment", timed(side.up))], suffix)
+                    for step in steps:
+                        results.add(column, getattr(STEPS[step](side, settings), step)(), suffix)
