@@ -73,6 +73,8 @@ class QuorumSet:
 
     def count(self, nodes: Container[str]) -> int:
         """Count the slots that have a voting member, and all their members on these nodes."""
+        if not self.is_changing:
+            return sum([member.node in nodes for member in self.members])
         return len(self.slots_where(lambda member: member.node in nodes))
 
     def slot_lsns(self, scl_by_node: Mapping[str, Lsn]) -> list[Lsn]:

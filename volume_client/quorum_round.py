@@ -71,12 +71,12 @@ class QuorumRound(Generic[T]):
 
     async def _ask_node(self, left: dict[GroupId, AskedSegment]) -> None:
         def on_reply(segment: AskedSegment, reply: T | VolumeError) -> None:
-            if isinstance(reply, StaleEpoch | StaleMembership):
-                raise reply
-            if not isinstance(reply, DeadlineExceeded):
-                del left[segment.group]
             if not isinstance(reply, VolumeError):
-                self._count(segment, reply)
+                self._count(left.pop(segment.group), reply)
+            elif isinstance(reply, StaleEpoch | StaleMembership):
+                raise reply
+            elif not isinstance(reply, DeadlineExceeded):
+                del left[segment.group]
 
         while left:
             try:

@@ -73,11 +73,11 @@ class SegmentCalls:
             for segment, answer in zip(batch, reply.answer, strict=True):
                 if answer.error:
                     on_reply(segment, error_from_text(answer.error))
-                elif answer.tail.filling:
+                elif (tail := answer.tail).filling:
                     on_reply(segment, None)
                 else:
                     timeline = timelines.get(Epoch(answer.timeline_epoch))
-                    on_reply(segment, tail_of(segment.group, segment.member.slot, answer.tail, timeline))
+                    on_reply(segment, tail_of(segment.group, segment.member.slot, tail, timeline))
 
     async def install_all(
         self,
@@ -98,8 +98,9 @@ class SegmentCalls:
             if (reply := await self._ask_together(request, batch)) is None:
                 await _ask_each(batch, install, on_reply)
                 continue
+            lease_left_s = reply.lease_left_ms / 1000
             for segment, answer in zip(batch, reply.answer, strict=True):
-                installed = TimelineInstalled(Lsn(answer.scl), reply.lease_left_ms / 1000)
+                installed = TimelineInstalled(Lsn(answer.scl), lease_left_s)
                 on_reply(segment, error_from_text(answer.error) if answer.error else installed)
 
     async def _ask_together(

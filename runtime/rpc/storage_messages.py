@@ -80,7 +80,8 @@ def tail_of(
     group: GroupId, slot: int, reply: pb.PromiseReply, timeline: Timeline | None = None
 ) -> SegmentTail:
     """Decode the reply to a promise, whose timeline may have come separately. Raises InvalidRequest if it is inconsistent."""
-    if len(reply.run_first) != len(reply.run_last):
+    firsts, lasts = reply.run_first, reply.run_last
+    if len(firsts) != len(lasts):
         raise InvalidRequest(f"read tail of pg{group}/{slot}: runs do not pair up")
     return SegmentTail(
         group,
@@ -88,8 +89,8 @@ def tail_of(
         Lsn(reply.scl),
         Lsn(reply.known_vdl),
         timeline or Timeline.decode(reply.timeline),
-        tuple((Lsn(first), Lsn(last)) for first, last in zip(reply.run_first, reply.run_last, strict=True)),
-        tuple(Lsn(cpl) for cpl in reply.cpl),
+        tuple(zip(map(Lsn, firsts), map(Lsn, lasts), strict=True)) if firsts else (),
+        tuple(map(Lsn, reply.cpl)) if reply.cpl else (),
         Lsn(reply.chain_base),
         reply.newest_commit_us,
     )

@@ -5,8 +5,7 @@ A request about one segment writes its manifest, and a request about several wri
 """
 
 import math
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 
 from proto import storage_pb2 as pb
 from runtime.uninterrupted import uninterruptible
@@ -48,7 +47,8 @@ class FencingService:
 
     async def _tail(self, segment: SegmentStore) -> pb.PromiseReply:
         """Report the segment's log above its known VDL. All reported log is durable."""
-        if not (tail := await _unsynced_tail(segment)).filling:
+        await _add_unsynced_tail(tail := pb.PromiseReply(), segment)
+        if not tail.filling:
             tail.timeline = segment.chain.timeline.encode()
             # The sync comes last: log may arrive meanwhile, and only durable log may be reported.
             await self._host.sync_segments([segment])
@@ -81,10 +81,12 @@ class FencingService:
     async def _report_tails(self, reply: pb.SegmentAnswers, entries: Sequence[_Entry]) -> None:
         timelines: dict[Epoch, Timeline] = {}
         for segment, _, answer in entries:
-            with _refusing(answer):
-                answer.tail.CopyFrom(await _unsynced_tail(segment))
+            try:
+                await _add_unsynced_tail(answer.tail, segment)
                 answer.timeline_epoch = segment.chain.timeline.epoch
                 timelines[segment.chain.timeline.epoch] = segment.chain.timeline
+            except VolumeError as error:
+                _refuse(answer, error)
         reply.timeline.extend(each.encode() for each in timelines.values())
         await self._host.sync_segments([segment for segment, _, _ in entries])
 
@@ -97,12 +99,15 @@ class FencingService:
                 VolumeId(request.volume), VolumeEpochs(timeline.epoch, timeline, vdl)
             )
         for segment, asked, answer in entries:
-            with _refusing(answer):
+            try:
                 await segment.adopt_timeline(timeline, vdl, is_stored=True)
                 segment.expect_log(Lsn(asked.wanted_scl))
                 answer.scl = segment.chain.durable_scl
+            except VolumeError as error:
+                _refuse(answer, error)
         _check_all_current(entries, request.epoch, "install")
-        self._node.gossip.now()
+        if any(segment.chain.scl < segment.wanted_scl for segment, _, _ in entries):
+            self._node.gossip.now()
         reply.lease_left_ms = self._lease_left_ms(request)
         return reply
 
@@ -112,10 +117,13 @@ class FencingService:
         """Return a reply with an answer for each segment, and the segments that do not refuse. Raises StaleEpoch."""
         reply, entries = pb.SegmentAnswers(), []
         for asked in request.segment:
-            with _refusing(answer := reply.answer.add()):
+            answer = reply.answer.add()
+            try:
                 entries.append(
                     (self._member_segment(request.volume, asked, request.epoch, doing), asked, answer)
                 )
+            except VolumeError as error:
+                _refuse(answer, error)
         return reply, entries
 
     def _member_segment(self, volume: int, asked: _Asked, epoch: int, doing: str) -> SegmentStore:
@@ -130,15 +138,11 @@ class FencingService:
         return math.ceil(1000 * self._node.leases.left_s(VolumeId(request.volume), Epoch(request.epoch)))
 
 
-@contextmanager
-def _refusing(answer: pb.SegmentAnswer) -> Iterator[None]:
+def _refuse(answer: pb.SegmentAnswer, error: VolumeError) -> None:
     """Turn an error into the refusal of one segment. StaleEpoch fails the whole request."""
-    try:
-        yield
-    except StaleEpoch:
-        raise
-    except VolumeError as error:
-        answer.error = answer.error or error_as_text(error)
+    if isinstance(error, StaleEpoch):
+        raise error
+    answer.error = answer.error or error_as_text(error)
 
 
 def _check_current(segment: SegmentStore, asked: _Asked, epoch: int, doing: str) -> None:
@@ -148,9 +152,11 @@ def _check_current(segment: SegmentStore, asked: _Asked, epoch: int, doing: str)
 
 def _check_all_current(entries: Sequence[_Entry], epoch: int, doing: str) -> None:
     for segment, asked, answer in entries:
-        with _refusing(answer):
+        try:
             segment.condition.check_intact()
             _check_current(segment, asked, epoch, doing)
+        except VolumeError as error:
+            _refuse(answer, error)
 
 
 def _timeline_of(request: pb.InstallTimelineRequest | pb.InstallAllRequest) -> Timeline:
@@ -160,18 +166,25 @@ def _timeline_of(request: pb.InstallTimelineRequest | pb.InstallAllRequest) -> T
     return timeline
 
 
-async def _unsynced_tail(segment: SegmentStore) -> pb.PromiseReply:
-    """Return the tail as it is when this returns. The caller adds the timeline at once, and then syncs the log."""
+async def _add_unsynced_tail(reply: pb.PromiseReply, segment: SegmentStore) -> None:
+    """Describe the tail as it is when this returns. The caller adds the timeline at once, and then syncs the log."""
     if segment.group_slot.filling:
-        return pb.PromiseReply(filling=True)
-    await prepare_tail(segment)
-    tail = report_tail(segment)
-    return pb.PromiseReply(
-        scl=segment.chain.scl,
-        known_vdl=segment.chain.known_vdl,
-        run_first=[first for first, _ in tail.runs],
-        run_last=[last for _, last in tail.runs],
-        cpl=tail.cpls,
-        chain_base=tail.chain_base,
-        newest_commit_us=newest_time_us(segment),
-    )
+        reply.filling = True
+        return
+    if _has_tail(segment):
+        await prepare_tail(segment)
+        runs, cpls, reply.chain_base = report_tail(segment)
+        reply.run_first.extend(first for first, _ in runs)
+        reply.run_last.extend(last for _, last in runs)
+        reply.cpl.extend(cpls)
+    else:
+        segment.check()
+        reply.chain_base = segment.chain.scl
+    reply.scl, reply.known_vdl = segment.chain.scl, segment.chain.known_vdl
+    reply.newest_commit_us = newest_time_us(segment)
+
+
+def _has_tail(segment: SegmentStore) -> bool:
+    """Return whether the segment may hold log above its known VDL. An idle one does not."""
+    chain = segment.chain
+    return chain.known_vdl < chain.scl or chain.known_vdl < segment.layers.complete_lsn or chain.has_gap

@@ -8,6 +8,7 @@ advances from the end of one commit to the end of the next, never decreases, and
 """
 
 from collections import deque
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from volume.ids import LSN_ZERO, GroupId, Lsn
@@ -46,6 +47,11 @@ class DurableFrontier:
         self.scl[group] = {member.node: LSN_ZERO for member in members.members}
         self.pgcl[group] = LSN_ZERO
         self.durable_end[group] = end
+
+    def on_opened(self, group: GroupId, scls: Mapping[str, Lsn]) -> None:
+        """Record the SCLs that the group's members have reported before the first commit."""
+        self.scl[group].update(scls)
+        self._recount(group)
 
     def change_members(self, group: GroupId, members: QuorumSet) -> bool:
         """Apply a new membership of the group. Return True if this has advanced the VDL."""

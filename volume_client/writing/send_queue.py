@@ -4,7 +4,7 @@ A group's frames are sent in commit order. Sending stops while too many bytes ar
 it drops the frames that a write quorum has, and the node's segments fetch them from their peers.
 """
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
@@ -47,12 +47,13 @@ class SendQueue:
         """The groups that the stream carries. Frames of other groups are omitted."""
         self._pgcl = pgcl
         self._waiting: deque[Batch] = deque()
-        self._sent: dict[GroupId, deque[Frame]] = {}
+        self._sent = defaultdict[GroupId, deque[Frame]](deque)
+        """An idle group has no entry."""
         self._sent_bytes = 0
 
     def reset(self) -> None:
         """Empty the queue, because its stream has closed."""
-        self.groups, self._waiting, self._sent = set(), deque(), {}
+        self.groups, self._waiting, self._sent = set(), deque(), defaultdict(deque)
         self.waiting_bytes = self._sent_bytes = 0
 
     def join(self, groups: Iterable[GroupId], frames: Iterable[Frame]) -> None:
@@ -60,7 +61,6 @@ class SendQueue:
         for group in groups:
             assert group not in self.groups
             self.groups.add(group)
-            self._sent[group] = deque()
         for frame in sorted(frames, key=lambda frame: frame.last_lsn):
             self._waiting.append(Batch([frame]))
             self.waiting_bytes += len(frame.data)
@@ -116,7 +116,7 @@ class SendQueue:
             taken.append(batch)
             size += batch.size_bytes
             for frame in batch.frames:
-                if frame.group in self._sent:
+                if frame.group in self.groups:
                     self._sent[frame.group].append(frame)
                     self._sent_bytes += len(frame.data)
         self.waiting_bytes -= size
@@ -124,8 +124,10 @@ class SendQueue:
 
     def on_acknowledged(self, group: GroupId, scl: Lsn) -> bool:
         """Record an acknowledgement. Return True if it has reopened the send window."""
-        sent = self._sent[group]
+        sent = self._sent.get(group)
         was_full = self._sent_bytes >= _WINDOW_BYTES
         while sent and sent[0].last_lsn <= scl:
             self._sent_bytes -= len(sent.popleft().data)
+        if not sent:
+            self._sent.pop(group, None)
         return was_full and self._sent_bytes < _WINDOW_BYTES

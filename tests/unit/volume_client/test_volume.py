@@ -188,7 +188,7 @@ def test_a_disk_that_loses_synced_data_is_detected() -> None:
         await world.commit(volume)
         kept = world.disks["a"].synced("hot")
         await world.commit(volume)
-        await soon(lambda: volume.status.nodes_seen()[0].behind == 0)
+        await soon(lambda: volume._log.frontier.scl[0]["a"] == volume.vdl)
         await world.nodes["a"].stop()
         world.network.kill("a")
         world.disks["a"].unsync("hot", kept)
