@@ -88,6 +88,40 @@ def late_segment_ignores_the_promise() -> None:
     SegmentHost.add = unfenced  # type: ignore[method-assign]
 
 
+def a_change_does_not_wake_its_segment() -> None:
+    """Only log wakes a segment."""
+    from storage_node.store.condition_monitor import ConditionMonitor
+
+    def on_change(self: Any, *, is_final: bool = False) -> None:
+        if self._watcher is not None:
+            self._watcher(is_final)
+
+    ConditionMonitor.on_change = on_change  # type: ignore[method-assign]
+
+
+def heartbeats_skip_idle_segments() -> None:
+    from storage_node.store import heartbeats
+
+    heartbeats._awaits_vdl = lambda segment: segment.chain.has_gap
+
+
+def digests_hide_a_lagging_segment() -> None:
+    from storage_node.repair import digests, gossip
+
+    digests._hash_of = lambda segment: 0
+    gossip._ASKS_MAX = 2  # type: ignore[misc]
+
+
+def a_layer_forgets_its_index() -> None:
+    """A layer whose memory was released appears to have no pages."""
+    from storage_node.layers.layer_file import LayerReader
+
+    def release_memory(self: Any) -> None:
+        del self._holes[1:-1]
+
+    LayerReader.release_memory = release_memory  # type: ignore[method-assign]
+
+
 def promise_not_persisted() -> None:
     from storage_node.store.segment_store import SegmentStore
 
@@ -748,6 +782,10 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     promise_of_a_volume_forgotten,
     timeline_of_a_volume_forgotten,
     late_segment_ignores_the_promise,
+    a_change_does_not_wake_its_segment,
+    heartbeats_skip_idle_segments,
+    digests_hide_a_lagging_segment,
+    a_layer_forgets_its_index,
     old_epochs_accepted,
     truncation_not_persisted,
     truncation_ignored,

@@ -16,6 +16,7 @@ from volume.quorum import COPIES
 from volume_client.volume import Volume
 
 _POLL_S: Final = 0.2
+_HEARTBEAT_POLLS: Final = 100
 _VOLUME: Final = VolumeId(1)
 _PAGES_A_READ: Final = 64
 
@@ -42,6 +43,7 @@ async def check_final_state(world: World) -> Volume:
     await world.check_files(writer)
     assert writer.instance.volume is not None
     await _compare_copies(world, writer.instance.volume)
+    await _check_idle_segments(world, writer.instance.volume)
     return writer.instance.volume
 
 
@@ -83,6 +85,27 @@ async def check_corrupt_layers(world: World, volume: Volume) -> None:
             assert not wrong, f"{name} has served corrupt pages {wrong}"
     finally:
         await reads.close()
+
+
+async def _check_idle_segments(world: World, volume: Volume) -> None:
+    """Heartbeats must reach idle segments until the read floor has passed their log, or they keep all their history."""
+
+    def waiting() -> list[str]:
+        return [
+            f"{segment.id} on {name}"
+            for name, client in volume._nodes.clients.items()
+            if client.connected and (service := world.nodes[name].service) is not None
+            for segment in service.host.segments_of(_VOLUME)
+            if segment.state.serves
+            and segment.chain.promised == segment.chain.timeline.epoch == volume.epoch
+            and segment.retention.read_floor < min(segment.chain.scl, volume.vdl)
+        ]
+
+    for _ in range(_HEARTBEAT_POLLS):
+        if volume.is_lost or not waiting():
+            return
+        await asyncio.sleep(_POLL_S)
+    raise AssertionError(f"no heartbeat has reached {waiting()}")
 
 
 async def _until_repaired(world: World) -> None:

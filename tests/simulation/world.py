@@ -20,6 +20,7 @@ from tests.simulation.bank import EXPECTED, Bank, Ledger
 from tests.simulation.control import Control
 from tests.simulation.durability_checker import DurabilityChecker
 from tests.simulation.histories import Histories
+from tests.simulation.idle_checker import IdleChecker
 from tests.simulation.instance import Instance, volume_files
 from tests.simulation.log_programs import MYSQL, POSTGRES, LogModel, LogPrograms
 from tests.simulation.nodes import start_node
@@ -224,6 +225,7 @@ class World:
     async def watch_segments(self) -> None:
         """Check that no segment takes back an acknowledgement, except for a newer timeline."""
         told: dict[SegmentStore, tuple[Epoch, Lsn]] = {}
+        idle: dict[StorageNode, IdleChecker] = {}
         while True:
             await asyncio.sleep(_LOOK_EVERY_S)
             services = [node.service for node in self.nodes.values() if node.service is not None]
@@ -232,6 +234,9 @@ class World:
                 if segment.chain.timeline.epoch > self._newest.epoch:
                     self._newest = segment.chain.timeline
             self._check_new_members()
+            idle = {service: idle.get(service) or IdleChecker(service) for service in services}
+            for checker in idle.values():
+                checker.check()
             for node in self.nodes.values():
                 if node.service is not None:
                     node.promises.check(node.service)
