@@ -3,7 +3,6 @@
 The node, its disk and its sockets are real. Its clients run in the same process, so their CPU time is included.
 """
 
-import asyncio
 import random
 import time
 from collections.abc import Awaitable
@@ -11,13 +10,13 @@ from pathlib import Path
 from typing import Final
 
 from bench.errors import BenchFailed
-from control_plane.probes.request_queues import RequestQueues
 from control_plane.probes.rpc_clients import RpcClients
-from proto import storage_pb2 as pb
+from control_plane.probes.segment_batches import SegmentBatches
+from control_plane.state.models.core import Group, Node, NodeId, Origin, PlacedVolume, SlotHolder
+from control_plane.state.volumes.fork_points import ANY_TIME, Bound
 from runtime.clock import RealClock
 from runtime.files.disk import RealDisk
 from runtime.rpc.socket_transport import SocketTransport
-from runtime.rpc.storage_messages import membership_message
 from storage_node.node import StorageNode
 from storage_node.rpc.server import StorageService
 from storage_node.store.segment_store import SegmentStore
@@ -65,25 +64,23 @@ class _Operations:
         await self._rpc_clients.node_status(self._address, _STATUS_S)
 
     async def fork(self) -> None:
-        queues, address = RequestQueues(self._transport), self._address
-        members = membership_message(_FORK, GroupId(0), self._members).member
-        origin = pb.Origin(volume=_SOURCE, timeline=_TIMELINE.annul(Epoch(2), LSN_ZERO, Lsn(2**40)).encode())
-
-        async def look_back(group: GroupId) -> None:
-            request = pb.LookBackRequest(volume=_SOURCE, group=group, timeline=_TIMELINE.encode())
-            await queues.ask(address, _SOURCE, request, pb.LookBackReply)
-
-        async def create(group: GroupId) -> None:
-            request = pb.CreateSegmentRequest(
-                volume=_FORK, group=group, membership_epoch=1, member=members, origin=origin
-            )
-            await queues.ask(address, _FORK, request, pb.CreateSegmentReply)
-
-        await asyncio.gather(
-            *(self._rpc_clients.tell_tail(_SOURCE, group, address) for group in self._groups)
+        nodes = {NodeId(it.node): Node(NodeId(it.node), it.az, it.address) for it in self._members.members}
+        holders = tuple(SlotHolder(slot, node) for slot, node in enumerate(nodes))
+        source, fork = (
+            SegmentBatches(self._rpc_clients, id, nodes[holders[0].node]) for id in (_SOURCE, _FORK)
         )
-        await asyncio.gather(*map(look_back, self._groups))
-        await asyncio.gather(*map(create, self._groups))
+        await source.tails(self._groups)
+        await source.commits(self._groups, Bound(LSN_ZERO, ANY_TIME), _TIMELINE)
+        await self._rpc_clients.pin(_SOURCE, "fork", LSN_ZERO, self._address)
+
+        def check(_: object, error: VolumeError | None) -> None:
+            if error is not None:
+                raise BenchFailed(f"fork: {error}")
+
+        origin = Origin(_SOURCE, LSN_ZERO, Epoch(1), _TIMELINE.annul(Epoch(2), LSN_ZERO, Lsn(2**40)))
+        groups = tuple(Group(id, Epoch(1), holders, inherited_end=LSN_ZERO) for id in self._groups)
+        volume = PlacedVolume(_FORK, "fork", 0, Epoch(2), "", groups, origin)
+        await fork.create(volume, dict.fromkeys(self._groups, holders[0]), nodes, check)
 
 
 async def _cpu_of(work: Awaitable[object]) -> str:

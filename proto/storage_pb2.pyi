@@ -522,6 +522,171 @@ class LookBackReply(_message.Message):
 Global___LookBackReply: _TypeAlias = LookBackReply  # noqa: Y015
 
 @_typing.final
+class TellTailsRequest(_message.Message):
+    """TellTail for several segments. The reply omits those that refuse. Older releases refuse this method with
+    InvalidRequest, and also LookBackAll, CreateAll and DropVolume.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOLUME_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    volume: _builtins.int
+    @_builtins.property
+    def group(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        volume: _builtins.int = ...,
+        group: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TellTailsRequest: _TypeAlias = TellTailsRequest  # noqa: Y015
+
+@_typing.final
+class TellTailsReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: _builtins.int
+    SLOT_FIELD_NUMBER: _builtins.int
+    SCL_FIELD_NUMBER: _builtins.int
+    KNOWN_VDL_FIELD_NUMBER: _builtins.int
+    TIMELINE_FIELD_NUMBER: _builtins.int
+    ACTIVE_GROUP_FIELD_NUMBER: _builtins.int
+    ACTIVE_FIELD_NUMBER: _builtins.int
+    LEFT_FIELD_NUMBER: _builtins.int
+    known_vdl: _builtins.int
+    """their highest known VDL,"""
+    timeline: _builtins.bytes
+    """and their newest timeline"""
+    @_builtins.property
+    def group(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """the segments without log above their known VDL,"""
+
+    @_builtins.property
+    def slot(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def scl(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def active_group(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """the other segments,"""
+
+    @_builtins.property
+    def active(self) -> _containers.RepeatedCompositeFieldContainer[Global___TellTailReply]:
+        """and their tails"""
+
+    @_builtins.property
+    def left(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """ask again for these groups"""
+
+    def __init__(
+        self,
+        *,
+        group: _abc.Iterable[_builtins.int] | None = ...,
+        slot: _abc.Iterable[_builtins.int] | None = ...,
+        scl: _abc.Iterable[_builtins.int] | None = ...,
+        known_vdl: _builtins.int = ...,
+        timeline: _builtins.bytes = ...,
+        active_group: _abc.Iterable[_builtins.int] | None = ...,
+        active: _abc.Iterable[Global___TellTailReply] | None = ...,
+        left: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active", b"active", "active_group", b"active_group", "group", b"group", "known_vdl", b"known_vdl", "left", b"left", "scl", b"scl", "slot", b"slot", "timeline", b"timeline"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TellTailsReply: _TypeAlias = TellTailsReply  # noqa: Y015
+
+@_typing.final
+class LookBackAllRequest(_message.Message):
+    """LookBack for several segments. The reply omits those that refuse."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SEARCH_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def search(self) -> Global___LookBackRequest:
+        """without a group"""
+
+    @_builtins.property
+    def group(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        search: Global___LookBackRequest | None = ...,
+        group: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["search", b"search"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "search", b"search"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LookBackAllRequest: _TypeAlias = LookBackAllRequest  # noqa: Y015
+
+@_typing.final
+class LookBackAllReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: _builtins.int
+    SLOT_FIELD_NUMBER: _builtins.int
+    SCL_FIELD_NUMBER: _builtins.int
+    PROMISED_FIELD_NUMBER: _builtins.int
+    RETAINED_FIELD_NUMBER: _builtins.int
+    SEARCHED_GROUP_FIELD_NUMBER: _builtins.int
+    SEARCHED_FIELD_NUMBER: _builtins.int
+    LEFT_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def group(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """the segments of this timeline whose log ends before a commit in `searched`"""
+
+    @_builtins.property
+    def slot(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def scl(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """also their last record"""
+
+    @_builtins.property
+    def promised(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def retained(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bool]: ...
+    @_builtins.property
+    def searched_group(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def searched(self) -> _containers.RepeatedCompositeFieldContainer[Global___LookBackReply]: ...
+    @_builtins.property
+    def left(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """ask again for these groups"""
+
+    def __init__(
+        self,
+        *,
+        group: _abc.Iterable[_builtins.int] | None = ...,
+        slot: _abc.Iterable[_builtins.int] | None = ...,
+        scl: _abc.Iterable[_builtins.int] | None = ...,
+        promised: _abc.Iterable[_builtins.int] | None = ...,
+        retained: _abc.Iterable[_builtins.bool] | None = ...,
+        searched_group: _abc.Iterable[_builtins.int] | None = ...,
+        searched: _abc.Iterable[Global___LookBackReply] | None = ...,
+        left: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "left", b"left", "promised", b"promised", "retained", b"retained", "scl", b"scl", "searched", b"searched", "searched_group", b"searched_group", "slot", b"slot"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LookBackAllReply: _TypeAlias = LookBackAllReply  # noqa: Y015
+
+@_typing.final
 class ChangedPagesRequest(_message.Message):
     """List the pages that have a record above an LSN. Refused with LsnCollected if that LSN is annulled, or if the log
     since then is gone or too long.
@@ -1029,6 +1194,81 @@ class CreateSegmentReply(_message.Message):
 Global___CreateSegmentReply: _TypeAlias = CreateSegmentReply  # noqa: Y015
 
 @_typing.final
+class CreateAllRequest(_message.Message):
+    """Create several voting segments with one write, as deferred segments (storage_node/store/deferral.py)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOLUME_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    ORIGIN_FIELD_NUMBER: _builtins.int
+    MEMBERSHIP_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    MEMBERSHIP_INDEX_FIELD_NUMBER: _builtins.int
+    END_FIELD_NUMBER: _builtins.int
+    volume: _builtins.int
+    node: _builtins.str
+    """another node refuses"""
+    @_builtins.property
+    def origin(self) -> Global___Origin:
+        """its `end` is ignored; without one the segments start empty"""
+
+    @_builtins.property
+    def membership(self) -> _containers.RepeatedCompositeFieldContainer[Global___Membership]:
+        """each different one, without volume and group"""
+
+    @_builtins.property
+    def group(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def membership_index(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """for each group"""
+
+    @_builtins.property
+    def end(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """for each group, as in Origin"""
+
+    def __init__(
+        self,
+        *,
+        volume: _builtins.int = ...,
+        node: _builtins.str = ...,
+        origin: Global___Origin | None = ...,
+        membership: _abc.Iterable[Global___Membership] | None = ...,
+        group: _abc.Iterable[_builtins.int] | None = ...,
+        membership_index: _abc.Iterable[_builtins.int] | None = ...,
+        end: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["origin", b"origin"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end", b"end", "group", b"group", "membership", b"membership", "membership_index", b"membership_index", "node", b"node", "origin", b"origin", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CreateAllRequest: _TypeAlias = CreateAllRequest  # noqa: Y015
+
+@_typing.final
+class CreateAllReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CREATED_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def created(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """the other groups need CreateSegment"""
+
+    def __init__(
+        self,
+        *,
+        created: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created", b"created"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CreateAllReply: _TypeAlias = CreateAllReply  # noqa: Y015
+
+@_typing.final
 class RestoreSegmentRequest(_message.Message):
     """Create a segment from a backup. Repeat the request until the reply says `made`."""
 
@@ -1226,6 +1466,42 @@ class DropSegmentReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DropSegmentReply: _TypeAlias = DropSegmentReply  # noqa: Y015
+
+@_typing.final
+class DropVolumeRequest(_message.Message):
+    """Delete the segments of a deleted volume. The node may reply before it has deleted all; its status lists the rest."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOLUME_FIELD_NUMBER: _builtins.int
+    volume: _builtins.int
+    def __init__(
+        self,
+        *,
+        volume: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DropVolumeRequest: _TypeAlias = DropVolumeRequest  # noqa: Y015
+
+@_typing.final
+class DropVolumeReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DropVolumeReply: _TypeAlias = DropVolumeReply  # noqa: Y015
 
 @_typing.final
 class ScrubRequest(_message.Message):

@@ -10,6 +10,7 @@ writer. `lost` completes if too few segments have renewed the pin for too long; 
 
 import asyncio
 import math
+from collections import defaultdict
 from contextlib import suppress
 from typing import Final
 
@@ -29,6 +30,8 @@ _RETRY_S: Final = PIN_S / 20
 
 _RELEASE_S: Final = 0.3
 """How long to wait for unresponsive nodes. A reader releases its pin before it is promoted, which must not be delayed."""
+
+_NONE: Final = frozenset[GroupId]()
 
 
 class Pin:
@@ -113,17 +116,35 @@ class Pin:
         addresses = self._addresses()
         answers = await asyncio.gather(*(self._pin(address) for address in addresses.values()))
         kept = dict(zip(addresses, answers, strict=True))
-        return [
-            group
-            for group, members in self.layout.groups.items()
-            if members.count({node for node, groups in kept.items() if group in groups}) < WRITE_QUORUM
-        ]
+        groups = self.layout.groups
+        few: list[GroupId] = []
+        for alike in self._by_membership().values():
+            members = groups[alike[0]]
+            if (
+                members.count(
+                    {it.node for it in members.members if kept.get(it.node, _NONE).issuperset(alike)}
+                )
+                < WRITE_QUORUM
+            ):
+                few += (
+                    it
+                    for it in alike
+                    if members.count({node for node in kept if it in kept[node]}) < WRITE_QUORUM
+                )
+        return sorted(few)
+
+    def _by_membership(self) -> dict[int, list[GroupId]]:
+        """Return the groups that share each object of members. A large volume has few such objects."""
+        found = defaultdict[int, list[GroupId]](list)
+        for group, members in self.layout.groups.items():
+            found[id(members)].append(group)
+        return found
 
     async def _pin(self, address: str) -> frozenset[GroupId]:
         try:
             groups, is_overdue = await self._calls.pin(address, self._holder, self.lsn)
         except VolumeError:
-            return frozenset()
+            return _NONE
         if is_overdue:
             self._due_s = min(self._due_s, self._clock.monotonic())
         return groups
@@ -132,6 +153,6 @@ class Pin:
         """Return the address of each node that hosts a segment of the volume."""
         return {
             member.node: member.address
-            for members in self.layout.groups.values()
-            for member in members.members
+            for alike in self._by_membership().values()
+            for member in self.layout.groups[alike[0]].members
         }

@@ -5,9 +5,12 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import Final
 
+from google.protobuf.message import Message
+
 from backup.envelope import wrap
 from backup.restore_plan import RestorePlan
 from clients.instance import INSTANCE, software_message
+from clients.service import Reply
 from clients.storage import StorageClient
 from cluster.engine import UpgradeCheck
 from cluster.engines.software import Download, Software
@@ -43,6 +46,9 @@ class RpcClients:
 
     def _node(self, address: str, timeout_s: float = CALL_TIMEOUT_S) -> StorageClient:
         return StorageClient(self._transport, address, timeout_s)
+
+    async def ask_node(self, address: str, request: Message, reply: type[Reply]) -> Reply:
+        return await self._node(address).ask(request, reply)
 
     async def create_segment(
         self, volume: PlacedVolume, group: Group, member: SlotHolder, nodes: Mapping[NodeId, Node]
@@ -94,16 +100,7 @@ class RpcClients:
             wants_next=bound.wants_next,
         )
         reply = await self._queues.ask(address, volume, request, pb.LookBackReply)
-        return CommitLookup(
-            reply.slot,
-            Lsn(reply.scl),
-            Epoch(reply.timeline_epoch),
-            Epoch(reply.promised),
-            Commit(Lsn(reply.commit_lsn), reply.commit_us),
-            Lsn(reply.end),
-            reply.retained,
-            reply.next_commit_us if reply.HasField("next_commit_us") else None,
-        )
+        return lookup_of(reply)
 
     async def pin(self, volume: VolumeId, holder: str, lsn: Lsn, address: str) -> frozenset[GroupId]:
         """Keep the LSN readable for a while. Returns the groups of which this node can read pages at that LSN."""
@@ -217,6 +214,19 @@ class RpcClients:
         return await INSTANCE.ask(self._transport, address, request, InstanceReport, timeout_s)
 
 
+def lookup_of(reply: pb.LookBackReply) -> CommitLookup:
+    return CommitLookup(
+        reply.slot,
+        Lsn(reply.scl),
+        Epoch(reply.timeline_epoch),
+        Epoch(reply.promised),
+        Commit(Lsn(reply.commit_lsn), reply.commit_us),
+        Lsn(reply.end),
+        reply.retained,
+        reply.next_commit_us if reply.HasField("next_commit_us") else None,
+    )
+
+
 def member_messages(group: Group, nodes: Mapping[NodeId, Node]) -> list[pb.Member]:
     return [
         pb.Member(
@@ -239,11 +249,11 @@ def _segment_request(
         slot=member.slot,
         membership_epoch=group.membership_epoch,
         member=member_messages(group, nodes),
-        origin=None if member.filling else _origin(volume, group),
+        origin=None if member.filling else origin_message(volume, group),
     )
 
 
-def _origin(volume: PlacedVolume, group: Group) -> pb.Origin | None:
+def origin_message(volume: PlacedVolume, group: Group) -> pb.Origin | None:
     """Return None for a group that started empty: its volume is no fork, or added it after the fork."""
     origin = volume.origin
     if origin is None or group.inherited_end is None:

@@ -4,35 +4,29 @@ Every change is stored in the metadata before a caller learns of it. Every metho
 interrupted at any point: control_plane/storage_controller.py completes what was started.
 """
 
-import asyncio
 from collections.abc import Sequence
 from typing import Final
 
 from cluster.engine import EngineName
-from control_plane.metadata.batches import ChangeBatcher
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state import rules
-from control_plane.state.models.core import Node, NodeId, PlacedVolume, SlotHolder, segments_by_node
-from control_plane.state.rules import mark_created
+from control_plane.state.models.core import NodeId, PlacedVolume, segments_by_node
 from control_plane.state.state import State
 from control_plane.state.volumes.retention import is_incomplete_fork
 from control_plane.volumes.extended_leases import ExtendedLeases
 from control_plane.volumes.placement_rules import place
 from control_plane.volumes.retention_controller import RetentionController
-from control_plane.volumes.segment_rules import CreateSegment, plan_segments
+from control_plane.volumes.segment_creator import SegmentCreator
+from control_plane.volumes.segment_rules import plan_segments, without_quorum
 from runtime.clock import Clock
 from runtime.logs import get_logger
-from runtime.loops import cancel_and_wait
-from volume.errors import InvalidRequest, QuorumLost, SegmentFailed, StaleEpoch, VolumeBusy, VolumeError
+from volume.errors import InvalidRequest, QuorumLost, StaleEpoch, VolumeBusy
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
 from volume.quorum import COPIES, WRITE_QUORUM
 
 events = get_logger("control.volumes")
-
-SLOW_NODE_S: Final = 0.2
-"""How long a new group waits for its other nodes once a write quorum has responded."""
 
 FIRST_NODES_S: Final = 10.0
 """How long after its start the control plane waits for six nodes before it creates the first group.
@@ -63,8 +57,6 @@ class Volumes:
     ) -> None:
         self.windows: Final = RetentionController(metadata, rpc_clients, node_poller, clock)
         self._metadata = metadata
-        self._batches = ChangeBatcher(metadata)
-        self._rpc_clients = rpc_clients
         self._node_poller = node_poller
         self.clock: Final = clock
         self._first_engine = first_engine
@@ -72,7 +64,9 @@ class Volumes:
         """For each fork that lacks segments, and so cannot be opened: when that was first seen after it last got one."""
         self.leases: Final = ExtendedLeases(metadata, clock)
         self._started_s = clock.monotonic()
-        self._creating: dict[tuple[VolumeId, GroupId], dict[SlotHolder, asyncio.Task[bool]]] = {}
+        self._creator = SegmentCreator(
+            metadata, rpc_clients, node_poller, lambda id: self._incomplete_since_s.pop(id, None)
+        )
 
     async def open(self, name: str, instance: str) -> PlacedVolume:
         """Grant a new epoch. Nothing is granted while a group has too few segments to be written."""
@@ -81,8 +75,7 @@ class Volumes:
         volume = (await self._metadata.state()).volume(name)
         if not volume.groups:
             raise QuorumLost(f"open volume {name}: its first group has not been placed yet")
-        for group in volume.groups:
-            await self.ensure_created(volume, group.id)
+        await self.ensure_created(volume)
         # This is checked last: creating segments can take seconds, and another writer may be promoted in the
         # meantime.
         promoted = (await self._metadata.state()).writer_terms(name)
@@ -137,7 +130,7 @@ class Volumes:
         volumes = (await self._metadata.state()).volumes()
         answering = self._node_poller.answering()
         at_once = max(CREATE_AT_ONCE_MAX, _CREATE_PER_NODE * len(answering))
-        await self._create(plan_segments(volumes, answering)[:at_once], enough=0)
+        await self._creator.create(plan_segments(volumes, answering)[:at_once])
         await self._delete_incomplete_forks(volumes)
 
     async def are_settled(self) -> bool:
@@ -162,7 +155,7 @@ class Volumes:
 
         If so, it may appear at any moment.
         """
-        return any(member.node == node for member in self._creating.get((volume, group), ()))
+        return self._creator.is_creating(volume, group, node)
 
     async def _place(self, volume: PlacedVolume, group: GroupId) -> None:
         state = await self._metadata.state()
@@ -175,95 +168,27 @@ class Volumes:
             "group.placed", volume=volume.name, group=group, nodes=" ".join(member.node for member in members)
         )
 
-    async def ensure_created(self, volume: PlacedVolume, group: GroupId) -> PlacedVolume:
-        """Create the group's missing segments if it has no write quorum.
+    async def ensure_created(self, volume: PlacedVolume, group: GroupId | None = None) -> PlacedVolume:
+        """Create the missing segments of this group, or of each group, if it has no write quorum.
 
         Raises QuorumLost if too few exist then.
         """
-        volume, name = _current(await self._metadata.state(), volume), volume.name
+        volume = _current(await self._metadata.state(), volume)
         if volume.is_restoring:
-            raise InvalidRequest(f"open volume {name}: it is not restored yet")
-        found = volume.groups[group]
-        if found.created_count < WRITE_QUORUM:
-            missing = [
-                CreateSegment(volume, found, member)
-                for member in found.voters
-                if found.may_be_created(member)
-            ]
-            await self._create(missing, enough=WRITE_QUORUM - found.created_count)
+            raise InvalidRequest(f"open volume {volume.name}: it is not restored yet")
+        if short := without_quorum(volume, group):
+            await self._creator.create_quorums(volume, short)
             volume = _current(await self._metadata.state(), volume)
-        count = volume.groups[group].created_count
-        if count < WRITE_QUORUM:
+        if short := without_quorum(volume, group):
+            first = short[0][0]
             raise QuorumLost(
-                f"create group {group} of {name}: {count} of {COPIES} segments made, {WRITE_QUORUM} needed"
+                f"create group {first.id} of {volume.name}: {first.created_count} of {COPIES} segments made,"
+                f" {WRITE_QUORUM} needed"
             )
         return volume
 
-    async def _create(self, plan: list[CreateSegment], enough: int) -> None:
-        """Request all these segments.
-
-        Returns soon after `enough` exist; slow nodes finish in the background.
-        """
-        if not plan:
-            return
-        nodes = {node.id: node for node in (await self._metadata.state()).nodes}
-        waiting = {self._begin(wanted, nodes) for wanted in plan}
-        made = 0
-        while waiting:
-            timeout_s = SLOW_NODE_S if made >= enough else None  # each request has a deadline of its own
-            done, waiting = await asyncio.wait(
-                waiting, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED
-            )
-            made += sum(task.result() for task in done)
-            if not done:
-                return
-
-    def _begin(self, wanted: CreateSegment, nodes: dict[NodeId, Node]) -> asyncio.Task[bool]:
-        """Ask a node to create a segment, unless the same request is pending."""
-        key = wanted.volume.id, wanted.group.id
-        pending = self._creating.setdefault(key, {})
-
-        def on_done(_: object) -> None:
-            del pending[wanted.member]
-            if not pending:
-                del self._creating[key]
-
-        if wanted.member not in pending:
-            pending[wanted.member] = asyncio.create_task(self._create_one(wanted, nodes))
-            pending[wanted.member].add_done_callback(on_done)
-        return pending[wanted.member]
-
     async def close(self) -> None:
-        await cancel_and_wait(*(task for pending in self._creating.values() for task in pending.values()))
-
-    async def _create_one(self, wanted: CreateSegment, nodes: dict[NodeId, Node]) -> bool:
-        """Create one segment. Returns True if the node has confirmed it."""
-        volume, group, member = wanted.volume, wanted.group, wanted.member
-
-        def note(state: State) -> State:
-            """Record the segment by volume id, since a fork may have been renamed in the meantime."""
-            names = (each.name for each in state.volumes() if each.id == volume.id)
-            return mark_created(state, next(names, volume.name), group.id, member.slot, member.node)
-
-        try:
-            await self._rpc_clients.create_segment(volume, group, member, nodes)
-            await self._batches.change(note)
-        except VolumeError as error:
-            if isinstance(error, SegmentFailed):
-                self._node_poller.note_refusal(member.node)
-            events.warning(
-                "segment.not_created",
-                node=member.node,
-                group=group.id,
-                slot=member.slot,
-                reason=f"{type(error).__name__}: {error}",
-            )
-            return False
-        self._node_poller.forget_refusal(member.node)
-        if not member.filling:
-            self._incomplete_since_s.pop(volume.id, None)
-        events.info("segment.created", node=member.node, group=group.id, slot=member.slot)
-        return True
+        await self._creator.close()
 
 
 def _current(state: State, volume: PlacedVolume) -> PlacedVolume:

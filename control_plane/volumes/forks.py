@@ -8,41 +8,43 @@ opened once four of six segments of every group exist.
 import asyncio
 import math
 import time
+from collections import Counter
 from contextlib import suppress
+from itertools import chain
 from typing import Final
 
 from cluster.engine import EngineName
 from control_plane.metadata.metadata import Metadata
-from control_plane.probes.fan_out import gather_responses
+from control_plane.probes.fan_out import gather_quorums
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state import rules
 from control_plane.state.clusters.multi_writer import volume_in_use
-from control_plane.state.models.core import Group, PlacedVolume
+from control_plane.state.models.core import NodeId, PlacedVolume
 from control_plane.state.state import State, VolumeRecord
 from control_plane.state.volumes.fork_points import (
     ANY_TIME,
     Bound,
     LogEnd,
     RestorePoint,
-    members_of_fork,
+    groups_of_fork,
     origin_of,
     volume_at,
+    voting_slots,
 )
 from control_plane.state.volumes.history_starts import check_readable, inherit_history_start
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.restore_points import RestorePointFinder
 from runtime.logs import get_logger
-from runtime.loops import wait_while
 from volume.commit_stamps import JUMP_S, period_of
 from volume.errors import InvalidRequest, LsnCollected, QuorumLost, VolumeBusy, VolumeError
-from volume.ids import Epoch, GroupId
+from volume.ids import GroupId
 from volume.limits import SEGMENT_SIZE_BYTES
 from volume.quorum import WRITE_QUORUM
 
 events = get_logger("control.forks")
 
 _CREATE_TIMEOUT_S: Final = 20.0
-"""A fork is deleted if none of its remaining groups gets a write quorum of segments in this time."""
+"""A fork is deleted if it gets none of its missing segments in this time."""
 
 _RETRY_S: Final = 0.1
 _CATCH_UP_S: Final = 10.0
@@ -72,11 +74,7 @@ class Forks:
         check_readable(await self._metadata.state(), volume, restore_point.point.lsn)
         origin = origin_of(volume, restore_point.point, end)
         await self._pin(volume, f"fork {name}", restore_point)
-        ends = restore_point.point.group_ends
-        groups = [
-            Group(each.id, Epoch(1), members_of_fork(each), inherited_end=ends[each.id])
-            for each in volume.groups
-        ]
+        groups = groups_of_fork(volume, restore_point.point)
         time_s = restore_point.time_us / 1e6
 
         def record(state: State) -> State:
@@ -146,16 +144,17 @@ class Forks:
     async def _pin(self, volume: PlacedVolume, holder: str, restore_point: RestorePoint) -> None:
         """Pin the restore point at four of six segments of each group, until the fork is recorded."""
         addresses = {node.id: node.address for node in (await self._metadata.state()).nodes}
-        nodes = sorted({voter.node for group in volume.groups for voter in group.voters})
-        lsn = restore_point.point.lsn
-        answers = await gather_responses(
-            self._rpc_clients.pin(volume.id, holder, lsn, addresses[node]) for node in nodes
-        )
-        pinned = {
-            (node, group) for node, groups in zip(nodes, answers, strict=True) for group in groups or ()
-        }
+        slots, lsn = voting_slots(volume), restore_point.point.lsn
+
+        async def pin(node: NodeId) -> frozenset[GroupId]:
+            return (await self._rpc_clients.pin(volume.id, holder, lsn, addresses[node])).intersection(
+                slots[node]
+            )
+
+        answers = await gather_quorums({node: pin(node) for node in slots}, restore_point.point.group_ends)
+        pinned = Counter(chain.from_iterable(answers.values()))
         for group in volume.groups:
-            if sum((voter.node, group.id) in pinned for voter in group.voters) < WRITE_QUORUM:
+            if pinned[group.id] < WRITE_QUORUM:
                 raise LsnCollected(
                     f"cannot copy {volume.name} at lsn {lsn}: fewer than four segments of pg{group.id}"
                     " can read it"
@@ -163,33 +162,21 @@ class Forks:
 
     async def _create(self, forked: PlacedVolume) -> None:
         """Create the fork's segments, and return once it can be opened. On a timeout, delete the fork."""
-        reason = QuorumLost(f"cannot create {forked.name}: creating its segments timed out")
-        left = {group.id for group in forked.groups}
-        count = len(left)
-
-        async def create(group: GroupId) -> None:
-            nonlocal reason
+        now = asyncio.get_running_loop().time
+        count, progress_s = 0, now()
+        while True:
             try:
-                await self._volumes.ensure_created(forked, group)
-                left.remove(group)
-            except QuorumLost as error:
-                reason = error
-
-        async def create_all() -> None:
-            while left:
-                await asyncio.gather(*map(create, sorted(left)))
-                await asyncio.sleep(_RETRY_S if left else 0)
-
-        def progresses() -> bool:
-            nonlocal count
-            before, count = count, len(left)
-            return count < before
-
-        try:
-            await wait_while(create_all(), progresses, _CREATE_TIMEOUT_S)
-        except TimeoutError:
-            await self._metadata.change(rules.delete_volume, forked.name)
-            raise reason from None
+                await self._volumes.ensure_created(forked)  # each of its requests has a deadline
+                return
+            except QuorumLost:
+                groups = (await self._metadata.state()).volume(forked.name).placement.by_members
+                before, count = count, sum(len(alike) * alike[0].created_count for alike in groups)
+                if count > before:
+                    progress_s = now()
+                elif now() - progress_s >= _CREATE_TIMEOUT_S:
+                    await self._metadata.change(rules.delete_volume, forked.name)
+                    raise
+            await asyncio.sleep(_RETRY_S)
 
 
 def format_restore_point(restore_point: RestorePoint) -> str:

@@ -23,7 +23,8 @@ from control_plane.state.models.node_reports import SegmentReport
 from control_plane.state.rules import begin_change, end_change
 from control_plane.state.state import State
 from control_plane.state.volumes.irregular_groups import Reports, irregular_on
-from control_plane.volumes.deletion_rules import OrphanSegment, orphan_segments, prune_records
+from control_plane.volumes.deletion_rules import orphan_segments, prune_records
+from control_plane.volumes.orphans import drop_orphans
 from control_plane.volumes.repair_rules import (
     Begin,
     Drop,
@@ -129,18 +130,9 @@ class RepairController:
         self._fences = {key: fence for key, fence in self._fences.items() if key[0] in live}
         reports = {node: seen.report for node, seen in self._node_poller.node_reports().items()}
         orphans = orphan_segments(state, reports, self._node_poller.answering())
-        addresses = {node.id: node.address for node in state.nodes}
-        await asyncio.gather(*(self._drop_orphan(each, addresses[each.node]) for each in orphans[:at_once]))
+        await drop_orphans(self._rpc_clients, state.nodes, orphans, at_once)
         if prune_records(state) is not state:
             await self._metadata.change(prune_records)
-
-    async def _drop_orphan(self, orphan: OrphanSegment, address: str) -> None:
-        try:
-            await self._rpc_clients.drop_segment(
-                orphan.volume, Group(orphan.group, orphan.drop_epoch, ()), address
-            )
-        except VolumeError as error:
-            events.info("segment.not_dropped", node=orphan.node, volume=orphan.volume, reason=str(error))
 
     def _inputs(self, volumes: Sequence[PlacedVolume], nodes: Sequence[Node], at_once: int) -> RepairInputs:
         now = self._clock.monotonic()

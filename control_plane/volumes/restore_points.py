@@ -6,13 +6,14 @@ what they have up to that end.
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from typing import Any, Final, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
 
 from control_plane.metadata.metadata import Metadata
-from control_plane.probes.fan_out import gather_responses
+from control_plane.probes.fan_out import gather_quorums
 from control_plane.probes.rpc_clients import RpcClients
-from control_plane.state.models.core import PlacedVolume
+from control_plane.probes.segment_batches import SegmentBatches
+from control_plane.state.models.core import NodeId, PlacedVolume
 from control_plane.state.volumes.fork_points import (
     ANY_TIME,
     Bound,
@@ -24,6 +25,7 @@ from control_plane.state.volumes.fork_points import (
     is_retained,
     last_commit,
     neighbors,
+    voting_slots,
 )
 from runtime.time_search import stamp_at
 from volume.commit_stamps import Neighbors
@@ -32,7 +34,7 @@ from volume.ids import GroupId
 from volume.read_point import ReadPoint
 from volume.recovery import SegmentTail
 
-T = TypeVar("T")
+T = TypeVar("T", SegmentTail, CommitLookup)
 
 _POINT_S: Final = 5.0
 """How long the newest commit may take to become durable."""
@@ -40,9 +42,11 @@ _POINT_S: Final = 5.0
 _SEARCH_S: Final = 20.0
 """The limit for a whole search. Each backward clock jump adds lookups, for which nodes read whole layers."""
 
-_GROUP_S: Final = 0.03
-"""Each protection group adds this to the first limit, and in proportion to the second, because its segments are asked
-one by one. That is several times what they need."""
+_GROUP_S: Final = 0.1
+"""Each protection group adds this to that limit, because all groups may have log to search."""
+
+_LONG_ROUND_S: Final = 1.0
+"""Once a round of requests has lasted this long, each reply counts as progress. Those of a quick poll do not."""
 
 _POLL_S: Final = 0.02
 
@@ -63,20 +67,19 @@ class RestorePointFinder:
         """
         reason: VolumeError = VolumeBusy("its last commit is not on four of six disks yet")
         loop = asyncio.get_running_loop()
-        point_s = _POINT_S + _GROUP_S * (len(volume.groups) - 1)
-        latest_s = loop.time() + _SEARCH_S * point_s / _POINT_S
+        latest_s = loop.time() + _SEARCH_S + _GROUP_S * (len(volume.groups) - 1)
 
         def on_progress() -> None:
-            deadline.reschedule(min(loop.time() + point_s, latest_s))
+            if not deadline.expired():
+                deadline.reschedule(min(loop.time() + _POINT_S, latest_s))
 
+        search = _Search(self._metadata, self._rpc_clients, volume, on_progress)
         try:
-            async with asyncio.timeout(point_s) as deadline:
+            async with asyncio.timeout(_POINT_S) as deadline:
                 while True:
                     try:
-                        end = end_of_log(await self._ask_for_tails(volume), [g.id for g in volume.groups])
-                        if (
-                            restore_point := await self._find_up_to(volume, end, bound, until_us, on_progress)
-                        ) is not None:
+                        end = await search.end_of_log()
+                        if (restore_point := await search.find_up_to(end, bound, until_us)) is not None:
                             return restore_point, end
                     except QuorumLost as error:
                         reason = error
@@ -84,16 +87,31 @@ class RestorePointFinder:
         except TimeoutError:
             raise type(reason)(f"cannot read {volume.name}: {reason}") from None
 
-    async def _find_up_to(
+
+class _Search:
+    """The rounds of requests for one restore point."""
+
+    def __init__(
         self,
+        metadata: Metadata,
+        rpc_clients: RpcClients,
         volume: PlacedVolume,
-        end: LogEnd,
-        bound: Bound | None,
-        until_us: int,
         on_progress: Callable[[], None],
-    ) -> RestorePoint | None:
+    ) -> None:
+        self._metadata = metadata
+        self._rpc_clients = rpc_clients
+        self._volume = volume
+        self._on_progress = on_progress
+        self._groups = [group.id for group in volume.groups]
+        self._slots = voting_slots(volume)
+
+    async def end_of_log(self) -> LogEnd:
+        found = await self._ask_all(SegmentBatches.tails)
+        return end_of_log([tail for tails in found.values() for tail in tails], self._groups)
+
+    async def find_up_to(self, end: LogEnd, bound: Bound | None, until_us: int) -> RestorePoint | None:
         """Find the restore point up to `end`. Returns None if a newer writer has opened the volume since."""
-        newest, found = await self._until_durable(volume, end)
+        newest, found = await self._until_durable(end)
         if newest is None:
             return None
         newest_stamp = last_commit(newest, found).time_us
@@ -102,65 +120,58 @@ class RestorePointFinder:
 
         async def neighbors_of(stamp: int) -> Neighbors:
             asked = Bound(newest.lsn, stamp, wants_next=True)
-            found = neighbors(newest, await self._find_commits(volume, asked, end))
-            on_progress()
+            found = neighbors(newest, await self._find_commits(asked, end))
+            self._on_progress()
             return found
 
         stamp = ANY_TIME
         if bound.time_us != ANY_TIME:
             stamp = await stamp_at(neighbors_of, newest_stamp, bound.time_us, until_us)
         within = Bound(min(bound.lsn, newest.lsn), stamp)
-        commit = last_commit(newest, await self._find_commits(volume, within, end))
+        commit = last_commit(newest, await self._find_commits(within, end))
         past = LogEnd(commit.lsn, end.timeline, {}, end.written)
-        point, found = await self._until_durable(volume, past)
+        point, found = await self._until_durable(past)
         if point is None:
             return None
         if not commit.lsn or not is_retained(found):
-            raise LsnCollected(f"the history of {volume.name} does not go back that far")
+            raise LsnCollected(f"the history of {self._volume.name} does not go back that far")
         return RestorePoint(point, commit.time_us)
 
-    async def _until_durable(
-        self, volume: PlacedVolume, end: LogEnd
-    ) -> tuple[ReadPoint | None, dict[GroupId, list[CommitLookup]]]:
+    async def _until_durable(self, end: LogEnd) -> tuple[ReadPoint | None, dict[GroupId, list[CommitLookup]]]:
         """Poll until four of six segments of each group have the log up to `end`."""
         while True:
-            found = await self._find_commits(volume, Bound(end.lsn, ANY_TIME), end)
+            found = await self._find_commits(Bound(end.lsn, ANY_TIME), end)
             if (point := durable_point(end, found)) is not None:
                 return point, found
             if any(each.promised > end.timeline.epoch for answers in found.values() for each in answers):
                 return None, found
             await asyncio.sleep(_POLL_S)
 
-    async def _find_commits(
-        self, volume: PlacedVolume, bound: Bound, end: LogEnd
-    ) -> dict[GroupId, list[CommitLookup]]:
-        answers = await self._ask_all(
-            volume,
-            lambda group, address: self._rpc_clients.look_back(
-                volume.id, group, bound, end.timeline, address
-            ),
-        )
-        found: dict[GroupId, list[CommitLookup]] = {group.id: [] for group in volume.groups}
-        for group, slot, answer in answers:
-            if answer.slot == slot:
-                found[group].append(answer)
-        return found
-
-    async def _ask_for_tails(self, volume: PlacedVolume) -> list[SegmentTail]:
-        answers = await self._ask_all(
-            volume, lambda group, address: self._rpc_clients.tell_tail(volume.id, group, address)
-        )
-        return [tail for _, slot, tail in answers if tail.slot == slot]
+    async def _find_commits(self, bound: Bound, end: LogEnd) -> dict[GroupId, list[CommitLookup]]:
+        return await self._ask_all(lambda node, groups: node.commits(groups, bound, end.timeline))
 
     async def _ask_all(
-        self, volume: PlacedVolume, question: Callable[[GroupId, str], Coroutine[Any, Any, T]]
-    ) -> list[tuple[GroupId, int, T]]:
-        """Query every voting segment. Returns the group, slot and response of those that respond in time."""
-        addresses = {node.id: node.address for node in (await self._metadata.state()).nodes}
-        voters = [(group.id, member) for group in volume.groups for member in group.voters]
-        answers = await gather_responses(question(group, addresses[member.node]) for group, member in voters)
-        return [
-            (group, member.slot, answer)
-            for (group, member), answer in zip(voters, answers, strict=True)
-            if answer is not None
-        ]
+        self, question: Callable[[SegmentBatches, list[GroupId]], Awaitable[dict[GroupId, T]]]
+    ) -> dict[GroupId, list[T]]:
+        """Query every voting segment. Returns the responses that arrive in time, by group."""
+        nodes = {node.id: node for node in (await self._metadata.state()).nodes}
+        now = asyncio.get_running_loop().time
+        long_s = now() + _LONG_ROUND_S
+
+        def on_reply() -> None:
+            if now() >= long_s:
+                self._on_progress()
+
+        async def ask(node: NodeId) -> dict[GroupId, T]:
+            slots, batches = (
+                self._slots[node],
+                SegmentBatches(self._rpc_clients, self._volume.id, nodes[node], on_reply),
+            )
+            answers = await question(batches, list(slots))
+            return {group: each for group, each in answers.items() if each.slot == slots.get(group)}
+
+        found: dict[GroupId, list[T]] = {group: [] for group in self._groups}
+        for answers in (await gather_quorums({node: ask(node) for node in self._slots}, found)).values():
+            for group, answer in answers.items():
+                found[group].append(answer)
+        return found

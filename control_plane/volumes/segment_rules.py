@@ -1,9 +1,13 @@
-"""Finds the segments that must still be created: those in the metadata that no node has confirmed. Pure."""
+"""Finds the segments in the metadata that no node has confirmed, and records confirmations. Pure."""
 
-from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, replace
 
 from control_plane.state.models.core import Group, NodeId, PlacedVolume, SlotHolder
+from control_plane.state.rules import change_volume
+from control_plane.state.state import State
+from volume.ids import GroupId, VolumeId
+from volume.quorum import WRITE_QUORUM
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,3 +34,29 @@ def plan_segments(volumes: Iterable[PlacedVolume], answering: Collection[NodeId]
         for group in groups
         for member in missing
     ]
+
+
+def without_quorum(volume: PlacedVolume, group: GroupId | None) -> list[list[Group]]:
+    """Return this group or all groups, if they lack a write quorum of segments, in lists with the same members."""
+    lists = volume.placement.unfinished if group is None else [[volume.groups[group]]]
+    return [alike for alike in lists if alike[0].created_count < WRITE_QUORUM]
+
+
+def mark_all_created(state: State, volume: VolumeId, node: NodeId, slots: Mapping[GroupId, int]) -> State:
+    """Record that the node holds these slots' segments, where it is still their member.
+
+    The volume is found by its id, since a fork may have been renamed in the meantime.
+    """
+    record = state.records.get(volume)
+    if record is None or record.deleted:
+        return state
+    groups = list(record.volume.groups)
+    marked: dict[tuple[int, int], tuple[SlotHolder, ...]] = {}  # by the old members and the slot
+    for group, slot in slots.items():
+        old = groups[group]
+        if (members := marked.get((id(old.members), slot))) is None:
+            members = marked[id(old.members), slot] = tuple(
+                replace(it, created=True) if (it.slot, it.node) == (slot, node) else it for it in old.members
+            )
+        groups[group] = Group(group, old.membership_epoch, members, old.loss_accepted, old.inherited_end)
+    return change_volume(state, volume, groups=tuple(groups))

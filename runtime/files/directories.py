@@ -1,7 +1,11 @@
 """Creates directories durably, and syncs their entries."""
 
 import os
+from collections.abc import Sequence
 from pathlib import Path
+from typing import Final
+
+_SINGLE_SYNCS_MAX: Final = 256
 
 
 def make_folder(folder: Path) -> None:
@@ -17,5 +21,21 @@ def sync_folder(folder: Path) -> None:
     fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(fd)
+    finally:
+        os.close(fd)
+
+
+def sync_folders(root: Path, folders: Sequence[str]) -> None:
+    """Sync directories below `root`. Each sync may flush the disk's cache, so many share one of their file system."""
+    if len(folders) <= _SINGLE_SYNCS_MAX:
+        for each in folders:
+            sync_folder(root / each)
+        return
+    import ctypes  # which would slow the start of every command
+
+    fd = os.open(root / folders[0], os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        if ctypes.CDLL(None, use_errno=True).syncfs(fd):
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(root))
     finally:
         os.close(fd)

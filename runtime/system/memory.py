@@ -2,7 +2,10 @@
 
 import asyncio
 import ctypes
+import gc
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from runtime.clock import until_tick
@@ -38,6 +41,18 @@ def unfilled_bytes(size: int) -> tuple[bytes, memoryview]:
     assert size > 1, "CPython shares shorter bytes objects"
     data: bytes = _new_bytes(None, size)
     return data, _view_of(data, size, _PYBUF_WRITE)
+
+
+@contextmanager
+def collector_paused() -> Iterator[None]:
+    """Pause the garbage collector while many lasting objects are created. It would scan them again and again."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 def release_free_memory() -> None:

@@ -211,6 +211,10 @@ class Compactor:
         """Run the most useful step for this segment, if there is one. Raises CorruptPage, SegmentFailed, OSError."""
         await self._sharing.offer_images(segment)
         segment.retention.expire_pins(self._clock.monotonic())
+        if segment.dependents and self._due(segment) is not None:
+            await layer_changes.materialize_dependents(
+                segment
+            )  # the plan must respect the layers that they share
         if (wanted := self._due(segment)) is None:
             return
         if wanted.kind == "drop":

@@ -136,6 +136,8 @@ class Copier:
 
         If one layer cannot be copied, the others are removed again.
         """
+        if segment.deferral is not None:
+            await segment.deferral.materialize()  # which clears the directory
         now = asyncio.get_running_loop().time()
         here = self._host.local_layers(segment.id.group)
         missing = (layer.size for layer in listed.layer if _identity(layer) not in here)

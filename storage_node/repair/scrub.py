@@ -4,7 +4,7 @@ Corruption is repaired from other copies of the data:
 
     layer      the segment rejects requests until a peer's layers have replaced its own (copying.py)
     hot log    the frames are also in memory: they are flushed to layers, and the file is removed
-    manifest   is rewritten from memory, like the epoch file and the file that names the node
+    manifest   is rewritten from memory, like the epoch file, the lists of deferred segments and the file that names the node
 
 A scrub that a user starts is throttled while clients are served. The daily scrub is always throttled.
 """
@@ -24,6 +24,7 @@ from storage_node.layers.layer_file import LOG_FORMAT, LayerReader
 from storage_node.log.hot_log import LogFile
 from storage_node.repair.copying import Copier
 from storage_node.segment.condition import SegmentHealth
+from storage_node.store.deferred_segments import DeferredSegments
 from storage_node.store.flusher import Flusher
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
@@ -73,7 +74,14 @@ class ScrubProgress:
 class Scrubber:
     """The background task that verifies the node's files, repairs corruption, and reports its findings."""
 
-    def __init__(self, host: SegmentHost, flusher: Flusher, copier: Copier, rng: random.Random) -> None:
+    def __init__(
+        self,
+        host: SegmentHost,
+        flusher: Flusher,
+        copier: Copier,
+        deferred: DeferredSegments,
+        rng: random.Random,
+    ) -> None:
         self.report = ScrubProgress()
         self.bytes_read = 0
         self.damage = 0
@@ -81,6 +89,7 @@ class Scrubber:
         self._clock = host.clock
         self._flusher = flusher
         self._copier = copier
+        self._deferred = deferred
         self._rng = rng
         self._checked: dict[int, Exception | None] = {}
         """The result for each file, by inode number. Forks share files with their source, and each file is read once."""
@@ -123,6 +132,7 @@ class Scrubber:
         report.bytes_total = sum(files.values()) + layer_bytes
         began = self._slice_began = self._clock.monotonic()
         await self._host.epochs.check(partial(self._rewrite, self._host.id))
+        await self._deferred.check(partial(self._rewrite, self._host.id))
         for log, size in files.items():
             done_after = report.bytes_done + size
             await self._check_log(log)

@@ -14,6 +14,7 @@ from runtime.rpc.transport import Stream
 from storage_node.layers.remote import ChunksMissing
 from storage_node.restore.backup_reads import BackupReads
 from storage_node.store.read_views import ReadViews, ViewTable
+from storage_node.store.segment_reads import NotMaterialized
 from storage_node.store.segment_store import SegmentStore
 from volume.errors import VolumeBusy, VolumeError, error_as_text
 
@@ -150,7 +151,7 @@ class ReadStreams:
         """Return the encoded reply, or None if a task will send it later."""
         try:
             return self._read(request)
-        except ChunksMissing as error:
+        except (ChunksMissing, NotMaterialized) as error:
             if len(self._waiting_reads) >= _WAITING_READS_MAX:
                 return _refusal(request, VolumeBusy(str(error)))
             task = asyncio.create_task(self._answer_later(request, send))
@@ -162,6 +163,7 @@ class ReadStreams:
 
     async def _answer_later(self, request: pb.ReadPagesRequest, send: Send) -> None:
         async def read() -> bytes:
+            await self._segment_for(request).materialize()
             return self._read(request)
 
         try:

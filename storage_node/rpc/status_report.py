@@ -84,9 +84,8 @@ class StatusReport:
             self._log.record(segment.key)
             if layers.remote or segment in self._node.gossip.copier.progress:
                 self._changed.keep(segment)  # the progress of a transfer does not wake it
-            state = (
-                (layers.layers, segment.chain.timeline.epoch, len(layers.remote)) if layers.layers else None
-            )
+            infos = (segment.deferral or layers).layers
+            state = (infos, segment.chain.timeline.epoch, len(layers.remote)) if infos else None
             if self._summed.get(segment.key) != state:
                 self._summed[segment.key] = state
                 self._stale_groups[segment.id.group] = None
@@ -127,11 +126,12 @@ class StatusReport:
 
 
 def _sums_of(segment: SegmentStore, shared_bytes: int) -> _Sums:
-    kinds = [info.kind for info in segment.layers.layers]
+    infos = (segment.deferral or segment.layers).layers
+    kinds = [info.kind for info in infos]
     return _Sums(
         delta_layers=kinds.count("delta"),
         image_layers=kinds.count("image"),
-        layer_bytes=segment.layers.size_bytes,
+        layer_bytes=sum(info.size_bytes for info in infos),
         history_bytes=segment.layers.history_bytes(segment.chain.timeline),
         shared_bytes=shared_bytes,
     )

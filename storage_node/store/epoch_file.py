@@ -3,24 +3,26 @@
 One write of it replaces a write of each segment's manifest. A segment has the newer promise and the newer timeline of
 both files. docs/internals/failover.md explains why that is safe.
 
-The file holds two equal copies, because all segments depend on it. Each is one line of JSON, and one with its crc32c.
+The file holds two equal copies (two_copies.py), because all segments depend on it.
 
 Older releases would ignore the file, and so forget promises. They refuse a directory whose file `node` has more than
 the node's name, so that file gets a second line before anything relies on `epochs`.
 """
 
 import asyncio
-import json
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
 from runtime.files.disk import Disk
+from storage_node.store.two_copies import decode_either, encode_twice
 from volume.errors import CorruptRecord, UnknownFormat
 from volume.ids import LSN_ZERO, Epoch, Lsn, VolumeId
-from volume.page import checksum
 from volume.timeline import EMPTY_TIMELINE, Timeline
 
-EPOCHS_FORMAT: Final = 1
+EPOCHS_FORMAT: Final = 2
+"""Format 2 has the fields of format 1. It makes releases that know no deferred segments refuse the directory."""
+
+_FIRST_FORMAT: Final = 1
 
 _EPOCHS: Final = "epochs"
 _NODE: Final = "node"
@@ -50,6 +52,7 @@ class EpochFile:
         self._hosts = hosts
         self._name = f"sixfold storage node {node}\n".encode()
         self._volumes: dict[VolumeId, VolumeEpochs] = {}
+        self._format = _FIRST_FORMAT
         self._contents: dict[str, bytes] = {}
         """What each file holds."""
         self._lock = asyncio.Lock()
@@ -65,8 +68,8 @@ class EpochFile:
             owner = name.removesuffix(_GUARD).decode(errors="replace").strip()
             raise CorruptRecord(f"open node {self._node}: the directory belongs to {owner!r}")
         if _EPOCHS in self._contents or name != self._name:
-            self._volumes = _decode(self._contents.get(_EPOCHS, b""), self._node)
-            self._contents[_EPOCHS] = _encode(self._volumes)
+            self._format, self._volumes = _decode(self._contents.get(_EPOCHS, b""), self._node)
+            self._contents[_EPOCHS] = _encode(self._format, self._volumes)
             await disk.sync_folder("")  # a process that was killed may not have made its rename durable
             name = self._name + _GUARD
         await self._write(_NODE, name)
@@ -79,15 +82,24 @@ class EpochFile:
             merged = newer._replace(promised=max(old.promised, new.promised, newer.timeline.epoch))
             if merged != old:
                 self._forget_dropped_volumes()
-                await self._write(_EPOCHS, _encode(self._volumes | {volume: merged}))
+                await self._write(_EPOCHS, _encode(self._format, self._volumes | {volume: merged}))
                 await self._write(_NODE, self._name + _GUARD)
                 self._volumes[volume] = merged
+
+    async def allow_deferred(self) -> None:
+        """Make older releases refuse the directory. They would lose deferred segments. Do not cancel this. Raises OSError."""
+        async with self._lock:
+            self._format = EPOCHS_FORMAT
+            await self._write(_EPOCHS, _encode(self._format, self._volumes))
+            await self._write(_NODE, self._name + _GUARD)
 
     def _forget_dropped_volumes(self) -> None:
         """A volume stays while it has a directory: a manifest that could not be read may be readable at the next start."""
         if not all(map(self._hosts, self._volumes)):
             present = {name.partition("-")[0] for name in self._disk.list("segments")}
-            self._volumes = {id: epochs for id, epochs in self._volumes.items() if str(id) in present}
+            self._volumes = {
+                id: epochs for id, epochs in self._volumes.items() if str(id) in present or self._hosts(id)
+            }
 
     async def _write(self, path: str, content: bytes) -> None:
         if self._contents.get(path) != content:
@@ -108,23 +120,20 @@ class EpochFile:
                     await repair(f"file {path}: {problem}", self._disk.replace(path, content))
 
 
-def _encode(volumes: dict[VolumeId, VolumeEpochs]) -> bytes:
+def _encode(format: int, volumes: dict[VolumeId, VolumeEpochs]) -> bytes:
     entries = [[id, it.promised, it.timeline.encode().hex(), it.known_vdl] for id, it in volumes.items()]
-    line = json.dumps({"format": EPOCHS_FORMAT, "volumes": entries}).encode()
-    return 2 * (b"%s\n%08x\n" % (line, checksum(line)))
+    return encode_twice({"format": format, "volumes": entries})
 
 
-def _decode(data: bytes, node: str) -> dict[VolumeId, VolumeEpochs]:
-    copies = (half.partition(b"\n") for half in (data[: len(data) // 2], data[len(data) // 2 :]))
-    if not (intact := [line for line, _, rest in copies if rest == b"%08x\n" % checksum(line)]):
+def _decode(data: bytes, node: str) -> tuple[int, dict[VolumeId, VolumeEpochs]]:
+    if (fields := decode_either(data)) is None:
         raise CorruptRecord(
             f"open node {node}: the file {_EPOCHS} is missing or damaged, so the node would forget its promises;"
             " start it with an empty directory, and its peers fill it again"
         )
-    fields = json.loads(intact[0])
-    if fields["format"] != EPOCHS_FORMAT:
+    if not _FIRST_FORMAT <= fields["format"] <= EPOCHS_FORMAT:
         raise UnknownFormat(f"open {_EPOCHS}: format {fields['format']}, this release knows {EPOCHS_FORMAT}")
-    return {
+    return fields["format"], {
         id: VolumeEpochs(promised, Timeline.decode(bytes.fromhex(timeline)), vdl)
         for id, promised, timeline, vdl in fields["volumes"]
     }

@@ -54,9 +54,10 @@ async def prepare_source(source: SegmentStore, origin: SegmentOrigin, flusher: F
             break
         await asyncio.sleep(2 * BATCH_S / _POLLS)
     _check_source(source, origin)
+    await source.materialize()
     if source.flushed_lsn < origin.end:  # the source must flush its log first
         with flusher.priority():
             await flusher.flush(source)
-        _check_source(source, origin)
+    _check_source(source, origin)
     if source.flushed_lsn < origin.end:
         raise NotYetComplete(f"fork {source.id} at lsn {origin.lsn}: its log is not in layers yet")

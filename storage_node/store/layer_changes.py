@@ -1,13 +1,15 @@
 """Changes the layers of a segment, other than by a flush: for compaction, compression, forks, restores and repair.
 
-A change of a running segment holds the segment's lock, and writes the manifest before it removes a file.
+A change of a running segment holds the segment's lock, and writes the manifest before it removes a file. Before it
+removes a layer, it materializes the deferred segments that depend on this one (deferral.py).
 """
 
 from collections.abc import AsyncIterable, Callable, Iterable, Mapping
+from contextlib import suppress
 
 from runtime.uninterrupted import uninterruptible
 from storage_node.layers.compaction import Plan
-from storage_node.layers.coverage import Coverage, LayerInfo
+from storage_node.layers.coverage import NEWEST, Coverage, LayerInfo
 from storage_node.layers.layer_directory import LayerAttributes, OpenLayers
 from storage_node.layers.layer_file import LayerWriter
 from storage_node.layers.layer_map import SortedLog
@@ -22,10 +24,17 @@ from volume.ids import Lsn
 from volume.timeline import Timeline
 
 
+async def materialize_dependents(segment: SegmentStore) -> None:
+    """Make all forks independent of the segment. It gets no new dependents while its lock is held. Raises OSError."""
+    for each in segment.dependents:
+        await each.materialize()
+
+
 async def finish(segment: SegmentStore, done: Plan, image: LayerWriter | None) -> None:
     """Complete a compaction plan: add its image or, without one, remove its inputs.
     Do nothing if the inputs are already gone."""
     async with segment.lock:
+        await materialize_dependents(segment)
         segment.condition.check_not_dropped()
         if not segment.layers.holds(done.inputs):
             return
@@ -61,19 +70,33 @@ async def replace_file(
 
 
 async def inherit(
-    segment: SegmentStore, source: SegmentStore, lsn: Lsn, end: Lsn, timeline: Timeline
+    segment: SegmentStore, source: SegmentStore | None, lsn: Lsn, end: Lsn, timeline: Timeline
 ) -> None:
     """Initialize the segment as a fork (forking.py) of the source at `lsn`, with the last record `end`.
     Raises CorruptPage, OSError."""
+    if source is not None:
+        flushed, unflushed = source.flushed_lsn, _unflushed_log(source, end)
+        await _link_layers(segment, source, end, timeline)  # which links before it first waits
+        if unflushed.frames:
+            await segment.layers.write_delta(unflushed.by_page, flushed, end, timeline)
+    begin_at(segment, lsn, end, timeline)
+
+
+def _unflushed_log(source: SegmentStore, end: Lsn) -> MemoryTable:
+    if source.flushed_lsn >= end:
+        return MemoryTable()
+    return source.memory.clipped(Timeline(source.chain.timeline.epoch, ((end, NEWEST),)))
+
+
+async def _link_layers(segment: SegmentStore, source: SegmentStore, end: Lsn, timeline: Timeline) -> None:
     needed = source.layers.seen_at(end, timeline)
     for info in needed:
         segment.layers.folder.link(source.layers.folder, info.name, info.name)
     if len(needed) > len(segment.layers.remote):  # without files, the directory does not exist yet
         await segment.disk.sync_folder(segment.folder)
-    if bad := await segment.layers.open(needed, retained_from=lsn):
+    if bad := await segment.layers.open(needed):
         source.condition.fail(f"layers damaged: {', '.join(bad)}", SegmentHealth.CORRUPT)
         raise CorruptPage(f"fork {source.id}: {source.failed}")
-    _begin_at(segment, lsn, end, timeline)
 
 
 async def link_image(
@@ -81,6 +104,7 @@ async def link_image(
 ) -> None:
     """Durably link another segment's image, if `fits` is true under this segment's lock. Raises OSError."""
     async with segment.lock:
+        await materialize_dependents(segment)  # so that they are offered the image, too
         if not fits():
             return
         name = segment.layers.folder.new_name(image.kind, image.lsn_from, image.lsn_to)
@@ -107,13 +131,14 @@ async def restore(
     await segment.layers.open_remote(base, retained_from=lsn)
     async for portion in log:
         await segment.layers.write_delta(*portion, timeline)
-    _begin_at(segment, lsn, end, timeline)
+    begin_at(segment, lsn, end, timeline)
 
 
-def _begin_at(segment: SegmentStore, lsn: Lsn, end: Lsn, timeline: Timeline) -> None:
+def begin_at(segment: SegmentStore, lsn: Lsn, end: Lsn, timeline: Timeline) -> None:
     """Continue the chain after the record `end` of the layers, which hold another volume as of `lsn`."""
     segment.chain = Chain(end, timeline.epoch, timeline, lsn)
     segment.flushed_lsn = segment.layers.inherited_end = end
+    segment.layers.retained_from = lsn
 
 
 async def take_fetched(segment: SegmentStore, name: str, path: str) -> None:
@@ -133,8 +158,9 @@ async def adopt(segment: SegmentStore, copied: Mapping[str, LayerAttributes], co
     """
     async with segment.lock:
         try:
+            await materialize_dependents(segment)
             segment.check()
-        except VolumeError:
+        except (VolumeError, OSError):
             segment.layers.folder.discard(copied)
             raise
         chain = segment.chain
@@ -158,6 +184,11 @@ async def repair(segment: SegmentStore, copied: Mapping[str, LayerAttributes], c
     end too early, or belong to an older timeline, remove them and return False.
     """
     async with segment.lock:
+        try:
+            await materialize_dependents(segment)
+        except OSError:
+            segment.layers.folder.discard(copied)
+            raise
         chain, complete, timeline = segment.chain, coverage.complete, coverage.timeline
         if (
             segment.condition.health is not SegmentHealth.CORRUPT
@@ -199,5 +230,9 @@ async def _replace_layers(segment: SegmentStore, opened: OpenLayers, coverage: C
     segment.missing = ()
     segment.flushed_lsn, layers.inherited_end = coverage.complete, coverage.inherited_end
     layers.retained_from, layers.kept_points = coverage.retained_from, coverage.kept_points
+    abandoned, segment.deferral = segment.deferral, None
     await segment.save()
+    if abandoned is not None:
+        with suppress(OSError):  # the next start removes the entry
+            await abandoned.unlist()
     return gone

@@ -7,11 +7,15 @@ from itertools import accumulate
 from storage_node.layers.native_search import search_natively
 from storage_node.segment.chain import TailReport, key_runs, keys_in, report
 from storage_node.store.segment_store import SegmentStore
-from volume.errors import LsnCollected, NotYetComplete
+from volume.errors import LsnCollected, NotYetComplete, VolumeBusy
 from volume.ids import Lsn, PageNumber
 from volume.limits import GOSSIP_REPLY_BYTES_MAX
 from volume.packed_pages import PackedPages
 from volume.page_parts import PageParts
+
+
+class NotMaterialized(VolumeBusy):
+    """A read of a deferred segment. It can be repeated once the segment is materialized."""
 
 
 def read_pages(
@@ -58,6 +62,8 @@ def _check_readable(segment: SegmentStore, page: PageNumber, read_lsn: Lsn, requ
         raise NotYetComplete(f"read {segment.id}: it is complete to {scl} of {required_scl}")
     if not segment.layers.retains(read_lsn):
         raise LsnCollected(f"read page {page} at lsn {read_lsn}: kept from {segment.layers.retained_from} on")
+    if segment.deferral is not None:
+        raise NotMaterialized(f"read {segment.id}: it has no layers yet")
 
 
 async def prepare_tail(segment: SegmentStore) -> None:

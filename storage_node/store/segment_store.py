@@ -11,6 +11,7 @@ instead be in the node's epoch file (epoch_file.py).
 import asyncio
 from collections.abc import Callable
 from math import inf
+from typing import TYPE_CHECKING
 
 from runtime.files.disk import Disk
 from runtime.logs import get_logger
@@ -34,6 +35,9 @@ from volume.ids import LSN_ZERO, Epoch, Lsn, SegmentId, VolumeId
 from volume.quorum_set import QuorumSet
 from volume.segment_state import SegmentState
 from volume.timeline import Timeline
+
+if TYPE_CHECKING:
+    from storage_node.store.deferral import Deferral
 
 events = get_logger("storage_node.segment")
 
@@ -68,6 +72,10 @@ class SegmentStore:
         """The layers that could not be opened. The manifest lists them until a peer's layers replace them; otherwise
         the segment would appear complete after the next restart."""
         self.lock = asyncio.Lock()
+        self.deferral: Deferral | None = None
+        """Set while the segment has no directory, and so no layers (deferral.py)."""
+        self.dependents: tuple[Deferral, ...] = ()
+        """The deferred segments of forks that still need this segment's layers and log."""
 
     @property
     def failed(self) -> str | None:
@@ -94,17 +102,31 @@ class SegmentStore:
 
     # The manifest
 
+    def defer(self, deferral: "Deferral") -> None:
+        """Record that a list of deferred segments stands in for the manifest."""
+        self.deferral, self.manifest.timeline_epoch = deferral, self.chain.timeline.epoch
+
+    async def materialize(self) -> None:
+        """Give a deferred segment its directory and its layers. Raises SegmentFailed."""
+        if self.deferral is not None:
+            try:
+                await self.deferral.materialize()
+            except OSError as error:
+                self.condition.fail(f"materialize: {error}", health_after(error), error)
+            self.condition.check_intact()
+
     async def save(self) -> None:
         """Write the manifest durably. If that fails, the segment fails."""
         self.condition.on_change()
+        await self.materialize()
         self.condition.check_not_dropped()
         try:
-            await self.manifest.write(self._as_manifest())
+            await self.manifest.write(self.as_manifest())
         except Exception as error:  # after any error, memory and disk differ
             self.condition.fail(f"write manifest: {error}", health_after(error), error)
             raise SegmentFailed(f"use {self.id}: {self.failed}") from None
 
-    def _as_manifest(self) -> Manifest:
+    def as_manifest(self) -> Manifest:
         chain, layers = self.chain, self.layers
         return Manifest(
             volume=self.volume,
@@ -244,7 +266,12 @@ class SegmentStore:
 
     def last_record(self, limit: Lsn, timeline: Timeline) -> Lsn:
         """Return the last valid LSN at or below `limit`, or 0."""
-        return self.memory.last_counted(limit, timeline) or self.layers.last_counted(limit, timeline)
+        inherited = self.flushed_lsn if self.deferral and self.flushed_lsn <= limit else LSN_ZERO
+        return (
+            self.memory.last_counted(limit, timeline)
+            or inherited
+            or self.layers.last_counted(limit, timeline)
+        )
 
     # Layers
 
@@ -266,7 +293,11 @@ class SegmentStore:
             self.check()
             if not self.can_flush:
                 return
+            await self.materialize()
             try:
+                for each in self.dependents:
+                    if not each.survives_flush(self.memory.last_lsn):
+                        await each.materialize()
                 memory = self.memory
                 end = await self._write_delta(memory, end_bulk_file())
                 self.flushed_lsn = end

@@ -33,7 +33,7 @@ from storage_node.compaction import compactor
 from storage_node.layers import layer_file
 from storage_node.log import hot_log
 from storage_node.repair import scrub
-from storage_node.store import epoch_file, manifest
+from storage_node.store import deferred_list, epoch_file, manifest
 from tests.harness.docs_commands import command_reference
 from tests.harness.docs_environment import environment_reference
 from tests.harness.log_events import levels_in_code
@@ -164,6 +164,12 @@ def format_rows() -> Rows:
         ("hot log", "`s1/hot/*.log`", hot_log, "HOT_LOG_FORMAT"),
         ("manifest", "`s1/segments/*/manifest`", manifest, "MANIFEST_FORMAT"),
         ("[epoch file](#the-epoch-file)", "`s1/epochs`", epoch_file, "EPOCHS_FORMAT"),
+        (
+            "[list of deferred segments](#lists-of-deferred-segments)",
+            "`s1/deferred/*`",
+            deferred_list,
+            "DEFERRED_FORMAT",
+        ),
         ("layer", "`s1/segments/*/*.layer`", layer_file, "LAYER_FORMAT"),
         ("frame of records", "hot log, network", frame, "FRAME_FORMAT"),
         ("timeline", "manifest, network", timeline, "TIMELINE_FORMAT"),

@@ -39,12 +39,30 @@ def the_sources_later_records_count_in_the_fork() -> None:
 def fork_without_unflushed_log() -> None:
     """The layers are linked without a flush, but the chain continues from the end of the log."""
     import storage_node.node as node
+    from storage_node.store import layer_changes
     from storage_node.store.forking import _check_source
 
     async def without_a_flush(source: Any, origin: Any, flusher: Any) -> None:
         _check_source(source, origin)
+        await source.materialize()
 
     node.prepare_source = without_a_flush
+    layer_changes._unflushed_log = lambda source, end: layer_changes.MemoryTable()
+
+
+def source_drops_what_a_deferred_fork_needs() -> None:
+    from storage_node.store import layer_changes
+
+    async def nothing(segment: Any) -> None:
+        return
+
+    layer_changes.materialize_dependents = nothing
+
+
+def deferred_fork_forgotten_at_a_restart() -> None:
+    from storage_node.store.deferred_segments import DeferredSegments
+
+    DeferredSegments._load_list = lambda self, name: False  # type: ignore[method-assign]
 
 
 def fork_of_log_that_is_not_durable() -> None:
@@ -182,6 +200,8 @@ FORK_BUGS: Final[tuple[Callable[[], None], ...]] = (
     fork_opened_with_empty_segments,
     the_sources_later_records_count_in_the_fork,
     fork_without_unflushed_log,
+    source_drops_what_a_deferred_fork_needs,
+    deferred_fork_forgotten_at_a_restart,
     fork_of_log_that_is_not_durable,
     reads_of_segments_that_are_behind,
     fork_without_the_last_commits,

@@ -278,8 +278,8 @@ class ForkWorld(UncheckedWorld):
         self._names += 1
         return f"u{self._names}"
 
-    async def fork(self) -> None:
-        if len(self.pasts) > _FORKS_MAX or self.control.process is None:
+    async def fork(self, *, is_extra: bool = False) -> None:
+        if (len(self.pasts) > _FORKS_MAX and not is_extra) or self.control.process is None:
             return
         source = self.rng.choice(sorted(self.pasts))
         past, name = self.pasts[source], self._user()
@@ -524,6 +524,7 @@ class ForkWorld(UncheckedWorld):
                     await self._replace_the_writer()
             held.append(new)
             await asyncio.sleep(WINDOW_S)
+            await self.fork(is_extra=True)  # some of its segments are still deferred
             await disturb()
             await asyncio.sleep(WINDOW_S / 2)
             for each in held:

@@ -35,6 +35,7 @@ import storage_node.repair.copying
 import storage_node.repair.digests
 import storage_node.repair.gossip
 import storage_node.repair.scrub
+import storage_node.rpc.log_search
 import storage_node.rpc.read_stream
 import storage_node.rpc.server
 import storage_node.segment.chain
@@ -145,6 +146,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     storage_node.segment.memory_table: {"_FRAMES_PER_STEP": 3},
     storage_node.repair.scrub: {"_SLICE_BYTES": 4_000, "_SLICE_STEPS": 4},
     storage_node.store.read_views: {"_TICK_S": 0.5, "_UNUSED_TICKS": 2, "_SEGMENTS_MAX": 4, "_VIEWS_MAX": 2},
+    storage_node.rpc.log_search: {"_SLICE_S": 0.001},
     storage_node.rpc.read_stream: {"_THREADS_MAX": 3, "_RETRY_S": 0.2},
     storage_node.rpc.server: {"LAYER_CHUNK_BYTES": 2_000},
     storage_node.repair.gossip: {"GOSSIP_REPLY_BYTES_MAX": 10_000, "_ASKS_MAX": 4},

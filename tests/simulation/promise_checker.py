@@ -5,12 +5,23 @@ from proto import storage_pb2 as pb
 from runtime.rpc.transport import Handlers
 from storage_node.node import StorageNode
 
-_PROMISE_ALL, _INSTALL_ALL = map(STORAGE.method, (pb.PromiseAllRequest, pb.InstallAllRequest))
+_PROMISE_ALL = STORAGE.method(pb.PromiseAllRequest)
+_NEWER = {
+    STORAGE.method(each)
+    for each in (
+        pb.PromiseAllRequest,
+        pb.InstallAllRequest,
+        pb.TellTailsRequest,
+        pb.LookBackAllRequest,
+        pb.CreateAllRequest,
+        pb.DropVolumeRequest,
+    )
+}
 
 
 def of_older_release(handlers: Handlers) -> Handlers:
     """Return the handlers of a node that answers only for one segment at a time."""
-    unary = {name: each for name, each in handlers.unary.items() if name not in (_PROMISE_ALL, _INSTALL_ALL)}
+    unary = {name: each for name, each in handlers.unary.items() if name not in _NEWER}
     return Handlers(unary, handlers.stream)
 
 

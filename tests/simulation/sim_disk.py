@@ -208,6 +208,10 @@ class SimDisk:
                 del self._durable_names[path]
         self._durable_names.update(names)
 
+    async def sync_folders(self, folders: Iterable[str]) -> None:
+        for each in folders:
+            await self.sync_folder(each)
+
     def link(self, path: str, name: str) -> None:
         self.check(path, writes=True)
         if path not in self._names:

@@ -4,11 +4,12 @@ The read point must be durable, because a writer that opens the source later may
 Segments need not promise an epoch for that, and the source's writer continues in the meantime.
 """
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from control_plane.state.models.core import Group, Origin, PlacedVolume, RetiredVolume, SlotHolder
+from control_plane.state.models.core import Group, NodeId, Origin, PlacedVolume, RetiredVolume, SlotHolder
 from volume.commit_stamps import Neighbors, wall_us
 from volume.errors import InvalidRequest, QuorumLost
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn
@@ -39,7 +40,7 @@ class Bound(NamedTuple):
     """Also ask for the first commit after that stamp."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class CommitLookup:
     """One segment's response to a commit search, with the segment's own state."""
 
@@ -185,6 +186,24 @@ def origin_of(source: PlacedVolume, point: ReadPoint, end: LogEnd) -> Origin:
         point.timeline_epoch,
         timeline.annul(epoch, point.lsn, Lsn(allocated + SOURCE_LSN_GAP)),
     )
+
+
+def voting_slots(volume: PlacedVolume) -> dict[NodeId, dict[GroupId, int]]:
+    """Return each node's slot in the groups in which it votes."""
+    slots = defaultdict[NodeId, dict[GroupId, int]](dict)
+    for alike in volume.placement.by_members:
+        ids = [each.id for each in alike]
+        for member in alike[0].voters:
+            slots[member.node] |= dict.fromkeys(ids, member.slot)
+    return dict(slots)
+
+
+def groups_of_fork(source: PlacedVolume, point: ReadPoint) -> list[Group]:
+    groups: list[Group] = []
+    for alike in source.placement.by_members:
+        members = members_of_fork(alike[0])
+        groups += (Group(it.id, Epoch(1), members, inherited_end=point.group_ends[it.id]) for it in alike)
+    return sorted(groups, key=lambda each: each.id)
 
 
 def members_of_fork(group: Group) -> tuple[SlotHolder, ...]:

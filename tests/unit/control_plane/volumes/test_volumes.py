@@ -277,7 +277,7 @@ async def test_only_the_newest_writer_may_add_a_group(cluster: Cluster) -> None:
 async def test_a_slow_node_is_not_waited_for_and_counts_when_it_comes(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("control_plane.volumes.controller.SLOW_NODE_S", 0.001)
+    monkeypatch.setattr("control_plane.volumes.segment_creator.SLOW_NODE_S", 0.001)
     await cluster.begin()
     await cluster.volumes.open("main", "w1")
     cluster.storage.slow = {"h:5"}

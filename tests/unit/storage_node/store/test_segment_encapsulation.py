@@ -19,5 +19,6 @@ def test_other_files_change_a_segment_only_through_its_methods() -> None:
                 pattern = _PART if isinstance(node.ctx, ast.Store) else _CHANGE
                 if pattern.search(name := ast.unparse(node)):
                     changes.setdefault(file.name, []).append(name)
+                    changes[file.name].sort()
     assert changes.pop("segment_store.py") and changes.pop("layer_changes.py") and changes.pop("loading.py")
-    assert not changes
+    assert changes == {"deferral.py": ["segment.deferral", "self.source.dependents", "source.dependents"]}

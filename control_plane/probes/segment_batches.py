@@ -1,0 +1,201 @@
+"""The control plane's RPCs about many segments of one volume on one node: to search, create or drop them.
+
+A node of an older release refuses these RPCs, and gets one request for each segment instead. So does a node with a single
+segment, for which that costs the same.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final, TypeVar
+
+from google.protobuf.message import Message
+
+from clients.service import Reply
+from control_plane.probes.request_queues import IN_FLIGHT_MAX
+from control_plane.probes.rpc_clients import RpcClients, lookup_of, member_messages, origin_message
+from control_plane.state.models.core import Group, Node, NodeId, PlacedVolume, SlotHolder
+from control_plane.state.volumes.fork_points import Bound, CommitLookup
+from proto import storage_pb2 as pb
+from runtime.loops import cancel_and_wait
+from runtime.rpc.storage_messages import tail_of
+from runtime.system.memory import collector_paused
+from volume.errors import DeadlineExceeded, InvalidRequest, PeerUnavailable, VolumeError
+from volume.ids import GroupId, Lsn, VolumeId
+from volume.recovery import SegmentTail
+from volume.redo_record import NO_COMMIT
+from volume.timeline import Timeline
+
+T = TypeVar("T")
+
+_CREATED_PER_CALL: Final = 1024
+"""This bounds the time for which a request occupies the node, and the size of the file that lists its segments."""
+
+OnCreated = Callable[[Sequence[GroupId], VolumeError | None], None]
+"""Receives groups whose segments the node has confirmed, or else has not created because of the error."""
+
+
+class SegmentBatches:
+    """The client for the segments of one volume on one node."""
+
+    def __init__(
+        self,
+        clients: RpcClients,
+        volume: VolumeId,
+        node: Node,
+        on_progress: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._clients = clients
+        self._volume = volume
+        self._node = node
+        self._on_progress = on_progress
+
+    async def tails(self, groups: Sequence[GroupId]) -> dict[GroupId, SegmentTail]:
+        """Return the log tails of the segments that answer, for `end_of_log`. Raises VolumeError."""
+        found: dict[GroupId, SegmentTail] = {}
+        while len(groups) > 1 and (
+            reply := await self._ask(
+                pb.TellTailsRequest(volume=self._volume, group=groups), pb.TellTailsReply
+            )
+        ):
+            vdl, timeline = Lsn(reply.known_vdl), Timeline.decode(reply.timeline)
+            with collector_paused():
+                for group, slot, scl in _rows(reply.group, reply.slot, reply.scl):
+                    found[group] = SegmentTail(group, slot, scl, vdl, timeline)
+            for group, each in _rows(reply.active_group, reply.active):
+                found[group] = tail_of(group, each.slot, each.tail)
+            groups = list(map(GroupId, reply.left))
+        address = self._node.address
+        return found | await self._ask_each(
+            groups, lambda it: self._clients.tell_tail(self._volume, it, address)
+        )
+
+    async def commits(
+        self, groups: Sequence[GroupId], bound: Bound, timeline: Timeline
+    ) -> dict[GroupId, CommitLookup]:
+        """Search the segments for the last commit within the bound. Raises VolumeError.
+
+        A segment reports no commit if another one has a newer commit than it can have.
+        """
+        search = pb.LookBackRequest(
+            volume=self._volume,
+            lsn=bound.lsn,
+            time_us=bound.time_us,
+            timeline=timeline.encode(),
+            wants_next=bound.wants_next,
+        )
+        found: dict[GroupId, CommitLookup] = {}
+        epoch, address = timeline.epoch, self._node.address
+        while len(groups) > 1 and (
+            reply := await self._ask(pb.LookBackAllRequest(search=search, group=groups), pb.LookBackAllReply)
+        ):
+            with collector_paused():
+                for group, slot, scl, promised, retained in _rows(
+                    reply.group, reply.slot, reply.scl, reply.promised, reply.retained
+                ):
+                    found[group] = CommitLookup(slot, scl, epoch, promised, NO_COMMIT, scl, retained, 0)
+            for group, each in _rows(reply.searched_group, reply.searched):
+                found[group] = lookup_of(each)
+            groups = list(map(GroupId, reply.left))
+        return found | await self._ask_each(
+            groups, lambda it: self._clients.look_back(self._volume, it, bound, timeline, address)
+        )
+
+    async def create(
+        self,
+        volume: PlacedVolume,
+        members: Mapping[GroupId, SlotHolder],
+        nodes: Mapping[NodeId, Node],
+        on_created: OnCreated,
+    ) -> None:
+        """Create these members' segments. Idempotent."""
+
+        async def create_one(group: GroupId) -> None:
+            try:
+                await self._clients.create_segment(volume, volume.groups[group], members[group], nodes)
+            except VolumeError as error:
+                on_created([group], error)
+                raise
+            on_created([group], None)
+
+        left = set(members)
+        for batch in _batches([volume.groups[id] for id, member in members.items() if not member.filling]):
+            try:
+                reply = await self._ask(self._create_request(volume, batch, nodes), pb.CreateAllReply)
+            except VolumeError as error:
+                return on_created(sorted(left), error)
+            if reply is None:
+                break
+            if created := sorted(left.intersection(reply.created)):
+                left.difference_update(created)
+                on_created(created, None)
+        await self._ask_each(sorted(left), create_one)
+
+    def _create_request(
+        self, volume: PlacedVolume, groups: Sequence[Group], nodes: Mapping[NodeId, Node]
+    ) -> pb.CreateAllRequest:
+        request = pb.CreateAllRequest(
+            volume=volume.id,
+            node=self._node.id,
+            origin=origin_message(volume, groups[0]),
+            group=[each.id for each in groups],
+            end=[each.inherited_end or 0 for each in groups],
+        )
+        indexes: dict[object, int] = {}
+        for group in groups:
+            index = indexes.setdefault((group.membership_epoch, id(group.members)), len(indexes))
+            if index == len(request.membership):
+                request.membership.add(epoch=group.membership_epoch, member=member_messages(group, nodes))
+            request.membership_index.append(index)
+        return request
+
+    async def drop_volume(self) -> bool:
+        """Drop many or all segments of a deleted volume. Return False if the node runs an older release."""
+        return await self._ask(pb.DropVolumeRequest(volume=self._volume), pb.DropVolumeReply) is not None
+
+    async def _ask(self, request: Message, reply: type[Reply]) -> Reply | None:
+        """Return None if the node does not know the method."""
+        with suppress(InvalidRequest):
+            answer = await self._clients.ask_node(self._node.address, request, reply)
+            self._on_progress()
+            return answer
+        return None
+
+    async def _ask_each(
+        self, groups: Sequence[GroupId], ask: Callable[[GroupId], Awaitable[T]]
+    ) -> dict[GroupId, T]:
+        """Send a request for each group, until the node is unreachable or silent. Return the answers."""
+        left, found = iter(groups), dict[GroupId, T]()
+
+        async def work() -> None:
+            for group in left:
+                count_before = len(found)
+                try:
+                    found[group] = await ask(group)
+                    self._on_progress()
+                except (PeerUnavailable, DeadlineExceeded):
+                    if len(found) == count_before:
+                        return
+                except VolumeError:
+                    continue
+
+        workers = [asyncio.create_task(work()) for _ in groups[:IN_FLIGHT_MAX]]
+        try:
+            await asyncio.gather(*workers)
+        finally:
+            await cancel_and_wait(*workers)
+        return found
+
+
+def _batches(groups: Sequence[Group]) -> Iterator[Sequence[Group]]:
+    """Yield batches of several groups. Either all groups of a batch are inherited from a source, or none."""
+    for is_empty in (False, True):
+        alike = [each for each in groups if (each.inherited_end is None) is is_empty]
+        for at in range(0, len(alike) - 1, _CREATED_PER_CALL):
+            yield alike[at : at + _CREATED_PER_CALL]
+
+
+def _rows(*columns: Sequence[Any]) -> Iterable[tuple[Any, ...]]:
+    if len(set(map(len, columns))) > 1:
+        raise InvalidRequest("read a reply about segments: its lists differ in length")
+    return zip(*(column[:] for column in columns), strict=True)
