@@ -33,6 +33,10 @@ class DeferredSegments:
         self._lists: list[DeferredList] = []
         self._last_number = 0
 
+    @property
+    def count(self) -> int:
+        return sum(len(each.entries) for each in self._lists)
+
     async def create(self, start: VolumeStart, wanted: Iterable[DeferredEntry]) -> list[GroupId]:
         """Durably create those segments that can be deferred, and return their groups.
 

@@ -171,6 +171,7 @@ class ForkWorld(UncheckedWorld):
         self.moments: list[PinnedState] = []
         """The read points that were pinned at some time."""
         self.forked = self.forked_from_the_past = self.pinned = self.deleted = self.compared = 0
+        self.deferred: set[object] = set()
         self._count = 0
         self._names = 0
 
@@ -273,6 +274,19 @@ class ForkWorld(UncheckedWorld):
         while True:
             await asyncio.sleep(self.rng.expovariate(2.0))
             await self.rng.choice(deeds)()
+
+    async def check_deferred_segments(self) -> None:
+        """No fault damages files here, so a source always has what its forks need. Repair would hide a loss."""
+        while True:
+            await asyncio.sleep(0.1)
+            for name, node in self.nodes.items():
+                for segment in node.service.host.segments.values() if node.service else ():
+                    if (deferral := segment.deferral) and (source := deferral.source):
+                        self.deferred.add((name, segment.key))
+                        is_hosted = node.service.host.segments.get(source.key) is source
+                        assert is_hosted and source.layers.retains(deferral.entry.source_lsn), (
+                            f"{name}: volume {source.volume} has dropped what {segment.key} inherits"
+                        )
 
     def _user(self) -> str:
         self._names += 1
@@ -691,6 +705,7 @@ class Outcome:
     pinned: int
     deleted: int
     compared: int
+    deferred: int
 
 
 def simulate(seed: int, *, echo: bool = False, seconds: float = SECONDS) -> Outcome:
@@ -714,7 +729,8 @@ async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
     await world.start_writer()
     await asyncio.sleep(2.0)
     using = [asyncio.create_task(world.use()) for _ in range(2)]
-    for task in using:
+    checking = asyncio.create_task(world.check_deferred_segments())
+    for task in [*using, checking]:
         task.add_done_callback(world._on_ended)
     await world.until_failure(injector.run(seconds))
     await injector.repair_all()
@@ -725,6 +741,7 @@ async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
         raise AssertionError(
             f"not quiescent {_QUIET_S:.0f} s after the last fault\n  {world.describe()}"
         ) from None
+    checking.cancel()
     world.check_bugs()
     outcome = Outcome(
         seed,
@@ -736,6 +753,7 @@ async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
         world.pinned,
         world.deleted,
         world.compared,
+        len(world.deferred),
     )
     await world.control.stop()
     world.control.close()

@@ -237,7 +237,7 @@ def test_a_refilled_disk_stores_shared_layers_once() -> None:
         node = world.nodes["d"]
         assert len(node.host.segments) == 4
         layers = [info for segment in node.host.segments.values() for info in segment.layers.layers]
-        assert sum(node.host.shared_bytes().values()) == sum(info.size_bytes for info in layers) > 0
+        assert sum(node.host.shared_bytes(0).values()) == sum(info.size_bytes for info in layers) > 0
         on_disk = {
             world.disks["d"].open(path).number for path in world.disks["d"].paths() if path.endswith(".layer")
         }
@@ -292,7 +292,7 @@ def test_corruption_in_a_shared_layer_counts_for_every_volume_that_has_it_and_is
         node.scrub.start()
         await wait_until_async(lambda: not node.scrub.report.running, interval_s=0.5)
         assert not node.scrub.report.found
-        assert sum(node.host.shared_bytes().values()) > 0
+        assert sum(node.host.shared_bytes(0).values()) > 0
         await source.close()
 
     in_world(scene)
