@@ -39,8 +39,11 @@ _IDLE_TICK_S: Final = 1.0
 _SLICE_STEPS: Final = 16
 """A slice of work ends after SLICE_S or this many steps, whichever comes first."""
 
-_PLANS_PER_TURN: Final = 128
-"""A round sleeps after this many segments. A new writer wakes all segments of its volume."""
+_CHANGED_MAX: Final = 256
+"""A round looks at no more changed segments than this. A restart or a new writer wakes thousands."""
+
+_PLANNING_S: Final = 0.01
+"""A round pauses after this much work."""
 
 _BUSY_BATCHES_PER_S: Final = 0.5 / BATCH_S
 """Compaction gives way to log that arrives at this rate. Under load, even a node outside the thrifty quorum gets more."""
@@ -144,9 +147,10 @@ class Compactor:
         A segment without a writer gets an image only if no earlier one had work, so a writer waits for at most one such
         image.
         """
-        found_work = False
-        self._round = _with_layers([*self._sweep.step(), *self._changed.take()])
-        for count, segment in enumerate(sorted(self._round, key=self._has_writer, reverse=True), 1):
+        found_work, paused_s = False, self._clock.monotonic()
+        changed = self._changed.take(None if self._was_nearly_full else _CHANGED_MAX)
+        self._round = _with_layers([*self._sweep.step(), *changed])
+        for segment in sorted(self._round, key=self._has_writer, reverse=True):
             if segment.failed is None:
                 layers = segment.layers.layers
                 self._begin_slice()
@@ -155,10 +159,9 @@ class Compactor:
                 found_work |= segment.layers.layers is not layers
                 if segment.planner.has_step:
                     self._changed.keep(segment)
-                if self._worked_s > PAUSE_S:  # after a restart, even planning reads layers
+                if self._clock.monotonic() - paused_s > _PLANNING_S:
                     await asyncio.sleep(PAUSE_S)
-                elif count % _PLANS_PER_TURN == 0:
-                    await self._sleep()
+                    paused_s = self._clock.monotonic()
         self._round = []
         return found_work
 
@@ -166,7 +169,7 @@ class Compactor:
         """Return the segments to look at during a long step. The next round still gets them."""
         for segment in self._sweep.step():
             self._changed.keep(segment)
-        return _with_layers([*self._round, *self._changed.select(lambda _: True)])
+        return _with_layers([*self._round, *self._changed.select(lambda _: True, _CHANGED_MAX)])
 
     async def compress(self) -> bool:
         """Run one step of compression. Return False if there was nothing to do."""

@@ -38,6 +38,9 @@ events = get_logger("storage_node.compressor")
 
 _UNFINISHED: Final = "incoming/compressed"
 
+_CHANGED_MAX: Final = 128
+"""Compaction waits for a plan, so one plan looks at no more changed segments than this."""
+
 _PLAN_EVERY_S: Final = 15.0
 _LAYER_BYTES_MAX: Final = GIB
 """Compaction waits for a step, and a restart discards an unfinished one. Only merged images are larger than this."""
@@ -82,7 +85,9 @@ class Compressor:
 
     async def _plan(self) -> None:
         """List the layers that may need a step, each with all its holders."""
-        segments = [each for each in (*self._sweep.step(), *self._changed.take()) if each.layers.layers]
+        segments = [
+            each for each in (*self._sweep.step(), *self._changed.take(_CHANGED_MAX)) if each.layers.layers
+        ]
         for segment in filterfalse(self._is_calm, segments):
             self._changed.keep(segment)
         for group in dict.fromkeys(each.id.group for each in segments):

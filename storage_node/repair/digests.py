@@ -99,7 +99,8 @@ class Digests:
         for peer in self._peers.pop(segment):
             del self._common[peer.node][segment]
             if not self._common[peer.node]:
-                del self._common[peer.node], self._values[peer.node]
+                del self._common[peer.node]
+                self._values.pop(peer.node, None)
             self._addresses[peer.node, peer.address] -= 1
             if not self._addresses[peer.node, peer.address]:
                 del self._addresses[peer.node, peer.address]

@@ -25,12 +25,19 @@ class WorkList:
         self.segments: Final = dict[SegmentStore, None]()
         self._activity = activity
 
-    def take(self) -> list[SegmentStore]:
-        """Remove and return all segments."""
+    def take(self, limit: int | None = None) -> list[SegmentStore]:
+        """Remove and return all segments, or those that have waited longest."""
         self._activity.distribute()
-        taken = list(self.segments)
-        self.segments.clear()
-        return taken
+        return self._remove_first(limit)
+
+    def _remove_first(self, count: int | None) -> list[SegmentStore]:
+        first = list(islice(self.segments, count))
+        if len(first) == len(self.segments):
+            self.segments.clear()  # which also frees the memory
+        else:
+            for segment in first:
+                del self.segments[segment]
+        return first
 
     def keep(self, segment: SegmentStore) -> None:
         """Put the segment on this list, although it may not have changed."""
@@ -48,10 +55,7 @@ class WorkList:
             seen += 1
             if has_work(segment):
                 found.append(segment)
-        if seen == len(self.segments):
-            self.segments.clear()  # which also frees the memory
-        for segment in list(islice(self.segments, seen)):
-            del self.segments[segment]
+        self._remove_first(seen)
         self.segments.update(dict.fromkeys(found))
         return found
 

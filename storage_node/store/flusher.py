@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
+from itertools import islice
 from math import inf
 from typing import Final
 from weakref import WeakKeyDictionary
@@ -35,6 +36,9 @@ _HOT_LOG_FLUSH_BYTES: Final = 2 * HOT_BYTES_MAX
 _SEGMENTS_PER_FACTOR: Final = 8
 """Both limits are multiplied by the number of segments with log, divided by this, as far as the node's budget allows.
 Otherwise their deltas would be tiny. With few segments, more log would only make a restart slower."""
+
+_OLDEST_MAX: Final = 32
+"""To shorten the hot log, a round flushes this many segments. A full one does not wait for thousands."""
 
 _IDLE_S: Final = 5.0
 _IDLE_GROWTH_BYTES: Final = MIB // 4
@@ -68,7 +72,7 @@ class Flusher:
         self._uncounted = host.activity.work_list()
         self._may_be_due = host.activity.work_list()
         self._sizes: dict[SegmentStore, int] = {}
-        """The healthy segments with log in memory, and its size when it was last counted."""
+        """The healthy segments with log in memory, and its size when it was last counted. The oldest log is first."""
         self._total_bytes = 0
         host.activity.when_removed(lambda segment: self._count(segment, 0))
 
@@ -89,9 +93,11 @@ class Flusher:
         return factor if factor > 1 and self._host.free_bytes > 2 * factor * RESERVE_BYTES else 1
 
     def _count(self, segment: SegmentStore, size: int) -> None:
-        self._total_bytes += size - self._sizes.pop(segment, 0)
+        self._total_bytes += size - self._sizes.get(segment, 0)
         if size:
             self._sizes[segment] = size
+        else:
+            self._sizes.pop(segment, None)
 
     def admits(self, size: int) -> bool:
         """Count this much log, and return whether memory has space for it. If not, call `wait_for_memory`."""
@@ -128,6 +134,7 @@ class Flusher:
         await self._host.guard(segment, segment.flush(lambda: self._host.end_bulk_file(segment)))
         self._flushed_at[segment] = self._host.clock.monotonic()
         self._size_since.pop(segment, None)
+        self._count(segment, 0)
         segment.condition.wake()
         self._host.memory_freed.set()
 
@@ -142,10 +149,6 @@ class Flusher:
     def _due(self) -> list[SegmentStore]:
         log_bytes, hot_bytes, is_idle = self._host.log.size_bytes, self.hot_bytes, self._host.is_idle
         factor = self._factor()
-        if log_bytes > factor * _HOT_LOG_FLUSH_BYTES or (
-            is_idle and log_bytes > hot_bytes + _IDLE_SURPLUS_BYTES
-        ):
-            return [segment for segment in self._sizes if segment.can_flush]
         due = [
             segment
             for segment in self._may_be_due.select(self._has_much_log)
@@ -153,7 +156,11 @@ class Flusher:
             or self._is_idle_with_much_log(segment)
             or (is_idle and segment.memory.record_count >= _IDLE_FLUSH_RECORDS)
         ]
-        return due or self._largest(hot_bytes - factor * _NODE_FLUSH_BYTES)
+        due = due or self._largest(hot_bytes - factor * _NODE_FLUSH_BYTES)
+        has_surplus = is_idle and log_bytes > hot_bytes + _IDLE_SURPLUS_BYTES
+        if has_surplus or log_bytes > factor * _HOT_LOG_FLUSH_BYTES:
+            due += islice((each for each in self._sizes if each.can_flush), _OLDEST_MAX)
+        return list(dict.fromkeys(due))
 
     def _largest(self, excess_bytes: int) -> list[SegmentStore]:
         """Return the fewest segments whose flush frees this much memory."""

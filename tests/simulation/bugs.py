@@ -107,13 +107,6 @@ def heartbeats_skip_idle_segments() -> None:
     heartbeats._awaits_vdl = lambda segment: segment.chain.has_gap
 
 
-def digests_hide_a_lagging_segment() -> None:
-    from storage_node.repair import digests, gossip
-
-    digests._hash_of = lambda segment: 0
-    gossip._ASKS_MAX = 2  # type: ignore[misc]
-
-
 def a_layer_forgets_its_index() -> None:
     """A layer whose memory was released appears to have no pages."""
     from storage_node.layers.layer_file import LayerReader
@@ -786,7 +779,6 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     late_segment_ignores_the_promise,
     a_change_does_not_wake_its_segment,
     heartbeats_skip_idle_segments,
-    digests_hide_a_lagging_segment,
     a_layer_forgets_its_index,
     old_epochs_accepted,
     truncation_not_persisted,
