@@ -1,7 +1,6 @@
 """Converts the messages of proto/storage.proto that several services use: memberships, segment tails and pages."""
 
 from collections.abc import Iterable, Sequence
-from dataclasses import asdict
 from itertools import chain
 from typing import cast
 
@@ -29,7 +28,10 @@ def membership_message(volume: VolumeId, group: GroupId, membership: QuorumSet) 
         volume=volume,
         group=group,
         epoch=membership.epoch,
-        member=[pb.Member(**asdict(each)) for each in membership.members],
+        member=[
+            pb.Member(slot=each.slot, node=each.node, address=each.address, az=each.az, filling=each.filling)
+            for each in membership.members
+        ],
     )
 
 
