@@ -150,10 +150,7 @@ async def _cpu_of(work: Awaitable[object]) -> str:
 
 async def _status(metadata: Metadata, node_poller: NodePoller) -> None:
     state = await metadata.state()
-    describe(
-        StatusSources(MAIN_VOLUME, state.volumes(), state.nodes, (), (), node_poller.node_reports()),
-        brief=True,
-    )
+    describe(StatusSources(MAIN_VOLUME, state.volumes(), state.nodes, (), (), node_poller.node_reports()))
 
 
 async def measure(groups: int, nodes: int, folder: Path) -> list[str]:

@@ -34,19 +34,21 @@ from control_plane.state.clusters.software import misleading_label
 from control_plane.state.models.core import Node, NodeId, PlacedVolume, segments_by_node
 from control_plane.state.models.machines import LOOPBACK
 from control_plane.state.state import State
-from control_plane.status.cluster_status import StatusSources, describe
+from control_plane.status.cluster_status import StatusSources, add_segments, describe
 from control_plane.status.machine_status import add_machines, add_metadata, add_rotation
 from control_plane.upgrades.rpc import UpgradeHandlers
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.layouts import volume_message
 from proto import control_pb2 as pb
-from proto.status_pb2 import ClockStatus
+from proto.status_pb2 import ClockStatus, ClusterStatus
 from runtime.encryption.master_key import master_id_in
 from runtime.rpc.transport import Handlers
 from runtime.uninterrupted import uninterrupted
 from volume.errors import InvalidRequest, VolumeError
 from volume.ids import MAIN_VOLUME, Epoch, GroupId
 from volume.typed_json import as_object
+
+_GROUPS_AT_ONCE: Final = 128
 
 STATUS_POLL_S: Final = 0.3
 """How long `status` waits for storage nodes. For slower ones, it shows their last report."""
@@ -234,7 +236,9 @@ class ControlServer:
         cluster = request.cluster or MAIN_VOLUME
         state = await self._metadata.state()
         sources = await self._sources(state, cluster)
-        status = describe(sources, brief=request.brief)
+        status = describe(sources)
+        if not request.brief and status.volume.groups:
+            await _list_all_segments(status, sources, state.volume(cluster))
         status.engine, status.deployment = state.engine_of(cluster), self._deployment
         status.api_engine_version = misleading_label(state, cluster)
         status.clock.CopyFrom(clock_status(self._poller.deployment_clock))
@@ -312,6 +316,15 @@ class ControlServer:
         await self._machines.stop_all()
         self._exit()
         return warnings + [message for _, message in sorted(of_processes() - earlier)]
+
+
+async def _list_all_segments(status: ClusterStatus, sources: StatusSources, volume: PlacedVolume) -> None:
+    """Replace the segments of a brief status. That can take seconds, so other tasks run in between."""
+    del status.segments[:]
+    for at in range(0, len(volume.groups), _GROUPS_AT_ONCE):
+        if at:
+            await asyncio.sleep(0)
+        add_segments(status, sources, volume, volume.groups[at : at + _GROUPS_AT_ONCE])
 
 
 def clock_status(clock: DeploymentClock) -> ClockStatus:

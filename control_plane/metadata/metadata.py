@@ -17,6 +17,8 @@ from runtime.encryption.master_key import DataKey
 from volume.errors import PeerUnavailable, VolumeBusy
 
 _PAGE_BYTES: Final = 64 * 1024
+_THREAD_BYTES: Final = 1024 * 1024
+"""Decoding a larger value in the event loop could cost the leader its lease."""
 
 P = ParamSpec("P")
 
@@ -94,7 +96,9 @@ class Metadata:
             if page_bytes > _PAGE_BYTES:
                 page_bytes = 0
                 await asyncio.sleep(0)
-            values |= decode_values(self._encryption.open({key: value}))
+            opened = self._encryption.open({key: value})
+            is_large = len(value) > _THREAD_BYTES
+            values |= await asyncio.to_thread(decode_values, opened) if is_large else decode_values(opened)
             page_bytes += len(value)
         return state_of(values)
 

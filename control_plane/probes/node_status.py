@@ -1,10 +1,11 @@
 """Asks a storage node for the changes of its status, and applies them to its last report."""
 
+import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import cache
-from typing import Any
+from typing import Any, Final
 
 from clients.storage import StorageClient
 from control_plane.state.models.node_reports import (
@@ -19,6 +20,9 @@ from volume.errors import InvalidRequest
 from volume.ids import GroupId, Lsn, SegmentId, VolumeId
 from volume.segment_state import SegmentState
 
+_SEGMENTS_AT_ONCE: Final = 1024
+"""Other tasks, such as the renewal of the leader's lease, run between so many segments of a reply."""
+
 
 class NodeStatus:
     """The client of one node's status. Requests may overlap: each reply is applied to the report of its own cursor."""
@@ -30,9 +34,11 @@ class NodeStatus:
         cursor, known = self._last
         reply = await client.ask(pb.NodeStatusRequest(cursor=cursor), pb.NodeStatusReply)
         dropped = [(VolumeId(each.volume), GroupId(each.group)) for each in reply.dropped]
-        volumes = with_changes(
-            known if reply.is_partial else {}, map(_segment_report, reply.segment), dropped
-        )
+        volumes = with_changes(known if reply.is_partial else {}, (), dropped)
+        for at in range(0, len(reply.segment), _SEGMENTS_AT_ONCE):
+            if at:
+                await asyncio.sleep(0)
+            volumes = with_changes(volumes, map(_segment_report, reply.segment[at : at + _SEGMENTS_AT_ONCE]))
         for each in reply.volume if reply.cursor else _volume_statuses(reply.segment):
             if (id := VolumeId(each.volume)) in volumes:
                 volumes[id] = _with_status(volumes[id], each)

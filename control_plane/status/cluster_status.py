@@ -75,8 +75,8 @@ class StatusSources:
         return {node for node in self.node_reports if _is_reachable(self, node)}
 
 
-def describe(sources: StatusSources, *, brief: bool = False) -> pb.ClusterStatus:
-    """`brief` is as in StatusRequest."""
+def describe(sources: StatusSources) -> pb.ClusterStatus:
+    """Return the brief status (see StatusRequest)."""
     main = next((volume for volume in sources.volumes if volume.name == sources.volume), None)
     status = pb.ClusterStatus(
         cluster=sources.cluster,
@@ -93,7 +93,7 @@ def describe(sources: StatusSources, *, brief: bool = False) -> pb.ClusterStatus
         control_plane=ProcessState.RUNNING,
     )
     if main:
-        _add_groups(status, sources, main, brief)
+        _add_groups(status, sources, main)
     return status
 
 
@@ -291,9 +291,9 @@ def _changes(sources: StatusSources, volume: PlacedVolume) -> list[pb.Change]:
     return rows
 
 
-def _add_groups(status: pb.ClusterStatus, sources: StatusSources, volume: PlacedVolume, brief: bool) -> None:
+def _add_groups(status: pb.ClusterStatus, sources: StatusSources, volume: PlacedVolume) -> None:
     """Add the segments, and the groups that lack copies. Without a read quorum, no new writer can open the volume."""
-    listed = {group.id: group for group in (volume.groups[-LAST_GROUPS:] if brief else volume.groups)}
+    listed = {group.id: group for group in volume.groups[-LAST_GROUPS:]}
     lost: list[tuple[GroupId, int, bool]] = []
     for groups in similar_groups(volume, sources.reports):
         listed[groups[0].id] = groups[0]
@@ -303,7 +303,7 @@ def _add_groups(status: pb.ClusterStatus, sources: StatusSources, volume: Placed
             lost += [(group.id, copies, group.loss_accepted) for group in groups]
     for id, copies, accepted in sorted(lost):
         status.without_read_quorum.add(group=id, copies=copies, needed=READ_QUORUM, loss_accepted=accepted)
-    _add_segments(status, sources, volume, [listed[id] for id in sorted(listed)])
+    add_segments(status, sources, volume, [listed[id] for id in sorted(listed)])
 
 
 def _copies(sources: StatusSources, volume: PlacedVolume, group: Group) -> int:
@@ -311,7 +311,7 @@ def _copies(sources: StatusSources, volume: PlacedVolume, group: Group) -> int:
     return sum(_segment_state(sources, member, report) in SERVING_STATES for member, report in reports)
 
 
-def _add_segments(
+def add_segments(
     status: pb.ClusterStatus, sources: StatusSources, volume: PlacedVolume, groups: Sequence[Group]
 ) -> None:
     az_of, names = (

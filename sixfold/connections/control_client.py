@@ -33,6 +33,7 @@ from volume.ids import MAIN_VOLUME
 
 T = TypeVar("T")
 
+_ALL_SEGMENTS_S: Final = 60.0
 QUICK_S_MAX: Final = 2.0
 CHANGE_S_MAX: Final = 5.0
 
@@ -148,7 +149,7 @@ class ControlClient:
         if not brief and len({each.group for each in reply.status.segments}) < reply.status.volume.groups:
             # Only a control plane that has just responded gets the time to list a large volume.
             reply = self.ask(
-                pb.StatusRequest(cluster=cluster, without_json=True), pb.StatusReply, CHANGE_S_MAX
+                pb.StatusRequest(cluster=cluster, without_json=True), pb.StatusReply, _ALL_SEGMENTS_S
             )
         return reply.status
 

@@ -8,7 +8,10 @@ from dataclasses import fields, replace
 
 import pytest
 
+from clients.control import CONTROL
 from control_plane.metadata.encoding import decode, encode_changes
+from control_plane.metadata.metadata import Metadata
+from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.health import RepairTimeouts
 from control_plane.probes.reports import AgedReport
 from control_plane.state import rules
@@ -20,6 +23,7 @@ from control_plane.status.cluster_status import LAST_GROUPS, StatusSources, desc
 from control_plane.volumes.layouts import volume_message
 from control_plane.volumes.repair_controller import RepairController, in_turn
 from control_plane.volumes.repair_rules import Begin, RepairInputs, plan_membership
+from proto.control_pb2 import StatusReply, StatusRequest
 from sixfold.display.status import print_status
 from tests.simulation.sim_clock import SimClock
 from tests.unit.volume_client.volume_world import VOLUME, World, in_world
@@ -49,9 +53,9 @@ def changed(report: NodeReport, *segments: SegmentReport, dropped=()) -> NodeRep
     return replace(report, volumes=with_changes(report.volumes, segments, [(VOLUME, id) for id in dropped]))
 
 
-def status(reports, *, brief: bool, silent=()):
+def status(reports, *, silent=()):
     aged = {node: AgedReport(report, 99.0 if node in silent else 0.0) for node, report in reports.items()}
-    return describe(StatusSources("main", placed().volumes(), NODES, [], [], aged), brief=brief)
+    return describe(StatusSources("main", placed().volumes(), NODES, [], [], aged))
 
 
 @contextmanager
@@ -144,17 +148,41 @@ def test_the_repair_of_a_node_is_planned_in_portions(lost: str, repairs: int) ->
 def test_a_brief_status_has_one_group_of_each_kind() -> None:
     reports = healthy_reports()
     reports["s1"] = changed(reports["s1"], segment(40, 1, SegmentState.FAILED), dropped=range(50, 150))
-    brief, full = status(reports, brief=True), status(reports, brief=False)
+    brief = status(reports)
     assert {it.group for it in brief.segments} == {0, 40, 50, *range(GROUPS - LAST_GROUPS, GROUPS)}
-    assert (brief.degraded_groups, len(full.segments)) == (101, 6 * GROUPS)
-    del brief.segments[:], full.segments[:]
-    assert brief == full
+    assert brief.degraded_groups == 101
+
+
+def test_a_full_status_has_every_segment(monkeypatch) -> None:
+    monkeypatch.setattr("control_plane.rpc._GROUPS_AT_ONCE", 5)
+    monkeypatch.setattr("control_plane.probes.node_status._SEGMENTS_AT_ONCE", 5)
+
+    async def scenario(world: World) -> None:
+        await world.metadata.change(rules.set_draining, "g", True)
+        for group in range(12):
+            await world.volumes.add_group("main", group, 0)
+        _, host = world.control_of("r")
+        brief, full = [
+            await CONTROL.ask(host, "control:1", StatusRequest(brief=it), StatusReply) for it in (True, False)
+        ]
+        assert (len(brief.status.segments), brief.json) == (6 * (1 + LAST_GROUPS), "")
+        listed = [(it["group"], it["state"]) for it in json.loads(full.json)["segments"]]
+        assert listed == [(group, "ok") for group in range(12) for _ in SIX]
+
+    in_world(scenario)
+
+
+async def test_a_large_record_is_read_again(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("control_plane.metadata.metadata._THREAD_BYTES", 10_000)
+    metadata = Metadata(store := SqliteStore(tmp_path / "metadata.db"))
+    assert await metadata.change(lambda _: placed()) == await Metadata(store).state()
+    await metadata.close()
 
 
 def test_the_status_fits_on_a_screen_when_all_groups_are_lost(capsys) -> None:
     reports = healthy_reports()
     reports["s5"] = changed(reports["s5"], dropped=[77])
-    found = status(reports, brief=True, silent=("s0", "s1", "s2", "s3"))
+    found = status(reports, silent=("s0", "s1", "s2", "s3"))
     found.engine = "postgres"
     print_status(found)
     shown = capsys.readouterr().out
