@@ -19,20 +19,25 @@ from bench.errors import BenchFailed
 from bench.processes import until_idle
 from bench.script import data_folder, say
 from bench.sixfold_side import SixfoldSide, sixfold_side
+from clients.storage import StorageClient
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state.models.core import Group, segments_by_node
 from control_plane.state.rules import change_volume
 from control_plane.state.state import State
+from control_plane.state.volumes.fork_points import ANY_LSN
 from control_plane.volumes.placement_rules import place
 from db_instance.files.free_space import bitmap_page
 from db_instance.files.pages import GROUP_PAGES, PAGE
+from proto.status_pb2 import ClusterStatus
+from proto.storage_pb2 import ListLayersReply, ListLayersRequest
 from runtime.clock import RealClock
 from runtime.loops import poll_until_blocking
 from runtime.rpc.socket_transport import SocketTransport
 from sixfold.cluster_status import status_of
+from storage_node.layers.layer_file import LAYER_FORMAT
 from volume.errors import DeadlineExceeded, QuorumLost
-from volume.ids import MAIN_VOLUME, Epoch, GroupId, PageNumber
+from volume.ids import MAIN_VOLUME, Epoch, GroupId, PageNumber, VolumeId
 from volume.limits import MIB
 from volume.quorum import COPIES
 from volume_client.control_client import VolumeControl
@@ -45,6 +50,7 @@ _SCALE: Final = 4
 """With its WAL, the database takes about ten groups."""
 
 _DATABASE_PAGES: Final = 2 * GROUP_PAGES
+_FLUSHES_AT_ONCE: Final = 48
 _PAGES_PER_COMMIT: Final = 64
 _BYTES_PER_SCALE: Final = 15 * MIB
 _WARM_UP_S: Final = 5
@@ -55,12 +61,18 @@ def until(condition: Callable[[], bool], what: str, every_s: float = 0.1) -> Non
         raise BenchFailed(f"timed out while waiting for {what}")
 
 
+def has_all_copies(status: ClusterStatus) -> bool:
+    """False also while the control plane does not respond."""
+    return bool(status.segments) and not status.degraded_groups and not status.changes
+
+
 @contextmanager
 def copy_of(
     name: str, fill: Callable[[SixfoldSide], None], buffers: str, settings: argparse.Namespace, work: Path
 ) -> Iterator[SixfoldSide]:
     """Yield a stopped copy of the named deployment, which `fill` creates unless it was kept."""
-    kept = data_folder(settings.keep, work, name)
+    # Other ports would give every group a new membership.
+    kept = data_folder(settings.keep, work, f"{name}-port-{settings.base_port}")
     if not (kept / "filled").exists():
         say(f"{name}: filling")
         shutil.rmtree(kept / "sixfold", ignore_errors=True)
@@ -102,9 +114,10 @@ def fill_sparse(groups: int, nodes: int, side: SixfoldSide) -> None:
     side.down()
     asyncio.run(_place_groups(side.folder.data_dir("control") / "metadata.db", groups))
     side.up()
-    asyncio.run(_write_groups(side.folder.load().control.address))
+    asyncio.run(_create_segments(address := side.folder.load().control.address))
+    until(lambda: has_all_copies(status_of(side.folder)), "six copies of every group", 1.0)
+    asyncio.run(_write_groups(address))
     side.command("clusters", "start", MAIN_VOLUME)
-    until(lambda: not status_of(side.folder).degraded_groups, "six copies of every group", 1.0)
 
 
 async def _place_groups(file: Path, count: int) -> None:
@@ -123,21 +136,39 @@ async def _place_groups(file: Path, count: int) -> None:
     await metadata.close()
 
 
-async def _write_groups(address: str) -> None:
-    """Take the writer's place, and write the pages beyond the database."""
-    transport = SocketTransport()
-    control, layout = VolumeControl(transport, address, "db1"), None
+async def _create_segments(address: str) -> None:
+    transport, layout = SocketTransport(), None
     async with asyncio.timeout(WAIT_S):
         while layout is None:
             with suppress(DeadlineExceeded, QuorumLost):  # the segments are still being created
-                layout = await control.open_volume()
+                layout = await VolumeControl(transport, address, "db1").open_volume()
             await asyncio.sleep(0.5)
+    await transport.close()
+
+
+async def _write_groups(address: str) -> None:
+    """Take the writer's place, and write the pages beyond the database."""
+    transport = SocketTransport()
+    control = VolumeControl(transport, address, "db1")
+    async with asyncio.timeout(WAIT_S):
+        layout = await control.look()
         volume = await Volume.open(control, RealClock(), random.Random(1), VolumeSettings("az1"))
         pages = sorted(_filler(len(layout.groups) * layout.pages_per_group).items())
         for at in range(0, len(pages), _PAGES_PER_COMMIT):
             await volume.durable(volume.commit(dict(pages[at : at + _PAGES_PER_COMMIT])))
         await volume.close()
+        segments = ((group, it.address) for group, members in layout.groups.items() for it in members.members)
+        await asyncio.gather(*(_flush(transport, layout.volume, segments) for _ in range(_FLUSHES_AT_ONCE)))
     await transport.close()
+
+
+async def _flush(
+    transport: SocketTransport, volume: VolumeId, segments: Iterator[tuple[GroupId, str]]
+) -> None:
+    """Move the segments' log into layers, where it would be in groups that were written long ago."""
+    for group, address in segments:
+        request = ListLayersRequest(volume=volume, group=group, up_to=ANY_LSN, layer_format=LAYER_FORMAT)
+        await StorageClient(transport, address, WAIT_S).ask(request, ListLayersReply)
 
 
 def _filler(end: int) -> dict[PageNumber, bytes]:

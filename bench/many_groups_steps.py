@@ -12,13 +12,16 @@ from functools import partial
 from statistics import median
 from typing import Final, NamedTuple
 
+import psycopg
+
 from bench import pgbench
 from bench.errors import BenchFailed
-from bench.many_groups_data import SEGMENT_BYTES, until
+from bench.many_groups_data import SEGMENT_BYTES, has_all_copies, until
 from bench.processes import PROC, cpu_seconds, memory_bytes, until_idle
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from cluster.instance_state import InstanceState
 from cluster.states import RestorePhase
+from launcher.pids import has_exited
 from proto.status_pb2 import ClusterStatus
 from sixfold.cluster_status import status_of
 from volume.limits import MIB
@@ -118,7 +121,7 @@ class Usage(_Steps):
             yield Figure("commits on the fast path", 100 * share, "%")
 
     def growth(self) -> Iterator[Figure]:
-        """A table grows in steps. Only those that add a group count; with one large group, as many others."""
+        """Grow a table in steps, and measure those that add a group. With one large group, measure the first steps."""
         self._execute("CREATE TABLE padding (t text) WITH (fillfactor = 10, autovacuum_enabled = off)")
         pauses_s, volume = [], self._status().volume
         for _ in range(_STEPS_MAX):
@@ -151,7 +154,7 @@ class Recovery(_Steps):
         def is_back() -> bool:
             status = self._status()
             seen = [it for each in status.instances for it in each.report.node if it.node == _NODE]
-            return not status.degraded_groups and not any(each.disconnected for each in seen)
+            return has_all_copies(status) and not any(each.disconnected for each in seen)
 
         self._side.command("faults", "kill", _NODE)
         began_s = time.monotonic()
@@ -159,15 +162,22 @@ class Recovery(_Steps):
         until(is_back, _NODE)
         yield Figure("restart of a node", time.monotonic() - began_s)
 
+    def _commits(self) -> bool:
+        try:
+            self._execute(_COMMIT)
+        except psycopg.Error:  # the connection has reached the old writer's engine
+            return False
+        return True
+
     def failover(self) -> Iterator[Figure]:
         def once() -> float:
             until(lambda: all(it.state == InstanceState.OK for it in self._status().instances), "the reader")
             self._execute("CHECKPOINT")
             self._settle()
-            os.kill(self._pid(writer := self._status().writer), signal.SIGKILL)
+            os.kill(pid := self._pid(self._status().writer), signal.SIGKILL)
             began_s = time.monotonic()
-            until(lambda: self._status().writer != writer, "a new writer")
-            self._execute(_COMMIT)
+            until(lambda: has_exited(pid), "the writer's exit", 0.01)
+            until(self._commits, "a commit", 0.01)
             return time.monotonic() - began_s
 
         self._side.command("instances", "add")
@@ -201,7 +211,7 @@ class Recovery(_Steps):
         """The node returns with an empty disk. The time counts from the first replacement."""
 
         def is_repaired() -> bool:
-            return not ((status := self._status()).changes or status.degraded_groups)
+            return has_all_copies(self._status())
 
         self._side.command("faults", "kill", _NODE)
         self._side.folder.data_dir(_NODE).rename(self._side.folder.path.with_name("lost"))
