@@ -1,17 +1,26 @@
 """Uploads a base backup: for each group, the missing layers from one node, and then their list."""
 
-from collections.abc import AsyncIterator
+import asyncio
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from typing import Final, TypeVar
 
 from backup.contents import PART_BYTES, BackupIndex, BackupLayer, BaseBackup, BaseBackupEntry, LogPosition
 from backup.envelope import wrap
 from backup.store import BackupStore
 from control_plane.backup.nodes import BackupNodes, SourceSegment, chunks_of
 from runtime.clock import Clock
+from runtime.loops import cancel_and_wait
 from volume.errors import CorruptPage, LsnCollected, ObjectExists, StoreUnavailable, VolumeError
 from volume.ids import GroupId, VolumeId
 from volume.page import checksum, extend_checksum
+
+T = TypeVar("T")
+
+_GROUPS_AT_ONCE: Final = 4
+"""Groups with few changes mostly wait for requests. Each may hold a part of a layer in memory."""
 
 
 @dataclass(slots=True)
@@ -52,6 +61,8 @@ class BaseCopier:
         self._nodes = nodes
         self._clock = clock
         self._bytes_per_s = bytes_per_s
+        self._paced_until_s = -math.inf
+        """When the bytes that all groups have copied so far are within the rate limit."""
         self._failures: dict[tuple[GroupId, str], int] = {}
         """By group and node: how often a copy from there has failed since the last base backup."""
         self.progress = BaseProgress()
@@ -78,15 +89,19 @@ class BaseCopier:
                 chosen[group] = node, ()
             elif not continues or last.mark.end_of(group) != mark.end_of(group):
                 changed.append(group)
-        source_segments = await self._nodes.source_segments(volume, changed)
-        sizes = {
-            group: await self._choose(source_segments[group], chosen[group][0], mark) for group in changed
-        }
-        self.progress = BaseProgress(sum(size for _, size in sizes.values()))
-        for group, (source_segment, _) in sizes.items():
-            chosen[group] = source_segment.node, await self._copy_group(source_segment, mark, reusable)
+        chosen |= await self._copy_groups(volume, {it: chosen[it][0] for it in changed}, mark, reusable)
         nodes, layers = zip(*(chosen[group] for group in groups), strict=True)
         return await self._finish(volume, BaseBackup(mark, layers, nodes), index.generation)
+
+    async def _copy_groups(
+        self, volume: VolumeId, usual: dict[GroupId, str], mark: LogPosition, reusable: _ReusableLayers
+    ) -> dict[GroupId, tuple[str, tuple[BackupLayer, ...]]]:
+        """Upload these groups, from their usual nodes if possible. Return the node and the layers of each."""
+        found = await self._nodes.source_segments(volume, list(usual))
+        sources = await _for_each(usual, lambda group: self._choose(found[group], usual[group], mark))
+        self.progress = BaseProgress(sum(size for _, size in sources.values()))
+        layers = await _for_each(usual, lambda group: self._copy_group(sources[group][0], mark, reusable))
+        return {group: (sources[group][0].node, layers[group]) for group in usual}
 
     async def _finish(self, volume: VolumeId, base: BaseBackup, generation: int) -> BaseBackupEntry:
         data = wrap(base)
@@ -165,9 +180,8 @@ class BaseCopier:
                 except ObjectExists:
                     if await self._archive.objects.get(name) != part:
                         differing[name] = part  # this attempt or an earlier one has read a corrupt file
-            await self._clock.sleep(
-                max(0, began_s + len(chunk) / self._bytes_per_s - self._clock.monotonic())
-            )
+            self._paced_until_s = max(self._paced_until_s, began_s) + len(chunk) / self._bytes_per_s
+            await self._clock.sleep(max(0, self._paced_until_s - self._clock.monotonic()))
             began_s = self._clock.monotonic()
         if crc != layer.crc:
             raise CorruptPage(
@@ -181,3 +195,19 @@ class BaseCopier:
     async def _put(self, name: str, data: bytes) -> None:
         await self._archive.create(name, data)
         self.written_bytes += len(data)
+
+
+async def _for_each(groups: Collection[GroupId], work: Callable[[GroupId], Awaitable[T]]) -> dict[GroupId, T]:
+    """Run the work for a few groups at a time. The first error cancels the others."""
+    left, results = iter(groups), dict[GroupId, T]()
+
+    async def take_turns() -> None:
+        for group in left:
+            results[group] = await work(group)
+
+    tasks = [asyncio.create_task(take_turns()) for _ in range(min(len(groups), _GROUPS_AT_ONCE))]
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        await cancel_and_wait(*tasks)
+    return results
