@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 
 class Purpose(Enum):
@@ -16,6 +16,11 @@ class Purpose(Enum):
     TABLE = auto()
     """When space is short, only such a file is refused growth. A statement then fails; with any other file the
     engine would stop."""
+    SYSTEM = auto()
+    """Blocks like a table's, such as MySQL's undo logs, in a file that is never refused growth."""
+
+
+TABLES: Final = (Purpose.TABLE, Purpose.SYSTEM)
 
 
 class FileNames(NamedTuple):

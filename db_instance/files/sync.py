@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from itertools import chain
 
 from db_instance.files.file import RegularFile
-from db_instance.files.file_names import Purpose
+from db_instance.files.file_names import TABLES
 from db_instance.files.free_space import FreeSpace
 from db_instance.files.inode import Inode
 from db_instance.files.inodes import Inodes, NextCommit
@@ -105,7 +105,7 @@ class Sync:
 
     def _take_portion(self, inode: Inode, file: RegularFile) -> dict[PageNumber, bytes]:
         data = file.take()
-        if inode.purpose is Purpose.TABLE:
+        if inode.purpose in TABLES:
             self.table_pages += data
         if file.body.changed:
             data.update(file.body.store(self._space))

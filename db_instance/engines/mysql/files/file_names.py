@@ -7,6 +7,8 @@ from db_instance.files.file_names import FileNames, Purpose
 
 _PAGE_BYTES: Final = 16384
 _BINARY_LOG: Final = re.compile(rb"binlog\.\d+")
+_SYSTEM: Final = re.compile(rb"mysql\.ibd|undo_\d{3}|.*\.ibu")
+"""The data dictionary with the GTIDs, and the undo tablespaces. MySQL stops if it cannot write them."""
 
 
 def _purpose(parent: Purpose, name: bytes) -> Purpose:
@@ -14,8 +16,9 @@ def _purpose(parent: Purpose, name: bytes) -> Purpose:
         return Purpose.LOG
     if _BINARY_LOG.fullmatch(name):
         return Purpose.SECOND_LOG
-    # mysql.ibd holds the data dictionary and the GTIDs: MySQL stops if it cannot write them.
-    return Purpose.TABLE if name.endswith(b".ibd") and name != b"mysql.ibd" else Purpose.OTHER
+    if _SYSTEM.fullmatch(name):
+        return Purpose.SYSTEM
+    return Purpose.TABLE if name.endswith(b".ibd") else Purpose.OTHER
 
 
 def _is_compressed(offset: int, data: bytes) -> bool:

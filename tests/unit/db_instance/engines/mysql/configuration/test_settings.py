@@ -42,8 +42,10 @@ def test_settings_that_would_lose_commits_are_refused(setting, is_refused) -> No
         (b"data/binlog.000012", Purpose.SECOND_LOG),
         (b"data/binlog.index", Purpose.OTHER),
         (b"data/main/t.ibd", Purpose.TABLE),
-        (b"data/mysql.ibd", Purpose.OTHER),
-        (b"data/undo_001", Purpose.OTHER),
+        (b"data/mysql.ibd", Purpose.SYSTEM),
+        (b"data/undo_001", Purpose.SYSTEM),
+        (b"data/more.ibu", Purpose.SYSTEM),
+        (b"data/undo_1_trunc.log", Purpose.OTHER),
     ],
 )
 def test_the_path_determines_the_purpose(path, purpose) -> None:
