@@ -9,8 +9,8 @@ enum { TABLES_MAX = 8, ROUTES_MAX = 16 };
 typedef struct {
     u64 ino;
     PyObject *grant; /* None if the file is not granted. It owns the other objects. */
-    u64 size, write_alignment, blocks_max, holes_max;
-    bool precedes_log, needs_old_content;
+    u64 size, write_alignment, blocks_max, holes_max, built_below;
+    bool precedes_log, needs_old_content, skips_sync;
     PyObject *extents, *written, *frozen;
     PyObject *memory, *overlay, *shared, *storage;
     PageFile overlay_file, cache_file;
@@ -18,6 +18,8 @@ typedef struct {
     PyObject *tags, *hashes, *used;
     PyObject *holes; /* the blocks without a page that were written; NULL before the first write */
     u64 added; /* how much the write buffer has grown */
+    bool is_ordered;
+    u64 newest_index;
 } Table;
 
 /* remote_reads.Route */
@@ -63,7 +65,9 @@ static bool book_tables(Tables *tables) {
     bool has_served = tables->totals.reads || tables->totals.writes;
     PyObject *written = has_served && !PyErr_Occurred() ? PyList_New(0) : NULL;
     for (Table *file = tables->files; file < tables->files + tables->count; file++) {
-        if (written && file->holes && !append_new(written, Py_BuildValue("(KKO)", file->ino, file->added, file->holes)))
+        if (written && file->holes &&
+            !append_new(written, Py_BuildValue("(KKOiK)", file->ino, file->added, file->holes, file->is_ordered,
+                                               file->newest_index)))
             Py_CLEAR(written);
         Py_XDECREF(file->holes);
         Py_DECREF(file->grant);
@@ -100,7 +104,8 @@ static bool parse_table(Table *it) {
     PyObject *tuple = it->grant;
     return PARSE_FIELD(tuple, file, parse_lent_file, it) && GET_FIELD(tuple, it, write_alignment) &&
            GET_FIELD(tuple, it, blocks_max) && GET_FIELD(tuple, it, holes_max) && GET_FIELD(tuple, it, precedes_log) &&
-           GET_FIELD(tuple, it, needs_old_content) && PARSE_FIELD(tuple, places, parse_places, it);
+           GET_FIELD(tuple, it, needs_old_content) && PARSE_FIELD(tuple, places, parse_places, it) &&
+           GET_FIELD(tuple, it, built_below) && GET_FIELD(tuple, it, skips_sync);
 }
 
 /* Returns the file's grant, for which it asks Python once. Returns NULL if there is none. */

@@ -1,6 +1,7 @@
 """What the file system and the mount must know about an engine's files. Pure."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
@@ -23,6 +24,17 @@ class Purpose(Enum):
 TABLES: Final = (Purpose.TABLE, Purpose.SYSTEM)
 
 
+@dataclass(slots=True)
+class WrittenIndexes:
+    """What the file system and the engine tell each other about indexes, whose IDs only grow (`FileNames.index_of`)."""
+
+    newest: int = 0
+    """The highest ID in a written block. The file system sets it."""
+    built_below: int = 0
+    """The indexes with lower IDs are built, so all further changes to them are logged. The engine sets it. While it is
+    0, a log overtakes nothing."""
+
+
 class FileNames(NamedTuple):
     """An engine's block size, and the rules by which its files are classified and committed."""
 
@@ -34,7 +46,7 @@ class FileNames(NamedTuple):
     """True for the name of a file that the engine never syncs, and deletes at the next start."""
     order: tuple[Purpose, ...] = ()
     """The commit order. A write to a file of one of these purposes is committed only with or after all earlier
-    writes to files of the preceding purposes, so one sync covers them all.
+    writes to files of the preceding purposes, so one sync covers them all. `index_of` has the exception.
 
     If tables precede a log, the fdatasync of a table that has kept its size is only a write barrier: its content is
     committed with the next log, or by the background flush. The engine must write to its log before it relies on
@@ -50,3 +62,8 @@ class FileNames(NamedTuple):
     is_shared: Callable[[bytes], object] | None = None
     """True for the path of a file whose blocks a reader's replay changes as the writer does, and that a checkpoint
     syncs (overlay/rebase.py). None if the engine's readers have no such files."""
+    index_of: Callable[[int, bytes], int | None] = lambda offset, data: None
+    """For a write of whole blocks of indexes: the highest of their IDs, where undo logs count as 0. None for any other
+    write. Once that index is built, the logs may overtake the write (commit_order.py)."""
+    log_header_bytes: int = 0
+    """A write to this first part of a redo file may record a checkpoint, so it overtakes nothing."""

@@ -91,6 +91,8 @@ class FastCommit:
         self._tree = tree
         self._log = log
         self._block_bytes = tree.file_names.block_bytes
+        self._header_pages = -(-tree.file_names.log_header_bytes // PAGE)
+        """No window has these pages of a redo file, because only the general path commits tables before them."""
         self._positions: dict[Purpose, tuple[int, int]] = {}
         """For each kind of log: the file that was written last, and the offset of the last byte written."""
 
@@ -137,7 +139,10 @@ class FastCommit:
         if (written := file.written_blocks()) is None:
             return None
         current = position // self._block_bytes * self._block_bytes // PAGE
-        first = min([current, *written])
+        start = self._header_pages if inode.purpose is Purpose.LOG else 0
+        current = max(current, start)
+        if (first := min([current, *written])) < start:
+            return None
         pages = self._in_one_group(self._pages(inode, file, first))
         if not pages or any(block >= first + len(pages) for block in written):
             return None

@@ -528,8 +528,8 @@ def size_without_content() -> None:
 
     after_write = FileSystem._after_write
 
-    def early(self: Any, inode: Any) -> None:
-        after_write(self, inode)
+    def early(self: Any, inode: Any, **how: bool) -> None:
+        after_write(self, inode, **how)
         body = inode.content.body
         body.size = inode.content.size
         body.store(self.space)
@@ -758,6 +758,25 @@ def fast_path_lets_the_log_overtake_a_table() -> None:
     FastTables.grant = lambda self, ino: (it := grant(self, ino)) and it._replace(precedes_log=False)  # type: ignore[method-assign]
 
 
+def checkpoint_overtakes_logged_writes() -> None:
+    from db_instance.files.commit_order import CommitOrder
+
+    CommitOrder._order_logged_writes = lambda self: None  # type: ignore[method-assign]
+
+
+def log_overtakes_an_unfinished_index() -> None:
+    from db_instance.volume_io.fast_tables import FastTables
+
+    grant = FastTables.grant
+    FastTables.grant = lambda self, ino: (it := grant(self, ino)) and it._replace(built_below=2**48)  # type: ignore[method-assign]
+
+
+def fast_path_writes_a_checkpoint() -> None:
+    from db_instance.volume_io.fast_commit import FastCommit
+
+    FastCommit._header_pages = property(lambda self: 0, lambda self, pages: None)
+
+
 def fast_path_reads_past_the_write_buffer() -> None:
     from tests.simulation.table_twin import TableTwin
 
@@ -839,6 +858,9 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     local_cache_admits_what_a_commit_has_overtaken,
     change_logged_against_an_unverified_page,
     fast_path_lets_the_log_overtake_a_table,
+    checkpoint_overtakes_logged_writes,
+    log_overtakes_an_unfinished_index,
+    fast_path_writes_a_checkpoint,
     fast_path_reads_past_the_write_buffer,
 )
 

@@ -2,7 +2,7 @@
 
     PostgreSQL  rewrites 8 KiB blocks in sparse WAL files of a fixed size, and calls fdatasync
     MySQL       writes table pages and 512-byte blocks of redo without a sync; appends to the binary log,
-                calls fdatasync for it, and reads it
+                calls fdatasync for it, and reads it; rewrites the header of a redo file as a checkpoint
 
 Every file holds a sequence of records without zeros, so a crash must leave a prefix of it. The guarantees:
 
@@ -45,6 +45,8 @@ class Layout(NamedTuple):
     file_bytes: int
     is_sparse: bool = True
     """If False, the file grows with each write."""
+    header_bytes: int = 0
+    """The least size of a file's first write."""
 
 
 class Engine(NamedTuple):
@@ -60,7 +62,7 @@ MYSQL: Final = Engine(
     mysql.FILE_NAMES,
     (
         Layout("t{}.ibd", 16384, 64 * 1024),
-        Layout("#innodb_redo/{}", 512, 96 * 1024),
+        Layout("#innodb_redo/{}", 512, 96 * 1024, header_bytes=PAGE),
         Layout("binlog.{}", 1, 64 * 1024, is_sparse=False),
     ),
 )
@@ -173,9 +175,19 @@ class LogPrograms:
         for error in await asyncio.gather(*work, return_exceptions=True):
             if error is not None:
                 raise error
-        self.model.table.synced(self.model.table.done)  # tables precede the logs
-        if self._rng.random() < 0.1:
+        self._table.on_log_synced()
+        if (chance := self._rng.random()) < 0.1:
             await self._sync(redo)
+        elif chance < 0.2:
+            await self._checkpoint(redo)
+
+    async def _checkpoint(self, index: int) -> None:
+        layout, log = self.model.engine.layouts[index], self.model.logs[index]
+        number, ino = self._files[index]
+        header = log.written[number * layout.file_bytes :][: layout.block_bytes]
+        await self._mount.write(ino, 0, header.ljust(layout.block_bytes, b"\0"))
+        await self._sync(index)
+        self._table.on_log_synced(is_checkpoint=True)
 
     async def _append(self, index: int) -> None:
         layout, log = self.model.engine.layouts[index], self.model.logs[index]
@@ -186,6 +198,7 @@ class LogPrograms:
             size = layout.file_bytes if layout.is_sparse else 0
             self._files[index] = number, await self._mount.open(layout.path.format(number), size)
         size = min(self._rng.randint(1, self._rng.choice(_RECORD_BYTES)), layout.file_bytes - start)
+        size = max(size, layout.header_bytes - start)
         log.writes[log.done] = [earlier.done for earlier in self.model.logs[:index]]
         log.written += (b"%d " % self._rng.getrandbits(32) * size)[:size]
         data = log.written[log.done - start % layout.block_bytes :]

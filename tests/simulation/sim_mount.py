@@ -98,6 +98,8 @@ class SimMount:
         self._grant: CommitGrant
         self._streams: list[LentStream] = []
         self._opened: set[int] = set()
+        self._logged_bytes = Counter[int]()
+        """By table: how many of its first bytes a log may overtake."""
 
     async def open(self, path: str, size: int) -> int:
         """Create the file and its directory if they are missing.
@@ -120,6 +122,15 @@ class SimMount:
             return ino
 
         return await self._process.spawn(general)
+
+    async def allow_overtaking(self, ino: int, built_below: int) -> None:
+        """Declare indexes as built. In this table, each block's number is the ID of its index."""
+
+        async def general() -> None:
+            self._tree.order.indexes.built_below = built_below
+            self._logged_bytes[ino] = built_below * self._tree.file_names.block_bytes
+
+        await self._process.spawn(general)
 
     async def write(self, ino: int, offset: int, data: bytes) -> None:
         """The kernel may send a write in two pieces (open_files.py)."""
@@ -249,7 +260,7 @@ class SimMount:
         lsn = twin.last_lsn
         is_served = twin.on_request(self._request)
         if twin.last_lsn != lsn:
-            self._check_no_table_waits()
+            self.check_no_table_waits()
             self._check_no_other_group_waits()
         if twin.last_lsn != lsn and (deadline_s := twin.deadline_s) is not None:
             self._loop.call_at(deadline_s, self._on_deadline, twin, deadline_s)
@@ -258,11 +269,12 @@ class SimMount:
         self._after_step(twin)
         return is_served
 
-    def _check_no_table_waits(self) -> None:
-        """Check the commit order at a run's commit. A crash at just that time would show it too rarely."""
-        if Purpose.TABLE in self._tree.file_names.order[:-1]:
-            for inode in filter(None, map(self._tree.inode_in_memory, self._opened)):
-                is_overtaken = inode.purpose is Purpose.TABLE and inode.content.has_changes
+    def check_no_table_waits(self, *, is_checkpoint: bool = False) -> None:
+        """Check the commit order when a log is committed. A crash at just that time would show it too rarely."""
+        for inode in filter(None, map(self._tree.inode_in_memory, self._opened)):
+            if self._tree.file_names.order and inode.purpose is Purpose.TABLE:
+                file, logged = inode.content.lend(), 0 if is_checkpoint else self._logged_bytes[inode.ino]
+                is_overtaken = any(page * PAGE >= logged for page in (*file.written, *file.frozen))
                 assert not is_overtaken, f"a log was committed before an earlier write to table {inode.ino}"
 
     def _check_no_other_group_waits(self) -> None:

@@ -4,6 +4,7 @@ A block's content follows from its number and its version, and differs little be
 
 - A read returns the newest version, wherever its pages come from.
 - After a crash each block is whole, and at least as new as it was before the last sync that was more than a barrier.
+- With MySQL, the sync of a log is such a sync for the blocks of an unfinished index, and a checkpoint for all blocks.
 """
 
 import asyncio
@@ -13,6 +14,7 @@ from typing import Final
 from db_instance.files.file_names import FileNames
 from db_instance.files.pages import PAGE
 from db_instance.volume_io.remote_reads import REPORT_S
+from tests.harness.innodb_pages import innodb_page
 from tests.simulation.open_files import OpenFiles
 from tests.simulation.sim_mount import SimMount
 
@@ -20,6 +22,10 @@ _PATH: Final = "base/rewritten.ibd"
 """Both engines take this for a table."""
 
 _BYTES: Final = 48 * PAGE
+_VERSION: Final = slice(80, 88)
+
+_BUILT_BELOW: Final = 8
+"""With MySQL, a block's number is also the ID of its index."""
 
 
 class TableModel:
@@ -35,7 +41,8 @@ class TableModel:
     def content(self, block: int, version: int) -> bytes:
         """Version 0 is a hole."""
         pages = range(self.file_names.block_bytes // PAGE)
-        parts = (b"%8d" % version + b"%d.%d " % (block, page) * 40 for page in pages)
+        head = innodb_page(block, index=block)[: _VERSION.start]
+        parts = (head + b"%8d" % version + b"%d.%d " % (block, page) * 40 for page in pages)
         return b"".join((part if version else b"").ljust(PAGE, b"\0") for part in parts)
 
     def synced(self, versions: list[int]) -> None:
@@ -46,7 +53,7 @@ class TableModel:
         """Return the model for the next writer, based on what it finds. Raises AssertionError if a crash must not leave that."""
         size, data = self.file_names.block_bytes, data.ljust(_BYTES, b"\0")
         blocks = [data[at : at + size] for at in range(0, _BYTES, size)]
-        self._successor_saw = [int(each[:8].strip(b"\0") or 0) for each in blocks]
+        self._successor_saw = [int(each[_VERSION].strip(b"\0") or 0) for each in blocks]
         for block, version in enumerate(self._successor_saw):
             assert blocks[block] == self.content(block, version), f"block {block} of {_PATH} is torn"
         self._verify()
@@ -71,7 +78,10 @@ class TableProgram:
 
     async def step(self) -> None:
         model, rng = self.model, self._rng
-        self._ino = self._ino or await self._mount.open(_PATH, _BYTES)
+        if not self._ino:
+            self._ino = await self._mount.open(_PATH, _BYTES)
+            if model.file_names.order:
+                await self._mount.allow_overtaking(self._ino, _BUILT_BELOW)
         block = rng.randrange(len(model.written))
         if rng.random() < 0.4:
             await self._rewrite_without_memory(block)
@@ -80,6 +90,12 @@ class TableProgram:
             await self._write(block)
         if rng.random() < 0.25:
             await self._sync(is_barrier=bool(model.file_names.order) and rng.random() < 0.5)
+
+    def on_log_synced(self, *, is_checkpoint: bool = False) -> None:
+        """Record the blocks that one of MySQL's logs must have taken along."""
+        self._mount.check_no_table_waits(is_checkpoint=is_checkpoint)
+        first = 0 if is_checkpoint else _BUILT_BELOW
+        self.model.synced([0] * first + self.model.done[first:])
 
     async def _rewrite_without_memory(self, block: int) -> None:
         """Read a block from storage as soon as it is durable, when some nodes still lack it, and change it again.
@@ -98,7 +114,7 @@ class TableProgram:
         model, size = self.model, self.model.file_names.block_bytes
         found = await self._mount.read(self._ino, block * size, size)
         assert found == model.content(block, model.done[block]), (
-            f"block {block} of {_PATH} reads {found[:8]!r} instead of version {model.done[block]}"
+            f"block {block} of {_PATH} reads {found[_VERSION]!r} instead of version {model.done[block]}"
         )
 
     async def _write(self, block: int) -> None:

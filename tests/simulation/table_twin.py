@@ -8,10 +8,11 @@ from typing import Final
 
 from xxhash import xxh3_64_intdigest
 
+from db_instance.engines.mysql.files.file_names import FILE_NAMES
 from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
 from db_instance.mount.protocol import HEADER_BYTES, Operation
-from db_instance.volume_io.fast_tables import TableGrant
+from db_instance.volume_io.fast_tables import TableGrant, TableWrites
 from db_instance.volume_io.remote_reads import Route
 from runtime.fast_path import PageFile
 from tests.simulation.commit_twin import Outcome
@@ -20,6 +21,7 @@ from volume.limits import READ_PAGES_MAX
 from volume.page import ZERO_PAGE
 
 _DATA_AT: Final = HEADER_BYTES + protocol.READ.size
+_SYNC_FLAGS_AT: Final = HEADER_BYTES + 8
 _ROUTES_MAX: Final = 16
 _TABLES_MAX: Final = 8
 
@@ -74,17 +76,22 @@ class TableTwin:
         self._remote, self._route = remote, route
         self._routes: list[Route] = []
         self._grants: dict[int, TableGrant | None] = {}
-        self._written: dict[int, tuple[int, list[int]]] = {}
+        self._written: dict[int, TableWrites] = {}
         self._totals = Counter[str]()
 
     def book(self) -> None:
         totals = self._totals
         if totals["reads"] or totals["writes"]:
-            written = [(ino, *self._written[ino]) for ino in self._grants if ino in self._written]
+            written = [self._written[ino] for ino in self._grants if ino in self._written]
             self._book(written, totals["reads"], totals["writes"], totals["cached_pages"])
         self._grants, self._written, self._totals, self._routes = {}, {}, Counter(), []
 
     def serve(self, request: bytes) -> Outcome:
+        if (
+            len(request) >= _SYNC_FLAGS_AT + 4
+            and protocol.decode_header(request).operation == Operation.FSYNC
+        ):
+            return self._sync(protocol.decode_header(request), data_only=bool(request[_SYNC_FLAGS_AT] & 1))
         if len(request) < _DATA_AT:
             return Outcome.REFUSED
         header, data = protocol.decode_header(request), request[_DATA_AT:]
@@ -105,6 +112,16 @@ class TableTwin:
         if not grant.write_alignment or offset % grant.write_alignment or size % grant.write_alignment:
             return Outcome.REFUSED
         return self._write(grant, header, blocks, data)
+
+    def _sync(self, header: protocol.Header, *, data_only: bool) -> Outcome:
+        grant = self._grant_of(header.node) if data_only else None
+        if grant is None or not grant.skips_sync or self._writes_to(header.node).is_ordered:
+            return Outcome.REFUSED
+        self._answer(header.unique, b"")
+        return Outcome.DONE
+
+    def _writes_to(self, ino: int) -> TableWrites:
+        return self._written.get(ino) or TableWrites(ino, 0, [], is_ordered=False, newest_index=0)
 
     def _grant_of(self, ino: int) -> TableGrant | None:
         if ino not in self._grants:
@@ -180,15 +197,19 @@ class TableTwin:
         grant.file.written.update(
             (block, data[at * PAGE : (at + 1) * PAGE]) for at, block in enumerate(blocks)
         )
-        added_before, holes_before = self._written.get(header.node, (0, []))
-        self._written[header.node] = added_before + added, holes_before + holes
+        ino, added_before, holes_before, is_ordered, newest = self._writes_to(header.node)
+        if grant.precedes_log:
+            index = FILE_NAMES.index_of(blocks.start * PAGE, data)
+            is_ordered |= index is None or index >= grant.built_below
+            newest = max(newest, index or 0)
+        self._written[ino] = TableWrites(ino, added_before + added, holes_before + holes, is_ordered, newest)
         self._totals.update(writes=1, added=added, holes=len(holes))
         self._answer(header.unique, protocol.WRITTEN.pack(len(data)))
         for block in blocks if grant.needs_old_content and len(blocks) <= SMALL_READ_PAGES else ():
             page = _page_of(grant, block)
             if not page or page in grant.places.memory or _cached_slot(grant, page) is None:
                 break
-        return Outcome.DONE_AND_STOP if grant.precedes_log else Outcome.DONE
+        return Outcome.DONE_AND_STOP if is_ordered else Outcome.DONE
 
     def _answer(self, unique: int, payload: bytes) -> None:
         self._send_answer(protocol.answer_header(unique, len(payload)) + payload)

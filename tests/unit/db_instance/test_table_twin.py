@@ -22,6 +22,7 @@ from db_instance.mount.native_tables import TableCalls, native
 from db_instance.mount.protocol import Operation
 from db_instance.volume_io.fast_tables import TableGrant
 from runtime.fast_path import NO_PAGE_FILE, PageFile
+from tests.harness.innodb_pages import INDEX, LOB, PAGE_BYTES, ROLLBACK_SEGMENT, UNDO_LOG, innodb_page
 from tests.harness.lent_sockets import EventLoop, Link, Wire, any_number, damaged, leaked_bytes
 from tests.simulation.commit_twin import Outcome, fuse_request
 from tests.simulation.table_twin import TableTwin
@@ -106,6 +107,22 @@ class _Machine:
             rng.random() < 0.3,
             rng.random() < 0.5,
             self.places,
+            built_below=rng.choice([0, 5, 5, 2**63]),
+            skips_sync=rng.random() < 0.9,
+        )
+
+    def _of_innodb(self, unique, ino):
+        rng = self._rng
+        if rng.random() < 0.3:
+            return fuse_request(
+                Operation.FSYNC, unique, ino, bytes(8) + bytes([rng.random() < 0.9]) + bytes(7)
+            )
+        first, data = rng.randrange(4), b""
+        for number in range(first, first + rng.choice([1, 1, 2])):
+            kind = rng.choice([INDEX, INDEX, INDEX, UNDO_LOG, ROLLBACK_SEGMENT, LOB])
+            data += innodb_page(number + (rng.random() < 0.1), kind, rng.choice([1, 4, 5, 2**48 - 1, 2**48]))
+        return fuse_request(
+            Operation.WRITE, unique, ino, protocol.READ.pack(0, first * PAGE_BYTES, len(data)) + data
         )
 
     def _request(self, unique):
@@ -116,7 +133,9 @@ class _Machine:
             offset = rng.choice(
                 [offset + 1, offset + PAGE, _BLOCKS * PAGE, 2**64 - PAGE, any_number(rng, 64)]
             )
-        if rng.random() < 0.5:
+        if rng.random() < 0.2:
+            request = self._of_innodb(unique, ino)
+        elif rng.random() < 0.6:
             request = _read(
                 unique, ino, offset, size if rng.random() < 0.97 else rng.choice([0, 1, 17 * PAGE])
             )
@@ -179,7 +198,10 @@ def test_c_and_twin_agree(seeds):
             refused=bool(unserved),
             many_files=len(reports) > 1,
             cached=any(cached for *_, cached in reports),
-            holes=any(holes for written, *_ in reports for _, _, holes in written),
+            holes=any(holes for written, *_ in reports for _, _, holes, _, _ in written),
+            logged=any(
+                index and not is_ordered for written, *_ in reports for *_, is_ordered, index in written
+            ),
         )
     assert min(met.values()) >= seeds // 200, met
 

@@ -1,4 +1,4 @@
-"""MySQL's binary log is never committed ahead of its redo, neither log ahead of the tables, and no commit has a part of a page of 16 KiB."""
+"""MySQL's binary log is never committed ahead of its redo, neither log ahead of ordered writes, and no commit has a part of a page of 16 KiB."""
 
 import stat
 
@@ -8,6 +8,15 @@ from hypothesis import strategies as st
 
 from db_instance.engines.mysql.files.file_names import FILE_NAMES
 from db_instance.files import ROOT, FileSystem
+from tests.harness.innodb_pages import (
+    ALLOCATION,
+    INDEX,
+    LOB,
+    PAGE_BYTES,
+    ROLLBACK_SEGMENT,
+    UNDO_LOG,
+    innodb_page,
+)
 from tests.unit.db_instance.files.volume_in_memory import VolumeInMemory, WholeVolume
 
 KIB = 1024
@@ -161,3 +170,85 @@ def test_portions_of_a_large_sync_end_between_pages() -> None:
 
     data.volume.after_commit = check
     assert data.volume.commit_all(data.files.sync(data.table, own=True)) > 1
+
+
+class WithBuiltIndexes(Data):
+    """Its table has 200 pages, and the indexes below 5 are built."""
+
+    def __init__(self, name: bytes = b"other.ibd") -> None:
+        super().__init__()
+        self.table = self.create(ROOT, name)
+        for ino, size in ((self.table, 200 * PAGE_BYTES), *((each, PAGE_BYTES) for each in self.redo)):
+            self.append(ino, size)
+            self.sync(ino)
+        self.files.order.indexes.built_below = 5
+
+    def sync(self, ino: int) -> int:
+        return self.volume.commit_all(self.files.sync(ino, own=True, data_only=True))
+
+    def write(self, number: int, content: bytes) -> None:
+        self.do(self.files.write, self.table, number * PAGE_BYTES, content)
+
+    def survives(self, number: int, content: bytes) -> bool:
+        return self.after_crash().read(self.table, number * PAGE_BYTES, len(content)) == content
+
+
+_WRITES = {
+    "a built index": (3, innodb_page(3, INDEX, 4), True),
+    "undo": (3, innodb_page(3, UNDO_LOG, 99) + innodb_page(4, ROLLBACK_SEGMENT), True),
+    "an unfinished index": (3, innodb_page(3, INDEX, 5) + innodb_page(4, INDEX, 4), False),
+    "a LOB": (3, innodb_page(3, INDEX, 4) + innodb_page(4, LOB), False),
+    "allocation": (0, innodb_page(0, ALLOCATION), False),
+    "compressed": (3, innodb_page(6, INDEX, 4), False),
+    "beyond the end": (200, innodb_page(200, INDEX, 4), False),
+}
+
+
+@pytest.mark.parametrize("name", [b"other.ibd", b"undo_001"])
+@pytest.mark.parametrize("write", _WRITES)
+def test_a_log_overtakes_only_logged_writes(name, write) -> None:
+    data, (number, content, is_logged) = WithBuiltIndexes(name), _WRITES[write]
+    data.write(number, content)
+    assert data.files.syncs_need_only([data.binlog]) is is_logged
+    data.append(data.binlog, 100)
+    data.sync(data.binlog)
+    assert data.survives(number, content) is not is_logged
+
+
+@pytest.mark.parametrize(("kind", "commits"), [(UNDO_LOG, 0), (ALLOCATION, 1)])
+def test_the_fdatasync_of_an_undo_file_commits_its_ordered_writes(kind, commits) -> None:
+    data = WithBuiltIndexes(b"undo_001")
+    data.write(0, innodb_page(0, kind))
+    assert data.sync(data.table) == commits
+
+
+@pytest.mark.parametrize("meanwhile", ["nothing", "half a write", "an unfinished flush"])
+@pytest.mark.parametrize("by", ["redo", "binlog", "background flush"])
+def test_a_checkpoint_overtakes_nothing(meanwhile, by) -> None:
+    data, content = WithBuiltIndexes(), b"".join(innodb_page(number) for number in range(200))
+    data.write(0, content)
+    assert data.sync(data.table) == 0
+    if meanwhile == "half a write":
+        data.write(7, b"z" * 4 * KIB)
+    elif meanwhile == "an unfinished flush":
+        flush = data.files.sync(data.table, own=False)
+        flush.committed(data.volume.commit(flush.take()))
+    assert data.files.order.has_logged_writes()
+    data.do(data.files.write, data.redo[0], 1536, b"c" * 512)
+    data.files.write_ended(data.redo[0])
+    states = []
+    data.volume.after_commit = lambda: states.append(
+        (data.after_crash().read(data.redo[0], 1536, 1) == b"c", data.survives(0, content))
+    )
+    data.volume.commit_all(
+        data.files.sync(data.binlog if by == "binlog" else data.redo[0], own=by != "background flush")
+    )
+    assert (True, False) not in states
+    assert states[-1] == (True, True)
+
+
+def test_only_an_id_from_innodbs_counter_is_the_newest() -> None:
+    data = WithBuiltIndexes()
+    for kind, index in ((INDEX, 7), (INDEX, 6), (UNDO_LOG, 8), (LOB, 9), (INDEX, 2**64 - 1)):
+        data.write(3, innodb_page(3, kind, index))
+    assert data.files.order.indexes.newest == 7
