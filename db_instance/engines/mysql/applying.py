@@ -18,6 +18,7 @@ from db_instance.engines.mysql.configuration.accounts import (
     admin_statements,
     privileges_of,
 )
+from db_instance.engines.mysql.configuration.settings import ROLLBACK_SEGMENTS, rollback_segments
 from db_instance.engines.mysql.process import Mysqld
 from db_instance.engines.mysql.sessions import SqlError, SqlSession, root_session
 
@@ -85,10 +86,18 @@ class MysqlParameters:
             await session.query(f"SET GLOBAL {quote_name(variable)} = DEFAULT")
         else:
             await session.query(f"SET GLOBAL {quote_name(variable)} = %s", _typed(text))
+        if self._changes_default_segments(name, value):
+            segments = rollback_segments(str(await session.value("@@max_connections")))
+            await session.query(f"SET GLOBAL {ROLLBACK_SEGMENTS} = {segments}")
         if value is None:
             del self.in_effect[name]
         else:
             self.in_effect[name] = value
+
+    def _changes_default_segments(self, name: str, value: str | None) -> bool:
+        if name == ROLLBACK_SEGMENTS:
+            return value is None
+        return name == "max_connections" and ROLLBACK_SEGMENTS not in {*self._chosen, *self.in_effect}
 
 
 def _typed(text: str) -> int | float | str:

@@ -14,6 +14,9 @@ SOCKET: Final = "mysql.sock"
 INIT_FIFO: Final = "run/gate"
 """A FIFO in LOCAL. The server reads statements from it after its recovery, and admits clients only when it is closed."""
 
+ROLLBACK_SEGMENTS: Final = "innodb_rollback_segments"
+_ROLLBACK_SEGMENTS_MAX: Final = 128
+
 DEFAULTS: Final[Mapping[str, str]] = {
     "character_set_server": "utf8mb4",
     "local_infile": "ON",
@@ -40,6 +43,8 @@ DEFAULTS: Final[Mapping[str, str]] = {
     # log's capacity, and its rate rises steeply from there, in proportion to this maximum.
     "innodb_adaptive_flushing_lwm": "2",
     "innodb_io_capacity_max": "200000",
+    # One thread serves the mount, and the kernel locks a file for each write.
+    "innodb_write_io_threads": "1",
     # The kernel reads ahead only through its page cache.
     "innodb_flush_method": "fsync",
     "innodb_buffer_pool_dump_at_shutdown": "OFF",
@@ -109,7 +114,19 @@ def with_defaults(chosen: Mapping[str, str]) -> dict[str, str]:
     settings = {**DEFAULTS, **chosen}
     if settings["character_set_server"].lower() == "utf8mb4":
         settings.setdefault("collation_server", "utf8mb4_0900_ai_ci")
+    settings.setdefault(ROLLBACK_SEGMENTS, str(rollback_segments(settings["max_connections"])))
     return settings
+
+
+def rollback_segments(max_connections: str) -> int:
+    """Return the default for each undo tablespace. Transactions use the segments in turn, and each keeps pages dirty.
+
+    A segment has 1,024 slots, of which a transaction takes up to two. So one tablespace has room for four transactions
+    of each connection.
+    """
+    if not max_connections.isdecimal():
+        return _ROLLBACK_SEGMENTS_MAX
+    return min(max(4, -(-int(max_connections) // 128)), _ROLLBACK_SEGMENTS_MAX)
 
 
 def options(settings: Mapping[str, str]) -> list[str]:

@@ -7,6 +7,7 @@ import pytest
 
 from cluster.settings.mysql_settings import normal, refused
 from db_instance.engines.engine import EngineError
+from db_instance.engines.mysql.configuration.settings import ROLLBACK_SEGMENTS, with_defaults
 from db_instance.engines.mysql.files.data import last_commit_in
 from db_instance.engines.mysql.files.file_names import FILE_NAMES
 from db_instance.engines.mysql.replication import gtids
@@ -78,3 +79,12 @@ def test_the_last_commit_of_a_binary_log_is_a_whole_one() -> None:
 def test_a_position_of_another_engine_is_refused() -> None:
     with pytest.raises(EngineError, match="not a MySQL GTID set"):
         gtids.is_within("1234", f"{A}:1")
+
+
+@pytest.mark.parametrize(
+    ("connections", "segments"), [("10", "4"), ("513", "5"), ("100000", "128"), ("2K", "128")]
+)
+def test_the_rollback_segments_follow_the_connections(connections, segments) -> None:
+    chosen = {"max_connections": connections}
+    assert with_defaults(chosen)[ROLLBACK_SEGMENTS] == segments
+    assert with_defaults({**chosen, ROLLBACK_SEGMENTS: "7"})[ROLLBACK_SEGMENTS] == "7"
