@@ -26,6 +26,7 @@ from db_instance.engines.identity import AUTHORITY
 from db_instance.engines.listening import proxy_host
 from db_instance.engines.mysql.applying import MysqlParameters
 from db_instance.engines.mysql.binaries import MysqlBinaries
+from db_instance.engines.mysql.checkpoints import CheckpointThreshold
 from db_instance.engines.mysql.configuration import aurora
 from db_instance.engines.mysql.configuration.accounts import (
     password_change,
@@ -96,8 +97,8 @@ _ALL_OTHERS: Final = """FROM performance_schema.processlist
 _ACTIVITY: Final = f"""
 SELECT (SELECT count(*) {_CLIENTS}) AS connections, @@innodb_redo_log_capacity AS redo_max,
        @@global.gtid_executed AS executed,
-       (SELECT variable_value FROM performance_schema.global_status
-         WHERE variable_name = 'Innodb_redo_log_logical_size') AS redo,
+       (SELECT group_concat(variable_value ORDER BY variable_name) FROM performance_schema.global_status
+         WHERE variable_name IN ('Innodb_redo_log_current_lsn', 'Innodb_redo_log_logical_size')) AS redo,
        EXISTS (SELECT 1 {_CLIENTS} AND (command IN ('Query', 'Execute') OR time < {ACTIVE_S})) AS is_active,
        (SELECT count(*) FROM performance_schema.threads WHERE name = 'thread/sql/event_worker') AS events,
        (SELECT count_star FROM performance_schema.events_transactions_summary_global_by_event_name) AS transactions,
@@ -150,6 +151,7 @@ class Mysql:
         self._is_reader = self._has_new_history = self._refuses_replicas = False
         self._disabled: tuple[DisabledLink, ...] = ()
         self._checkpoints = root_session(self._sandbox.folder)
+        self._checkpoint_threshold = CheckpointThreshold()
         self._recovery_time = RecoveryTimeTarget(clock, self._checkpoint, SqlError)
         self.ended.add_done_callback(self._on_ended)
 
@@ -416,9 +418,10 @@ class Mysql:
         delay_s = await self._applier.resolve_conflicts() if self._applier else 0.0
         (row,) = await self._server.session.query(_ACTIVITY)
         self._generated.executed = row["executed"]
+        lsn, redo_bytes = map(int, row["redo"].split(","))
         found = Activity(
             row["connections"],
-            int(row["redo"]),
+            redo_bytes,
             login=Login(row["user"] or Login().user, row["db"]),
             transactions=row["transactions"] or 0,
             received_bytes=row["received"] or 0,
@@ -430,8 +433,9 @@ class Mysql:
             conflict_disconnects=self._applier.disconnected if self._applier else 0,
         )
         if not self._is_reader:
+            factor = self._checkpoint_threshold.factor(self._clock.monotonic(), lsn)
             self._recovery_time.start_if_due(
-                found.redo_bytes, log_bytes_max=row["redo_max"], interval_s=_CHECKPOINT_INTERVAL_S
+                found.redo_bytes, log_bytes_max=factor * row["redo_max"], interval_s=_CHECKPOINT_INTERVAL_S
             )
         if self._replication is None:
             return found
