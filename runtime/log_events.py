@@ -73,6 +73,7 @@ MESSAGES: Final = {
     "hot_log.damaged": "A part of the hot log is corrupt, and was skipped.",
     "hot_log.torn_tail_cut": "An incomplete write at the end of the hot log was removed.",
     "import.fails": "The import cannot follow its source.",
+    "indexes.builds_unknown": "The writer could not ask MySQL which indexes are built, so commits wait for more pages. This will be retried.",
     "indexes.not_checked": "The check for stale indexes failed, and will be retried.",
     "instance.added": "The control plane added an instance, because no existing one can become the writer.",
     "instance.failed": "The instance exits because of an error.",

@@ -26,6 +26,7 @@ from db_instance.engines.identity import AUTHORITY
 from db_instance.engines.listening import proxy_host
 from db_instance.engines.mysql.applying import MysqlParameters
 from db_instance.engines.mysql.binaries import MysqlBinaries
+from db_instance.engines.mysql.built_indexes import BuiltIndexes
 from db_instance.engines.mysql.checkpoints import CheckpointThreshold
 from db_instance.engines.mysql.configuration import aurora
 from db_instance.engines.mysql.configuration.accounts import (
@@ -148,6 +149,9 @@ class Mysql:
         self._applier: ApplierWatch | None = None
         self._gate = StatementGate(root_session(self._sandbox.folder))
         self._generated = GeneratedColumnWatch(root_session(self._sandbox.folder), clock)
+        self._built_indexes = BuiltIndexes(
+            root_session(self._sandbox.folder), env.indexes, binaries.version.series
+        )
         self._is_reader = self._has_new_history = self._refuses_replicas = False
         self._disabled: tuple[DisabledLink, ...] = ()
         self._checkpoints = root_session(self._sandbox.folder)
@@ -279,6 +283,7 @@ class Mysql:
         refusal = await copies.refusing_old_replicas(self._data)
         self._refuses_replicas = self._has_new_history and bool(refusal)
         await self._server.open([FORGET_SOURCE, *refusal, *passwords, *proxy_statements(proxy_host())])
+        self._server.run_in_background(self._built_indexes.run())
 
     async def _prefetch(self) -> None:
         """Fetch what the start will read. The server does not wait for this, and reads on demand what is missing."""
@@ -418,6 +423,7 @@ class Mysql:
         delay_s = await self._applier.resolve_conflicts() if self._applier else 0.0
         (row,) = await self._server.session.query(_ACTIVITY)
         self._generated.executed = row["executed"]
+        self._built_indexes.check_soon()
         lsn, redo_bytes = map(int, row["redo"].split(","))
         found = Activity(
             row["connections"],
