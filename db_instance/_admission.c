@@ -4,7 +4,8 @@
  * connection after `accept`, except for reporting the peer's address.
  */
 #define _GNU_SOURCE
-#include "file_sizes.h" /* the library's other part */
+#include "engine_waits.h" /* the library's other parts */
+#include "file_sizes.h"
 
 #include <arpa/inet.h>
 #include <errno.h>

@@ -15,7 +15,14 @@ from cluster.settings.mysql_settings import FILES, FIXED, without_ignored
 from db_instance.engines.engine import EngineEnvironment, EngineError, EngineExit, buffer_mib
 from db_instance.engines.identity import AUTHORITY
 from db_instance.engines.listening import ip_addresses_of, until_free
-from db_instance.engines.mysql.configuration.settings import INIT_FIFO, PATHS, SOCKET, options, with_defaults
+from db_instance.engines.mysql.configuration.settings import (
+    INIT_FIFO,
+    PATHS,
+    READER,
+    SOCKET,
+    options,
+    with_defaults,
+)
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import TOO_MANY_CONNECTIONS, SqlError, root_session
 from db_instance.engines.paths import LOCAL
@@ -109,6 +116,8 @@ class Mysqld:
         script = (
             f"rm -rf {LOCAL}/tmp/* {LOCAL}/run/*.lock && exec {shlex.join(['mysqld', *options(settings)])}"
         )
+        if fixed is READER:
+            script = f"export DISCARDS_FILES=1 && {script}"  # see engine_waits.h
         self._process = await self._sandbox.launch_server(
             script, {f"{LOCAL}/tmp": env.scratch} if env.scratch else {}, env.admission, folder, SOCKET
         )

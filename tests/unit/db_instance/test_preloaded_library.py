@@ -54,3 +54,30 @@ def test_another_unix_socket_admits_only_the_engines_own_processes():
         server = (sys.executable, "-Sc", _ACCEPT_TWICE, str(listener.fileno()))
         answers = _output("unshare", "--pid", "--fork", *server, pass_fds=[listener.fileno()])
     assert answers == ["refused", "admitted"]
+
+
+def test_only_an_engine_that_discards_its_files_skips_fdatasync():
+    sync = (sys.executable, "-Sc", "import ctypes; print(ctypes.CDLL(None).fdatasync(-1))")
+    assert _output(*sync) == ["-1"]
+    assert _output("env", "DISCARDS_FILES=1", *sync) == ["0"]
+
+
+_PRINT_PAUSES = b"""
+#include <stdio.h>
+int clock_nanosleep(int clock, int flags, const long *pause) { return printf("%ld.%09ld ", pause[0], pause[1]) < 0; }
+"""
+
+_SLEEP = """
+import ctypes
+libc = ctypes.CDLL(None)
+for thread, seconds in (b"boot", 0), (b"boot", 1), (b"connection", 0):
+    libc.prctl(15, thread)
+    libc.nanosleep((ctypes.c_long * 2)(seconds, 500_000_000), None)
+"""
+
+
+@pytest.mark.skipif(not shutil.which("cc"), reason="needs a C compiler")
+def test_only_the_polls_of_innodbs_recovery_are_shorter(tmp_path):
+    printing = tmp_path / "printing.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", printing], input=_PRINT_PAUSES, check=True)
+    assert list(map(float, _output(sys.executable, "-Sc", _SLEEP, preload=printing))) == [0.025, 1.5, 0.5]

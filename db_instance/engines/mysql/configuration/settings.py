@@ -30,6 +30,8 @@ DEFAULTS: Final[Mapping[str, str]] = {
     # Crash recovery reads the last binary log, and replays the redo log since the last checkpoint.
     "max_binlog_size": "16M",
     "innodb_redo_log_capacity": "256M",
+    # The default before 8.4. Every start fills the buffer with zeros.
+    "innodb_log_buffer_size": "16M",
     # A transaction writes its redo itself, instead of waking three threads.
     "innodb_log_writer_threads": "OFF",
     # InnoDB splits its writes of redo at multiples of this size, and each write is a request to the mount.
