@@ -6,13 +6,14 @@ import subprocess
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from statistics import mean
 from threading import Event, Thread
 from typing import Any, Final, Protocol
 
 import psycopg
+import pymysql
 from psycopg.conninfo import make_conninfo
 
 from bench import pgbench, sysbench
@@ -63,6 +64,10 @@ class BusyDatabase(Protocol):
             yield
         finally:
             side.down()
+
+    def may_connect(self) -> bool:
+        """Return False if a start of the load would only take CPU time from the recovery."""
+        return True
 
     def fill(self) -> None:
         """Create the tables, unless they exist."""
@@ -127,6 +132,11 @@ class BusyMySql(BusyDatabase):
         words = sysbench.command_of(self._side, sysbench.READ_WRITE, self._tables)
         return [*words, f"--threads={CLIENTS}", "--time=0", "--report-interval=1", "run"]
 
+    def may_connect(self) -> bool:
+        with suppress(pymysql.OperationalError), connect(self._side.port):
+            return True
+        return False
+
     def fill(self) -> None:
         # sysbench creates a table's secondary index last.
         indexes = f"FROM information_schema.statistics WHERE table_schema = '{Login().database}' AND index_name LIKE 'k\\_%'"
@@ -187,10 +197,11 @@ def server_of(engine: str) -> Callable[[], Path]:
 class Clients:
     """Runs the load, and starts it again whenever it has lost its server."""
 
-    def __init__(self, command: Sequence[str | Path]) -> None:
+    def __init__(self, command: Sequence[str | Path], may_connect: Callable[[], bool]) -> None:
         self.failures = 0
         """How often the load has ended with an error."""
         self._command = command
+        self._may_connect = may_connect
         self._output = deque[str](maxlen=20)
         self._seconds: list[tuple[float, float]] = []
         """The end of each second that the load has reported, with its transactions."""
@@ -200,6 +211,8 @@ class Clients:
 
     def _run(self) -> None:
         while not self._stopped.wait(_RETRY_S):
+            if not self._may_connect():
+                continue
             with start(self._command, errors=subprocess.STDOUT) as process:
                 for line in process.stdout or ():
                     if found := _TPS.search(line):
@@ -226,7 +239,7 @@ class Clients:
 
 @contextmanager
 def clients(database: BusyDatabase) -> Iterator[Clients]:
-    running = Clients(database.client())
+    running = Clients(database.client(), database.may_connect)
     try:
         yield running
     finally:

@@ -1,6 +1,7 @@
 """Compares Sixfold's MySQL with plain ones that wait for two of two semi-synchronous replicas, and for three of five.
 
     make bench NAME=mysql                                    read-write on a busy database, for five minutes a side
+    make bench NAME=mysql ARGS="--only ."                    also two clients that update single rows
     make bench NAME=mysql ARGS="--small"                     short rounds on a small database, in about 5 minutes
     make bench NAME=mysql ARGS="--quick --only write-only"   a smoke test
     make bench NAME=mysql ARGS="--keep /var/tmp/kept"        reuses the filled databases
@@ -41,8 +42,11 @@ from bench.turns import take_turns
 from runtime.network.addresses import host_and_port
 
 PORT_STEP: Final = 100
-BUSY_THREADS: Final = 16
-BUSY_WORK: Final = f"read-write, {BUSY_THREADS} threads"
+BUSY_WORK: Final = "read-write, 16 threads"
+BUSY_WORKS: Final = {
+    BUSY_WORK: (sysbench.READ_WRITE, 16),
+    "single-row updates, 2 threads": (sysbench.UPDATE, 2),
+}
 
 Start = Callable[[], AbstractContextManager[MySqlSide]]
 
@@ -133,11 +137,11 @@ def _plain(
 def _sustained(settings: argparse.Namespace, comparison: Comparison, temporary: Path) -> None:
     """Fill each database once, and then measure with only one of them running at a time."""
 
-    def turn(side: MySqlSide, seconds: int) -> Sample:
-        load = partial(sysbench.work, side, sysbench.READ_WRITE, BUSY_THREADS, seconds, tables)
+    def turn(workload: str, threads: int, side: MySqlSide, seconds: int) -> Sample:
+        load = partial(sysbench.work, side, workload, threads, seconds, tables)
         return sustained.sample(side, load)
 
-    matching(settings.only, [BUSY_WORK])
+    chosen = matching(settings.only or BUSY_WORK, BUSY_WORKS)
     folder = data_folder(settings.keep, temporary, f"sysbench-{settings.scale}")
     tables = sysbench.tables_at(settings.scale)
     ours: list[Start] = [partial(_busy_sixfold, side, settings.scale) for side in _sixfolds(settings, folder)]
@@ -148,8 +152,20 @@ def _sustained(settings: argparse.Namespace, comparison: Comparison, temporary: 
     for start in peers + ours[1:]:
         with start() as side:
             _fill(side, tables)
-    name = f"{BUSY_WORK}, {settings.seconds} s at scale {settings.scale}"
-    sustained.compare(comparison, name, peers + ours, settings.rounds, settings.seconds, turn)
+    for work in chosen:
+        name, each = (
+            f"{work}, {settings.seconds} s at scale {settings.scale}",
+            partial(turn, *BUSY_WORKS[work]),
+        )
+        sustained.compare(
+            comparison,
+            name,
+            peers + ours,
+            settings.rounds,
+            settings.seconds,
+            each,
+            summarizes=work == chosen[0],
+        )
 
 
 def _shared_settings(ours: MySqlSide) -> list[str]:

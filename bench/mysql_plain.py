@@ -43,6 +43,7 @@ _OF_THE_VOLUME: Final = (
     "innodb_flush_log_at_trx_commit",
     "innodb_flush_method",
     "innodb_tmpdir",
+    "innodb_write_io_threads",
 )
 _CHOSEN: Final = """
 SELECT variable_name, variable_value

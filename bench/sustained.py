@@ -49,6 +49,8 @@ def compare(
     rounds: int,
     seconds: int,
     turn: Callable[[S, int], Sample],
+    *,
+    summarizes: bool = True,
 ) -> None:
     """Start each database for each of its turns, and add the workload's rows. `starts` begins with the peers.
 
@@ -62,7 +64,8 @@ def compare(
             samples[at].append(turn(side, peer_s if at < len(comparison.peers) else seconds))
             say(f"{name}: {side.name}: {samples[at][-1].value:,.0f} tps")
     comparison.add(name, "tps", samples)
-    comparison.summarize(samples)
+    if summarizes:
+        comparison.summarize(samples)
 
 
 def settle(side: ObservedDatabase) -> None:

@@ -17,6 +17,7 @@ from cluster.engine import Login
 WRITE_ONLY: Final = "oltp_write_only"
 POINT_SELECT: Final = "oltp_point_select"
 READ_WRITE: Final = "oltp_read_write"
+UPDATE: Final = "oltp_update_non_index"
 FILL_S_MAX: Final = 3600.0
 LATE_S_MAX: Final = 90.0
 
