@@ -6,6 +6,7 @@
 #define _GNU_SOURCE
 #include "engine_waits.h" /* the library's other parts */
 #include "file_sizes.h"
+#include "table_scans.h"
 
 #include <arpa/inet.h>
 #include <errno.h>

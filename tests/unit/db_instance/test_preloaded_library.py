@@ -1,6 +1,7 @@
 """The admission library's own decisions fail closed. These tests load it into Python instead of an engine."""
 
 import os
+import platform
 import shutil
 import socket
 import subprocess
@@ -81,3 +82,34 @@ def test_only_the_polls_of_innodbs_recovery_are_shorter(tmp_path):
     printing = tmp_path / "printing.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", printing], input=_PRINT_PAUSES, check=True)
     assert list(map(float, _output(sys.executable, "-Sc", _SLEEP, preload=printing))) == [0.025, 1.5, 0.5]
+
+
+_PRINT_HINTS = b"""
+#include <stdio.h>
+int posix_fadvise(int file, long at, long size, int advice) { return printf("%d:%ld ", advice, at / 16384) < 0; }
+"""
+
+_READ_PAGES = """
+import ctypes, os, sys
+libc, long = ctypes.CDLL(None), ctypes.c_long
+file, buffer = libc.open64(sys.argv[1].encode(), os.O_CREAT | os.O_RDWR, 0o600), ctypes.create_string_buffer(16384)
+for page in sys.argv[2:]:
+    libc.pread64(file, buffer, long(16384), long(16384 * int(page)))
+"""
+
+
+@pytest.mark.skipif(not shutil.which("cc") or platform.libc_ver()[0] != "glibc", reason="needs cc and glibc")
+def test_a_table_of_mysql_is_read_ahead_only_in_a_scan(tmp_path):
+    printing = tmp_path / "printing.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", printing], input=_PRINT_HINTS, check=True)
+
+    def hints(name, pages):
+        return _output(
+            sys.executable, "-Sc", _READ_PAGES, tmp_path / name, *map(str, pages), preload=printing
+        )
+
+    random, ahead = f"{os.POSIX_FADV_RANDOM}:0", [f"{os.POSIX_FADV_WILLNEED}:{page}" for page in (15, 23, 31)]
+    assert hints("t.ibd", [10, 11, 12, 50, 51, 52, 20, 21]) == [random]
+    assert hints("t.ibd", range(10, 18)) == [random, *ahead]
+    assert hints("16384", range(10, 18)) == []
+    assert (tmp_path / "t.ibd").stat().st_mode & 0o777 == 0o600
