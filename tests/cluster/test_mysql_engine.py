@@ -6,7 +6,8 @@ from dataclasses import replace
 import pymysql
 import pytest
 
-from db_instance.engines.engine import EngineError
+from cluster.settings.parameters import ClusterParameters
+from db_instance.engines.engine import DesiredParameters, EngineError
 from db_instance.engines.mysql.binaries import check_settings, find_binaries
 from db_instance.engines.mysql.server import Mysql
 from runtime.clock import RealClock
@@ -91,3 +92,25 @@ async def test_a_new_full_text_index_after_a_crash_leaves_the_others_complete(tm
                 session.query(f"ALTER TABLE {table} ALTER INDEX f VISIBLE")
                 search = f"SELECT 1 FROM {table} WHERE MATCH (a, b) AGAINST ('cats' IN BOOLEAN MODE)"
                 assert session.query(search) == 2, table
+
+
+async def test_an_empty_marker_of_an_undo_truncation_does_not_prevent_the_start(tmp_path) -> None:
+    async with EngineHost(tmp_path) as host:
+        host.engine = engine = Mysql(host.place, find_binaries(None), {}, RealClock())
+        await engine.initialise()
+        (marker := host.volume / "data/undo_1_trunc.log").touch(0o666)
+        await engine.start(nothing)
+        await engine.ready()
+        assert not marker.exists()
+
+
+async def test_the_rollback_segments_follow_a_change_of_max_connections(tmp_path) -> None:
+    async with EngineHost(tmp_path) as host:
+        host.engine = engine = Mysql(host.place, find_binaries(None), {}, RealClock())
+        await engine.initialise()
+        await engine.start(nothing)
+        await engine.ready()
+        more, own = ("max_connections", "2048"), ("innodb_rollback_segments", "9")
+        for settings, segments in (((more,), 16), ((own, more), 9), ((more,), 16), ((), 4)):
+            await engine.apply(DesiredParameters(ClusterParameters(settings=settings)))
+            assert await engine._server.session.value("@@innodb_rollback_segments") == segments

@@ -23,9 +23,10 @@ from db_instance.engines.mysql.configuration.settings import (
     options,
     with_defaults,
 )
+from db_instance.engines.mysql.files.data import repair_script
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import TOO_MANY_CONNECTIONS, SqlError, root_session
-from db_instance.engines.paths import LOCAL
+from db_instance.engines.paths import DATA, LOCAL
 from db_instance.engines.process import EngineProcess
 from runtime.clock import Clock
 from runtime.system.cgroups import usable_cpus
@@ -114,7 +115,8 @@ class Mysqld:
         }
         # The lock file names a process of another PID namespace, whose id may be in use in this one.
         script = (
-            f"rm -rf {LOCAL}/tmp/* {LOCAL}/run/*.lock && exec {shlex.join(['mysqld', *options(settings)])}"
+            f"rm -rf {LOCAL}/tmp/* {LOCAL}/run/*.lock && {repair_script(DATA)}"
+            f" && exec {shlex.join(['mysqld', *options(settings)])}"
         )
         if fixed is READER:
             script = f"export DISCARDS_FILES=1 && {script}"  # see engine_waits.h

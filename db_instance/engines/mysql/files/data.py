@@ -1,5 +1,6 @@
 """MySQL's data directory, as its instance reads and changes it."""
 
+import shlex
 import struct
 import uuid
 from typing import Final
@@ -12,6 +13,14 @@ _EVENT: Final = struct.Struct("<IB4xI6x")
 """The header of an event in a binary log: the second in which its statement began, its type, and its size."""
 _COMMIT: Final = 16
 _LAST_LOG_NUMBER: Final = 2**31 - 1
+
+
+def repair_script(data: str) -> str:
+    """Return shell commands that remove what a crash may leave in this directory, and MySQL cannot start with.
+
+    InnoDB creates, fills and syncs a marker before it truncates an undo tablespace. So an empty one marks nothing.
+    """
+    return f'for file in {shlex.quote(data)}/undo_*_trunc.log; do [ ! -e "$file" ] || [ -s "$file" ] || rm "$file"; done'
 
 
 class MysqlData(EngineDataDirectory):
