@@ -142,6 +142,7 @@ async def partitions(history: History) -> None:
         newest = written.newest
         await history.build(f"ALTER TABLE parts {change}")
         await history.change("parts")
+        await history.checkpoint()
         assert written.newest > newest, change
 
 

@@ -8,8 +8,10 @@ from pathlib import Path
 from typing import Final
 
 from cluster.settings.mysql_settings import FIXED
+from db_instance.engines.data_directory import output_of
 from db_instance.engines.mysql.binaries import MysqlBinaries
 from db_instance.engines.mysql.configuration.settings import options, with_defaults
+from db_instance.engines.mysql.files.data import repair_script
 from db_instance.engines.mysql.sessions import SqlError, SqlSession
 from runtime.sql.mysql import connect_async
 from tests.crash_points.ledger import State, state_of
@@ -29,6 +31,7 @@ _TIMEOUT_S: Final = 180.0
 
 async def recovered_state(binaries: MysqlBinaries, data: Path) -> State:
     """Raises AssertionError if the server fails, logs an error, or finds a table corrupt."""
+    await output_of("sh", text=repair_script(str(data)))
     socket, log = data / "mysql.sock", data / "errors.log"
     paths = {"datadir": str(data), "socket": str(socket), "log_error": str(log)}
     words = options({**with_defaults(SETTINGS), **binaries.settings, **FIXED, **_CHEAP, **paths})

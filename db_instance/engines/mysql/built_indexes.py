@@ -34,6 +34,7 @@ class BuiltIndexes:
         self._session = session
         self._indexes = indexes
         self._is_safe = series in _TESTED_SERIES
+        self._has_asked_for_keyring = False
         self._due = Signal()
 
     def check_soon(self) -> None:
@@ -49,8 +50,9 @@ class BuiltIndexes:
 
     async def _check(self) -> None:
         newest = self._indexes.newest
-        if not self._indexes.built_below:  # a keyring is loaded at the start
+        if not self._has_asked_for_keyring:  # one is loaded only at the start, and each query logs a warning
             self._is_safe = not await self._session.value(_HAS_KEYRING)
+            self._has_asked_for_keyring = True
         if self._is_safe and not await self._session.value(_WOULD_DISTURB):
             await self._session.query(_PASS_LOCK)
             self._indexes.built_below = newest + 1
