@@ -185,6 +185,7 @@ class LogPrograms:
         layout, log = self.model.engine.layouts[index], self.model.logs[index]
         number, ino = self._files[index]
         header = log.written[number * layout.file_bytes :][: layout.block_bytes]
+        await self._table.write_logged_block()
         await self._mount.write(ino, 0, header.ljust(layout.block_bytes, b"\0"))
         await self._sync(index)
         self._table.on_log_synced(is_checkpoint=True)

@@ -91,6 +91,10 @@ class TableProgram:
         if rng.random() < 0.25:
             await self._sync(is_barrier=bool(model.file_names.order) and rng.random() < 0.5)
 
+    async def write_logged_block(self) -> None:
+        if self._ino:
+            await self._write(self._rng.randrange(_BUILT_BELOW))
+
     def on_log_synced(self, *, is_checkpoint: bool = False) -> None:
         """Record the blocks that one of MySQL's logs must have taken along."""
         self._mount.check_no_table_waits(is_checkpoint=is_checkpoint)
