@@ -83,8 +83,8 @@ class BusyRecovery:
             CLONE: lambda: self._clone(self._mark()),
             PAST_CLONE: self._clone_past,
             BACKTRACK: self._backtrack,
-            RESTART: self._kill,
-            FAILOVER: self._kill,
+            RESTART: self.kill,
+            FAILOVER: self.kill,
             SWITCHOVER: self._switch_over,
         }
         database.ask(self._endpoint, "CREATE TABLE IF NOT EXISTS bench_mark (n bigint PRIMARY KEY)")
@@ -198,7 +198,8 @@ class BusyRecovery:
         self._side.command("backtrack", moment)
         return self._until_answer(began_s, self._endpoint, number)
 
-    def _kill(self) -> Timed:
+    def kill(self) -> Timed:
+        """Kill the writer, and wait for the next commit."""
         time.sleep(max(0.0, self._killed_s + LIFETIME_S - time.monotonic()))
         number, epoch = self._mark(), self._cluster.epoch()
         if (writer := pids.find(self._side.folder, self._cluster.newest().writer)) is None:

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator, Sequence
 from statistics import mean
 from typing import Final
 
+from bench.processes import ProcessClass
 from bench.rounds import spread
 from bench.sample import INTERVAL_S, Interval, Sample
 
@@ -27,6 +28,14 @@ def rows(sides: Sequence[Sequence[Sample]], theirs: Sequence[Sample]) -> Iterato
 
 def _worst_interval(sample: Sample, peer: Sample) -> float | None:
     return min((each.tps / peer.value for each in sample.intervals if each.end_s > WARM_UP_S), default=None)
+
+
+def _storage_to_engine(sample: Sample, _peer: Sample) -> float | None:
+    kinds = ProcessClass.WRITER_INSTANCE, ProcessClass.READER_INSTANCE, ProcessClass.STORAGE_NODES
+    engine_us = sample.cpu_us.get(ProcessClass.WRITER_ENGINE)
+    if not engine_us or not sample.cpu_us.get(ProcessClass.STORAGE_NODES):
+        return None
+    return sum(sample.cpu_us.get(kind, 0.0) for kind in kinds) / engine_us
 
 
 def _windows(sample: Sample) -> tuple[Sequence[Interval], Sequence[Interval]]:
@@ -56,6 +65,7 @@ _Figure = Callable[[Sample, Sample], float | None]
 
 _FIGURES: Final[Sequence[tuple[str, int, _Figure]]] = (
     (f"worst {INTERVAL_S} s after the first {WARM_UP_S}, ratio to the peer's mean", 2, _worst_interval),
+    ("CPU of instances and storage nodes, ratio to the writer's engine", 2, _storage_to_engine),
     ("first five minutes, ratio to the peer", 2, _first_to_peer),
     ("last five minutes, ratio to the first five", 2, _last_to_first),
     ("compaction backlog in the first five minutes, deltas", 0, lambda it, _: _mean_backlog(_windows(it)[0])),

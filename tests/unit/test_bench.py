@@ -221,6 +221,15 @@ def _summary(ours, theirs):
     return {title: (ours, theirs) for title, ours, _before, theirs in comparison.summary.rows}
 
 
+def test_the_summary_relates_the_cpu_of_instances_and_nodes_to_the_engine():
+    comparison, cpu_us = (
+        Comparison("peer"),
+        dict.fromkeys(ProcessClass, 1.0) | {ProcessClass.WRITER_ENGINE: 4.0},
+    )
+    comparison.summarize([[Sample(1)], [Sample(1, cpu_us=cpu_us)]])
+    assert [row[1:] for row in comparison.summary.rows] == [("0.75", "", "")]
+
+
 def test_the_summary_ignores_the_first_20_s_for_the_worst_interval():
     assert _summary([10, 20, 110, 460], [100, 100, 50, 150]) == {
         "worst 10 s after the first 20, ratio to the peer's mean": ("1.10", "0.50"),

@@ -46,7 +46,7 @@ _POLL_S: Final = 0.02
 _COPY_CHECKPOINT_S: Final = 1.0
 """How long a new copy defers its first checkpoint after its takeover. The writes would slow down its first query."""
 
-_SHARE_OF_TIMEOUT: Final = 1 / 20
+SHARE_OF_TIMEOUT: Final = 1 / 20
 """3 s by default: the least time between additional checkpoints."""
 
 
@@ -210,7 +210,7 @@ class Primary:
         self._recovery_time.start_if_due(
             activity.redo_bytes,
             log_bytes_max=limits.max_wal_bytes,
-            interval_s=_SHARE_OF_TIMEOUT * limits.timeout_s,
+            interval_s=SHARE_OF_TIMEOUT * limits.timeout_s,
         )
         return activity._replace(
             stale_indexes=self._maintenance.stale_indexes, disabled=self._takeover.disabled
