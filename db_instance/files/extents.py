@@ -14,7 +14,7 @@ was written sequentially needs only a few extents.
 
 import struct
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Sequence
 from operator import itemgetter
 from typing import Final, NamedTuple, cast
 
@@ -77,15 +77,13 @@ class Extents:
         following = self._extents[at].block if at < len(self._extents) else BLOCKS_MAX
         return NO_PAGE, following - block
 
-    def pages_of(self, blocks: Iterable[int]) -> list[PageNumber]:
-        """Return the page of each block, or NO_PAGE. Neighbouring blocks cost one search."""
+    def pages_of(self, blocks: Sequence[int]) -> list[PageNumber]:
+        """Return the page of each of the ascending blocks, or NO_PAGE. The blocks of one extent cost one search."""
         pages: list[int] = []
-        first = end = page = 0
-        for block in blocks:
-            if not first <= block < end:
-                page, length = self.find(block)
-                first, end = block, block + length
-            pages.append(page and page + block - first)
+        while (at := len(pages)) < len(blocks):
+            page, length = self.find(blocks[at])
+            some, shift = blocks[at : bisect_left(blocks, blocks[at] + length, at + 1)], page - blocks[at]
+            pages += [block + shift for block in some] if page else [NO_PAGE] * len(some)
         return cast(list[PageNumber], pages)
 
     def put(self, block: int, page: PageNumber, count: int) -> None:

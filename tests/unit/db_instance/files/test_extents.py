@@ -38,8 +38,8 @@ def test_extents_agree_with_a_list_of_blocks(steps: list[tuple[str, int, int, in
         assert {block: found.find(block)[0] for block in range(50)} == {
             block: plain.get(block, NO_PAGE) for block in range(50)
         }
-        blocks = [*range(50), *range(49, -1, -3)]
-        assert found.pages_of(blocks) == [plain.get(block, NO_PAGE) for block in blocks]
+        for blocks in range(50), range(1, 50, 3):
+            assert found.pages_of(blocks) == [plain.get(block, NO_PAGE) for block in blocks]
 
 
 @settings(deadline=None)

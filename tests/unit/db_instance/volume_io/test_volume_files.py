@@ -9,6 +9,7 @@ import pytest
 from db_instance.engines.postgres.files.file_names import FILE_NAMES
 from db_instance.files import ROOT
 from db_instance.overlay.store import LocalOverlay
+from db_instance.volume_io import volume_files
 from db_instance.volume_io.local_pages import LocalPages
 from db_instance.volume_io.volume_files import VolumeFiles
 from tests.simulation.sim_cache import SimCacheFiles, until_checked
@@ -111,5 +112,36 @@ def test_no_sync_succeeds_after_a_refused_commit_has_taken_its_data(tmp_path: Pa
             await files.sync(ino)
         with pytest.raises(StaleEpoch):  # as the mount syncs
             files.commit_small(files.tree.sync(ino, own=True))
+
+    in_world(scene)
+
+
+@pytest.mark.parametrize("cause", ["sync", "age", "amount", "growth"])
+def test_a_block_that_is_written_again_before_its_sync_is_sent_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cause: str
+) -> None:
+    async def scene(world: World) -> None:
+        volume = await world.open("w")
+        files = VolumeFiles(volume, SimClock(), LocalPages(tmp_path), FILE_NAMES)
+        await files.open(0, 0)
+        ino = await files.call(files.tree.names.create, ROOT, b"base", stat.S_IFREG | 0o600, 0, 0)
+        files.tree.note_name(ROOT, b"base", ino)
+        await files.call(files.tree.write, ino, 0, 2 * page("old"))
+        flushing = asyncio.create_task(files.run())
+        await asyncio.sleep(3)
+        before, (run,) = volume.last_lsn, files.tree.runs_in(ino, 0, 1)
+        for text in "abc":
+            files.tree.write(ino, 0, 2 * page(text))
+            await asyncio.sleep(1.5)
+        assert volume.last_lsn == before
+        if cause == "sync":
+            await files.sync(ino)
+        elif cause == "amount":
+            monkeypatch.setattr(volume_files, "_HELD_BYTES_MAX", 8192)
+        elif cause == "growth":
+            await files.call(files.tree.write, ino, 8192, 2 * page("more"))
+        await asyncio.sleep(7 if cause == "age" else 1.5)
+        assert volume.get(run.start) == page("c")
+        flushing.cancel()
 
     in_world(scene)
