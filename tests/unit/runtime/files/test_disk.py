@@ -140,3 +140,17 @@ def test_one_short_stall_does_not_make_a_disk_slow(tmp_path: Path, sync_times, i
     file.on_appended(0, [0.0003] * 30 + sync_times)
     assert (file.lend_end() is not None) == is_quick
     file.close()
+
+
+def test_zeros_are_preallocated_behind_the_appends_of_a_lent_file(tmp_path: Path) -> None:
+    file, rng, content = RealDisk(tmp_path).open("log", create=True), random.Random(1), b""
+    file.on_appended(0, [0.0003] * 30)
+    for size in (16, 140_000, 100_000, 200_000, 500_000, 200_000):
+        file.append(data := rng.randbytes(size))
+        content += data
+        assert file.lend_end()
+        file.preallocate()
+        stored = (tmp_path / "log").read_bytes()
+        assert len(stored) > len(content) + 100_000 and stored == content.ljust(len(stored), b"\0")
+    file.close()
+    assert (tmp_path / "log").read_bytes() == content
