@@ -124,7 +124,7 @@ class FastCommit:
             group = self._log.group_of(window.pages[0])
         if group is None or (log := self._log.grant(group)) is None:
             return None
-        alignment = 0 if self._tree.file_names.order else self._block_bytes
+        alignment = 0 if self._tree.file_names.order or log.end.follows_other_groups else self._block_bytes
         return CommitGrant(log, windows, alignment, _COMMIT_PAGES_MAX, _RUN_BYTES_MAX)
 
     def holds(self, grant: CommitGrant) -> bool:

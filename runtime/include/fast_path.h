@@ -25,7 +25,7 @@ static inline long long now_us(void) { return clock_us(CLOCK_MONOTONIC); }
  * The keys are those of AppendReply: https://protobuf.dev/programming-guides/encoding */
 
 enum { PACKET_HEAD = 5, PACKET_MESSAGE = 0 };
-enum { KEY_GROUP = 1 << 3 | 2, KEY_SCL = 2 << 3 | 2 };
+enum { KEY_GROUP = 1 << 3 | 2, KEY_SCL = 2 << 3 | 2, KEY_BEAT = 5 << 3 };
 
 /* Consumes the next packet and yields its payload. Returns false unless the packet is a complete message. */
 static inline bool take_message(Input *input, Input *message) {
@@ -150,12 +150,15 @@ static inline int parse_loop(PyObject *tuple, void *into) {
 
 static inline void watch(Loop *loop, int fd) { loop->lent[loop->count++] = (struct pollfd){fd, POLLIN, 0}; }
 
+/* Input on this descriptor waits until the run is over. poll skips a negative descriptor. */
+static inline void ignore(Loop *loop, int fd) { watch(loop, ~fd); }
+
 /* While the lent descriptors are muted in the event loop's epoll set, that set is readable only if the loop has other
  * work. */
 static inline void set_muted(Loop *loop, bool is_muted) {
     for (int i = 0; is_muted != loop->is_muted && i < loop->count; i++) {
         struct epoll_event event = {.events = is_muted ? 0 : EPOLLIN};
-        event.data.fd = loop->lent[i].fd;
+        event.data.fd = loop->lent[i].fd < 0 ? ~loop->lent[i].fd : loop->lent[i].fd;
         epoll_ctl(loop->epoll_fd, EPOLL_CTL_MOD, event.data.fd, &event);
     }
     loop->is_muted = is_muted;

@@ -128,9 +128,11 @@ class ConnectedWriter:
 
     def _on_taken(self, frames: list[tuple[FrameHeader, bytes]], touched: list[SegmentStore]) -> None:
         for segment in touched:
-            group = segment.id.group
-            self._recent.pop(group, None)
-            self._unsynced[group] = self._recent[group] = segment
+            self._unsynced[segment.id.group] = segment
+        # A commit of tables in many groups must not displace the group of the engine's log.
+        for segment in touched if len(touched) < SEGMENTS_MAX else ():
+            self._recent.pop(segment.id.group, None)
+            self._recent[segment.id.group] = segment
             if len(self._recent) > SEGMENTS_MAX:
                 del self._recent[next(iter(self._recent))]
         for header, _ in frames:

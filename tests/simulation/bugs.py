@@ -686,13 +686,10 @@ def three_acknowledgements_counted_as_four() -> None:
 
 
 def fast_path_overtakes_another_group() -> None:
-    """A run begins although a commit of another protection group is in flight."""
+    """A run answers a sync although a commit of another protection group is in flight."""
     from volume_client.writing.durable_frontier import DurableFrontier
 
-    def sent_end(self: Any, group: Any) -> Any:
-        return max([self.durable_end[group], *(dict(each.ends).get(group, 0) for each in self._commits)])
-
-    DurableFrontier.sent_end = sent_end  # type: ignore[method-assign]
+    DurableFrontier.waits_outside = lambda self, group: False  # type: ignore[method-assign]
 
 
 def late_acknowledgement_triggers_no_hedge() -> None:

@@ -27,6 +27,8 @@ from volume_client.writing.fast_log import LogReport
 _ACKNOWLEDGEMENT: Final = re.compile(rb"\x0a([\x01-\x0a])%b\x12([\x01-\x0a])%b" % (VARINT, VARINT))
 """An AppendReply with one group and one SCL, each after its size."""
 
+_CONFIRMATION: Final = re.compile(rb"\x28%b" % VARINT)
+
 _WHOLE_ONE_IN: Final = 256
 _INODE_SIZE_AT: Final = 56
 _ATTRIBUTES_SIZE_AT: Final = 24
@@ -188,8 +190,8 @@ class CommitTwin:
         self._clock = clock
         self.last_lsn = end.last_lsn
         self._next_lsn, self._vdl, self._stamp = end.next_lsn, end.vdl, end.stamp
-        self._follows_others = end.vdl < end.last_lsn
-        self._scls = [0] * len(nodes)
+        self._follows_others = end.follows_other_groups or end.vdl < end.last_lsn
+        self._scls, self._beats = [0] * len(nodes), [0] * len(nodes)
         self._frames: list[bytes] = []
         self._commit_times: list[float] = []
         self._sent_s = 0.0
@@ -212,6 +214,9 @@ class CommitTwin:
         return outcome != Outcome.REFUSED
 
     def on_readable(self, nodes: Collection[int]) -> None:
+        if self._awaited() is None and not self._follows_others:
+            self.goes_on = all(self._nodes[index].receive(partial(self._accept, index)) for index in nodes)
+            return
         self.goes_on = set(nodes) == {self._awaited()}
         before = None
         while self.goes_on and (index := self._awaited()) not in (None, before):
@@ -236,6 +241,7 @@ class CommitTwin:
             pages,
             self._scls,
             self._clock.monotonic() - self._sent_s if self._is_waiting() else 0.0,
+            self._beats,
         )
         return log, [window.report() for window in self._windows.values()]
 
@@ -303,7 +309,7 @@ class CommitTwin:
         self._sent_s = self._clock.monotonic()
         message = encode_log(end.volume, end.epoch, self._vdl, self._frames[-1:])
         taken = [node.send([message]) for node in self._nodes]
-        return Outcome.DONE if all(taken) else Outcome.DONE_AND_STOP
+        return Outcome.DONE if all(taken) and not end.follows_other_groups else Outcome.DONE_AND_STOP
 
     def _record(self, page: _Page, *, is_last: bool) -> bytes:
         crc = checksum(page.written)
@@ -320,6 +326,9 @@ class CommitTwin:
         return encode_record(record)
 
     def _accept(self, index: int, message: bytes) -> bool:
+        if (found := _CONFIRMATION.fullmatch(message)) and (beat := number_of(found[1])):
+            self._beats[index] = beat
+            return True
         if (found := _ACKNOWLEDGEMENT.fullmatch(message)) is None:
             return False
         group_size, group, scl_size, scl = found.groups()

@@ -261,7 +261,6 @@ class SimMount:
         is_served = twin.on_request(self._request)
         if twin.last_lsn != lsn:
             self.check_no_table_waits()
-            self._check_no_other_group_waits()
         if twin.last_lsn != lsn and (deadline_s := twin.deadline_s) is not None:
             self._loop.call_at(deadline_s, self._on_deadline, twin, deadline_s)
             check_s = deadline_s + _HEDGE_SLACK_S
@@ -304,6 +303,7 @@ class SimMount:
         (unique,) = protocol.NUMBER.unpack_from(message, 8)
         if self._twin is not None and unique == self._twin.waiting_sync:
             self._check_durable(self._twin.last_lsn)
+            self._check_no_other_group_waits()
         self._resolve(unique, payload)
 
     def _serve_other(self) -> Outcome:

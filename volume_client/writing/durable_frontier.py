@@ -72,11 +72,16 @@ class DurableFrontier:
         self.last_sent = commit.lsn
         self._commits.append(commit)
 
-    def sent_end(self, group: GroupId) -> Lsn | None:
-        """Return the group's last record that was sent; None if a commit in flight changes another group."""
-        if any(other != group for commit in self._commits for other, _ in commit.ends):
-            return None
-        return self.last_sent if self._commits else self.durable_end[group]
+    def sent_end(self, group: GroupId) -> Lsn:
+        """Return the group's last record that was sent."""
+        for commit in reversed(self._commits):
+            if end := dict(commit.ends).get(group):
+                return end
+        return self.durable_end[group]
+
+    def waits_outside(self, group: GroupId) -> bool:
+        """Return True if a commit in flight changes another group."""
+        return any(other != group for commit in self._commits for other, _ in commit.ends)
 
     def on_acknowledged(self, group: GroupId, node: str, scl: Lsn) -> bool:
         """Record one acknowledgement. Return True if it has advanced the VDL. Late and duplicate ones have no effect."""

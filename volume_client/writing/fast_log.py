@@ -28,10 +28,7 @@ for a CPU, and would need more on the general path."""
 
 
 class LogEnd(NamedTuple):
-    """The position at which the next commit continues the log of one group.
-
-    Commits in flight lie in this group, so they are durable when the next one is.
-    """
+    """The position at which the next commit continues the log of one group."""
 
     volume: VolumeId
     epoch: Epoch
@@ -46,6 +43,9 @@ class LogEnd(NamedTuple):
     size_pages: int
     page_base: int = 0
     """A record stores its page number minus this offset."""
+    follows_other_groups: bool = False
+    """True if a commit in flight changes another group. This group's nodes cannot show that it is durable, so the run
+    sends one commit, and leaves the answer to Python."""
 
 
 class LogGrant(NamedTuple):
@@ -58,6 +58,8 @@ class LogGrant(NamedTuple):
     hedge_s: float
     blocking_s: float
     """How long the event loop's other work waits for a commit in flight."""
+    deferred: Sequence[Stream] = ()
+    """The streams of the other two nodes, if nothing waits for their replies. Those are then read after the run."""
 
 
 class LogReport(NamedTuple):
@@ -76,6 +78,8 @@ class LogReport(NamedTuple):
     """The highest SCL that each stream has acknowledged, or 0."""
     waited_s: float
     """How long ago the last commit was sent, if it is not durable."""
+    beats: Sequence[int]
+    """The last heartbeat that each stream has confirmed, or 0."""
 
 
 class FastLog:
@@ -113,26 +117,30 @@ class FastLog:
 
     def grant(self, group: GroupId) -> LogGrant | None:
         clients = self._quorum.chosen(group)
+        for client in clients:
+            client.send_deferred()  # another group may have chosen other nodes
         streams = [stream for client in clients if (stream := client.free_stream(group)) is not None]
         if not self.is_open or not clients or len(streams) < len(clients):
             return None
         layout, clock, frontier = self._opened.layout, self._opened.commit_clock, self._log.frontier
-        if (last_lsn := frontier.sent_end(group)) is None:
-            return None
+        is_settled = frontier.vdl == frontier.last_sent
         stamp = next_stamp(self._redo.last_stamp, int(1e6 * clock.now()))
         end = LogEnd(
             layout.volume,
             layout.epoch,
             group,
             self._log.next_lsn,
-            last_lsn,
+            frontier.sent_end(group),
             frontier.vdl,
             stamp,
             make_stamp(period_of(stamp), 0) + int(1e6 * clock.correction_s),
             min(len(frontier.groups) * layout.pages_per_group, STAMP_PAGES_MAX),
             page_base(group, layout.pages_per_group),
+            follows_other_groups=not is_settled and frontier.waits_outside(group),
         )
-        return LogGrant(end, clients, streams, self._quorum.hedge_s, self._quorum.hedge_s / 2)
+        others = self._quorum.deferred(group) if is_settled else ()
+        deferred = [stream for client in others if (stream := client.deferred_stream())]
+        return LogGrant(end, clients, streams, self._quorum.hedge_s, self._quorum.hedge_s / 2, deferred)
 
     def book(self, grant: LogGrant, report: LogReport) -> None:
         group = grant.end.group
@@ -148,8 +156,11 @@ class FastLog:
             for client in grant.clients:
                 client.on_sent(batch)
             self._quorum.defer(batch, grant.clients)
-        for client, scl in zip(grant.clients, report.scls, strict=True):
-            client.on_acknowledged(group, scl)
+        for client, scl, beat in zip(grant.clients, report.scls, report.beats, strict=True):
+            if scl:
+                client.on_acknowledged(group, scl)
+            if beat:
+                client.on_plain_confirmation(beat)
 
     def abandon(self, error: Exception) -> None:
         """Fail the volume after a run without a report. The run may have used LSNs, so the volume must be reopened."""

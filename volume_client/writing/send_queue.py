@@ -71,6 +71,10 @@ class SendQueue:
         for frame in self._sent.pop(group, ()):
             self._sent_bytes -= len(frame.data)
 
+    @property
+    def has_room(self) -> bool:
+        return self._sent_bytes < _WINDOW_BYTES
+
     def is_open_for(self, group: GroupId) -> bool:
         """Return whether a batch of this group could be sent immediately."""
         return not self._waiting and self._sent_bytes < _WINDOW_BYTES and group in self.groups

@@ -53,6 +53,11 @@ class ThriftyQuorum:
         """Return the four nodes that receive the group's commits immediately, or none while all nodes do."""
         return self._chosen.get(group, ())
 
+    def deferred(self, group: GroupId) -> Sequence[NodeClient]:
+        """Return the other two nodes of a group that has chosen four."""
+        members, chosen = self._log.frontier.scl[group], self._chosen[group]
+        return [client for node in members if (client := self._clients[node]) not in chosen]
+
     def send(self, batch: Batch) -> None:
         if batch.size_bytes <= _SMALL_BYTES_MAX and batch.groups <= self._chosen.keys():
             at_once = [client for group in batch.groups for client in self._chosen[group]]

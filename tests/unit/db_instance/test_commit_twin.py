@@ -24,6 +24,7 @@ from db_instance.mount.native_commit import CommitRun
 from db_instance.mount.native_tables import TableCalls
 from db_instance.mount.protocol import Operation
 from db_instance.volume_io.fast_commit import CommitGrant, KnownPage, Window
+from proto.storage_pb2 import AppendReply
 from runtime.rpc.log_messages import encode_ack, read_log
 from runtime.rpc.stream_format import HEAD
 from tests.harness.lent_sockets import (
@@ -142,6 +143,7 @@ def _case(seed: int) -> Case:
         _END.stamp,
         0,
         any_number(rng, 32),
+        follows_other_groups=rng.random() < 0.1,
     )
     grant = CommitGrant(
         LogGrant(end, (), (), 0.0 if rng.random() < 0.05 else 60.0, rng.choice([0.0, 60.0])),
@@ -165,7 +167,9 @@ class _Machine:
         self.buffer = bytearray(case.requests[0].ljust(5 * PAGE, b"\xee"))
         self.device = Wire(stack, Link(), print)
         self.nodes = [Wire(stack, link, partial(self._on_call, at)) for at, link in enumerate(case.links)]
-        self.loop = EventLoop(stack, [*self.nodes, self.device])
+        self.deferred = Wire(stack, Link(), print)
+        self.deferred.feed(b"a reply that must not stop the run")
+        self.loop = EventLoop(stack, [*self.nodes, self.device, self.deferred])
         self._case = case
         self._rng = random.Random(case.seed)
         for request in case.requests[1:]:
@@ -182,6 +186,9 @@ class _Machine:
         self._on_call("other", bytes(self.buffer[: protocol.HEADER_BYTES]))
         for node, received in zip(self.nodes, self.received, strict=True):
             received += (new := node.sent())
+            if rng.random() < self._case.fault_rate:
+                reply = AppendReply(beat=any_number(rng, 64), lacks_room=rng.random() < 0.2)
+                node.feed(packet(reply.SerializeToString()))
             if new and (log := read_log(new[-1][HEAD.size :])):
                 node.feed(self._acknowledgement(log[0][-1][0].last_lsn))
             elif rng.random() < self._case.fault_rate:
@@ -216,6 +223,7 @@ def _in_c(case: Case, machine: _Machine) -> Any:
         len(case.requests[0]),
         machine.serve_other,
         TableCalls(),
+        [machine.deferred.channel],
     )
     return run_commits(run)
 
@@ -296,6 +304,7 @@ def test_c_and_twin_agree(seeds: int) -> None:
                 new_size=any(page in _LOGS for page, _, _ in log.pages),
                 read=any(len(answer) > PAGE for answer in seen["answers"]),
                 waiting_sync=bool(seen["waiting_sync"]),
+                heartbeats=any(log.beats),
                 unserved=bool(seen["unserved"]),
                 unread=any(unread for unread, _ in seen["leftovers"]),
                 unsent=any(unsent for _, unsent in seen["leftovers"]),
@@ -400,3 +409,13 @@ def test_behind_commits_in_flight_a_sync_is_answered_only_after_a_commit_of_the_
     seen = _observe(case, run)
     assert (protocol.answer_header(3, 0) in seen["answers"]) == has_changed
     assert seen["log"].vdl == (1001 if has_changed else 800)
+
+
+@pytest.mark.parametrize("run", [_in_c, _in_twin])
+@pytest.mark.parametrize("has_changed", [False, True])
+def test_behind_other_groups_a_commit_is_sent_and_its_sync_is_left_to_python(run, has_changed):
+    end = _END._replace(follows_other_groups=True)
+    seen = _observe(_one_commit(ZERO_PAGE, _NOISE[:PAGE] if has_changed else ZERO_PAGE, end), run)
+    assert protocol.answer_header(3, 0) not in seen["answers"]
+    assert seen["log"].vdl == end.vdl
+    assert all(seen["sent"]) == bool(seen["waiting_sync"]) == has_changed

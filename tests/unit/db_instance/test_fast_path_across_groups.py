@@ -1,7 +1,8 @@
-"""The writer's fast path, with a log file that spans several protection groups."""
+"""The writer's fast path, on a volume with several protection groups."""
 
 import asyncio
 from collections import Counter
+from functools import partial
 
 import pytest
 
@@ -11,23 +12,26 @@ from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_mount import SimMount
 from tests.unit.volume_client import volume_world
-from tests.unit.volume_client.volume_world import CONTROL, World, in_world
+from tests.unit.volume_client.volume_world import CONTROL, World, in_world, page
 from volume.limits import MIB, PAGE_SIZE_BYTES
-from volume_client.volume import VolumeSettings
+from volume_client.volume import Volume, VolumeSettings
+
+
+async def _writer(world: World) -> tuple[Process, Volume, SimMount, Counter[str]]:
+    process, clock, counts = Process("w"), SimClock(), Counter[str]()
+    host = world.network.host("w", process)
+    instance = Instance("w", CONTROL, host, clock, world.rng, VolumeSettings("az1"))
+    volume = await process.spawn(instance.open_volume)
+    await process.spawn(lambda: instance.open_files(FILE_NAMES))
+    mount = SimMount(instance.files, process, clock, world.rng, counts, lambda lsn: None, has_fast_path=True)
+    return process, volume, mount, counts
 
 
 def test_commits_near_the_end_of_a_group_take_the_fast_path(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(volume_world, "SEGMENT_BYTES", 60 * PAGE_SIZE_BYTES)  # less than a window
 
     async def scenario(world: World) -> None:
-        process, clock, counts = Process("w"), SimClock(), Counter[str]()
-        host = world.network.host("w", process)
-        instance = Instance("w", CONTROL, host, clock, world.rng, VolumeSettings("az1"))
-        volume = await process.spawn(instance.open_volume)
-        await process.spawn(lambda: instance.open_files(FILE_NAMES))
-        mount = SimMount(
-            instance.files, process, clock, world.rng, counts, lambda lsn: None, has_fast_path=True
-        )
+        process, volume, mount, counts = await _writer(world)
         ino, blocks = await mount.open("pg_wal/1", MIB), [bytes([n + 1]) * 8192 for n in range(32)]
         for number, block in enumerate(blocks):
             await mount.write(ino, number * 8192, block)
@@ -36,5 +40,30 @@ def test_commits_near_the_end_of_a_group_take_the_fast_path(monkeypatch: pytest.
         assert await mount.read(ino, 0, 32 * 8192) == b"".join(blocks)
         await process.spawn(volume.close)
         assert counts["fast_commits"] >= 16
+
+    in_world(scenario)
+
+
+def test_commits_take_the_fast_path_behind_commits_in_a_hundred_other_groups() -> None:
+    group_pages = volume_world.SEGMENT_BYTES // PAGE_SIZE_BYTES
+
+    async def scenario(world: World) -> None:
+        async def commit_tables(number: int) -> int:
+            groups = range(1 + number % 10, 101, 10)
+            return volume.commit({group * group_pages + 9: page(str(number)) for group in groups})
+
+        process, volume, mount, counts = await _writer(world)
+        ino, behind = await mount.open("pg_wal/1", MIB), 0
+        await process.spawn(lambda: volume.grow(101 * group_pages))
+        for disk in world.disks.values():
+            disk.faults.sync_s = (0.002, 0.002)
+        for number in range(30):
+            lsn = await process.spawn(partial(commit_tables, number))
+            await mount.write(ino, number * 8192, 2 * page(str(number)))
+            behind += volume.vdl < lsn
+            await mount.sync(ino)
+            assert volume.vdl > lsn
+        await process.spawn(volume.close)
+        assert behind == 30 and counts["fast_commits"] >= 20
 
     in_world(scenario)

@@ -304,11 +304,17 @@ def test_log_that_a_disk_has_lost_does_not_count_for_unfinished_commits() -> Non
 
 
 @pytest.mark.parametrize(
-    ("in_flight", "ends"),
-    [([], [9, 8]), ([[0], [0]], [12, None]), ([[1], [0]], [None, None]), ([[0, 1]], [None, None])],
+    ("in_flight", "ends", "waits"),
+    [
+        ([], [9, 8], [False, False]),
+        ([[0], [0]], [12, 8], [False, True]),
+        ([[1], [0]], [12, 11], [True, True]),
+        ([[0, 1]], [11, 12], [True, True]),
+    ],
 )
-def test_a_group_has_a_sent_end_only_without_commits_in_flight_in_other_groups(in_flight, ends):
+def test_each_group_continues_behind_its_commits_in_flight(in_flight, ends, waits):
     frontier = _frontier()
     for commit in _commits(in_flight):
         frontier.on_sent(commit)
     assert [frontier.sent_end(group) for group in _GROUPS] == ends
+    assert [frontier.waits_outside(group) for group in _GROUPS] == waits
