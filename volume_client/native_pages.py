@@ -1,15 +1,18 @@
-"""Loads _pages.c, which does the per-page work of a read. Without it, Python fallbacks do the same work.
+"""Loads _pages.c, which does the per-page work of reads and of the local cache. Without it, Python fallbacks do the same work.
 
 The module calls lz4 and xxhash inside the Python packages of these names, so building it needs no system package.
 """
 
 import os
+from collections.abc import Callable
 from typing import Protocol, cast
 
 from lz4.block import _block
 from xxhash import _xxhash  # type: ignore[attr-defined]
 
 from volume.ids import PageNumber
+from volume_client.places import LentCache
+from volume_client.versions import Version
 
 
 class NativePages(Protocol):
@@ -29,6 +32,19 @@ class NativePages(Protocol):
 
     def hash_pages(self, data: bytes | memoryview, /) -> bytes:
         """Hash each page. The Python fallback is the function of this name in local/index.py."""
+
+    def read_versions(
+        self, cache: LentCache, pages: tuple[int, ...], new_version: Callable[[tuple[int, bytes]], Version], /
+    ) -> dict[int, Version]:
+        """Do the work of local/old_versions.py, which has the Python fallback."""
+
+    def forget_pages(self, cache: LentCache, pages: tuple[int, ...], /) -> list[int]:
+        """Do the work of `CacheIndex.forget`, which has the Python fallback."""
+
+    def admit_pages(
+        self, cache: LentCache, versions: dict[PageNumber, Version], may_grow: bool, /
+    ) -> tuple[list[tuple[int, bytes]], int]:
+        """Do the work of `CacheIndex.admit_each`, which has the Python fallback. Also count the slots that were free."""
 
     def write_pieces(self, fd: int, pieces: list[tuple[int, bytes | memoryview]], /) -> None:
         """Write each piece at its offset. The Python fallback is `write_buffered` in local/page_writes.py."""

@@ -19,6 +19,7 @@ class LentCache(NamedTuple):
     tags: MutableSequence[int]
     hashes: MutableSequence[int]
     used: bytearray
+    lsns: Sequence[int] = ()
 
 
 NO_CACHE: Final = LentCache(NO_PAGE_FILE, 0, bytearray(), bytearray(), bytearray())

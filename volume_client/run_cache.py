@@ -6,7 +6,7 @@ stale instead, even while the run is in flight. Every page that is not stale the
 
 from bisect import bisect_left, bisect_right, insort
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 
 from volume.limits import PAGE_SIZE_BYTES
@@ -73,13 +73,21 @@ class RunCache:
             page = run.pages.stop
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
-    def mark_stale(self, page: int) -> None:
-        if self._firsts and (run := self.find(page)):
-            run.stale.add(page)
+    def overlaps(self, pages: Iterable[int]) -> Iterator[tuple[CachedRun, list[int]]]:
+        """Yield the runs that have some of these pages, each with those. It costs one search for each run or gap."""
+        firsts, at = self._firsts, 0
+        ascending = sorted(pages) if firsts else []
+        while at < len(ascending):
+            if run := self.find(ascending[at]):
+                yield run, ascending[at : (at := bisect_left(ascending, run.pages.stop, at))]
+            elif (following := bisect_right(firsts, ascending[at])) < len(firsts):
+                at = bisect_left(ascending, firsts[following], at)
+            else:
+                return
 
-    def mark_all_stale(self, pages: Iterable[int]) -> None:
-        for page in pages if self._firsts else ():
-            self.mark_stale(page)
+    def mark_stale(self, pages: Iterable[int]) -> None:
+        for run, some in self.overlaps(pages):
+            run.stale.update(some)
 
     def add(self, run: CachedRun) -> None:
         """Register a run, which must not overlap another one."""

@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import filterfalse
 from pathlib import Path
 from typing import Final
 
@@ -44,17 +45,20 @@ class OverlayPages:
     def put(self, pages: Mapping[PageNumber, bytes]) -> None:
         """Store pages. After an OSError, no page has been added."""
         known, contents, at = self.slots, list(pages.values()), 0
-        slots = [known[page] if page in known else self._unused_slot() for page in pages]
+        fresh = list(filterfalse(known.__contains__, pages))
+        added = dict(zip(fresh, self._unused_slots(len(fresh)), strict=True))
+        slots = [known[page] if page in known else added[page] for page in pages]
         for run in _runs(slots):
             self.local.put(run.start, *contents[at : at + len(run)])
             at += len(run)
-        known.update(zip(pages, slots, strict=True))
+        known.update(added)
 
-    def _unused_slot(self) -> int:
-        if unused := self._dropped or self._released:
-            return unused.popleft()
-        self._end += 1
-        return self._end - 1
+    def _unused_slots(self, count: int) -> list[int]:
+        slots: list[int] = []
+        for unused in self._dropped, self._released:
+            slots += [unused.popleft() for _ in range(min(len(unused), count - len(slots)))]
+        first, self._end = self._end, self._end + count - len(slots)
+        return [*slots, *range(first, self._end)]
 
     def drop(self, pages: Iterable[PageNumber]) -> None:
         self._dropped.extend(self.slots.pop(page) for page in pages if page in self.slots)

@@ -78,6 +78,8 @@ class LocalOverlay(TransientStore):
         self._shared = SharedPages([Extent(1, PageNumber(1), snapshot.size_pages)])
         self._pages = OverlayPages(folder, encrypted=encrypted)
         self._slots = self._pages.slots
+        self._places = NO_PLACES, NO_PLACES
+        """The snapshot's last places, and ours on top of them."""
         self._recent: set[PageNumber] | None = None
         """Since the mark: the pages that were written, or read while reads are kept."""
         self._keeps: SharedPages | None = None
@@ -108,10 +110,12 @@ class LocalOverlay(TransientStore):
     def places(self) -> PagePlaces:
         if self._keeps is not None:
             return NO_PLACES
-        places = self.snapshot.runs.places()
-        return places._replace(
-            overlay=self._slots, overlay_file=self._pages.local.file, shared=self._shared.runs
-        )
+        below, file, shared = self.snapshot.runs.places(), self._pages.local.file, self._shared.runs
+        was_below, kept = self._places
+        if below is not was_below or file is not kept.overlay_file or shared is not kept.shared:
+            kept = below._replace(overlay=self._slots, overlay_file=file, shared=shared)
+            self._places = below, kept
+        return kept
 
     def fill_local_cache(self, runs: Iterable[range]) -> None:
         self.snapshot.runs.fill_local_cache(part for run in runs for part in self._shared.in_snapshot(run))
@@ -230,6 +234,7 @@ class LocalOverlay(TransientStore):
         assert recent is not None and self._keeps is shared
         self._pages_read, self.exchanges = self.traffic()[0], self.exchanges + 1
         self.snapshot, self._shared, self._epoch = snapshot, shared, self._epoch + 1
+        self._places = NO_PLACES, NO_PLACES
         pages = list(self._slots)
         for at in range(0, len(pages), _DROPPED_PAGES):
             blocks = (shared.block_of(page) for page in pages[at : at + _DROPPED_PAGES] if page not in recent)

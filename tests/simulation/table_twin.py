@@ -38,7 +38,7 @@ def _find_in(extents, block: int) -> int:
 
 
 def _is_cached(grant: TableGrant, page: int) -> bool:
-    _, slots, tags, _, _ = grant.places.cache
+    _, slots, tags, *_ = grant.places.cache
     return bool(slots) and page % slots < len(tags) and tags[page % slots] == page // slots + 1
 
 
@@ -52,7 +52,7 @@ def _leads_to(route: Route, page: int) -> bool:
 
 
 def _cached_slot(grant: TableGrant, page: int) -> int | None:
-    _, slots, _, _, used = grant.places.cache
+    _, slots, _, _, used, _ = grant.places.cache
     if not _is_cached(grant, page):
         return None
     used[page % slots] = 1
