@@ -261,6 +261,8 @@ class SimMount:
         is_served = twin.on_request(self._request)
         if twin.last_lsn != lsn:
             self.check_no_table_waits()
+            if twin.goes_on:  # it will then count this commit as durable by itself
+                self._check_no_other_group_waits()
         if twin.last_lsn != lsn and (deadline_s := twin.deadline_s) is not None:
             self._loop.call_at(deadline_s, self._on_deadline, twin, deadline_s)
             check_s = deadline_s + _HEDGE_SLACK_S
@@ -303,7 +305,6 @@ class SimMount:
         (unique,) = protocol.NUMBER.unpack_from(message, 8)
         if self._twin is not None and unique == self._twin.waiting_sync:
             self._check_durable(self._twin.last_lsn)
-            self._check_no_other_group_waits()
         self._resolve(unique, payload)
 
     def _serve_other(self) -> Outcome:
