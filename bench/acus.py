@@ -18,7 +18,7 @@ from bench.side import PROGRAMS
 from bench.sixfold_side import REPOSITORY, SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from cluster.capacity import CORES_PER_ACU
-from sixfold.connections.control_client import ControlClient
+from operations.deployment.control_client import ControlClient
 from sixfold.options import control_address
 
 MAX_ACU: Final = 4

@@ -18,8 +18,8 @@ from bench.rounds import spread
 from bench.script import parser_of, report, say
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
+from operations.deployment.cluster_status import status_of
 from proto.archive_pb2 import BackupStatus
-from sixfold.cluster_status import status_of
 from sixfold.display.output import size_text
 from sixfold.local.layout import parse_size
 from volume.limits import MIB

@@ -26,8 +26,8 @@ from clients.as_json import json_object
 from cluster.engine import Login
 from control_plane.state.models.core import WriterTerm
 from launcher import pids
+from operations.deployment.control_client import ControlClient
 from runtime.network.addresses import host_and_port
-from sixfold.connections.control_client import ControlClient
 from sixfold.local.layout import parse_size
 from volume.errors import VolumeError
 

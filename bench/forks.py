@@ -29,9 +29,9 @@ from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from cluster.engine import Login
 from control_plane.state.models.core import WINDOW_S
+from operations.deployment.control_client import ControlClient
 from proto import control_pb2 as pb
 from runtime.network.addresses import host_and_port
-from sixfold.connections.control_client import ControlClient
 from sixfold.local.layout import parse_size
 
 CLIENTS: Final = 50

@@ -30,9 +30,9 @@ from cluster.engine import Login
 from cluster.processes import DesiredState
 from control_plane.failover.rules import STEADY_S
 from launcher import pids
+from operations.deployment.control_client import ControlClient
 from proto import clusters_pb2 as pb
 from runtime.network.addresses import host_and_port
-from sixfold.connections.control_client import ControlClient
 from sixfold.local.settings import is_taken
 from sixfold.options import control_address
 

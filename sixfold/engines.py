@@ -17,12 +17,11 @@ from cluster.engines.software import DEFAULT_SERIES, DEFAULT_SOFTWARE, OFFERED, 
 from cluster.states import MachineState
 from db_instance.engines import programs
 from launcher.data_directory import DataDirectory
+from operations.errors import CommandFailed
 from proto import status_pb2 as pb
 from runtime.network.addresses import address_at, host_and_port
 from runtime.password_file import read_password
-from sixfold.errors import CommandFailed
-from sixfold.mysql import client as mysql
-from sixfold.postgres import client as postgres
+from sixfold.connections import mysql, postgres
 
 
 class EngineClient(Protocol):

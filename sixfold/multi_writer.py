@@ -9,11 +9,11 @@ from rich.text import Text
 from cluster.engine import EngineName
 from cluster.writer_group import INCOMPATIBLE_TABLES_MAX, MEMBERS_MAX, MEMBERS_MIN, MemberState
 from launcher.data_directory import DeploymentSpec
+from operations.deployment.control_client import ControlClient
+from operations.errors import CommandFailed
 from proto import status_pb2 as pb
 from proto.instance_pb2 import CheckTablesReply, CheckTablesRequest
-from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import new_table
-from sixfold.errors import CommandFailed
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 

@@ -12,10 +12,10 @@ from cluster.routing.ports import BASE_PORT, CONTROL_PORT
 from launcher import pids
 from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import DataDirectory, DeploymentSpec, Stage
+from operations.deployment.control_client import ControlClient, ControlTarget
+from operations.deployment.names import check_cluster_exists, cluster_names, instance_names, snapshot_names
+from operations.errors import REPORTED_ERRORS, CommandFailed
 from runtime.network.addresses import address_at
-from sixfold.connections.control_client import ControlClient, ControlTarget
-from sixfold.connections.names import check_cluster_exists, cluster_names, instance_names, snapshot_names
-from sixfold.errors import REPORTED_ERRORS, CommandFailed
 from sixfold.parsing.hosts import parse_address
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME

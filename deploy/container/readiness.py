@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from launcher.data_directory import DataDirectory
+from operations.deployment.cluster_status import status_of
 from proto.status_pb2 import ClusterStatus
-from sixfold.cluster_status import status_of
 from volume.quorum import WRITE_QUORUM
 
 _SPREAD_FILE: Final = "was-spread"

@@ -7,18 +7,18 @@ from typing import Annotated, Final
 import typer
 
 from control_plane.state.volumes.fork_points import ANY_LSN
+from operations.clusters.catch_up import catch_up
+from operations.deployment.control_client import SLOW_S_MAX, ControlClient
+from operations.errors import CommandFailed
+from operations.times import parse_duration
 from proto import archive_pb2 as pb
 from proto.control_pb2 import FindPointReply, FindPointRequest, Moment
 from runtime.objects.access import access_from_environment
 from sixfold.backups.schedules import ScheduleOptions, changed_schedules
 from sixfold.backups.takeover import take_over_backup
-from sixfold.clusters.catch_up import catch_up
-from sixfold.connections.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.backup_status import backup_line
 from sixfold.display.output import print_progress
-from sixfold.errors import CommandFailed
 from sixfold.local.layout import parse_size
-from sixfold.parsing.times import parse_duration
 from volume.errors import LsnCollected, QuorumLost, VolumeBusy, no_such_cluster
 from volume.limits import MIB
 

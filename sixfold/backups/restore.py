@@ -18,25 +18,25 @@ from backup.store import BackupStore
 from cluster.states import RestorePhase
 from control_plane.state.rules import check_name
 from launcher.data_directory import AWAITS_RESTORE, DataDirectory, DeploymentSpec
+from operations.deployment.control_client import ControlClient
+from operations.deployment.readiness import problem_of, status_with_retry
+from operations.errors import CommandFailed
+from operations.times import format_time_us, parse_time_us
 from proto.archive_pb2 import ObjectAccess
 from proto.restore_pb2 import RestoreRequest
 from proto.status_pb2 import ClusterStatus
 from runtime.encryption.master_key import KeySource, WrappedKey
 from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess, access_from_environment
 from runtime.objects.opening import open_objects
-from sixfold.connections.control_client import ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.output import console, on_interrupt, size_text
 from sixfold.engines import fetch_for
-from sixfold.errors import CommandFailed
 from sixfold.local.master_key import backup_access, key_source_of, use_master_key
-from sixfold.local.readiness import problem_of, status_with_retry
 from sixfold.local.settings import Settings, check_engines, new_spec
 from sixfold.local.source_binaries import with_source_binaries
 from sixfold.local.starting import start_processes
 from sixfold.local.stop import stop
 from sixfold.options import connect
-from sixfold.parsing.times import format_time_us, parse_time_us
 from volume.commit_stamps import wall_us
 from volume.ids import MAIN_VOLUME
 

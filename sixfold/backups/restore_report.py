@@ -7,6 +7,8 @@ from typing import Final
 
 from cluster.states import RestorePhase
 from launcher.data_directory import DataDirectory
+from operations.errors import CommandFailed
+from operations.times import format_duration, format_time_us, parse_time_us
 from proto.archive_pb2 import ObjectAccess, SetBackupRequest
 from proto.status_pb2 import ClusterStatus
 from runtime.encryption.master_key import KeySource
@@ -17,12 +19,10 @@ from sixfold.display.command_hints import command
 from sixfold.display.disabled import print_copy_json, print_disabled
 from sixfold.display.output import console, json_result, print_lines, text_output
 from sixfold.engines import login_of, writer_connection_lines
-from sixfold.errors import CommandFailed
 from sixfold.local.launch import next_steps
 from sixfold.local.master_key import backup_access, key_source_of
 from sixfold.local.settings import Settings
 from sixfold.options import connect
-from sixfold.parsing.times import format_duration, format_time_us, parse_time_us
 from volume.commit_stamps import wall_us
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME

@@ -8,11 +8,11 @@ import typer
 
 from cluster.scheduling.expressions import next_time_s
 from cluster.scheduling.schedules import SNAPSHOTS_KEPT_MAX, Job
+from operations.clusters.software import described
+from operations.deployment.control_client import ControlClient
+from operations.errors import CommandFailed
+from operations.times import parse_duration
 from proto.clusters_pb2 import BackupSchedule, ChangeClusterRequest
-from sixfold.clusters.software import described
-from sixfold.connections.control_client import ControlClient
-from sixfold.errors import CommandFailed
-from sixfold.parsing.times import parse_duration
 
 _PANEL: Final = "Schedules"
 _SNAPSHOT_AT: Final = "cron(0 3 * * ? *)"

@@ -12,8 +12,8 @@ from backup.restore_plan import find_snapshot
 from backup.retention import without_expired_locks
 from backup.snapshots import without_snapshot
 from backup.store import BackupStore
+from operations.times import format_time_us
 from sixfold.display.output import console, size_text
-from sixfold.parsing.times import format_time_us
 from volume.commit_stamps import wall_us
 
 

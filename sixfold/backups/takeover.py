@@ -4,8 +4,8 @@ from typing import Annotated, Final
 
 import typer
 
+from operations.deployment.control_client import ControlClient
 from proto.archive_pb2 import SetBackupReply, SetBackupRequest
-from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import console
 
 _TIMEOUT_S: Final = 120.0

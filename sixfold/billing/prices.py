@@ -7,8 +7,8 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any, Final
 
+from operations.errors import CommandFailed
 from runtime.files.user_files import read_text
-from sixfold.errors import CommandFailed
 from volume.errors import InvalidRequest
 
 OWN_PRICES: Final = Path(__file__).with_name("prices.toml")

@@ -6,9 +6,9 @@ Exit status: 0 for success, 1 for a failure (with one line on stderr), 2 for a u
 import os
 import sys
 
+from operations.errors import REPORTED_ERRORS
 from sixfold.cli.aliases import UnknownSpelling, respelled
 from sixfold.cli.tree import root_command
-from sixfold.errors import REPORTED_ERRORS
 
 
 def main() -> None:

@@ -6,15 +6,15 @@ from typing import Any
 import typer
 
 from clients.capacity import scaling_message
+from operations.clusters.software import described
+from operations.deployment.control_client import ControlClient
+from operations.times import format_duration
 from proto import clusters_pb2 as pb
 from proto.capacity_pb2 import SetScalingRequest
 from proto.control_pb2 import SetWindowRequest
 from sixfold.clusters.scaling import changed_policy
 from sixfold.clusters.settings import change_settings, settings_of
-from sixfold.clusters.software import described
-from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import confirm
-from sixfold.parsing.times import format_duration
 
 
 def parse_parameters(settings: list[str] | None) -> pb.ChangeClusterRequest.Parameters | None:

@@ -8,22 +8,22 @@ from pathlib import Path
 from cluster.engine import parse_engine_name
 from cluster.engines.software import parse_version
 from launcher.data_directory import DataDirectory
+from operations.clusters.catch_up import catch_up
+from operations.clusters.software import described
+from operations.deployment.control_client import SLOW_S_MAX, ControlClient
+from operations.deployment.readiness import StillStarting, wait_until_ready
+from operations.errors import CommandFailed
+from operations.times import format_time, format_time_us, parse_time_us
 from proto.capacity_pb2 import Capacity
 from proto.clusters_pb2 import MakeClusterReply, MakeClusterRequest
 from proto.control_pb2 import Moment
 from proto.status_pb2 import ClusterStatus
-from sixfold.clusters.catch_up import catch_up
-from sixfold.clusters.software import described
 from sixfold.clusters.upgrades import upgrade_clone
-from sixfold.connections.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import print_copy_json, print_disabled
 from sixfold.display.output import console, print_lines, text_output
 from sixfold.engines import writer_connection_lines
-from sixfold.errors import CommandFailed
-from sixfold.local.readiness import StillStarting, wait_until_ready
 from sixfold.options import connect
-from sixfold.parsing.times import format_time, format_time_us, parse_time_us
 from volume.errors import LsnCollected
 from volume.ids import MAIN_VOLUME
 

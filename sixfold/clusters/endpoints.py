@@ -15,6 +15,8 @@ from cluster.routing.endpoint import (
 from cluster.routing.networks import parse_networks
 from cluster.routing.ports import CUSTOM_PORTS, READER_PORT
 from endpoints.balancing import rank_targets, readers_or_writer
+from operations.deployment.control_client import ControlClient
+from operations.errors import CommandFailed
 from proto.clusters_pb2 import (
     ChangeClusterRequest,
     ChangeReply,
@@ -23,10 +25,8 @@ from proto.clusters_pb2 import (
     PutEndpointRequest,
 )
 from runtime.network.addresses import host_and_port
-from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.display.region_status import is_secondary
-from sixfold.errors import CommandFailed
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from cluster.processes import WARNING_CATEGORY
+from operations.deployment.control_client import ControlClient
 from proto.clusters_pb2 import GetEventsReply, GetEventsRequest
-from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import print_warnings
 from sixfold.display.region_status import primary_changes
 from volume.errors import VolumeError

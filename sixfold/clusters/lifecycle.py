@@ -5,15 +5,15 @@ from pathlib import Path
 from cluster.engine import parse_engine_name
 from cluster.engines.software import parse_version, series_of
 from launcher.data_directory import DataDirectory
+from operations.deployment.control_client import ControlClient
+from operations.deployment.readiness import wait_until_ready
+from operations.errors import CommandFailed
 from proto import control_pb2 as pb
 from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
 from proto.status_pb2 import ClusterStatus
 from sixfold.clusters.clones import make_cluster, wait_for_new_cluster
 from sixfold.clusters.settings import settings_of
-from sixfold.connections.control_client import ControlClient
 from sixfold.engines import fetch_for, running_version
-from sixfold.errors import CommandFailed
-from sixfold.local.readiness import wait_until_ready
 from volume.errors import ImportRuns
 
 
@@ -55,8 +55,8 @@ def delete_cluster(client: ControlClient, name: str, dir: Path, control: str | N
     try:
         client.change(pb.DeleteClusterRequest(name=name))
     except ImportRuns:
-        from sixfold.importing.cluster import ImportingCluster
-        from sixfold.importing.cut_over import end_before_deletion
+        from operations.importing.cluster import ImportingCluster
+        from operations.importing.cut_over import end_before_deletion
 
         end_before_deletion(ImportingCluster(client, name, dir, control))
         client.change(pb.DeleteClusterRequest(name=name))

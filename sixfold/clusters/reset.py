@@ -4,16 +4,16 @@ import time
 from contextlib import nullcontext
 from pathlib import Path
 
+from operations.clusters.catch_up import catch_up
+from operations.clusters.prepared_clones import read_script, staging_clone, stored_script
+from operations.deployment.control_client import SLOW_S_MAX, ControlClient
+from operations.deployment.readiness import status_with_retry, wait_for_writer
+from operations.times import format_time_us
 from proto.clusters_pb2 import ResetClusterRequest
 from proto.control_pb2 import BacktrackReply
 from proto.status_pb2 import ClusterStatus
-from sixfold.clusters.catch_up import catch_up
-from sixfold.clusters.prepared_clones import read_script, staging_clone, stored_script
-from sixfold.connections.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.disabled import print_disabled
 from sixfold.display.output import confirm, console
-from sixfold.local.readiness import status_with_retry, wait_for_writer
-from sixfold.parsing.times import format_time_us
 
 
 def reset_clone(

@@ -9,9 +9,9 @@ import typer
 
 from clients.capacity import scaling_from
 from cluster.capacity import COOLDOWN_S_MAX, READERS_MAX, Load, Scaling
+from operations.errors import CommandFailed
+from operations.times import parse_duration
 from proto import clusters_pb2
-from sixfold.errors import CommandFailed
-from sixfold.parsing.times import parse_duration
 
 _NUMBER: Final = re.compile(r"\d+(?:\.\d+)?")
 _LOADS: Final = {

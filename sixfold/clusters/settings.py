@@ -5,12 +5,12 @@ from collections.abc import Sequence
 
 from cluster.engine import EngineName
 from cluster.settings.parameters import canonical_name
+from operations.clusters.software import described, restart_instance
+from operations.deployment.control_client import ControlClient
+from operations.deployment.readiness import POLL_S, READY_S_MAX
+from operations.errors import CommandFailed
 from proto import clusters_pb2 as pb
 from sixfold.clusters.capacity import wait_until_settled
-from sixfold.clusters.software import described, restart_instance
-from sixfold.connections.control_client import ControlClient
-from sixfold.errors import CommandFailed
-from sixfold.local.readiness import POLL_S, READY_S_MAX
 from volume.errors import no_such_cluster
 
 

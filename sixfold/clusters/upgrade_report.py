@@ -7,20 +7,20 @@ from cluster.engine import parse_engine_name
 from cluster.engines.software import parse_version
 from cluster.states import Step
 from launcher.data_directory import DataDirectory
-from proto.status_pb2 import ClusterStatus
-from proto.upgrades_pb2 import StartUpgradeRequest, Upgrade
-from sixfold.clusters.upgrades import follow, has_failed, is_current, running_release, target_version
-from sixfold.connections.control_client import SLOW_S_MAX, ControlClient
-from sixfold.display.command_hints import command
-from sixfold.display.output import console
-from sixfold.display.upgrade_status import is_running
-from sixfold.local.readiness import (
+from operations.deployment.control_client import SLOW_S_MAX, ControlClient
+from operations.deployment.readiness import (
     is_paused_or_resuming,
     resume_and_wait,
     status_with_retry,
     wait_until_ready,
 )
-from sixfold.parsing.times import format_duration
+from operations.times import format_duration
+from proto.status_pb2 import ClusterStatus
+from proto.upgrades_pb2 import StartUpgradeRequest, Upgrade
+from sixfold.clusters.upgrades import follow, has_failed, is_current, running_release, target_version
+from sixfold.display.command_hints import command
+from sixfold.display.output import console
+from sixfold.display.upgrade_status import is_running
 
 
 def upgrade_cluster(

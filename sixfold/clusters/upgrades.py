@@ -8,14 +8,14 @@ from cluster.engine import parse_engine_name
 from cluster.engines.software import parse_version, series_of, version_key
 from cluster.states import Step
 from db_instance.engines.programs import package_of
+from operations.deployment.control_client import SLOW_S_MAX, ControlClient
+from operations.deployment.readiness import status_with_retry
+from operations.errors import CommandFailed
 from proto.control_pb2 import DeleteClusterRequest
 from proto.status_pb2 import ClusterStatus
 from proto.upgrades_pb2 import GetUpgradeRequest, StartUpgradeRequest, Upgrade
-from sixfold.connections.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.output import console
 from sixfold.display.upgrade_status import is_running, step_text
-from sixfold.errors import CommandFailed
-from sixfold.local.readiness import status_with_retry
 from volume.errors import InvalidRequest, NotTrusted, PeerUnavailable, VolumeBusy
 
 _POLL_S: Final = 0.1

@@ -15,6 +15,10 @@ import typer
 
 from cluster.engine import EngineName, parse_engine_name
 from launcher.data_directory import DataDirectory
+from operations.clusters.software import described
+from operations.deployment.names import snapshot_names
+from operations.errors import CommandFailed
+from operations.times import format_time, parse_duration
 from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
 from sixfold.billing.estimate import DEFAULT_CLASS, estimate_cost
 from sixfold.billing.prices import OWN_PRICES, read_prices
@@ -42,8 +46,6 @@ from sixfold.clusters.scaling import (
     scaling_changes,
 )
 from sixfold.clusters.settings import parameters_of, restart_cluster
-from sixfold.clusters.software import described
-from sixfold.connections.names import snapshot_names
 from sixfold.display.cluster_list import cluster_object, clusters_table
 from sixfold.display.cluster_settings import (
     change_lines,
@@ -57,7 +59,6 @@ from sixfold.display.command_hints import command
 from sixfold.display.disabled import print_copy_json
 from sixfold.display.output import confirm, console, json_result, print_json, print_lines, text_output
 from sixfold.engines import AuroraDefaults, EngineVersion, parse_engine, writer_connection_lines
-from sixfold.errors import CommandFailed
 from sixfold.options import (
     DEFAULT_DIR,
     AsJson,
@@ -69,7 +70,6 @@ from sixfold.options import (
     connect,
     resolve_cluster_name,
 )
-from sixfold.parsing.times import format_time, parse_duration
 from volume.ids import MAIN_VOLUME
 
 _name: Final = partial(

@@ -5,17 +5,17 @@ from typing import Annotated, Any, Final
 
 import typer
 
+from operations.history.engine import Answer
+from operations.history.past import Database, State, open_past
+from operations.history.search import answer_text, commit_time, find_change
+from operations.history.selection import Tables
+from operations.times import parse_time_us
 from sixfold.display.command_hints import command
 from sixfold.display.output import console, json_result
 from sixfold.history.diff import print_diff
-from sixfold.history.engine import Answer
-from sixfold.history.past import Database, State, open_past
-from sixfold.history.search import answer_text, commit_time, find_change
-from sixfold.history.selection import Tables
 from sixfold.history.table_restore import restore_table_from
 from sixfold.history.undo import undo_span
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_source, resolve_cluster_name
-from sixfold.parsing.times import parse_time_us
 from volume.ids import MAIN_VOLUME
 
 _DIFFERENT: Final = 3

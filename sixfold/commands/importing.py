@@ -8,13 +8,13 @@ from typing import Annotated
 import typer
 
 from launcher.data_directory import DataDirectory
+from operations.deployment.readiness import status_with_retry
+from operations.importing.cluster import ImportingCluster
+from operations.importing.findings import named_lines
+from operations.importing.first_copy import ImportOptions, start_import
+from sixfold.clusters.imports import cut_over_and_report
 from sixfold.display.output import console, on_interrupt, print_json, print_lines, text_output
 from sixfold.engines import writer_connection_lines
-from sixfold.importing.cluster import ImportingCluster
-from sixfold.importing.findings import named_lines
-from sixfold.importing.first_copy import ImportOptions, start_import
-from sixfold.importing.report import cut_over_and_report
-from sixfold.local.readiness import status_with_retry
 from sixfold.options import DEFAULT_DIR, AsJson, Control, Dir, NewCluster, complete_cluster, connect
 from sixfold.parsing.source_urls import PASSWORD_VARIABLE, parse_source_url, source_password
 

@@ -12,16 +12,16 @@ import typer
 
 from clients.as_json import json_object
 from launcher.data_directory import DataDirectory
+from operations.clusters.software import restart_instance
+from operations.deployment.control_client import SLOW_S_MAX
+from operations.deployment.names import cluster_of_instance
+from operations.deployment.readiness import wait_for_writer, wait_until_ready
 from proto.clusters_pb2 import AddReaderRequest, ChangeInstanceRequest, DropReaderRequest
 from proto.control_pb2 import AddInstanceReply
 from sixfold.clusters.events import reporting_warnings
 from sixfold.clusters.lifecycle import check_not_stopped
-from sixfold.clusters.software import restart_instance
-from sixfold.connections.control_client import SLOW_S_MAX
-from sixfold.connections.names import cluster_of_instance
 from sixfold.display.output import console, json_result, print_json
 from sixfold.display.status import print_instances
-from sixfold.local.readiness import wait_for_writer, wait_until_ready
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance, connect
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_DEFAULT, TIER_MAX

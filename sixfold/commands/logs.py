@@ -8,12 +8,12 @@ from typing import Annotated
 import typer
 
 from launcher.data_directory import DataDirectory
+from operations.comparison.text import printable
+from operations.errors import CommandFailed
+from operations.times import format_time_us, parse_past_s
 from sixfold.deployment.logs import LogLine, logged_processes, read_logs
-from sixfold.display.differences import printable
 from sixfold.display.output import print_progress
-from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, AsJson, Dir
-from sixfold.parsing.times import format_time_us, parse_past_s
 
 
 def _complete_process(context: typer.Context) -> list[str]:

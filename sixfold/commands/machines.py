@@ -15,8 +15,10 @@ import typer
 
 from clients.as_json import json_object
 from launcher.data_directory import DataDirectory, MachineSpec
+from operations.deployment.cluster_status import status_of
+from operations.deployment.rolling_upgrade import complete_machines
+from operations.errors import CommandFailed
 from proto import machines_pb2 as pb
-from sixfold.cluster_status import status_of
 from sixfold.deployment.join import ensure_joined
 from sixfold.deployment.leave import machine_named, means_region, remove_machine
 from sixfold.deployment.service import check_can_change, install_unit, parse_unit_name, remove_unit, unit_of
@@ -24,9 +26,7 @@ from sixfold.deployment.take_over import take_over_control
 from sixfold.deployment.up_options import check_json_detaches
 from sixfold.display.machine_status import machines_table, metadata_line
 from sixfold.display.output import confirm, console, json_result, print_json, text_output
-from sixfold.display.rolling_upgrade import complete_machines
 from sixfold.display.status import status_object
-from sixfold.errors import CommandFailed
 from sixfold.local.launch import run
 from sixfold.local.master_key import MasterKeyCommand, key_source
 from sixfold.local.options import Api, Detach, Dns, MySql, Postgres, engine_options

@@ -13,17 +13,17 @@ from typing import Annotated
 import typer
 
 from clients.as_json import json_object
+from operations.errors import CommandFailed
+from operations.times import parse_lag_limit
 from proto import regions_pb2 as pb
 from proto.trust_pb2 import SetRegionTokenReply, SetRegionTokenRequest
 from runtime.files.user_files import chunks_of, decode_text
 from sixfold.clusters.events import reporting_warnings
 from sixfold.display.output import confirm, console, json_result, print_json
 from sixfold.display.region_status import region_notes, regions_table
-from sixfold.errors import CommandFailed
 from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
 from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes, connect
-from sixfold.parsing.times import parse_lag_limit
 from sixfold.regions.primary_change import promote_region, switch_over
 from sixfold.regions.steps import check_supports_regions, leave_region
 from volume.ids import MAIN_VOLUME

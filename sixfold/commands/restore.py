@@ -9,6 +9,9 @@ from typing import Annotated
 
 import typer
 
+from operations.deployment.readiness import status_with_retry
+from operations.errors import CommandFailed
+from operations.times import format_time_us, parse_duration, parse_time_us
 from sixfold.backups.takeover import TakeOver
 from sixfold.clusters.backtrack import backtrack_cluster, find_restore_point, with_offset
 from sixfold.clusters.capacity import (
@@ -24,10 +27,8 @@ from sixfold.clusters.clones import ClusterMaker, clone_and_report, make_cluster
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import print_copy_json, print_disabled
 from sixfold.display.output import console, print_json, text_output
-from sixfold.errors import CommandFailed
 from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
 from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
-from sixfold.local.readiness import status_with_retry
 from sixfold.local.settings import Settings
 from sixfold.options import (
     DEFAULT_DIR,
@@ -40,7 +41,6 @@ from sixfold.options import (
     complete_snapshot,
     connect,
 )
-from sixfold.parsing.times import format_time_us, parse_duration, parse_time_us
 from volume.ids import MAIN_VOLUME
 
 
@@ -90,10 +90,7 @@ def clone(
     check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
     make: ClusterMaker = make_cluster
     if prepare is not None:
-        from sixfold.clusters.prepared_clones import (  # other clones start sooner
-            make_prepared_clone,
-            read_script,
-        )
+        from operations.clusters.prepared_clones import make_prepared_clone, read_script
 
         make = partial(make_prepared_clone, read_script(prepare), dir, control)
     clone_and_report(

@@ -14,19 +14,19 @@ import typer
 from clients.as_json import json_object
 from clients.pki import CONTROL_FILE
 from launcher.data_directory import DataDirectory
+from operations.deployment.control_client import ControlClient
+from operations.errors import CommandFailed
+from operations.times import format_time, parse_past_s
 from proto import rights_pb2
 from proto import trust_pb2 as pb
 from proto.machines_pb2 import RotateRequest
 from runtime.aws.signature import KEY_FILE
 from runtime.tls.directory import AUTHORITY_FILE, ca_hash, cas_in, write_atomically
-from sixfold.connections.control_client import ControlClient
 from sixfold.display.backup_status import encryption_label
 from sixfold.display.output import console, json_result, print_fields, print_json
 from sixfold.display.status_warnings import rotation_line
-from sixfold.errors import CommandFailed
 from sixfold.local.master_key import key_source
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, connect, control_address
-from sixfold.parsing.times import format_time, parse_past_s
 from sixfold.security.certificates import certify
 from sixfold.security.key_rotation import report_backup_keys, rotate_backup_key, rotate_deployment_key
 from sixfold.security.rotation import replace_passwords, rotate

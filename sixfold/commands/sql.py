@@ -6,11 +6,11 @@ import typer
 
 from cluster.engine import EngineName, Login, parse_engine_name
 from launcher.data_directory import DataDirectory
+from operations.deployment.sql_target import status_and_address
+from operations.errors import CommandFailed
 from sixfold.display.output import print_json
 from sixfold.engines import CLIENTS, client_bindir, login_of, use_password
-from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance
-from sixfold.sql_target import status_and_address
 from volume.ids import MAIN_VOLUME
 
 
@@ -65,7 +65,7 @@ def sql(
         raise typer.BadParameter("--at queries a temporary clone: omit --instance and --reader")
     else:
         # Imported only here, so that other statements start quickly.
-        from sixfold.clusters.temporary_clone import clone_at
+        from operations.clusters.temporary_clone import clone_at
 
         with clone_at(cluster, at, dir, control) as copy:
             done = run(copy)
@@ -73,8 +73,8 @@ def sql(
 
 
 def _print_result(name: EngineName, address: str, login: Login, statement: str, *, read_only: bool) -> None:
-    from sixfold.history.engine import Server
-    from sixfold.history.past import history_engine
+    from operations.history.engine import Server
+    from operations.history.past import history_engine
 
     engine = history_engine(name)
     try:

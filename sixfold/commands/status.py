@@ -7,8 +7,8 @@ from functools import partial
 from typing import Final
 
 from launcher.data_directory import DataDirectory
+from operations.deployment.cluster_status import status_of
 from proto.status_pb2 import ClusterStatus
-from sixfold.cluster_status import status_of
 from sixfold.display.output import console, print_json
 from sixfold.display.status import live_view, print_status, status_object
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir

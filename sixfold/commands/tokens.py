@@ -11,10 +11,10 @@ import typer
 
 from clients.as_json import json_object
 from cluster.security.roles import TOKEN, aws_secret_of, key_id_of, parse_role, role_label
+from operations.times import format_time, parse_duration
 from proto import rights_pb2 as pb
 from sixfold.display.output import console, counted, print_json, text_table
 from sixfold.options import DEFAULT_DIR, AsJson, Control, Dir, connect
-from sixfold.parsing.times import format_time, parse_duration
 
 _LIFETIME: Final = "30 days"
 _SECONDS_MAX: Final = 2**63

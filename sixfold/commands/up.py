@@ -8,8 +8,8 @@ import typer
 
 from cluster.states import MachineState
 from launcher.data_directory import DataDirectory
+from operations.deployment.cluster_status import status_of
 from proto.control_pb2 import ShutdownReply, ShutdownRequest
-from sixfold.cluster_status import status_of
 from sixfold.clusters.capacity import Gateway, MaxAcu, MinAcu, PauseAfter, QuietClients, capacity_request
 from sixfold.deployment.up_options import (
     KEY_VARIABLE,

@@ -18,13 +18,13 @@ from typing import Final
 from cluster.security.roles import KEY_PREFIX, aws_secret_of, key_id_of
 from launcher import pids
 from launcher.data_directory import DataDirectory
+from operations.deployment.control_client import ControlClient
+from operations.errors import CommandFailed
 from runtime.aws.signature import KEY_FILE, REGION, AccessKey, read_access_key
 from runtime.deployment import wrong_deployment
 from runtime.network.addresses import address_at, host_and_port
 from runtime.objects.opening import write_privately
-from sixfold.connections.control_client import ControlClient
 from sixfold.display.command_hints import command
-from sixfold.errors import CommandFailed
 from sixfold.local.api_access import parse_api, url_of
 from sixfold.local.settings import is_taken
 from sixfold.options import control_address, token_in_environment

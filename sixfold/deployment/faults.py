@@ -16,8 +16,8 @@ from cluster.processes import Action, DesiredState, ProcessStatus, plan_processe
 from launcher import pids
 from launcher.command_lines import command_line
 from launcher.data_directory import AGENT, CONTROL_LOCK, DataDirectory, DeploymentSpec, ProcessSpec
+from operations.errors import CommandFailed
 from runtime.loops import poll_until_blocking
-from sixfold.errors import CommandFailed
 from sixfold.options import connect
 from volume.errors import NotTrusted, PeerUnavailable
 

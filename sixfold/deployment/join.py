@@ -8,16 +8,16 @@ from cluster.routing.ports import BASE_PORTS, CONTROL_PORT
 from cluster.versions import VERSION
 from launcher.assignment import with_settings
 from launcher.data_directory import DataDirectory, DeploymentSpec, MachineSpec
+from operations.deployment.control_client import SLOW_S_MAX, ControlClient, ControlTarget
+from operations.errors import CommandFailed
 from proto import machines_pb2 as pb
 from runtime.aws.signature import KEY_FILE
 from runtime.encryption.master_key import KeySource
 from runtime.network.addresses import PORT_MAX, address_at, host_and_port, is_loopback
 from runtime.objects.opening import write_privately
 from runtime.password_file import write_password, write_replica_password
-from sixfold.connections.control_client import SLOW_S_MAX, ControlClient, ControlTarget
 from sixfold.deployment.join_token import NEEDS_JOIN_TOKEN, read_join_token
 from sixfold.display.output import console
-from sixfold.errors import CommandFailed
 from sixfold.local.machine_up import check_machine_ports
 from sixfold.local.master_key import check_outside, store_data_key, use_master_key
 from sixfold.local.replacement import NEEDS_ACCESS_TOKEN, remove_lost_machine

@@ -8,8 +8,8 @@ from typing import Final
 
 import typer
 
+from operations.errors import CommandFailed
 from runtime.files.user_files import UserFile, chunks_of, decode_text
-from sixfold.errors import CommandFailed
 from sixfold.options import token_in_environment
 
 _TOKEN_BYTES_MAX: Final = 4096

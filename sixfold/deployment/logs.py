@@ -13,7 +13,7 @@ from operator import attrgetter
 from typing import Any, BinaryIO, Final, NamedTuple
 
 from launcher.data_directory import DataDirectory
-from sixfold.parsing.time_zones import zones_named
+from operations.time_zones import zones_named
 
 _POLL_S: Final = 0.25
 _ENGINES: Final = ("postgresql", "mysql")

@@ -9,14 +9,14 @@ from rich.status import Status
 
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
 from launcher.local_instances import check_zone, emptiest_zone
+from operations.deployment.control_client import ControlClient
+from operations.deployment.readiness import status_with_retry, wait_until_ready
+from operations.errors import CommandFailed
 from proto import status_pb2 as pb
 from proto.control_pb2 import AddNodeReply, AddNodeRequest, DrainReply, DrainRequest
-from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import console, counted, on_interrupt, print_progress
 from sixfold.display.status_tables import copy_progress, segment_name
-from sixfold.errors import CommandFailed
 from sixfold.local.layout import HOST, next_storage
-from sixfold.local.readiness import status_with_retry, wait_until_ready
 from sixfold.local.settings import is_taken
 from sixfold.options import connect
 from volume.segment_state import SERVING_STATES

@@ -6,10 +6,10 @@ from typing import Final
 
 from rich.progress import BarColumn, Progress, TaskID, TextColumn
 
+from operations.deployment.control_client import ControlClient
+from operations.errors import CommandFailed
 from proto.control_pb2 import NodeScrub, ScrubReply, ScrubRequest
-from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import console, counted, on_interrupt, size_text
-from sixfold.errors import CommandFailed
 from volume.errors import VolumeError
 
 SCRUB_S_MAX: Final = 8.0

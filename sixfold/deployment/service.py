@@ -10,8 +10,8 @@ from pathlib import Path
 import typer
 
 from launcher.data_directory import DataDirectory
+from operations.errors import CommandFailed
 from sixfold.display.output import console
-from sixfold.errors import CommandFailed
 from sixfold.local.starting import check_exists
 from sixfold.local.stop import running
 from sixfold.local.systemd import HEADER, unit_text

@@ -11,10 +11,10 @@ import typer
 from launcher import pids
 from launcher.data_directory import AGENT, DataDirectory
 from launcher.etcd_files import ETCD_ID, EtcdFiles
+from operations.deployment.control_client import ControlClient
+from operations.errors import CommandFailed
 from proto.machines_pb2 import LeaveRequest
-from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import console
-from sixfold.errors import CommandFailed
 from sixfold.options import connect
 from volume.errors import VolumeError
 

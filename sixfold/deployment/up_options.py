@@ -11,10 +11,10 @@ from cluster.routing.ports import BASE_PORT_MAX
 from cluster.settings.postgres_settings import REQUIRE_PASSWORDS
 from cluster.writer_group import MEMBERS_MAX
 from launcher.data_directory import DataDirectory
+from operations.errors import CommandFailed
 from proto.capacity_pb2 import Capacity
 from runtime.aws.signature import AccessKey
 from sixfold.clusters.capacity import check_new_capacity
-from sixfold.errors import CommandFailed
 from sixfold.local.api_access import parse_access_key, parse_aws_fallback
 from sixfold.local.layout import parse_size
 from sixfold.local.options import engine_option, network_option

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
+from operations.times import format_time
 from proto import status_pb2 as pb
-from sixfold.parsing.times import format_time
 
 
 def clock_warnings(clock: pb.ClockStatus) -> Iterator[str]:

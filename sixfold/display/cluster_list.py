@@ -7,9 +7,9 @@ from rich.table import Table
 
 from cluster import volume_names
 from cluster.engine import parse_engine_name
+from operations.times import format_time
 from proto.control_pb2 import ClusterFacts, VolumeFacts
 from sixfold.display.output import new_table, size_text
-from sixfold.parsing.times import format_time
 
 
 def clusters_table(found: Sequence[ClusterFacts]) -> Table:

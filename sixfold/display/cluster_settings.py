@@ -9,9 +9,9 @@ from rich.table import Table
 from clients.capacity import capacity_from, scaling_from
 from cluster.capacity import ACU_STEP, Load
 from cluster.engine import parse_engine_name
+from operations.times import format_duration, format_time
 from proto import clusters_pb2 as pb
 from sixfold.display.output import print_fields, text_table
-from sixfold.parsing.times import format_duration, format_time
 
 
 def settings_object(cluster: pb.Cluster) -> dict[str, Any]:

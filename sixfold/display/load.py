@@ -1,8 +1,8 @@
 """The database load by wait event and statement, and the current sessions."""
 
+from operations.times import format_time
 from proto import load_pb2 as pb
 from sixfold.display.output import console, counted, text_table
-from sixfold.parsing.times import format_time
 
 
 def print_load(name: str, reply: pb.GetLoadReply) -> None:

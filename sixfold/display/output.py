@@ -13,7 +13,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from sixfold.errors import CommandFailed
+from operations.errors import CommandFailed
 
 console: Final = Console(highlight=False)
 if not console.is_terminal:

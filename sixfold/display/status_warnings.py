@@ -8,6 +8,8 @@ from typing import Final
 from rich.text import Text
 
 from cluster.states import ProcessState, RestorePhase
+from operations.deployment.rolling_upgrade import version_warning
+from operations.times import format_time
 from proto import status_pb2 as pb
 from sixfold.display.capacity_status import capacity_notes
 from sixfold.display.clock_status import clock_warnings
@@ -15,9 +17,7 @@ from sixfold.display.import_status import import_notes
 from sixfold.display.machine_status import conflict_notes, machine_notes
 from sixfold.display.output import size_text
 from sixfold.display.region_status import region_notes
-from sixfold.display.rolling_upgrade import version_warning
 from sixfold.display.upgrade_status import upgrade_notes
-from sixfold.parsing.times import format_time
 from volume.quorum import COPIES, WRITE_QUORUM
 from volume.segment_state import SERVING_STATES
 

@@ -6,15 +6,15 @@ from dataclasses import asdict
 from difflib import unified_diff
 
 from cluster.engines.table_name import TableName
-from sixfold.comparison.compare import RowChange, TableDifference, compare, other_differences
-from sixfold.comparison.coverage import Compared
-from sixfold.comparison.tables import Table, TableReader
-from sixfold.display.differences import change_json, change_line, difference_json, printable, summary_lines
+from operations.comparison.compare import RowChange, TableDifference, compare, other_differences
+from operations.comparison.coverage import Compared
+from operations.comparison.tables import Table, TableReader
+from operations.comparison.text import change_json, change_line, difference_json, printable, summary_lines
+from operations.history.engine import HistoryEngine, Server
+from operations.history.past import Past, State
+from operations.history.selection import select_tables
+from operations.times import format_time_us
 from sixfold.display.progress import ProgressLine
-from sixfold.history.engine import HistoryEngine, Server
-from sixfold.history.past import Past, State
-from sixfold.history.selection import select_tables
-from sixfold.parsing.times import format_time_us
 
 
 def print_diff(past: Past, states: Sequence[State], tables: list[str], *, rows: bool, as_json: bool) -> bool:

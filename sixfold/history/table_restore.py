@@ -4,15 +4,15 @@ from collections.abc import Mapping
 from dataclasses import asdict
 
 from cluster.engines.table_name import TableName
-from sixfold.comparison.coverage import all_tables
-from sixfold.comparison.tables import Table
-from sixfold.connections.client_programs import print_notice
-from sixfold.display.differences import printable
+from operations.client_programs import print_notice
+from operations.comparison.coverage import all_tables
+from operations.comparison.tables import Table
+from operations.comparison.text import printable
+from operations.errors import CommandFailed
+from operations.history.past import Past, State
+from operations.history.selection import find_table
+from operations.times import format_time_us
 from sixfold.display.output import console, some_of
-from sixfold.errors import CommandFailed
-from sixfold.history.past import Past, State
-from sixfold.history.selection import find_table
-from sixfold.parsing.times import format_time_us
 
 
 def restore_table_from(past: Past, state: State, table: str, new_name: str | None) -> dict[str, object]:

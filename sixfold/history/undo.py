@@ -9,19 +9,19 @@ from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict
 from typing import Any
 
+from operations.client_programs import print_notice
+from operations.comparison.compare import TableDifference, other_differences
+from operations.comparison.text import difference_json, printable, summary_lines
+from operations.deployment.control_client import SLOW_S_MAX
+from operations.errors import CommandFailed
+from operations.history.past import Past, State
+from operations.history.selection import select_tables
+from operations.history.undo_script import UndoScript
 from proto.clusters_pb2 import MakeClusterReply, MakeSnapshotRequest
 from proto.control_pb2 import DeleteClusterRequest
-from sixfold.comparison.compare import TableDifference, other_differences
-from sixfold.connections.client_programs import print_notice
-from sixfold.connections.control_client import SLOW_S_MAX
 from sixfold.display.command_hints import command
-from sixfold.display.differences import difference_json, printable, summary_lines
 from sixfold.display.output import console, counted, print_lines, text_output
 from sixfold.display.progress import ProgressLine
-from sixfold.errors import CommandFailed
-from sixfold.history.past import Past, State
-from sixfold.history.selection import select_tables
-from sixfold.history.undo_script import UndoScript
 from volume.errors import VolumeError
 
 

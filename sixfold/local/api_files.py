@@ -4,11 +4,11 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from launcher.data_directory import DataDirectory, DeploymentSpec
+from operations.errors import CommandFailed
 from runtime.aws.fallback import FALLBACK_FILE, read_fallback
 from runtime.aws.signature import KEY_FILE, STRONG_SECRET_LENGTH, AccessKey, read_access_key, write_access_key
 from runtime.network.addresses import host_and_port, is_loopback
 from runtime.objects.opening import write_privately
-from sixfold.errors import CommandFailed
 from sixfold.local.settings import Settings
 
 _WEAK: Final = (

@@ -6,8 +6,8 @@ from typing import Final
 
 from cluster.processes import DesiredState
 from launcher.data_directory import DeploymentSpec, ProcessSpec
+from operations.errors import CommandFailed
 from runtime.network.addresses import host_and_port
-from sixfold.errors import CommandFailed
 
 _OPTION: Final = "--names="
 _UNASSIGNED: Final = ProcessSpec("endpoints", "endpoints", "", "", "", wanted=DesiredState.STOPPED)

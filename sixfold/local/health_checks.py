@@ -15,21 +15,21 @@ from cryptography import x509
 
 from cluster.states import ProcessState
 from launcher.data_directory import DataDirectory, DeploymentSpec
+from operations.deployment.cluster_status import status_of
+from operations.deployment.rolling_upgrade import version_warning
+from operations.errors import CommandFailed
+from operations.times import format_time
 from proto import status_pb2 as pb
 from runtime.installation import module_name
 from runtime.network.other_users import admission_library
 from runtime.tls.directory import CERTIFICATE_FILE, Tls
-from sixfold.cluster_status import status_of
 from sixfold.display.backup_status import backup_line
 from sixfold.display.clock_status import clock_warnings
 from sixfold.display.output import size_text
-from sixfold.display.rolling_upgrade import version_warning
 from sixfold.display.status_warnings import warnings
-from sixfold.errors import CommandFailed
 from sixfold.local.other_users import WITHOUT_LIBRARY, admits_other_users
 from sixfold.local.settings import check_ports
 from sixfold.local.stop import running
-from sixfold.parsing.times import format_time
 from volume.errors import VolumeError
 from volume.limits import GIB, RESERVE_BYTES
 

@@ -14,12 +14,13 @@ from cluster.processes import DesiredState
 from cluster.states import ProcessState
 from launcher import pids
 from launcher.data_directory import DataDirectory, DeploymentSpec
+from operations.client_programs import shortest_invocation
+from operations.deployment.cluster_status import status_of
+from operations.deployment.readiness import did_not_start, status_or_none
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import Capacity
 from runtime.network.other_users import admission_library
-from sixfold.cluster_status import status_of
 from sixfold.clusters.capacity import apply_capacity
-from sixfold.connections.client_programs import shortest_invocation
 from sixfold.display.capacity_status import pause_lines
 from sixfold.display.command_hints import command
 from sixfold.display.output import console, print_lines
@@ -28,7 +29,6 @@ from sixfold.engines import client_bindir, connection_lines, login_of, writer_co
 from sixfold.local import machine_up, systemd
 from sixfold.local.api_access import api_usage_lines
 from sixfold.local.other_users import WITHOUT_LIBRARY
-from sixfold.local.readiness import did_not_start, status_or_none
 from sixfold.local.settings import Settings
 from sixfold.local.starting import start
 from sixfold.local.stop import running, stop

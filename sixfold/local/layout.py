@@ -29,8 +29,8 @@ from cluster.routing.ports import (
 )
 from launcher.data_directory import DeploymentSpec, ProcessSpec
 from launcher.local_instances import emptiest_zone, next_instance
+from operations.errors import CommandFailed
 from runtime.network.addresses import PORT_MAX, host_and_port
-from sixfold.errors import CommandFailed
 from volume.ids import MAIN_VOLUME
 from volume.limits import SEGMENT_SIZE_BYTES
 

@@ -5,13 +5,13 @@ from typing import Final
 
 from cluster.routing.ports import BASE_PORTS, CONTROL_PORT
 from launcher.data_directory import DataDirectory, DeploymentSpec, MachineSpec, Stage
+from operations.errors import CommandFailed
 from proto import status_pb2 as pb
 from proto.machines_pb2 import MakeJoinTokenReply, MakeJoinTokenRequest
 from runtime.network.addresses import address_at
 from runtime.password_file import new_password, password_in_environment, read_password, write_password
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
-from sixfold.errors import CommandFailed
 from sixfold.local.layout import machine_ports
 from sixfold.local.settings import Settings, is_taken
 from sixfold.local.stop import running, stop

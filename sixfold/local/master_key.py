@@ -11,11 +11,11 @@ import typer
 
 from backup.encryption import archive_key, stored_key
 from launcher.data_directory import DataDirectory
+from operations.errors import CommandFailed
 from runtime.encryption.ciphers import KEY_BYTES, Key
 from runtime.encryption.master_key import Encryption, KeySource, WrappedKey
 from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess, access_from_environment
 from runtime.objects.opening import open_objects, write_privately
-from sixfold.errors import CommandFailed
 
 MasterKeyFile = Annotated[
     Path | None,

@@ -8,6 +8,7 @@ from typing import Final
 from cluster.security.passwords import check_chosen
 from launcher import pids
 from launcher.data_directory import DataDirectory
+from operations.errors import CommandFailed
 from runtime.aws.signature import KEY_FILE, new_access_key, write_access_key
 from runtime.password_file import (
     new_password,
@@ -17,7 +18,6 @@ from runtime.password_file import (
     write_replica_password,
 )
 from runtime.tls.directory import CONFIRMATIONS, confirmation
-from sixfold.errors import CommandFailed
 from sixfold.local.settings import is_taken
 from sixfold.options import connect
 

@@ -2,10 +2,10 @@
 
 from typing import Final
 
+from operations.deployment.control_client import SLOW_S_MAX, ControlClient, ControlTarget
+from operations.errors import CommandFailed
 from proto.machines_pb2 import LeaveReply, LeaveRequest, MakeJoinTokenReply, MakeJoinTokenRequest
-from sixfold.connections.control_client import SLOW_S_MAX, ControlClient, ControlTarget
 from sixfold.display.output import console
-from sixfold.errors import CommandFailed
 from volume.errors import NotAllowed
 
 NEEDS_ACCESS_TOKEN: Final = (

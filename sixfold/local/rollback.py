@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import Final
 
 from launcher.data_directory import DataDirectory, DeploymentSpec
+from operations.errors import CommandFailed
 from proto.clusters_pb2 import DropReaderRequest
-from sixfold.errors import CommandFailed
 from sixfold.local.api_files import changes_api_files, saved_api_files
 from sixfold.local.dns import dns_address, with_dns
 from sixfold.local.layout import moved, with_api

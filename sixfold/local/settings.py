@@ -15,12 +15,12 @@ from cluster.settings.mysql_settings import normal, why_ignored
 from cluster.settings.postgres_settings import REQUIRE_PASSWORDS
 from db_instance.engines.programs import package_of
 from launcher.data_directory import AURORA_DEFAULTS, ENGINE_VERSION, DataDirectory, DeploymentSpec
+from operations.errors import CommandFailed
 from runtime.aws.signature import AccessKey
 from runtime.installation import module_name
 from runtime.network.addresses import host_and_port
 from sixfold.display.command_hints import command
 from sixfold.engines import CLIENTS, bindir_of, fetch
-from sixfold.errors import CommandFailed
 from sixfold.local.dns import with_dns
 from sixfold.local.layout import cluster_spec, listeners, moved, with_api, with_readers
 from sixfold.local.stop import running

@@ -10,9 +10,9 @@ from pathlib import Path
 
 from cluster.engine import EngineName
 from launcher.data_directory import DataDirectory, DataDirectoryError
+from operations.errors import CommandFailed
 from sixfold.display.output import console
 from sixfold.engines import bindir_of
-from sixfold.errors import CommandFailed
 from sixfold.local.settings import Settings
 from sixfold.options import DEFAULT_DIR, connect
 from volume.errors import VolumeError

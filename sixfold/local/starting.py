@@ -11,9 +11,9 @@ from launcher.command_lines import command_line, machine_command_line
 from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import CONTROL_LOCK, DataDirectory, DeploymentSpec, Stage
 from launcher.etcd_files import EtcdFiles
+from operations.errors import CommandFailed
 from runtime.aws.signature import KEY_FILE, ensure_access_key
 from sixfold.display.output import console
-from sixfold.errors import CommandFailed
 from sixfold.local import machine_up
 from sixfold.local.api_files import ApiFiles, changes_api_files, check_access_key
 from sixfold.local.dns import check_dns, dns_address

@@ -7,16 +7,8 @@ from cluster.processes import DesiredState
 from cluster.states import MachineState, RestorePhase
 from launcher import pids
 from launcher.data_directory import DataDirectory, DeploymentSpec, Stage
-from proto import status_pb2 as pb
-from proto.clusters_pb2 import AddReaderRequest
-from sixfold.connections.control_client import ControlClient
-from sixfold.display.command_hints import command
-from sixfold.display.output import console
-from sixfold.display.region_status import is_secondary
-from sixfold.engines import CLIENTS
-from sixfold.errors import CommandFailed
-from sixfold.local.machine_up import check_machine
-from sixfold.local.readiness import (
+from operations.deployment.control_client import ControlClient
+from operations.deployment.readiness import (
     CRASHES_MAX,
     StartDeadline,
     did_not_start,
@@ -25,6 +17,14 @@ from sixfold.local.readiness import (
     status_or_none,
     wait_for_other_clusters,
 )
+from operations.errors import CommandFailed
+from proto import status_pb2 as pb
+from proto.clusters_pb2 import AddReaderRequest
+from sixfold.display.command_hints import command
+from sixfold.display.output import console
+from sixfold.display.region_status import is_secondary
+from sixfold.engines import CLIENTS
+from sixfold.local.machine_up import check_machine
 from sixfold.local.settings import Settings, is_taken
 from sixfold.options import connect
 from volume.ids import MAIN_VOLUME

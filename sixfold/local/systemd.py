@@ -7,8 +7,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from operations.errors import CommandFailed
 from runtime.loops import NO_DEADLINE_S
-from sixfold.errors import CommandFailed
 
 UNITS: Final = Path("/etc/systemd/system")
 HEADER: Final = "# Written by `sixfold service`. Use `systemctl edit` for your own settings.\n"

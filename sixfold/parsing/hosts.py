@@ -9,8 +9,8 @@ from typing import NamedTuple
 import typer
 
 from control_plane.state.models.machines import ZONE_NAMES, is_full_name
+from operations.errors import CommandFailed
 from runtime.network.addresses import PORT_MAX, address_at, is_loopback
-from sixfold.errors import CommandFailed
 
 
 class TypedAddress(NamedTuple):

@@ -3,7 +3,7 @@
 import re
 from locale import locale_alias
 
-from sixfold.errors import CommandFailed
+from operations.errors import CommandFailed
 
 
 def parse_locale(text: str) -> str:

@@ -7,8 +7,8 @@ from urllib.parse import parse_qs, urlsplit
 from cluster.engine import EngineName
 from cluster.regions import Region
 from cluster.routing.ports import BASE_PORT, BASE_PORTS, CONTROL_PORT
+from operations.errors import CommandFailed
 from runtime.network.addresses import host_and_port
-from sixfold.errors import CommandFailed
 
 _SCHEMES: Final = ("", "postgresql", "postgres", "mysql", "sixfold")
 _NO_PASSWORD: Final = "remove the password from the URL, and put it in SIXFOLD_PASSWORD"

@@ -8,8 +8,8 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 from cluster.engine import EngineName
 from cluster.imports import ImportSource
 from cluster.security.passwords import is_one_line
+from operations.errors import CommandFailed
 from runtime.files.user_files import read_text
-from sixfold.errors import CommandFailed
 
 PASSWORD_VARIABLE: Final = "SIXFOLD_SOURCE_PASSWORD"
 

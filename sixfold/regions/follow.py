@@ -13,6 +13,7 @@ from clients.regions import FIRST_REGION_STATE
 from cluster.regions import Region, RegionState
 from cluster.states import REGION_OK
 from launcher.data_directory import DataDirectory, DeploymentSpec
+from operations.errors import CommandFailed
 from proto import regions_pb2 as pb
 from proto.status_pb2 import ClusterStatus
 from runtime.encryption.master_key import KeySource
@@ -23,7 +24,6 @@ from runtime.password_file import password_in_environment, write_password
 from sixfold.backups.restore import restore_from
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
-from sixfold.errors import CommandFailed
 from sixfold.local.master_key import backup_access, use_master_key
 from sixfold.local.settings import Settings, check_engines, check_ports, new_spec
 from sixfold.local.source_binaries import with_source_binaries

@@ -5,12 +5,12 @@ from collections.abc import Callable
 
 import typer
 
+from operations.deployment.control_client import ControlClient
+from operations.deployment.readiness import READY_S_MAX, status_with_retry
+from operations.errors import CommandFailed, OlderCluster
 from proto import regions_pb2 as pb
-from sixfold.connections.control_client import ControlClient
 from sixfold.display.disabled import print_disabled
 from sixfold.display.output import console
-from sixfold.errors import CommandFailed, OlderCluster
-from sixfold.local.readiness import READY_S_MAX, status_with_retry
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 

@@ -3,10 +3,10 @@
 from pathlib import Path
 
 from clients.pki import policy_from
+from operations.deployment.control_client import ControlClient
+from operations.errors import CommandFailed
 from proto import trust_pb2 as pb
 from runtime.tls.directory import AUTHORITY_FILE, KEY_FILE, cas_in, write_identity, write_policy
-from sixfold.connections.control_client import ControlClient
-from sixfold.errors import CommandFailed
 
 
 def certify(client: ControlClient, request: pb.CertifyRequest, folder: Path) -> pb.CertifyReply:

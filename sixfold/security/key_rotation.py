@@ -12,12 +12,12 @@ import typer
 
 from backup.encryption import store_key, stored_key
 from launcher.data_directory import DataDirectory
+from operations.deployment.control_client import ControlClient
+from operations.errors import CommandFailed
 from runtime.encryption.master_key import Encryption, KeySource
 from runtime.objects.access import access_from_environment
 from runtime.objects.opening import open_objects
-from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import console
-from sixfold.errors import CommandFailed
 from sixfold.local.master_key import check_outside, make_if_missing, not_encrypted
 from sixfold.options import connect
 from volume.errors import VolumeError

@@ -5,13 +5,13 @@ from pathlib import Path
 from typing import Final
 
 from launcher.data_directory import DataDirectory
+from operations.deployment.control_client import ControlClient
+from operations.errors import CommandFailed
 from proto.machines_pb2 import RotateReply, RotateRequest
 from proto.status_pb2 import RotationStatus
 from runtime.password_file import read_password
-from sixfold.connections.control_client import ControlClient
 from sixfold.display.output import print_progress
 from sixfold.display.status_warnings import rotation_line
-from sixfold.errors import CommandFailed
 from sixfold.local.passwords import chosen_password, rotate_on_loopback
 from sixfold.options import connect
 from volume.errors import VolumeError

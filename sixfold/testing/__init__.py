@@ -1,6 +1,6 @@
 """Throw-away clusters for test suites (docs/guides/testing.md). Importing this package does not need pytest."""
 
-from sixfold.errors import CommandFailed
+from operations.errors import CommandFailed
 from sixfold.testing.cluster import Cluster
 from sixfold.testing.temporary import temporary_cluster
 

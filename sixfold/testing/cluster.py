@@ -13,8 +13,8 @@ from urllib.parse import unquote, urlsplit
 
 from cluster.engine import EngineName
 from cluster.instance_state import InstanceState
+from operations.errors import CommandFailed
 from runtime.loops import poll_until_blocking
-from sixfold.errors import CommandFailed
 from sixfold.testing.commands import Commands, url_in
 from sixfold.testing.drivers import DRIVERS, rows
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from sixfold.errors import CommandFailed
+from operations.errors import CommandFailed
 
 SIXFOLD: Final = (sys.executable, "-P", "-m", "sixfold")
 FIRST_CLUSTER: Final = "main"

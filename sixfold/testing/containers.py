@@ -13,7 +13,7 @@ from urllib.parse import quote, urlsplit
 from testcontainers.core.container import DockerContainer, ExecConfig
 
 from cluster.engine import EngineName
-from sixfold.errors import CommandFailed
+from operations.errors import CommandFailed
 from sixfold.testing.cluster import Cluster, wait_until
 from sixfold.testing.commands import FIRST_CLUSTER, Commands, url_in
 

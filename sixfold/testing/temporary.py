@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from sixfold.errors import CommandFailed
+from operations.errors import CommandFailed
 from sixfold.testing.cluster import Cluster
 from sixfold.testing.commands import FIRST_CLUSTER, SIXFOLD, Commands, url_in
 

@@ -12,15 +12,15 @@ import psycopg
 import pytest
 
 from launcher.data_directory import DataDirectory
+from operations.deployment.control_client import ControlClient
+from operations.deployment.sql_target import status_and_address
+from operations.errors import CommandFailed
 from proto.capacity_pb2 import WakeRequest
 from proto.clusters_pb2 import ChangeInstanceRequest, DropInstanceRequest
 from sixfold.clusters.extensions import open_writer
 from sixfold.clusters.reindex import rebuild_stale_indexes
 from sixfold.clusters.upgrade_report import upgrade_cluster
-from sixfold.connections.control_client import ControlClient
-from sixfold.errors import CommandFailed
 from sixfold.options import control_address
-from sixfold.sql_target import status_and_address
 from sixfold.testing.drivers import DRIVERS, rows
 from sixfold.testing.temporary import temporary_cluster
 from tests.capacity.auto_pause import SOON, instance_pids, until_paused

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from sixfold.errors import CommandFailed
+from operations.errors import CommandFailed
 from sixfold.testing.drivers import DRIVERS, rows
 from sixfold.testing.temporary import temporary_cluster
 from tests.capacity.cpu_load import load_on

@@ -10,8 +10,8 @@ from itertools import cycle
 import pymysql
 
 from cluster.engine import EngineName
+from operations.deployment.control_client import ControlClient
 from runtime.network.addresses import host_and_port
-from sixfold.connections.control_client import ControlClient
 from tests.harness.dialects import contents, damage, differences
 from tests.harness.engine_processes import mysqld
 from tests.harness.ledger import Ledger, Load, until_acknowledged

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from sixfold.errors import CommandFailed
+from operations.errors import CommandFailed
 from sixfold.testing.commands import SIXFOLD
 from sixfold.testing.temporary import reserved_ports, temporary_cluster, temporary_folder
 from tests.harness.waiting import wait_until

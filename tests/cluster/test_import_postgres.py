@@ -15,7 +15,7 @@ import psycopg
 import pytest
 
 from db_instance.engines.programs import POSTGRES
-from sixfold.postgres.imports.large_objects import large_objects_checksum
+from operations.postgres.imports.large_objects import large_objects_checksum
 from tests.harness.postgres_sources import binaries, postgres_source, psql, stored_rows
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until

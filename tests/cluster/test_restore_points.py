@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from cluster.engine import EngineName
-from sixfold.errors import CommandFailed
+from operations.errors import CommandFailed
 from sixfold.testing.temporary import reserved_ports, temporary_cluster, temporary_folder
 from tests.harness.real_regions import RealRegion, cut, global_database
 

@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 import pytest
 
 from cluster.engine import EngineName
-from sixfold.connections.control_client import ControlClient
+from operations.deployment.control_client import ControlClient
 from sixfold.testing.commands import SIXFOLD
 from sixfold.testing.drivers import DRIVERS, rows
 from tests.harness.random_histories import RandomHistory, run_transactions

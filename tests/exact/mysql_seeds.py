@@ -7,10 +7,10 @@ from contextlib import ExitStack, closing, contextmanager
 
 from cluster.engine import EngineName, Login
 from cluster.imports import Import, ImportSource
-from sixfold.history.engine import Server
-from sixfold.history.undo_script import UndoScript
-from sixfold.mysql import history
-from sixfold.mysql.imports import importer as importing
+from operations.history.engine import Server
+from operations.history.undo_script import UndoScript
+from operations.mysql import history
+from operations.mysql.imports import importer as importing
 from tests.exact import mysql_judge as judge
 from tests.exact.mysql_generator import DATABASE, SESSION, Database, quoted
 from tests.exact.mysql_servers import PASSWORD, VERSIONS, bindir, connect, plain_mysql, run

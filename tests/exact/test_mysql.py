@@ -2,7 +2,7 @@
 
 import pytest
 
-from sixfold.mysql.imports.catalogs import CATALOGS
+from operations.mysql.imports.catalogs import CATALOGS
 from tests.exact import mysql_judge as judge
 from tests.exact import mysql_seeds as seeds
 from tests.exact.mysql_servers import VERSIONS, plain_mysql

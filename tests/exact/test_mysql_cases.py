@@ -8,10 +8,10 @@ import pytz
 
 from cluster.engine import Login
 from cluster.imports import Import
-from sixfold.comparison.compare import compare
-from sixfold.errors import CommandFailed
-from sixfold.importing.findings import Handling
-from sixfold.mysql import history
+from operations.comparison.compare import compare
+from operations.errors import CommandFailed
+from operations.importing.findings import Handling
+from operations.mysql import history
 from tests.exact import mysql_judge as judge
 from tests.exact import mysql_seeds as seeds
 from tests.exact.mysql_servers import plain_mysql, run

@@ -7,10 +7,10 @@ from urllib.parse import urlsplit
 
 from cluster.engine import EngineName, Login
 from db_instance.engines.programs import MYSQL
-from sixfold.history.engine import Server
-from sixfold.history.past import history_engine
-from sixfold.history.undo_script import UndoScript
-from sixfold.postgres.connections import program_words
+from operations.history.engine import Server
+from operations.history.past import history_engine
+from operations.history.undo_script import UndoScript
+from operations.postgres.connections import program_words
 from sixfold.testing.drivers import DRIVERS, rows
 
 

@@ -14,8 +14,8 @@ from typing import Any, Final
 from cluster.engine import EngineName
 from launcher.data_directory import SUPERVISOR, DataDirectory, DeploymentSpec
 from launcher.pids import find, has_exited
+from operations.deployment.cluster_status import status_of
 from runtime.network.addresses import host_and_port
-from sixfold.cluster_status import status_of
 from sixfold.display.status import status_object
 from sixfold.local.layout import cluster_spec
 from tests.harness.command_server import CommandServer

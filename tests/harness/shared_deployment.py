@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 from psycopg import sql
 
-from sixfold.connections.control_client import ControlClient
+from operations.deployment.control_client import ControlClient
 from tests.harness.real_cluster import Cluster
 from volume.ids import MAIN_VOLUME
 

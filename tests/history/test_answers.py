@@ -2,7 +2,7 @@
 
 import pytest
 
-from sixfold.history.engine import ANSWER_ROWS_MAX, Answer
+from operations.history.engine import ANSWER_ROWS_MAX, Answer
 
 
 def test_values_are_text_and_a_missing_table_is_an_answer(database) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sixfold.comparison.compare import compare
+from operations.comparison.compare import compare
 
 
 def _summaries(old, new) -> dict[str, str]:

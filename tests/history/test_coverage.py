@@ -3,10 +3,10 @@
 import pytest
 
 from cluster.engines.table_name import TableName
-from sixfold.comparison.compare import compare
-from sixfold.comparison.coverage import Compared
-from sixfold.errors import CommandFailed
-from sixfold.history.selection import select_tables
+from operations.comparison.compare import compare
+from operations.comparison.coverage import Compared
+from operations.errors import CommandFailed
+from operations.history.selection import select_tables
 
 
 def _select(database, readers, *typed: str) -> tuple[set[str], str]:

@@ -2,9 +2,9 @@
 
 import pytest
 
-from sixfold.postgres import client
-from sixfold.postgres.locales import asks_for_byte_order
-from sixfold.postgres.script_parts import Script
+from operations.postgres.locales import asks_for_byte_order
+from operations.postgres.script_parts import Script
+from sixfold.connections import postgres as client
 
 
 @pytest.mark.parametrize(

@@ -9,9 +9,9 @@ import psycopg
 import pytest
 
 from cluster.engines.table_name import TableName
-from sixfold.comparison.compare import other_differences
-from sixfold.errors import CommandFailed
-from sixfold.history.undo_script import UndoScript
+from operations.comparison.compare import other_differences
+from operations.errors import CommandFailed
+from operations.history.undo_script import UndoScript
 
 pytestmark = pytest.mark.long
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sixfold.postgres.statistics import renew_statistics
+from operations.postgres.statistics import renew_statistics
 
 
 @pytest.mark.long

@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from cluster.engine import EngineName
+from operations.deployment.control_client import ControlClient, ControlTarget
 from proto.control_pb2 import StatusReply, StatusRequest
 from runtime.tls.directory import read_policy
-from sixfold.connections.control_client import ControlClient, ControlTarget
 from tests.harness.chaos.base_cluster import BaseCluster
 from tests.harness.chaos.checks import Finding, check_all, scrub_all, wait_until_converged
 from tests.harness.chaos.clients import Gate

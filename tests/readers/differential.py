@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Any, Final, Protocol
 
 from cluster.engine import EngineName
+from operations.deployment.control_client import ControlClient
 from proto.regions_pb2 import CatchUpRequest
-from sixfold.connections.control_client import ControlClient
 from tests.harness.dialects import ERRORS, Connection
 from tests.harness.real_cluster import Cluster
 from tests.harness.small_cache import small_caches

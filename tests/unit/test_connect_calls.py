@@ -15,8 +15,8 @@ _FOR_USERS = {
     "api/console/sql_postgres.py": 1,
     "api/data/mysql.py": 1,
     "api/data/postgres.py": 1,
-    "sixfold/mysql/connections.py": 1,
-    "sixfold/postgres/connections.py": 1,
+    "operations/mysql/connections.py": 1,
+    "operations/postgres/connections.py": 1,
     "sixfold/testing/drivers.py": 2,
     "sixfold/local/other_users.py": 1,  # it only tries another user's login
 }

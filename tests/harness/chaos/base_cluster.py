@@ -10,8 +10,8 @@ from typing import Any, Final
 
 from clients.as_json import json_object
 from cluster.engine import EngineName
+from operations.deployment.control_client import ControlClient
 from proto.control_pb2 import ScrubReply, ScrubRequest
-from sixfold.connections.control_client import ControlClient
 from tests.harness.chaos.machine import Exit
 from tests.harness.dialects import DIALECTS, ERRORS, Connection, NoSuchServer
 from tests.harness.waiting import becomes_true

@@ -12,8 +12,8 @@ from typing import Final
 from bench.page_cache import evicting
 from cluster.engine import EngineName
 from control_plane.state.models.core import Instance
+from operations.deployment.control_client import ControlClient
 from proto import control_pb2
-from sixfold.connections.control_client import ControlClient
 from tests.harness.chaos.network import command, undo_later
 from tests.harness.chaos.processes import (
     CONTROL,

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from cluster.engine import EngineName
-from sixfold.connections.control_client import ControlClient
+from operations.deployment.control_client import ControlClient
 from tests.harness.chaos.base_cluster import BaseCluster
 from tests.harness.chaos.machine import Exit, Machine
 from tests.harness.chaos.network import Network

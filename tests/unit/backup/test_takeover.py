@@ -10,7 +10,7 @@ from cluster.scheduling.schedules import SnapshotRetention
 from control_plane.backup import maintenance
 from control_plane.state.models.core import RestoreSpec, RestoreState
 from control_plane.state.rules import change_volume
-from sixfold.parsing.times import parse_time_us
+from operations.times import parse_time_us
 from tests.simulation.sim_clock import SimClock
 from tests.unit.backup.backed_up_deployment import PLACE, BackedUpDeployment, backed_up
 from tests.unit.volume_client.volume_world import VOLUME, World

@@ -5,7 +5,7 @@ from itertools import accumulate
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sixfold.history.bisection import Bisection, Change, Commit
+from operations.history.bisection import Bisection, Change, Commit
 
 _DAY_US = 86_400_000_000
 

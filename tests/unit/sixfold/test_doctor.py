@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from operations.errors import CommandFailed
 from runtime.tls.certificates import bootstrap_ca
-from sixfold.errors import CommandFailed
 from sixfold.local.health_checks import certificate_findings
 from sixfold.local.systemd import notify_ready, unit_text
 

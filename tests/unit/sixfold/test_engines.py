@@ -8,11 +8,11 @@ import typer
 from cluster.engine import EngineName, Login
 from deploy.container.settings import engine_of
 from launcher.data_directory import DataDirectory
+from operations.errors import CommandFailed
 from proto.status_pb2 import ClusterStatus
 from sixfold.display.output import console
 from sixfold.display.status import print_status
 from sixfold.engines import parse_engine
-from sixfold.errors import CommandFailed
 from sixfold.local.launch import next_steps
 from sixfold.local.settings import Settings, check_engines, prepare
 from sixfold.local.starting import start

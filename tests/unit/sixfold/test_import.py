@@ -4,10 +4,10 @@ import pytest
 
 from cluster.engine import EngineName
 from cluster.imports import ImportSource
-from sixfold.errors import CommandFailed
-from sixfold.importing.first_copy import version_for
-from sixfold.importing.pipelines import Program, run_pipelines
-from sixfold.mysql.imports.checks import missing_privileges
+from operations.errors import CommandFailed
+from operations.importing.first_copy import version_for
+from operations.importing.pipelines import Program, run_pipelines
+from operations.mysql.imports.checks import missing_privileges
 from sixfold.parsing.source_urls import parse_source_url
 
 

@@ -7,7 +7,7 @@ import pytest
 from cluster.engine import EngineName
 from cluster.engines.software import OFFERED
 from db_instance.engines.programs import POSTGRES
-from sixfold.postgres.imports.catalogs import CLASSIFIED
+from operations.postgres.imports.catalogs import CLASSIFIED
 from tests.harness.postgres_sources import SOURCE_VERSIONS, binaries
 
 _OTHERS = sorted({*SOURCE_VERSIONS, *OFFERED[EngineName.POSTGRES]} - {POSTGRES.version})

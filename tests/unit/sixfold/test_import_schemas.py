@@ -1,6 +1,6 @@
 """The comparison of the dumps of an import's two sides."""
 
-from sixfold.postgres.imports.schemas import (
+from operations.postgres.imports.schemas import (
     role_definitions,
     schema_definitions,
     schema_differences,

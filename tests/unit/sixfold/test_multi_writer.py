@@ -6,7 +6,7 @@ import pytest
 
 from cluster.engine import EngineName
 from launcher.data_directory import MachineSpec
-from sixfold.errors import CommandFailed
+from operations.errors import CommandFailed
 from sixfold.local.layout import cluster_spec, listeners, with_readers
 from sixfold.multi_writer import check_writers, check_writers_on_machines
 

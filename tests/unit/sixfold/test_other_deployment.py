@@ -11,6 +11,8 @@ from clients.control import CONTROL
 from launcher import pids
 from launcher.command_lines import command_line
 from launcher.data_directory import DataDirectory
+from operations.deployment.control_client import ControlClient
+from operations.errors import CommandFailed
 from proto.control_pb2 import DeleteClusterRequest
 from runtime.rpc.calls import calls_handler
 from runtime.rpc.socket_transport import SocketTransport
@@ -19,8 +21,6 @@ from runtime.rpc.transport import Handlers
 from sixfold.commands.console import console
 from sixfold.commands.sql import sql
 from sixfold.commands.up import up
-from sixfold.connections.control_client import ControlClient
-from sixfold.errors import CommandFailed
 from sixfold.local.layout import cluster_spec
 from sixfold.options import control_address
 from tests.harness.idle_process import idle_process

@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from operations.deployment import readiness
 from proto.instance_pb2 import StatusReply
 from proto.status_pb2 import Instance
-from sixfold.local import readiness
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from cluster.settings.formulas import InstanceSize
 from cluster.settings.mysql_settings import without_ignored
 from cluster.settings.parameters import validate_settings
 from launcher.data_directory import DataDirectory
-from sixfold.errors import CommandFailed
+from operations.errors import CommandFailed
 from sixfold.local.settings import Settings, check_engines
 
 

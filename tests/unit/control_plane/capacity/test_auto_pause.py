@@ -16,9 +16,9 @@ from control_plane.state.clusters.multi_writer import put_members
 from control_plane.state.event_log import with_events
 from control_plane.state.models.core import Instance, InstanceReport, WriterTerm
 from control_plane.state.state import State
+from operations.errors import CommandFailed
 from runtime.clock import RealClock
 from sixfold.clusters.capacity import capacity_request, check_new_capacity
-from sixfold.errors import CommandFailed
 from volume.errors import InvalidRequest
 
 PAUSES = Capacity(min_acu=0)

@@ -11,11 +11,11 @@ from control_plane.machines.rpc import MachineHandlers
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state.machine_versions import older_machines, record_version
+from operations.deployment.rolling_upgrade import complete_machines, version_warning
 from proto import clusters_pb2, regions_pb2, status_pb2
 from proto.machines_pb2 import JoinRequest
 from proto.upgrades_pb2 import StartUpgradeRequest
 from runtime.clock import RealClock
-from sixfold.display.rolling_upgrade import complete_machines, version_warning
 from tests.simulation.process import Process
 from tests.unit.control_plane.machines.machine_states import first, joined
 from tests.unit.control_plane.simulated_deployment import simulated

@@ -7,8 +7,8 @@ import pytest
 from cluster.routing.endpoint import Endpoint
 from cluster.routing.ports import CUSTOM_PORTS
 from launcher.data_directory import DataDirectory
+from operations.errors import CommandFailed
 from sixfold.commands import endpoints
-from sixfold.errors import CommandFailed
 from sixfold.local.layout import HOST, cluster_spec
 from tests.unit.sixfold.fake_control import FakeControl
 

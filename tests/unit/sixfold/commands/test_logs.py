@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from launcher.data_directory import DataDirectory
+from operations.errors import CommandFailed
 from sixfold.commands.logs import logs
 from sixfold.deployment.logs import read_logs
-from sixfold.errors import CommandFailed
 from sixfold.local.layout import cluster_spec
 
 _NOON_S = datetime(2020, 5, 4, 12, tzinfo=UTC).timestamp()

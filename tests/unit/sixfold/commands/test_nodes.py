@@ -12,14 +12,14 @@ from control_plane.state import rules
 from control_plane.state.models.core import Node, NodeId
 from launcher.data_directory import DataDirectory
 from launcher.local_instances import emptiest_zone
+from operations.deployment import readiness
+from operations.errors import CommandFailed
 from proto import control_pb2
 from proto.status_pb2 import ClusterStatus
 from sixfold.commands import nodes
 from sixfold.deployment import nodes as drain
 from sixfold.deployment.accept_loss import parse_group
 from sixfold.deployment.nodes import progress, waiting_for
-from sixfold.errors import CommandFailed
-from sixfold.local import readiness
 from sixfold.local.layout import cluster_spec
 from tests.unit.sixfold.fake_control import FakeControl
 from volume.errors import InvalidRequest, PeerUnavailable, VolumeBusy

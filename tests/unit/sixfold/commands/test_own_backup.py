@@ -6,12 +6,12 @@ import pytest
 
 from backup.encryption import store_key
 from backup.store import BackupStore
+from operations.errors import CommandFailed
 from runtime.encryption.ciphers import Key
 from runtime.encryption.master_key import WrappedKey
 from runtime.objects.access import access_from_environment
 from runtime.objects.opening import open_objects
 from sixfold.backups.opening import check_encrypted
-from sixfold.errors import CommandFailed
 
 
 def test_a_plaintext_backup_does_not_pass_for_an_encrypted_one(tmp_path):

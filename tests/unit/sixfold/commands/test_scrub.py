@@ -4,11 +4,11 @@ import pytest
 import typer
 from rich.console import Console
 
+from operations.errors import CommandFailed
 from proto.control_pb2 import NodeScrub, ScrubRequest
 from sixfold.commands.nodes import scrub
 from sixfold.deployment import scrub as module
 from sixfold.deployment.scrub import finding_lines, is_intact, summary_line
-from sixfold.errors import CommandFailed
 from tests.unit.sixfold.fake_control import FakeControl
 from volume.errors import InvalidRequest, PeerUnavailable
 

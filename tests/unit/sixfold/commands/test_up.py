@@ -12,12 +12,12 @@ from cluster.processes import DesiredState
 from launcher import pids
 from launcher.command_lines import machine_command_line
 from launcher.data_directory import AGENT, DataDirectory, Stage
+from operations.deployment.readiness import last_lines, readiness_problem
+from operations.errors import CommandFailed
 from proto.status_pb2 import ClusterStatus, Process
-from sixfold.errors import CommandFailed
 from sixfold.local import machine_up, startup_wait
 from sixfold.local.launch import next_steps, run
 from sixfold.local.layout import cluster_spec, next_storage
-from sixfold.local.readiness import last_lines, readiness_problem
 from sixfold.local.settings import Settings, check_engines, prepare
 from tests.harness.idle_process import idle_process
 from tests.harness.ports import free_ports

@@ -6,16 +6,16 @@ from typing import Any
 import pytest
 
 from clients.control import CONTROL
+from operations.deployment import control_client
+from operations.errors import OlderCluster
 from proto.control_pb2 import StatusReply, StatusRequest
 from proto.status_pb2 import ClusterStatus, LostGroup
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Handlers
 from sixfold.commands import status
-from sixfold.connections import control_client
 from sixfold.display.output import console, size_text
 from sixfold.display.status import print_status
 from sixfold.display.status_warnings import without_read_quorum
-from sixfold.errors import OlderCluster
 from tests.unit.sixfold.fake_control import FakeControl
 
 

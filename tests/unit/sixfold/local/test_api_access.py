@@ -7,7 +7,7 @@ import pytest
 import typer
 
 from launcher.data_directory import DataDirectory
-from sixfold.errors import CommandFailed
+from operations.errors import CommandFailed
 from sixfold.local.api_access import parse_api, url_of
 from sixfold.local.layout import cluster_spec
 from sixfold.local.settings import Settings, check_api, check_ports, prepare

@@ -4,7 +4,7 @@ import pytest
 
 from cluster.routing.ports import BASE_PORT, BASE_PORT_MAX
 from launcher.data_directory import DataDirectoryError, ProcessSpec
-from sixfold.errors import CommandFailed
+from operations.errors import CommandFailed
 from sixfold.local.layout import cluster_spec, listeners, moved, next_storage, parse_size, with_readers
 
 

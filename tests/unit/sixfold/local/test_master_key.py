@@ -12,11 +12,11 @@ from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state import rules
 from control_plane.state.models.core import Node, NodeId
 from launcher.data_directory import DataDirectory
+from operations.errors import CommandFailed
 from runtime.encryption.ciphers import Key
 from runtime.encryption.master_key import KeySource, WrappedKey, load_data_key
 from runtime.objects.opening import DirectoryObjectStore
 from sixfold.commands.security import rotate_key
-from sixfold.errors import CommandFailed
 from sixfold.local.layout import cluster_spec
 from sixfold.local.master_key import backup_access, use_master_key
 from sixfold.security.key_rotation import rotate_deployment_key

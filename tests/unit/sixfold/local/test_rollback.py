@@ -7,9 +7,9 @@ import pytest
 
 from cluster.engine import EngineName
 from launcher.data_directory import DataDirectory, MachineSpec
+from operations.deployment.readiness import StartDeadline
+from operations.errors import CommandFailed
 from proto import status_pb2 as pb
-from sixfold.errors import CommandFailed
-from sixfold.local.readiness import StartDeadline
 from sixfold.local.rollback import OptionRollback
 from sixfold.local.settings import Settings, newer_mysql, prepare
 from sixfold.local.starting import start

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sixfold.connections.client_programs import decoded_script
-from sixfold.errors import CommandFailed
-from sixfold.mysql.dumps import adapted
+from operations.client_programs import decoded_script
+from operations.errors import CommandFailed
+from operations.mysql.dumps import adapted
 
 _LOG_OFF = b"SET @@SESSION.SQL_LOG_BIN= 0;\n"
 

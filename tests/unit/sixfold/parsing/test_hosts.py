@@ -6,7 +6,7 @@ import pytest
 import typer
 
 from launcher.data_directory import MachineSpec, Stage
-from sixfold.errors import CommandFailed
+from operations.errors import CommandFailed
 from sixfold.local.layout import cluster_spec
 from sixfold.local.machine_up import check_machine
 from sixfold.local.settings import Settings

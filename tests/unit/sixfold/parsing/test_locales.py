@@ -2,7 +2,7 @@
 
 import pytest
 
-from sixfold.errors import CommandFailed
+from operations.errors import CommandFailed
 from sixfold.parsing.locales import parse_locale
 
 

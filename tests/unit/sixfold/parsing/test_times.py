@@ -9,8 +9,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from sixfold.errors import CommandFailed
-from sixfold.parsing.times import format_duration, parse_duration, parse_time
+from operations.errors import CommandFailed
+from operations.times import format_duration, parse_duration, parse_time
 
 _HERE = timezone(timedelta(hours=1))
 _SUMMER = timezone(timedelta(hours=2))

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from sixfold.postgres.dumps import DumpAdapter
-from sixfold.postgres.script_parts import Script
+from operations.postgres.dumps import DumpAdapter
+from operations.postgres.script_parts import Script
 
 _DUMP = b"-- PostgreSQL database cluster dump\n"
 _ELSEWHERE = b"\nCREATE TABLESPACE t LOCATION '/x';\n"

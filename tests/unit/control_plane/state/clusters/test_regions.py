@@ -10,9 +10,9 @@ from cluster.regions import Progress, Region, RegionState
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.state.clusters import regions as rules
 from control_plane.state.state import State
-from sixfold.errors import CommandFailed
+from operations.errors import CommandFailed
+from operations.times import parse_lag_limit
 from sixfold.parsing.region_urls import parse_region
-from sixfold.parsing.times import parse_lag_limit
 from volume.errors import InvalidRequest
 
 

@@ -1,0 +1,1 @@
+"""Creates, prepares and resets clones, and changes the binaries of a cluster."""

@@ -1,0 +1,27 @@
+"""Lets a secondary region catch up before a command copies its current state.
+
+A write through a secondary region's cluster endpoint goes to the primary region, and is replicated back with
+some lag.
+"""
+
+import typer
+
+from cluster.regions import cluster_option
+from operations.deployment.control_client import ControlClient
+from proto.regions_pb2 import CatchUpRequest
+from volume.errors import InvalidRequest, VolumeBusy
+
+
+def catch_up(client: ControlClient, cluster: str, at: str | None = None) -> None:
+    """Wait until the cluster has applied what the primary region has committed so far, or print a warning.
+
+    The command continues in both cases, because the primary may be lost. `at` is the requested point in time.
+    """
+    if (at or "now").strip().lower() != "now":
+        return
+    try:
+        client.ask_region(CatchUpRequest(cluster=cluster))
+    except VolumeBusy as error:
+        typer.echo(f"Warning: {error}. `sixfold regions{cluster_option(cluster)}` shows the lag.", err=True)
+    except InvalidRequest:
+        pass  # it is not a cluster, or the control plane runs an older release

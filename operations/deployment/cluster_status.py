@@ -1,0 +1,85 @@
+"""Fetches a cluster's status from the control plane or, if that is down, from pid files and the instances."""
+
+from typing import Final
+
+from cluster.processes import DesiredState
+from cluster.states import ProcessState
+from launcher import pids
+from launcher.conflict_files import ConflictFiles
+from launcher.data_directory import DataDirectory, ProcessSpec
+from operations.deployment.names import suggestion
+from operations.deployment.rolling_upgrade import complete_machines
+from operations.errors import CommandFailed
+from proto import status_pb2 as pb
+from sixfold.options import connect
+from volume.errors import NotAllowed, NotTrusted, VolumeError
+from volume.ids import MAIN_VOLUME
+
+INSTANCE_S_MAX: Final = 2.0
+
+
+def status_of(
+    data_dir: DataDirectory, cluster: str = MAIN_VOLUME, address: str | None = None, *, brief: bool = True
+) -> pb.ClusterStatus:
+    """Return the status, from pid files and the instances if the control plane is down. `address` is
+    --control, and `brief` is as in StatusRequest.
+    """
+    if address is not None:
+        with connect(data_dir.path, address) as control:
+            return complete_machines(control, control.status(cluster, brief=brief))
+    spec = data_dir.load()
+    foreign_hosts = ConflictFiles(data_dir).foreign_hosts() if spec.machine else []
+    if spec.machine or _is_running(data_dir, spec.control):
+        try:
+            with connect(data_dir.path) as control:
+                return complete_machines(control, control.status(cluster, brief=brief))
+        except (NotTrusted, NotAllowed):
+            if not foreign_hosts:
+                raise
+        except VolumeError:
+            pass
+    if not spec.machine and cluster != MAIN_VOLUME and not spec.instances_of(cluster):
+        known = {MAIN_VOLUME, *(each.cluster for each in spec.instances)}
+        raise CommandFailed(
+            f"the control plane is not responding, and no cluster with instances is named {cluster!r}"
+            + suggestion(cluster, known)
+        )
+    alive = pids.search_all(data_dir, [process.id for process in spec.processes])
+    processes = [_process_status(process, alive.get(process.id)) for process in spec.processes]
+    status = pb.ClusterStatus(cluster=cluster, processes=processes, control_plane=ProcessState.DOWN)
+    status.foreign_hosts.extend(foreign_hosts)
+    status.engine, status.encrypted = spec.engine_of(cluster), data_dir.is_encrypted
+    writers = [each for each in ask_instances(data_dir, cluster) if each.report.role == "writer"]
+    if spec.group_addresses and cluster == MAIN_VOLUME:
+        status.writer_group.members.extend(spec.group_addresses)
+        status.writer_group.writing.extend(each.id for each in writers if each.report.serves)
+    elif writer := next(iter(writers), None):
+        status.writer, status.epoch, status.vdl = writer.id, writer.report.epoch, writer.report.vdl
+    return status
+
+
+def ask_instances(data_dir: DataDirectory, cluster: str) -> list[pb.Instance]:
+    """The names and reports of the instances that run, without the control plane."""
+    spec = data_dir.load()
+    with connect(data_dir.path) as client:
+        return [
+            pb.Instance(id=each.id, report=client.instance_status(each.address, INSTANCE_S_MAX))
+            for each in spec.instances_of(cluster)
+            if _is_running(data_dir, each)
+        ]
+
+
+def _is_running(data_dir: DataDirectory, process: ProcessSpec) -> bool:
+    alive = pids.search(data_dir, process.id)
+    return alive is not None and not alive.paused
+
+
+def _process_status(process: ProcessSpec, alive: pids.LiveProcess | None) -> pb.Process:
+    row = pb.Process(
+        id=process.id, role=process.role, az=process.az, address=process.address, wanted=process.wanted
+    )
+    if alive is None:
+        row.state = ProcessState.KILLED if process.wanted is DesiredState.KILLED else ProcessState.STOPPED
+    else:
+        row.pid, row.state = alive.pid, ProcessState.PAUSED if alive.paused else ProcessState.RUNNING
+    return row

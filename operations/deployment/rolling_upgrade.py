@@ -1,0 +1,60 @@
+"""The part of `status` for a rolling upgrade: each machine's version, and whether it is safe to stop.
+
+The command line derives both, because the leading control plane may still run the older release.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+from cluster.instance_state import InstanceState
+from cluster.states import LossCost, MachineState
+from cluster.versions import OLDER
+from operations.deployment.control_client import ControlClient
+from proto import status_pb2 as pb
+from proto.storage_pb2 import NodeStatusReply, NodeStatusRequest
+from volume.errors import VolumeError
+from volume.segment_state import SegmentState
+
+_NODE_S_MAX: Final = 1.0
+
+
+def complete_machines(client: ControlClient, status: pb.ClusterStatus) -> pb.ClusterStatus:
+    """Add `safe_to_stop` to each machine, and the version if the leader has not recorded it."""
+    is_healthy = not any(obstacles(status))
+    nodes = {it.machine: it.address for it in status.processes if it.role == "storage" and it.pid}
+    for machine in status.machines:
+        machine.safe_to_stop = is_healthy and machine.loss_costs == LossCost.NOTHING
+        if not machine.HasField("version") and (address := nodes.get(machine.name)):
+            with suppress(VolumeError):  # for example, an access token is not valid at storage nodes
+                reply = client.ask(NodeStatusRequest(), NodeStatusReply, _NODE_S_MAX, address=address)
+                machine.version = reply.version or OLDER
+    return status
+
+
+def obstacles(status: pb.ClusterStatus) -> Iterator[str]:
+    """Yield what must recover before the next machine is stopped."""
+    yield from (f"{it.name} is {it.state}" for it in status.machines if it.state != MachineState.RUNNING)
+    yield from (f"{it.id} is {it.state}" for it in status.processes if it.state != it.wanted)
+    yield from (f"etcd on {name} is catching up" for name in status.metadata.joining)
+    yield from (
+        f"pg{it.group} on {it.node} is {it.state}" for it in status.segments if it.state != SegmentState.OK
+    )
+    if not status.idle:
+        yield from (f"{it.id} is {it.state}" for it in status.instances if it.state != InstanceState.OK)
+
+
+def version_warning(status: pb.ClusterStatus) -> str:
+    """Describe an unfinished rolling upgrade and its next step; empty if there is none."""
+    versions = {each.version for each in status.machines if each.version}
+    if len(versions) < 2 and OLDER not in versions:
+        return ""
+    found = ", ".join(f"{each.name}: {each.version or 'unknown'}" for each in status.machines)
+    if safe := [each.name for each in status.machines if each.safe_to_stop]:
+        step = f"It is safe to stop one of {', '.join(safe)} now."
+    else:
+        step = f"Do not stop a machine now: {next(obstacles(status), 'the others cannot replace it')}."
+    return (
+        f"Not all machines run this version of Sixfold ({found}). New features are refused until you"
+        f" have upgraded all of them, one at a time. {step}"
+    )

@@ -1,0 +1,81 @@
+"""The engine-specific part of `when`, `diff`, `undo`, `restore-table` and `sql --json`."""
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any, Final, NamedTuple, Protocol
+
+from cluster.engine import EngineName, Login
+from cluster.engines.table_name import TableName
+from operations.comparison.coverage import Compared
+from operations.comparison.tables import Table, TableReader, Value
+from operations.history.undo_dialect import UndoDialect
+
+ANSWER_ROWS_MAX: Final = 1000
+
+
+class Server(NamedTuple):
+    """A running engine, and how to log in. The password is in the environment."""
+
+    engine: EngineName
+    address: str
+    login: Login
+    bindir: str = ""
+    """The directory of the client programs; empty for the default ones."""
+    only_database: bool = False
+    """Whether the user chose the login's database. Otherwise a MySQL reader sees all databases."""
+    time_us: int = 0
+    """The restore point of a temporary clone."""
+
+
+class Answer(NamedTuple):
+    """The result of a query: its rows, or an error that the state of the database caused."""
+
+    rows: tuple[tuple[Value, ...], ...] = ()
+    error: str = ""
+
+
+class Result(NamedTuple):
+    """The result of a statement. `row_count` is the number of rows that it returned or changed."""
+
+    columns: list[str]
+    rows: list[tuple[Value, ...]]
+    row_count: int
+
+
+class HistoryEngine(Protocol):
+    """An engine's driver. Failures raise `ERROR`, or CommandFailed."""
+
+    @property
+    def ERROR(self) -> type[Exception]: ...
+
+    def error_text(self, error: Exception) -> str: ...
+
+    def connect(self, server: Server) -> AbstractContextManager[Any]:
+        """Open an autocommit connection. Closing it rolls back an open transaction."""
+
+    def execute(self, connection: Any, statements: str) -> None: ...
+
+    def answer(self, server: Server, query: str) -> Answer:
+        """Run the query read-only, and return at most one row more than ANSWER_ROWS_MAX."""
+
+    def result(self, server: Server, statements: str, *, read_only: bool) -> Result:
+        """Run the statements, and return the result of the last one."""
+
+    def reader(self, server: Server) -> AbstractContextManager[TableReader]: ...
+
+    def undo_dialect(self, old: Any, new: Any, live: Any) -> UndoDialect:
+        """Return the dialect for three results of `reader`."""
+
+    def has_database(self, server: Server) -> bool:
+        """Return whether the login's database exists. `reader` must have succeeded."""
+
+    def other_databases(self, server: Server) -> list[str]:
+        """Return the server's databases that its reader does not see."""
+
+    def schema_text(self, server: Server) -> str:
+        """Return the definitions of all objects, without anything that changes by itself."""
+
+    def restore_table(
+        self, clone: Server, live: Server, table: Table, name: TableName, notify: Callable[[str], None]
+    ) -> Compared:
+        """Create the table `name` as a copy of the clone's table, completely or not at all. The clone is changed."""

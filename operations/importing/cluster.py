@@ -1,0 +1,152 @@
+"""The cluster that imports, as the commands see it: its stored import, its writer, and the writer's report."""
+
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager
+from importlib import import_module
+from pathlib import Path
+from typing import Final, cast
+
+from clients.instance import import_from, import_message
+from cluster.engine import EngineName, parse_engine_name
+from cluster.imports import Import, ImportPhase
+from launcher.data_directory import DataDirectory
+from operations.clusters.software import described
+from operations.deployment.control_client import ControlClient
+from operations.deployment.readiness import READY_S_MAX, StartDeadline, status_with_retry
+from operations.deployment.sql_target import status_and_address
+from operations.errors import CommandFailed
+from operations.history.engine import Server
+from operations.importing.importer import EngineImport, Importer
+from proto.clusters_pb2 import ChangeClusterRequest, GetImportRequest, ImportVersion
+from proto.instance_pb2 import ImportStatus
+from runtime.installation import module_name
+from sixfold.display.command_hints import command
+from sixfold.display.import_status import import_report
+from sixfold.engines import client_bindir, login_of, use_password
+from volume.errors import NotAllowed
+
+_POLL_S: Final = 0.05
+_LOGIN_S_MAX: Final = 5.0
+_ERROR_S_MAX: Final = 15.0
+"""How long a writer may report an error before a command gives up. The engines retry within this time."""
+
+
+def engine_import(engine: EngineName) -> EngineImport:
+    """Load the engine's module. Each imports a driver, which is slow."""
+    return cast(EngineImport, import_module(module_name(f"operations.{engine}.imports.importer")))
+
+
+@contextmanager
+def driver_errors(engine: EngineImport) -> Iterator[None]:
+    try:
+        yield
+    except engine.ERRORS as error:
+        raise CommandFailed(str(error)) from error
+
+
+class ErrorTimer:
+    """Raises CommandFailed once a writer has reported errors for longer than a retry takes."""
+
+    def __init__(self) -> None:
+        self._healthy_s = time.monotonic()
+
+    def check(self, report: ImportStatus) -> None:
+        if not report.error:
+            self._healthy_s = time.monotonic()
+        elif time.monotonic() - self._healthy_s > _ERROR_S_MAX:
+            raise CommandFailed(f"the writer cannot follow {report.source}: {report.error}")
+
+
+class ImportingCluster:
+    """A cluster that has an import, or is about to be created with one."""
+
+    def __init__(self, client: ControlClient, name: str, dir: Path, control: str | None) -> None:
+        self.client: Final = client
+        self.name: Final = name
+        self.dir: Final = dir
+        self.control: Final = control
+        try:
+            stored = client.ask(GetImportRequest(cluster=name), ImportVersion)
+        except NotAllowed as error:
+            raise CommandFailed(f"cannot start or end an import: {error}") from error
+        self._version = stored.version
+        self.job = import_from(stored.job) if stored.HasField("job") else None
+
+    def command(self, word: str, *options: str) -> str:
+        return command(word, self.name, *options, dir=self.dir, control=self.control)
+
+    def engine(self) -> EngineName:
+        return parse_engine_name(status_with_retry(self.client, self.name).engine)
+
+    def next_version(self, job: Import | None) -> ImportVersion:
+        """Return the change to send with the next request. That request fails if another command has made one."""
+        change = ImportVersion(job=import_message(job), version=self._version)
+        self._version, self.job = self._version + 1 if job else 0, job
+        return change
+
+    def store(self, job: Import) -> None:
+        self.client.change(ChangeClusterRequest(name=self.name, importing=self.next_version(job)))
+
+    def settings(self) -> dict[str, str]:
+        return dict(described(self.client, self.name).options.settings)
+
+    def store_with_settings(self, job: Import | None, settings: Mapping[str, str]) -> None:
+        request = ChangeClusterRequest(name=self.name, importing=self.next_version(job))
+        request.settings.CopyFrom(ChangeClusterRequest.Settings(all=settings))
+        self.client.change(request)
+
+    def forget(self, temporary: Mapping[str, str], of_source: Mapping[str, str] | None = None) -> None:
+        """Delete the import with its password. Its temporary parameters get the source's values, or are removed."""
+        final = {name: value for name, value in (of_source or {}).items() if name in temporary}
+        kept = {name: value for name, value in self.settings().items() if temporary.get(name) != value}
+        self.store_with_settings(None, final | kept)
+
+    def report(self) -> ImportStatus:
+        return import_report(status_with_retry(self.client, self.name)) or ImportStatus()
+
+    def wait_for_phase(self, phase: ImportPhase | None) -> None:
+        """Wait until the writer has put this phase into effect, without an error. None means no import."""
+        deadline, errors = StartDeadline(READY_S_MAX), ErrorTimer()
+        while True:
+            status = status_with_retry(self.client, self.name)
+            report = import_report(status) or ImportStatus()
+            if report.phase == (phase or "") and not report.error:
+                return
+            errors.check(report)
+            deadline.watch(status.instances)
+            if deadline.has_passed:
+                states = "; ".join(f"{each.id}: {each.failure or each.state}" for each in status.instances)
+                raise CommandFailed(
+                    f"the writer of {self.name} has not confirmed this step of the import yet"
+                    f" ({states or status.trouble}). The step is stored, so the command can be repeated"
+                )
+            time.sleep(_POLL_S)
+
+    def wait_for_database(self, name: str) -> None:
+        """Wait until commands connect to the imported database. The writer reports it a moment after the copy."""
+        deadline_s = time.monotonic() + _LOGIN_S_MAX
+        while login_of(status_with_retry(self.client, self.name).instances).database != name:
+            if time.monotonic() > deadline_s:  # it prefers a database that a user has created
+                return
+            time.sleep(_POLL_S)
+
+    def target(self) -> Server:
+        data_dir = DataDirectory(self.dir)
+        if self.control is None:
+            use_password(data_dir)
+        status, address = status_and_address(data_dir, self.control, self.name, None, reader=False)
+        bindir = client_bindir(data_dir, status, downloads=True)
+        return Server(parse_engine_name(status.engine), address, login_of(status.instances), bindir)
+
+    def lock(self, importer: Importer, job: Import) -> None:
+        if not importer.lock(job.id):
+            raise CommandFailed(
+                f"another command is working on the import of {self.name}: wait for it, or stop it"
+            )
+
+    @contextmanager
+    def source_session(self, engine: EngineImport, job: Import) -> Iterator[Importer]:
+        with driver_errors(engine), closing(engine.open_source(job.source)) as importer:
+            self.lock(importer, job)
+            yield importer

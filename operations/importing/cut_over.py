@@ -1,0 +1,177 @@
+"""The steps of `sixfold cut-over`. Until both sides were found equal, the import keeps following its source."""
+
+import shlex
+import time
+from collections.abc import Collection, Sequence
+from contextlib import ExitStack, nullcontext, suppress
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from cluster.imports import Import, ImportPhase
+from operations.comparison.coverage import Compared
+from operations.errors import CommandFailed
+from operations.history.engine import Server
+from operations.importing.cluster import ErrorTimer, ImportingCluster, driver_errors, engine_import
+from operations.importing.findings import Difference, Handling, Item, difference_lines
+from operations.importing.importer import Importer, SourceChanging, substitutes_of
+from sixfold.display.output import console, print_lines, some_of
+
+_QUIET_S: Final = 1.0
+"""How long the source must stay unchanged before the cut-over succeeds."""
+_FIRST_CHECK_S: Final = 0.2
+"""A source that changes within this time is refused before the work that grows with the data."""
+_CATCH_UP_S_MAX: Final = 120.0
+_POLL_S: Final = 0.02
+_REPORT_S: Final = 1.0
+
+
+class CutOver(NamedTuple):
+    """The result of a cut-over, with the durations of the two steps that grow with the data."""
+
+    inventory: Sequence[Item] = ()
+    differences: Sequence[Difference] = ()
+    copy_s: float = 0.0
+    compare_s: float = 0.0
+    compared: Compared | None = None
+    """None if this run has not compared both sides."""
+
+
+class SidesDiffer(CommandFailed):
+    """The cut-over was refused, because it found differences that the user has not accepted."""
+
+    def __init__(self, cluster: ImportingCluster, result: CutOver, refused: Sequence[Difference]) -> None:
+        super().__init__(
+            f"{cluster.name} differs from its source in {some_of([each.name for each in refused], '; ')}. It is"
+            " unchanged, and keeps following. Make the same changes in the cluster, or copy everything again with"
+            f" `sixfold import --restart`. To keep a difference, name it: --accept {shlex.quote(refused[0].name)}"
+        )
+        self.result: Final = result
+
+
+def cut_over_import(cluster: ImportingCluster, accepted: Collection[str] = ()) -> CutOver:
+    """Make the cluster equal to its source, verify that, and end the import. Raises SidesDiffer."""
+    job, engine = _job_of(cluster), engine_import(cluster.engine())
+    if job.phase is ImportPhase.COPYING:
+        raise CommandFailed(f"the first copy of {cluster.name} is incomplete: run `sixfold import` again")
+    target = cluster.target()
+    with cluster.source_session(engine, job) as importer:
+        report = importer.inspect()
+        result = CutOver([*report.inventory, *substitutes_of(importer, target)])
+        if job.phase is ImportPhase.FOLLOWING:
+            result = _equalize(cluster, importer, job, target, result.inventory, accepted)
+        else:
+            console.out("An interrupted cut-over has compared both sides, so this one only cleans up.")
+            result = result._replace(
+                differences=[Difference(it, "accepted before the interruption") for it in accepted]
+            )
+        _stop_following(cluster, job)
+        engine.release_target(job, target)
+        importer.finish(target)
+        importer.release_source(job)
+    cluster.forget(engine.WHILE_FOLLOWING, report.settings)
+    return result
+
+
+def abandon_import(cluster: ImportingCluster) -> None:
+    """End the import without any check. If the cleanup at the source fails, it is left to the user."""
+    job, engine = _job_of(cluster), engine_import(cluster.engine())
+    with driver_errors(engine):
+        engine.release_target(job, cluster.target())
+    if statements := job.follows and engine.manual_cleanup(job):
+        try:
+            with cluster.source_session(engine, job) as importer:
+                importer.release_source(job)
+        except CommandFailed as error:
+            console.out(f"The source was not cleaned up: {' '.join(str(error).split())}")
+            console.out(f"It keeps its log until you run this there: {statements}")
+    cluster.forget(engine.WHILE_FOLLOWING)
+    cluster.wait_for_phase(None)
+
+
+def end_before_deletion(cluster: ImportingCluster) -> None:
+    """End the import of a cluster that is about to be deleted. Nothing changes if the source is unreachable."""
+    job, engine = _job_of(cluster), engine_import(cluster.engine())
+    try:
+        if engine.manual_cleanup(job):
+            with cluster.source_session(engine, job) as importer:
+                with suppress(CommandFailed, engine.ERRORS):  # the cluster may be stopped
+                    engine.release_target(job, cluster.target())
+                importer.release_source(job)
+    except CommandFailed as error:
+        abandon = cluster.command("cut-over", "--abandon")
+        raise CommandFailed(f"{error}. To end the import without its source, run `{abandon}`") from error
+    cluster.forget({})
+
+
+def _job_of(cluster: ImportingCluster) -> Import:
+    if cluster.job is None:
+        raise CommandFailed(
+            f"no cluster named {cluster.name!r} follows a source, so there is nothing to cut over"
+        )
+    return cluster.job
+
+
+def _stop_following(cluster: ImportingCluster, job: Import) -> None:
+    cluster.store(replace(job, phase=ImportPhase.ENDING))
+    cluster.wait_for_phase(ImportPhase.ENDING)
+
+
+def _equalize(
+    cluster: ImportingCluster,
+    importer: Importer,
+    job: Import,
+    target: Server,
+    inventory: Sequence[Item],
+    accepted: Collection[str],
+) -> CutOver:
+    def current_marker() -> object:
+        _catch_up(cluster, importer, job, target)
+        return importer.change_marker(job, target)
+
+    def check_unchanged() -> None:
+        if current_marker() != marker or importer.has_open_writes():
+            raise SourceChanging(job.source)
+
+    with console.status("catching up"):
+        marker = current_marker()
+        quiet_at_s = time.monotonic() + _QUIET_S
+        time.sleep(_FIRST_CHECK_S)
+        check_unchanged()
+    started_s = time.monotonic()
+    with ExitStack() as uncommitted:
+        with console.status("copying what replication does not carry"):
+            uncommitted.enter_context(importer.copy_unreplicated(job, target) or nullcontext())
+        copied_s = time.monotonic()
+        with console.status("comparing both sides"):
+            differences = [
+                *(
+                    Difference(f"{it.kind} {it.name}", it.advice)
+                    for it in inventory
+                    if it.handling is Handling.REFUSED
+                ),
+                *importer.differences(target),
+            ]
+        result = CutOver(
+            inventory, differences, copied_s - started_s, time.monotonic() - copied_s, importer.compared
+        )
+        time.sleep(max(0.0, quiet_at_s - time.monotonic()))
+        check_unchanged()
+        console.out(str(result.compared))
+        if refused := [each for each in differences if each.name not in accepted]:
+            print_lines(["Differences:", *difference_lines(refused)])
+            raise SidesDiffer(cluster, result, refused)
+    return result
+
+
+def _catch_up(cluster: ImportingCluster, importer: Importer, job: Import, target: Server) -> None:
+    position, errors = importer.position(), ErrorTimer()
+    started_s = reported_s = time.monotonic()
+    while not importer.has_applied(job, target, position):
+        time.sleep(_POLL_S)
+        if (now_s := time.monotonic()) > reported_s + _REPORT_S:
+            report, reported_s = cluster.report(), now_s
+            errors.check(report)
+            if now_s > started_s + _CATCH_UP_S_MAX:
+                raise CommandFailed(
+                    f"{cluster.name} is still {report.lag_s:.0f} s behind its source: try again later"
+                )

@@ -1,0 +1,245 @@
+"""The steps of `sixfold import`: check the source, create the cluster, copy, and start following."""
+
+import getpass
+import secrets
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from typing import NamedTuple
+
+from cluster.engine import EngineName
+from cluster.engines.software import OFFERED, parse_version, series_of, version_key
+from cluster.imports import ID_PREFIX, Import, ImportPhase, ImportSource
+from db_instance.engines.programs import PACKAGES
+from launcher.data_directory import DataDirectory
+from operations.clusters.software import described
+from operations.comparison.coverage import Compared
+from operations.deployment.readiness import StillStarting, status_with_retry
+from operations.errors import CommandFailed
+from operations.importing.cluster import ImportingCluster, driver_errors, engine_import
+from operations.importing.findings import Handling, Item, item_lines
+from operations.importing.importer import EngineImport, Importer, LoginRefused, SourceReport, substitutes_of
+from operations.importing.pipelines import Program, outputs_of
+from proto.clusters_pb2 import MakeClusterRequest, Options
+from sixfold.clusters.clones import make_cluster, wait_for_new_cluster
+from sixfold.display.output import console, print_lines
+from sixfold.engines import bindir_of, fetch_for, running_version
+from sixfold.parsing.source_urls import PASSWORD_VARIABLE
+
+
+class ImportOptions(NamedTuple):
+    """What the user has asked `sixfold import` for."""
+
+    engine: EngineName
+    source: ImportSource
+    version: str | None
+    once: bool
+    restart: bool
+
+
+class Imported(NamedTuple):
+    """The result of `sixfold import`."""
+
+    source: ImportSource
+    inventory: Sequence[Item]
+    compared: Compared | None
+    """None if the import follows, because the cut-over then compares both sides."""
+
+
+def start_import(cluster: ImportingCluster, options: ImportOptions) -> Imported:
+    """Start the import, or continue an interrupted one.
+
+    Afterwards `cluster.job` is None unless it follows.
+    """
+    engine, earlier = engine_import(options.engine), cluster.job
+    source = _continued_source(cluster, options)
+    with driver_errors(engine), closing(_log_in(engine, source)) as importer:
+        report = importer.inspect()
+        if earlier and earlier.source.database not in (source.database, report.source.database):
+            raise _other_source(cluster, earlier, source)
+        inventory = list(report.inventory)
+        if earlier and earlier.phase is ImportPhase.FOLLOWING and not options.restart:
+            _update_secrets(cluster, earlier, report.source)
+        else:
+            job = _plan(report, earlier, once=options.once)
+            cluster.lock(importer, job)
+            settings = {**report.settings, **(engine.WHILE_FOLLOWING if job.follows else {})}
+            if earlier is None:
+                _create_cluster(cluster, job, _version(cluster, report, options), options.engine, settings)
+            else:
+                cluster.store_with_settings(job, cluster.settings() | settings)
+            with _advising_to_repeat(cluster), driver_errors(engine):
+                _add_extensions(cluster, report, options)
+                inventory += _copy(cluster, importer, job)
+    if cluster.job:
+        cluster.wait_for_phase(ImportPhase.FOLLOWING)
+    cluster.wait_for_database(report.source.database)
+    return Imported(report.source, inventory, None if cluster.job else importer.compared)
+
+
+def _continued_source(cluster: ImportingCluster, options: ImportOptions) -> ImportSource:
+    """Check that the command fits the cluster's import, if any. Return the source, with the stored password as a
+    default."""
+    earlier, source = cluster.job, options.source
+    if earlier is None:
+        if any(each.name == cluster.name for each in cluster.client.describe()):
+            raise CommandFailed(
+                f"{cluster.name!r} is already the name of a cluster or snapshot: choose a new one"
+            )
+        return source
+    if str(earlier.source).lower() != str(source).lower():  # only the server knows whether the case matters
+        raise _other_source(cluster, earlier, source)
+    if earlier.phase is ImportPhase.ENDING:
+        raise CommandFailed(
+            f"the cut-over of {cluster.name} was interrupted: run `{cluster.command('cut-over')}`"
+        )
+    _check_repeated_options(cluster, earlier, options)
+    is_same_user = source.user == earlier.source.user
+    return (
+        replace(source, password=earlier.source.password) if is_same_user and not source.password else source
+    )
+
+
+def _other_source(cluster: ImportingCluster, earlier: Import, source: ImportSource) -> CommandFailed:
+    return CommandFailed(f"{cluster.name} is importing {earlier.source}: choose another name for {source}")
+
+
+def _check_repeated_options(cluster: ImportingCluster, earlier: Import, options: ImportOptions) -> None:
+    """Refuse the options that an import cannot change once its cluster exists."""
+    start_over = f"run `{cluster.command('clusters delete')}`, and import again"
+    if options.once and earlier.follows:
+        raise CommandFailed(f"{cluster.name} has begun to follow its source: for --once, {start_over}")
+    if options.version is not None:
+        chosen = version_key(parse_version(options.engine, options.version))
+        present = running_version(status_with_retry(cluster.client, cluster.name))
+        present = present or described(cluster.client, cluster.name).requested.version
+        if version_key(present)[: len(chosen)] != chosen:
+            raise CommandFailed(
+                f"{cluster.name} runs {options.engine.label} {present}: for --engine-version {options.version}, {start_over}"
+            )
+
+
+def _update_secrets(cluster: ImportingCluster, job: Import, source: ImportSource) -> None:
+    """Store a new password, or new CA certificates, for an import that follows."""
+    if (source.user, source.sslmode) != (job.source.user, job.source.sslmode):
+        raise CommandFailed(
+            f"{cluster.name} follows with another user or sslmode: to change these, add --restart"
+        )
+    cluster.store(replace(job, source=source))
+
+
+def _log_in(engine: EngineImport, source: ImportSource) -> Importer:
+    try:
+        return engine.open_source(source)
+    except LoginRefused as error:
+        if not sys.stdin.isatty():
+            raise CommandFailed(
+                f"{error}. Give the password with --password-file or {PASSWORD_VARIABLE}"
+            ) from None
+    return engine.open_source(
+        replace(source, password=getpass.getpass(f"Password of {source.user} at {source}: "))
+    )
+
+
+def _plan(report: SourceReport, earlier: Import | None, *, once: bool) -> Import:
+    """Decide whether the import follows its source. Raises CommandFailed with every problem that prevents it."""
+    follows = not (once or report.cannot_follow)
+    if earlier and earlier.follows and not follows:
+        raise CommandFailed(
+            f"this import has begun to follow its source: delete its cluster first. {report.cannot_follow}"
+        )
+    of_any_copy = [*report.problems, *item_lines(report.inventory, Handling.REFUSED)]
+    if problems := [*of_any_copy, *(report.follow_problems if follows else ())]:
+        advice = "" if of_any_copy else ". To copy the database without following it, add --once"
+        raise CommandFailed(f"cannot import {report.source}: {'; '.join(problems)}{advice}")
+    if follows:
+        print_lines(report.follow_notices)
+    elif not once:
+        console.out(f"The database is copied once, and later changes will be missing. {report.cannot_follow}")
+    source = report.source if follows else replace(report.source, password="")
+    return Import(earlier.id if earlier else ID_PREFIX + secrets.token_hex(6), source, follows=follows)
+
+
+def version_for(
+    engine: EngineName, of_source: str, chosen: str | None, unfit: Mapping[str, str] | None = None
+) -> str:
+    """Return the user's choice, or else the oldest offered version that can hold the source.
+
+    `unfit` has the reason for each series that cannot, although it is not older than the source's.
+    """
+    unfit = unfit or {}
+    fitting = [it for it in OFFERED[engine] if version_key(it) >= version_key(of_source) and it not in unfit]
+    version = next(iter(fitting), "") if chosen is None else parse_version(engine, chosen)
+    if (series := series_of(engine, version)) not in fitting:
+        reason = unfit.get(series) or (
+            f"the source runs {engine.label} {of_source}, and needs that version or a later one"
+        )
+        advice = f"choose --engine-version {' or '.join(fitting)}" if fitting else "Sixfold offers none yet"
+        raise CommandFailed(f"{reason}: {advice}")
+    return version
+
+
+def _version(cluster: ImportingCluster, report: SourceReport, options: ImportOptions) -> str:
+    unfit = dict(report.unfit_versions)
+    if unfit and cluster.control is None and (own := bindir_of(DataDirectory(cluster.dir), options.engine)):
+        (printed,) = outputs_of([Program([f"{own}/{PACKAGES[options.engine].server}", "--version"], {})])
+        unfit = {it: reason for it, reason in unfit.items() if f" {it}." not in printed.decode()}
+    version = version_for(options.engine, report.version, options.version, unfit)
+    if options.version is None and (reason := unfit.get(version_for(options.engine, report.version, None))):
+        console.out(f"{reason}, so {cluster.name} runs version {version}.")
+    return version
+
+
+def _create_cluster(
+    cluster: ImportingCluster, job: Import, version: str, engine: EngineName, settings: Mapping[str, str]
+) -> None:
+    if cluster.control is None:
+        fetch_for(DataDirectory(cluster.dir), engine, version)
+    request = MakeClusterRequest(
+        name=cluster.name,
+        engine=engine,
+        engine_version=version,
+        options=Options(settings=settings),
+        importing=cluster.next_version(job).job,
+    )
+    created = make_cluster(cluster.client, request)
+    try:
+        wait_for_new_cluster(cluster.client, created.instance, cluster.name, cluster.dir, cluster.control)
+    except StillStarting as error:
+        raise CommandFailed(f"{error}. To continue the import, run the same command again") from error
+
+
+def _add_extensions(cluster: ImportingCluster, report: SourceReport, options: ImportOptions) -> None:
+    if report.extensions:
+        from operations.postgres.imports.extensions import add_extensions  # it loads PostgreSQL's driver
+
+        cluster.wait_for_phase(ImportPhase.COPYING)
+        add_extensions(
+            cluster, report.extensions, report.source.database, keeps_release="." in (options.version or "")
+        )
+
+
+def _copy(cluster: ImportingCluster, importer: Importer, job: Import) -> Sequence[Item]:
+    """Make the first copy, and return what the cluster has in another form."""
+    cluster.wait_for_phase(ImportPhase.COPYING)
+    target = cluster.target()
+    with console.status(f"copying {job.source}"):
+        position = importer.copy(job, target)
+    substitutes = substitutes_of(importer, target)
+    if job.follows:
+        cluster.store(replace(job, phase=ImportPhase.FOLLOWING, position=position))
+    else:
+        cluster.forget({})
+    return substitutes
+
+
+@contextmanager
+def _advising_to_repeat(cluster: ImportingCluster) -> Iterator[None]:
+    try:
+        yield
+    except CommandFailed as error:
+        raise CommandFailed(
+            f"{str(error).rstrip('. ')}. The copy is incomplete: run the same command again, or give up with"
+            f" `{cluster.command('clusters delete')}`"
+        ) from error

@@ -1,0 +1,149 @@
+"""Checks a PostgreSQL database before an import, and decides which of its tables can be published."""
+
+from dataclasses import replace
+from typing import Any, Final, NamedTuple
+
+import psycopg
+from psycopg.rows import class_row, namedtuple_row
+
+from cluster.imports import ID_PREFIX, ImportSource
+from operations.errors import CommandFailed
+from operations.importing.importer import SourceReport
+from operations.postgres.imports import following as import_following
+from operations.postgres.imports.database import unfit_versions
+from operations.postgres.imports.extensions import extensions_of
+from operations.postgres.imports.inventory import inventory_of
+from operations.postgres.imports.settings import Settings, settings_inventory
+from sixfold.display.output import some_of
+
+_VERSION_MIN: Final = 12
+
+IS_USERS: Final = """relpersistence <> 't' AND pg_class.oid >= 16384
+  AND relnamespace::regnamespace::text NOT IN ('pg_catalog', 'information_schema')
+  AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = pg_class.oid AND deptype = 'e')"""
+"""A condition on pg_class that excludes temporary relations, and those of the system and of extensions."""
+
+_TABLES: Final = f"""
+SELECT format('%I.%I', nspname, relname) AS name, pg_table_size(pg_class.oid) AS size_bytes,
+       (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute
+         WHERE attrelid = pg_class.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '') AS columns,
+       -- With any other replica identity, publishing a table makes its UPDATE and DELETE fail.
+       relpersistence = 'p' AND EXISTS (
+         SELECT FROM pg_index WHERE indrelid = pg_class.oid AND indisvalid AND indimmediate
+            AND CASE relreplident WHEN 'i' THEN indisreplident WHEN 'n' THEN false ELSE indisprimary END
+            AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = indrelid AND attgenerated <> ''
+                               AND (relreplident = 'f' OR attnum = ANY(indkey)))) AS has_key,
+       pg_has_role(relowner, 'USAGE') AS is_owned,
+       relpersistence = 'p' AND pg_class.oid IN (SELECT conrelid FROM pg_constraint WHERE contype = 'f') AS refers
+  FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace WHERE relkind = 'r' AND {IS_USERS} ORDER BY 1
+"""
+
+_UNREADABLE: Final = f"""
+SELECT oid::regclass::text FROM pg_class WHERE relkind IN ('r', 'm', 'S') AND {IS_USERS} AND NOT (
+  has_table_privilege(oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE') AND NOT row_security_active(oid))
+ ORDER BY 1
+"""
+
+_FACTS: Final = f"""
+SELECT current_setting('wal_level') AS wal_level, pg_is_in_recovery() AS is_standby,
+       current_setting('synchronous_standby_names') ~ '[*]' AS waits_for_any_standby,
+       coalesce(current_setting('max_slot_wal_keep_size', true), '-1') = '-1' AS keeps_all_wal,
+       current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots) AS free_slots,
+       has_database_privilege(current_database(), 'CREATE') AS may_publish,
+       EXISTS (SELECT FROM pg_roles WHERE rolname = current_user AND (rolsuper OR rolreplication)
+                  OR rolname = 'rds_replication' AND pg_has_role(oid, 'MEMBER')) AS may_replicate,
+       quote_ident(current_user) AS role, quote_ident(current_database()) AS database,
+       ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE starts_with(slot_name, '{ID_PREFIX}')) AS slots
+"""
+
+
+class SourceTable(NamedTuple):
+    """A table with rows of its own, which may be a partition."""
+
+    name: str
+    """Quoted, with its schema."""
+    size_bytes: int
+    columns: str | None
+    """The quoted names of those that are not generated."""
+    has_key: bool
+    is_owned: bool
+    refers: bool
+    """Whether it is logged, and has a foreign key."""
+
+
+def tables_of(session: psycopg.Connection[Any]) -> list[SourceTable]:
+    return session.cursor(row_factory=class_row(SourceTable)).execute(_TABLES).fetchall()
+
+
+def inspect(session: psycopg.Connection[Any], source: ImportSource, settings: Settings) -> SourceReport:
+    major = session.info.server_version // 10000
+    if major < _VERSION_MIN:
+        raise CommandFailed(
+            f"the source runs PostgreSQL {major}, and an import needs {_VERSION_MIN} or later: pipe pg_dump into"
+            " `sixfold sql` instead"
+        )
+    (server,), tables = (
+        session.cursor(row_factory=namedtuple_row).execute(_FACTS).fetchall(),
+        tables_of(session),
+    )
+    unreadable = [name for (name,) in session.execute(_UNREADABLE)]
+    prepared = settings["max_prepared_transactions"].value
+    return SourceReport(
+        replace(source, password=session.info.password),  # libpq may have found it in ~/.pgpass
+        str(major),
+        _why_no_replication(server),
+        [
+            f"{source.user} cannot read all rows of {some_of(unreadable)}: grant SELECT, and BYPASSRLS for row security"
+        ]
+        if unreadable
+        else [],
+        [*_follow_problems(server, tables), *import_following.obstacles(session, settings)],
+        _follow_notices(server, tables),
+        settings={} if prepared == "0" else {"max_prepared_transactions": prepared},
+        inventory=[*inventory_of(session), *settings_inventory(session, settings)],
+        unfit_versions=unfit_versions(session),
+        extensions=list(extensions_of(session)),
+    )
+
+
+def _why_no_replication(server: Any) -> str:
+    if server.is_standby:
+        return "The source is a standby: to follow it, import from its primary."
+    if server.wal_level != "logical":
+        return "To follow the source, set wal_level=logical there (on RDS: rds.logical_replication=1), and restart it."
+    return ""
+
+
+def _follow_problems(server: Any, tables: list[SourceTable]) -> list[str]:
+    foreign = [each.name for each in tables if each.has_key and not each.is_owned]
+    checks = {
+        f"the user may not replicate: ALTER ROLE {server.role} REPLICATION (on RDS: GRANT rds_replication)": (
+            not server.may_replicate
+        ),
+        f"the user may not create a publication: GRANT CREATE ON DATABASE {server.database} TO {server.role}": (
+            not server.may_publish
+        ),
+        f"only their owner may publish {some_of(foreign)}: grant the owner's role to {server.role}": foreign,
+        "the import needs two free replication slots: raise max_replication_slots": (
+            server.free_slots + len(server.slots) < 2
+        ),
+        "commits at the source could wait for the import: replace * in synchronous_standby_names with names": (
+            server.waits_for_any_standby
+        ),
+    }
+    return [problem for problem, applies in checks.items() if applies]
+
+
+def _follow_notices(server: Any, tables: list[SourceTable]) -> list[str]:
+    notices = []
+    if unpublished := [each.name for each in tables if not each.has_key]:
+        notices.append(
+            "These tables have no usable key or are unlogged, so their changes arrive only at the cut-over:"
+            f" {some_of(unpublished)}."
+        )
+    if server.keeps_all_wal:
+        notices.append(
+            "While the import is stopped or fails, the source keeps its WAL without a limit. To protect its disk,"
+            " set max_slot_wal_keep_size there."
+        )
+    return notices

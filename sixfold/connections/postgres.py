@@ -1,0 +1,101 @@
+"""The PostgreSQL implementation of `EngineClient` (sixfold/engines.py): psql, and URLs."""
+
+import os
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator
+from importlib import import_module
+from typing import Final
+from urllib.parse import quote
+
+from cluster.engine import Login
+from db_instance.engines.programs import POSTGRES
+from operations.client_programs import client_program, print_notice, program_command, run_script
+from operations.postgres.dumps import WHY_IN_PLACE, DumpAdapter, makes_tablespace_elsewhere
+from operations.postgres.locales import asks_for_byte_order, byte_order_warnings
+from operations.postgres.script_parts import Script
+from runtime.network.addresses import host_and_port
+from runtime.sql.environment import libpq_variables_hidden
+
+URL_SCHEME: Final = "postgresql"
+CATALOG_QUERY: Final = "SELECT count(*) FROM pg_class"
+OTHER_LOCALE: Final = (
+    "--locale applies only to a new cluster. In this one, create another database: CREATE DATABASE name"
+    " TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'sv-SE'"
+)
+_FINDS_WRITER: Final = (
+    "target_session_attrs=read-write&sslmode=require&connect_timeout=2&tcp_user_timeout=2000"
+)
+"""Without tcp_user_timeout, a client may wait minutes for a partitioned machine."""
+
+
+def setting_name(written: str) -> str:
+    return written.strip().lower()
+
+
+def typed_command(address: str, login: Login, bindir: str) -> str:
+    host, port = host_and_port(address)
+    return f"{program_command(POSTGRES, 'psql', bindir)} -h {host} -p {port} -U {shlex.join(login)}"
+
+
+def lines_for_machines(addresses: list[str], login: Login, bindir: str) -> list[str]:
+    user, database = (quote(each, safe="") for each in login)
+    url = f"{URL_SCHEME}://{user}@{','.join(addresses)}/{database}?{_FINDS_WRITER}"
+    return [f"  {program_command(POSTGRES, 'psql', bindir)} {shlex.quote(url)}"]
+
+
+def preload() -> None:
+    import_module("psycopg")
+
+
+def answers(address: str, timeout_s: int) -> bool:
+    from psycopg import pq
+
+    (host, port), (user, database) = host_and_port(address), Login()
+    where = f"host={host} port={port} user={user} dbname={database} connect_timeout={timeout_s}"
+    with libpq_variables_hidden():
+        return pq.PGconn.ping(where.encode()) == pq.Ping.OK
+
+
+def run(address: str, login: Login, bindir: str, statement: str | None, *, read_only: bool) -> bool:
+    host, port = host_and_port(address)
+    psql = [client_program(POSTGRES, "psql", bindir), "-h", host, "-p", str(port)]
+    psql += ["-U", login.user, "-d", login.database]
+    environment = {**os.environ, "PGAPPNAME": "sixfold sql"}
+    if read_only:
+        options = f"{os.environ.get('PGOPTIONS', '')} -c default_transaction_read_only=on"
+        environment["PGOPTIONS"] = options.strip()
+    by_bytes: list[bytes] = []
+    if statement is not None:
+        done = _run_statement(psql, environment, statement, by_bytes)
+    elif not sys.stdin.isatty():
+        args = [*psql, "--no-psqlrc", "-v", "ON_ERROR_STOP=1", "-f", "-"]
+        done = run_script(args, environment, lambda chunks: _adapted(chunks, login, by_bytes))
+    else:
+        done = subprocess.run(psql, env=environment, check=False).returncode == 0
+    for warning in byte_order_warnings(address, login, by_bytes):
+        print_notice(warning)
+    return done
+
+
+def _run_statement(
+    psql: list[str], environment: dict[str, str], statement: str, by_bytes: list[bytes]
+) -> bool:
+    """Run the statement, and add the database to `by_bytes` if it creates one that should sort by bytes."""
+    args = [*psql, "--no-psqlrc", "-c", statement]
+    done = subprocess.run(args, env=environment, check=False).returncode == 0
+    parts = list(Script([os.fsencode(statement)]).parts())
+    if done:
+        by_bytes += filter(None, map(asks_for_byte_order, parts))
+    elif any(map(makes_tablespace_elsewhere, parts)):
+        print_notice(f"{WHY_IN_PLACE}; use LOCATION '' to create the tablespace inside the volume")
+    return done
+
+
+def _adapted(chunks: Iterable[bytes], login: Login, by_bytes: list[bytes]) -> Iterator[bytes]:
+    adapter = DumpAdapter(login.user.encode(), login.database.encode(), print_notice)
+    for part in Script(chunks, os.environb.get(b"PGCLIENTENCODING", b"")).parts():
+        if database := asks_for_byte_order(part):
+            by_bytes.append(database)
+        yield adapter.adapted(part)
