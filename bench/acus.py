@@ -18,8 +18,8 @@ from bench.side import PROGRAMS
 from bench.sixfold_side import REPOSITORY, SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from cluster.capacity import CORES_PER_ACU
+from operations.deployment.access import control_address
 from operations.deployment.control_client import ControlClient
-from sixfold.options import control_address
 
 MAX_ACU: Final = 4
 PHASES: Final = ((5, 0), (15, 2000), (15, 8000), (50, 0), (12, 8000), (43, 500))

@@ -30,11 +30,11 @@ from cluster.engine import Login
 from cluster.processes import DesiredState
 from control_plane.failover.rules import STEADY_S
 from launcher import pids
+from operations.deployment.access import control_address
 from operations.deployment.control_client import ControlClient
+from operations.deployment.sql_target import is_taken
 from proto import clusters_pb2 as pb
 from runtime.network.addresses import host_and_port
-from sixfold.local.settings import is_taken
-from sixfold.options import control_address
 
 CLIENTS: Final = 4
 WAIT_S_MAX: Final = 60.0

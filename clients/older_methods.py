@@ -9,7 +9,7 @@ from google.protobuf.message import Message
 
 from clients.service import Reply, service_of
 from proto import clusters_pb2, control_pb2
-from volume.errors import InvalidRequest
+from volume.errors import InvalidRequest, OlderRelease
 from volume.limits import TIER_DEFAULT
 
 
@@ -20,6 +20,10 @@ async def ask_any_release(ask: Callable[[Message], Awaitable[Reply]], request: M
     except InvalidRequest as error:
         # Older releases have no error type for this. Each of their messages ends with the quoted method.
         is_unknown = str(error).endswith(repr(service_of(request).method(type(request))))
+        if is_unknown and request.DESCRIPTOR.file.package == "sixfold.operations":
+            raise OlderRelease(
+                "a stored operation needs this release of Sixfold on every machine: upgrade the control plane first"
+            ) from error
         if not is_unknown or (older := _older_form(request)) is None:
             raise
     return await ask(older)

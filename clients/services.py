@@ -9,6 +9,7 @@ from proto import (
     etcd_members_pb2,
     machines_pb2,
     meter_pb2,
+    operations_pb2,
     restore_pb2,
     upgrades_pb2,
 )
@@ -19,5 +20,6 @@ ETCD_MEMBERSHIP: Final = Service(etcd_members_pb2.DESCRIPTOR)
 """The service through which a machine joins the etcd cluster."""
 MACHINES: Final = Service(machines_pb2.DESCRIPTOR)
 METER: Final = Service(meter_pb2.DESCRIPTOR)
+OPERATIONS: Final = Service(operations_pb2.DESCRIPTOR)
 RESTORES: Final = Service(restore_pb2.DESCRIPTOR)
 UPGRADES: Final = Service(upgrades_pb2.DESCRIPTOR)

@@ -48,7 +48,7 @@ class ImportPhase(StrEnum):
     """How far an import has come."""
 
     COPYING = "copying"
-    """The first copy is incomplete. A repeated `sixfold import` starts it again."""
+    """The first copy is incomplete."""
     FOLLOWING = "following"
     ENDING = "ending"
     """The cut-over has found both sides equal, or was abandoned. Only the cleanup remains."""

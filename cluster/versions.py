@@ -2,10 +2,13 @@
 
 from typing import Final
 
-VERSION: Final = "0.2.0.dev1"
+VERSION: Final = "0.2.0.dev2"
 
 OLDER: Final = "older"
 """Stands for the version of a machine whose release reports none."""
 
 PREVIOUS: Final = (OLDER, "0.2.0.dev0")
 """The releases that keep Sixfold's own state in API records, and cannot read format 9 of the metadata."""
+
+BEFORE_FORMAT_10: Final = (*PREVIOUS, "0.2.0.dev1")
+"""The releases that cannot read format 10 of the metadata, which has stored operations."""

@@ -14,7 +14,16 @@ from clients.capacity import CAPACITIES
 from clients.load import LOAD
 from clients.pki import TRUST
 from clients.regions import REGIONS
-from clients.services import BACKUP, CLUSTERS, ETCD_MEMBERSHIP, MACHINES, METER, RESTORES, UPGRADES
+from clients.services import (
+    BACKUP,
+    CLUSTERS,
+    ETCD_MEMBERSHIP,
+    MACHINES,
+    METER,
+    OPERATIONS,
+    RESTORES,
+    UPGRADES,
+)
 from cluster.routing.ports import CONTROL_PORT
 from control_plane.backup.controller import BackupController
 from control_plane.backup.restore_controller import RestoreController
@@ -37,6 +46,9 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.metering.controller import UsageMeter
 from control_plane.metering.load_rpc import ClusterLoadHandlers
 from control_plane.metering.rpc import MeterHandlers
+from control_plane.operations.controller import OperationController
+from control_plane.operations.rpc import OperationHandlers
+from control_plane.operations.workers import Workers
 from control_plane.pki.certificate_authority import RegionTransport
 from control_plane.pki.rpc import PkiHandlers
 from control_plane.probes.health import RepairTimeouts
@@ -47,7 +59,7 @@ from control_plane.regions.registry import RegionControllers
 from control_plane.regions.report import RegionMetrics
 from control_plane.regions.router import RegionRouter
 from control_plane.rpc import ControlServer, own_status
-from control_plane.schedules.jobs import backup_jobs, cluster_jobs
+from control_plane.schedules.jobs import backup_jobs, clone_jobs, cluster_jobs
 from control_plane.schedules.scheduler import Scheduler
 from control_plane.state.models.machines import SharedSettings
 from control_plane.state.state import State
@@ -122,7 +134,7 @@ class Components:
         upgrades = self._add_upgrades()
         self._add_restores()
         backup = self._add_backups()
-        self._add_scheduler(backup.backups)
+        self._add_scheduler(backup.backups, self._add_operations())
         self._add_meter()
         self._add_machines(leadership)
         self._add_pki()
@@ -241,8 +253,17 @@ class Components:
             0, engine=shared.engine, settings=shared.engine_settings, locale=shared.locale
         )
 
-    def _add_scheduler(self, backups: BackupController) -> None:
+    def _add_operations(self) -> OperationController:
+        controller = OperationController(self._metadata, self._machines, Workers(self._config), self._clock)
+        handlers = OperationHandlers(self._metadata, controller, self._clock)
+        self.handlers |= OPERATIONS.handlers_of(handlers)
+        self.registry.register(handlers)
+        self.loops.append(controller.run)
+        return controller
+
+    def _add_scheduler(self, backups: BackupController, operations: OperationController) -> None:
         jobs = cluster_jobs(self._metadata, self._clusters, self._controller) | backup_jobs(backups)
+        jobs |= clone_jobs(self._metadata, operations)
         scheduler = Scheduler(self._metadata, jobs, self._clock, self._rng)
         self.registry.register(scheduler)
         self.loops.append(scheduler.run)

@@ -1,25 +1,18 @@
-"""Finds an engine's client programs, and passes a script to one of them."""
+"""Finds an engine's client programs."""
 
 import os
-import re
-import select
 import shlex
 import shutil
-import subprocess
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import IO, Final
+from typing import Final
 
 from db_instance.engines.programs import Package
 from operations.errors import CommandFailed
-from runtime.files.user_files import CHUNK_BYTES, UserFile
 
-_OTHER_ENCODING: Final = re.compile(
-    rb"^(?:/\*!\d+ SET NAMES |SET client_encoding = ')(?!utf8|UTF8)(\w+)", re.M
-)
-"""An encoding other than UTF-8, as mysqldump and pg_dump declare it."""
+NO_LOGIN_FILE: Final = {"MYSQL_TEST_LOGIN_FILE": "/nonexistent"}
+"""The client of MySQL 8.0 has no --no-login-paths, and needs this in its environment instead."""
 
 
 def client_program(package: Package, name: str, bindir: str) -> str:
@@ -59,59 +52,6 @@ def shortest_invocation(program: Path) -> str:
     return shlex.quote(str(path.relative_to(here) if path.parent.parent.is_relative_to(here) else path))
 
 
-def run_script(
-    words: list[str], environment: Mapping[str, str], adapt: Callable[[Iterable[bytes]], Iterable[bytes]]
-) -> bool:
-    """Pipe standard input through `adapt` to the client. Return False if the client fails."""
-    process = subprocess.Popen(words, env=environment, stdin=subprocess.PIPE)
-    assert process.stdin is not None
-    try:
-        with suppress(BrokenPipeError):  # the client exited early, and has printed why
-            process.stdin.writelines(adapt(decoded_script(_standard_input(process.stdin))))
-            process.stdin.close()
-        return process.wait() == 0
-    except KeyboardInterrupt:
-        with suppress(subprocess.TimeoutExpired):
-            process.wait(timeout=1)  # the client got Ctrl-C too, and cancels its statement
-        raise
-    finally:
-        process.kill()  # at EOF, the client would run a partial statement
-        with suppress(BrokenPipeError):
-            process.stdin.close()
-
-
-def decoded_script(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """The script as a client program can read it. Raises CommandFailed and InvalidRequest."""
-    file = UserFile(chunks, "the script")
-    for number, block in enumerate(whole_lines(file)):
-        if number == 0 and block.startswith(b"PGDMP\x01"):
-            raise CommandFailed("this is an archive of `pg_dump -Fc`, not a script: load it with pg_restore")
-        if file.converted_from and (declared := _OTHER_ENCODING.search(block)):
-            raise CommandFailed(
-                f"the script is saved as {file.converted_from}, but declares the encoding {declared[1].decode()},"
-                " which would garble its text: dump it again straight into a file"
-                " (pg_dump --file, mysqldump --result-file)"
-            )
-        yield block
-
-
-def _standard_input(to_client: IO[bytes]) -> Iterator[bytes]:
-    """Yield the input as it arrives, and flush the client's pipe before each wait.
-
-    Raises BrokenPipeError if the client exits.
-    """
-    events = select.poll()
-    events.register(sys.stdin, select.POLLIN)
-    events.register(to_client, select.POLLERR)
-    while True:
-        to_client.flush()
-        if to_client.fileno() in dict(events.poll()):
-            raise BrokenPipeError
-        if not (chunk := os.read(sys.stdin.fileno(), CHUNK_BYTES)):
-            return
-        yield chunk
-
-
 def whole_lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the same bytes, in blocks that end at line boundaries."""
     begun: list[bytes] = []
@@ -122,7 +62,3 @@ def whole_lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
             begun.clear()
         begun.append(rest)
     yield b"".join(begun)
-
-
-def print_notice(line: str) -> None:
-    print(f"sixfold: {line}", file=sys.stderr)

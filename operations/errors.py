@@ -1,4 +1,4 @@
-"""The errors of commands. Each is printed as one line, with exit status 1."""
+"""The errors that are meant for users. A command prints each as one line, with exit status 1."""
 
 from typing import Final
 
@@ -12,6 +12,14 @@ class CommandFailed(Exception):
 
 class OlderCluster(CommandFailed):
     """The deployment still runs an older release, which does not support the request."""
+
+
+class Interrupted(CommandFailed):
+    """The work has lost a connection, and may succeed if it is repeated. A stored operation does that by itself."""
+
+
+class Declined(CommandFailed):
+    """A worker has changed nothing, because the work needs something that only the user's machine has."""
 
 
 REPORTED_ERRORS: Final = (CommandFailed, DataDirectoryError, VolumeError, OSError)

@@ -10,6 +10,7 @@ from google.protobuf.internal import containers as _containers
 from proto import capacity_pb2 as _capacity_pb2
 from proto import control_pb2 as _control_pb2
 from proto import instance_pb2 as _instance_pb2
+from proto import operations_pb2 as _operations_pb2
 from proto import upgrades_pb2 as _upgrades_pb2
 import builtins as _builtins
 import sys
@@ -190,6 +191,8 @@ class Cluster(_message.Message):
     ENGINE_VERSION_FIELD_NUMBER: _builtins.int
     DELETION_PROTECTION_FIELD_NUMBER: _builtins.int
     BACKUP_SCHEDULE_FIELD_NUMBER: _builtins.int
+    REFRESH_FIELD_NUMBER: _builtins.int
+    NEXT_REFRESH_S_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     engine: _builtins.str
     number: _builtins.int
@@ -226,6 +229,9 @@ class Cluster(_message.Message):
     """the release that a writer ran last; until then, what was requested. Empty if unknown"""
     deletion_protection: _builtins.bool
     """not set by releases that keep it in the cluster's API record"""
+    refresh: _builtins.str
+    """the schedule on which a clone is reset; empty for none"""
+    next_refresh_s: _builtins.float
     @_builtins.property
     def options(self) -> Global___Options: ...
     @_builtins.property
@@ -281,10 +287,12 @@ class Cluster(_message.Message):
         engine_version: _builtins.str = ...,
         deletion_protection: _builtins.bool | None = ...,
         backup_schedule: _abc.Iterable[Global___BackupSchedule] | None = ...,
+        refresh: _builtins.str = ...,
+        next_refresh_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_has_regions", b"_has_regions", "capacity", b"capacity", "deletion_protection", b"deletion_protection", "has_regions", b"has_regions", "options", b"options", "requested", b"requested", "scaling", b"scaling", "upgrade", b"upgrade"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_has_regions", b"_has_regions", "backup_schedule", b"backup_schedule", "capacity", b"capacity", "created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "deletion_protection", b"deletion_protection", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "engine_version", b"engine_version", "expires_s", b"expires_s", "has_regions", b"has_regions", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "requested", b"requested", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "upgrade", b"upgrade", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_has_regions", b"_has_regions", "backup_schedule", b"backup_schedule", "capacity", b"capacity", "created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "deletion_protection", b"deletion_protection", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "engine_version", b"engine_version", "expires_s", b"expires_s", "has_regions", b"has_regions", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "next_refresh_s", b"next_refresh_s", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "refresh", b"refresh", "requested", b"requested", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "upgrade", b"upgrade", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__deletion_protection: _TypeAlias = _typing.Literal["deletion_protection"]  # noqa: Y015
     _WhichOneofArgType__deletion_protection: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection"]  # noqa: Y015
@@ -489,6 +497,7 @@ class MakeClusterRequest(_message.Message):
     IS_STAGING_FIELD_NUMBER: _builtins.int
     PREPARE_SCRIPT_FIELD_NUMBER: _builtins.int
     IMPORTING_FIELD_NUMBER: _builtins.int
+    CLAIM_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     engine: _builtins.str
     """of an empty cluster"""
@@ -528,6 +537,10 @@ class MakeClusterRequest(_message.Message):
     def importing(self) -> _instance_pb2.Import:
         """needs the role `admin`"""
 
+    @_builtins.property
+    def claim(self) -> _operations_pb2.Claim:
+        """the request takes effect only with a valid claim, and only once"""
+
     def __init__(
         self,
         *,
@@ -549,10 +562,11 @@ class MakeClusterRequest(_message.Message):
         is_staging: _builtins.bool = ...,
         prepare_script: _builtins.str | None = ...,
         importing: _instance_pb2.Import | None = ...,
+        claim: _operations_pb2.Claim | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "at", b"at", "capacity", b"capacity", "importing", b"importing", "options", b"options", "prepare_script", b"prepare_script"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "at", b"at", "capacity", b"capacity", "claim", b"claim", "importing", b"importing", "options", b"options", "prepare_script", b"prepare_script"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "at", b"at", "aurora_defaults", b"aurora_defaults", "capacity", b"capacity", "deletion_protection", b"deletion_protection", "engine", b"engine", "engine_version", b"engine_version", "importing", b"importing", "is_staging", b"is_staging", "name", b"name", "options", b"options", "own_options", b"own_options", "port", b"port", "prepare_script", b"prepare_script", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "at", b"at", "aurora_defaults", b"aurora_defaults", "capacity", b"capacity", "claim", b"claim", "deletion_protection", b"deletion_protection", "engine", b"engine", "engine_version", b"engine_version", "importing", b"importing", "is_staging", b"is_staging", "name", b"name", "options", b"options", "own_options", b"own_options", "port", b"port", "prepare_script", b"prepare_script", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__prepare_script: _TypeAlias = _typing.Literal["prepare_script"]  # noqa: Y015
     _WhichOneofArgType__prepare_script: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script"]  # noqa: Y015
@@ -1056,6 +1070,7 @@ class ResetClusterRequest(_message.Message):
     RECORD_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
     PREPARE_SCRIPT_FIELD_NUMBER: _builtins.int
+    CLAIM_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     staging: _builtins.str
     """a staging clone of the source, to fork instead; needed if the clone has a script"""
@@ -1065,6 +1080,10 @@ class ResetClusterRequest(_message.Message):
     """replaces the stored one"""
     @_builtins.property
     def record(self) -> _containers.RepeatedCompositeFieldContainer[Global___Record]: ...
+    @_builtins.property
+    def claim(self) -> _operations_pb2.Claim:
+        """as in MakeClusterRequest"""
+
     def __init__(
         self,
         *,
@@ -1073,10 +1092,11 @@ class ResetClusterRequest(_message.Message):
         record: _abc.Iterable[Global___Record] | None = ...,
         dry_run: _builtins.bool = ...,
         prepare_script: _builtins.str | None = ...,
+        claim: _operations_pb2.Claim | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "prepare_script", b"prepare_script"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "claim", b"claim", "prepare_script", b"prepare_script"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "dry_run", b"dry_run", "name", b"name", "prepare_script", b"prepare_script", "record", b"record", "staging", b"staging"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "claim", b"claim", "dry_run", b"dry_run", "name", b"name", "prepare_script", b"prepare_script", "record", b"record", "staging", b"staging"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__prepare_script: _TypeAlias = _typing.Literal["prepare_script"]  # noqa: Y015
     _WhichOneofArgType__prepare_script: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script"]  # noqa: Y015

@@ -8,14 +8,13 @@ from typing import Annotated, Final
 
 import typer
 
-from cluster.routing.ports import BASE_PORT, CONTROL_PORT
-from launcher import pids
-from launcher.conflict_files import ConflictFiles
-from launcher.data_directory import DataDirectory, DeploymentSpec, Stage
-from operations.deployment.control_client import ControlClient, ControlTarget
+from launcher.data_directory import DataDirectory
+from operations.deployment.access import (
+    connect,
+)
+from operations.deployment.control_client import ControlClient
 from operations.deployment.names import check_cluster_exists, cluster_names, instance_names, snapshot_names
-from operations.errors import REPORTED_ERRORS, CommandFailed
-from runtime.network.addresses import address_at
+from operations.errors import REPORTED_ERRORS
 from sixfold.parsing.hosts import parse_address
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
@@ -29,10 +28,14 @@ Dir = Annotated[
 
 
 def _unless_dir_is_given(context: typer.Context, address: str | None) -> str | None:
-    """Ignore SIXFOLD_CONTROL if --dir is on the command line."""
+    """Ignore SIXFOLD_CONTROL if --dir is on the command line, and check the addresses."""
     source = context.get_parameter_source("dir")
     is_given = source is not None and source.name == "COMMANDLINE"
-    return None if is_given and address == os.environ.get("SIXFOLD_CONTROL") else address
+    if is_given and address == os.environ.get("SIXFOLD_CONTROL"):
+        return None
+    for each in address.split(",") if address else ():
+        parse_address(each)
+    return address
 
 
 Control = Annotated[
@@ -96,64 +99,12 @@ Cluster = Annotated[
     ),
 ]
 AsJson = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+NoWait = Annotated[
+    bool,
+    typer.Option("--no-wait", help="Return once the operation has begun. `sixfold operations` follows it."),
+]
 Yes = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")]
 NewCluster = Annotated[str, typer.Argument(metavar="NEW", help="The new cluster's name.")]
-
-
-def token_in_environment() -> str:
-    """SIXFOLD_TOKEN, without the BOM and the CR that `$(cat FILE)` may add."""
-    return os.environ.get("SIXFOLD_TOKEN", "").removeprefix("\ufeff").strip()
-
-
-def control_address(dir: Path, control: str | None = None) -> ControlTarget:
-    """Return the control plane of --control, with the environment's token or certificate; else the data
-    directory's.
-    """
-    if control:
-        tls, unreachable = os.environ.get("SIXFOLD_TLS"), f"the control plane is not responding at {control}"
-        addresses = ",".join(_with_port(each) for each in control.split(","))
-        return ControlTarget(addresses, Path(tls) if tls else None, token_in_environment(), unreachable)
-    data_dir = DataDirectory(dir)
-    spec = data_dir.load()
-    if spec.machine is None:
-        is_ours = pids.search(data_dir, spec.control.id) is not None
-        return ControlTarget(
-            spec.control.address, deployment=data_dir.deployment_id(), must_confirm=not is_ours
-        )
-    check_has_not_left(spec)
-    check_no_conflict(data_dir)
-    known = data_dir.control_planes_file.read_text().strip().replace(",", ", ")
-    unreachable = f"no control plane is responding at {known} (start one with `sixfold up` on those machines)"
-    return ControlTarget(str(data_dir.control_planes_file), data_dir.tls_dir, unreachable=unreachable)
-
-
-def connect(dir: Path, control: str | None = None) -> ControlClient:
-    """Return a client of the control plane that `control_address` names."""
-    return ControlClient(control_address(dir, control))
-
-
-def check_has_not_left(spec: DeploymentSpec) -> None:
-    if spec.machine and spec.machine.stage is Stage.LEFT:
-        raise CommandFailed(
-            f"{spec.machine.name} was removed from its deployment: delete this data directory, or choose"
-            " another --dir"
-        )
-
-
-def check_no_conflict(data_dir: DataDirectory) -> None:
-    files = ConflictFiles(data_dir)
-    if claimant := files.claimant():
-        raise CommandFailed(
-            f"the new deployment in {data_dir.path} has stopped, because {claimant} says that this address belongs to a"
-            " machine of its own deployment. If this machine has lost its data directory, clients would have found"
-            " an empty database here. To replace the lost machine, run `sixfold status` on another machine, and follow"
-            f" its advice. To keep the new deployment instead, delete {files.conflict}, and run `sixfold up`"
-        )
-
-
-def _with_port(text: str) -> str:
-    written = parse_address(text)
-    return address_at(written.host, written.port or BASE_PORT + CONTROL_PORT)
 
 
 At = Annotated[
@@ -161,4 +112,13 @@ At = Annotated[
     typer.Option(
         metavar="TIME", help="Use the state at this point in time, such as '10:05' or '5 minutes ago'."
     ),
+]
+
+Database = Annotated[
+    str | None, typer.Option(metavar="NAME", help="The database. Default: the one that `sixfold sql` uses.")
+]
+
+Tables = Annotated[
+    list[str] | None,
+    typer.Option("--table", metavar="NAME", help="Only this table, as NAME or SCHEMA.NAME. May be repeated."),
 ]

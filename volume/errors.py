@@ -82,6 +82,10 @@ class ImportRuns(InvalidRequest):
     """The cluster follows the source of an import, which must end first. Nothing was changed."""
 
 
+class OlderRelease(InvalidRequest):
+    """Part of the deployment runs a release that lacks the feature. Nothing was changed."""
+
+
 class NotAllowed(VolumeError):
     """The caller is not authenticated, or lacks the required role. Nothing was changed."""
 

@@ -16,6 +16,7 @@ from api.console.state import state
 from api.console.tables import list_tables, read_table
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid
+from api.operations import delete_cluster
 from cluster.processes import DesiredState
 from cluster.security.roles import CHANGES, Action
 from proto import clusters_pb2
@@ -75,7 +76,7 @@ async def _backtrack(control: ControlClient, *, cluster: str, time_s: float) -> 
 
 
 async def _delete(control: ControlClient, *, cluster: str) -> None:
-    await control.change(pb.DeleteClusterRequest(name=cluster), SLOW_S_MAX)
+    await delete_cluster(control, cluster)
 
 
 async def _start_cluster(control: ControlClient, *, cluster: str) -> None:

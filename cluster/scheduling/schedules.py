@@ -19,6 +19,8 @@ class Job(StrEnum):
     ROTATE_PASSWORD = "rotate-password"
     BACKUP_SNAPSHOT = "backup-snapshot"
     BACKUP_VERIFY = "backup-verify"
+    REFRESH = "refresh"
+    """Resets a clone. Its schedule is in the spec, and only administrators may change it."""
 
 
 BACKUP_JOBS: Final = (Job.BACKUP_SNAPSHOT, Job.BACKUP_VERIFY)

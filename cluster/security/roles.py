@@ -33,7 +33,7 @@ class Action(Enum):
     """Access data: secrets, the engine's logs and statements, the Data API, a login with an IAM token."""
     OPERATE = auto()
     INSPECT = auto()
-    """Read the list of tokens and the audit log."""
+    """Read the list of tokens, the audit log, and the messages of operations."""
     ADMINISTER = auto()
     MEET = auto()
     """The routine call between regions."""
@@ -107,6 +107,7 @@ _BY_ACTION: Final = {
         "Clusters": "Describe GetRecords GetEvents",
         "Machines": "GetOlderMachines",
         "Meter": "GetUsage GetSeries",
+        "Operations": "ListOperations",
         "Regions": "CatchUp",
         "Upgrades": "GetUpgrade",
     },
@@ -116,15 +117,22 @@ _BY_ACTION: Final = {
         "Clusters": "MakeCluster MakeSnapshot ChangeCluster MakeInstance ChangeInstance DropInstance PutEndpoint"
         " DropEndpoint ResetCluster PutRecords FetchSoftware MakeSnapshotAt AddReader DropReader PutEndpointAt",
         "Capacities": "SetCapacity SetScaling",
+        "Operations": "ClaimOperation CancelOperation",
         "Regions": "Switchover LimitLag Promote Leave",
         "Upgrades": "StartUpgrade CancelUpgrade",
     },
-    Action.USE: {"Capacities": "Wake", "Clusters": "GetParameters GetPrepareScript", "Load": "GetLoad"},
-    Action.INSPECT: {"Rights": "ListTokens GetAudit"},
+    Action.USE: {
+        "Capacities": "Wake",
+        "Clusters": "GetParameters GetPrepareScript",
+        "Load": "GetLoad",
+        "Operations": "ReportOperation",
+    },
+    Action.INSPECT: {"Rights": "ListTokens GetAudit", "Operations": "GetOperation"},
     Action.ADMINISTER: {
         "Control": "AddNode AcceptLoss Shutdown",
         "Backup": "SetBackup",
         "Clusters": "GetImport",
+        "Operations": "StartOperation ScheduleRefresh",  # a worker logs in as the superuser
         "Restores": "Restore",
         "Regions": "Join",
         "Rights": "MakeToken RevokeToken",

@@ -6,10 +6,12 @@ from typing import Any, Final
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 
+from cluster.operations import OF_CLONES
 from cluster.security.roles import METHODS, TOKEN, Action
 from control_plane.state.legacy_records import IMPORT_PREFIXES, OF_ADMINISTRATORS, SECRET_PREFIXES
 from proto.clusters_pb2 import DESCRIPTOR, GetRecordsRequest
 from proto.control_pb2 import ScrubRequest
+from proto.operations_pb2 import ClaimOperationRequest
 
 _SECRETS: Final = ("arn:aws:secretsmanager:", *SECRET_PREFIXES)
 """The key prefixes of the API records that may contain secrets, such as passwords, their verifiers and masking scripts."""
@@ -45,6 +47,8 @@ _SHOWN: Final = {
     "right",
     "snapshot",
     "user",
+    "kind",
+    "id",
 }
 """The fields whose text the audit log shows. For other text fields, it shows only the name."""
 
@@ -69,6 +73,11 @@ def action_of(method: str, request: bytes) -> Action:
         has_field = any(field.name in _FIELDS_OF_ADMINISTRATORS for field, _ in message.ListFields())
         if has_field or any(each.key.startswith(OF_ADMINISTRATORS) for each in message.record):
             return Action.ADMINISTER
+    if (
+        name == "Operations/ClaimOperation"
+        and ClaimOperationRequest.FromString(request).kind not in OF_CLONES
+    ):
+        return Action.ADMINISTER
     if name == "Control/Scrub" and not ScrubRequest.FromString(request).start:
         return Action.LOOK
     return METHODS.get(name, Action.ADMINISTER)

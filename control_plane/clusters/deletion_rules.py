@@ -2,6 +2,7 @@
 
 from cluster.phase import Phase, Transition
 from cluster.security.protection import check_unprotected
+from control_plane.state.clusters import operations
 from control_plane.state.clusters.imports import check_no_import
 from control_plane.state.rules import check_no_regions, transition
 from control_plane.state.state import State
@@ -16,7 +17,7 @@ def begin_deletion(state: State, name: str) -> State:
         check_unprotected(name, is_protected=state.spec(name).deletion_protection)
         check_no_import(state, name)
         check_no_regions(state, name, f"cannot delete {name}")
-    return transition(state, name, Transition.DELETE)
+    return transition(operations.on_deletion(state, name), name, Transition.DELETE)
 
 
 def is_due(state: State, name: str, now_s: float) -> bool:

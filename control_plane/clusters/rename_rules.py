@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from cluster import volume_names
 from control_plane.state import rules
+from control_plane.state.clusters import operations
 from control_plane.state.clusters.cluster_specs import check_cluster, check_instance_name
 from control_plane.state.clusters.upgrades import has_work, upgrade_of
 from control_plane.state.rules import check_no_regions
@@ -49,6 +50,8 @@ def _check_cluster_rename(state: State, old: str, new: str) -> None:
     action = f"cannot rename {old}"
     _check_restartable(state, old, action)
     rules.check_name(new, action)
+    for name in (old, new):
+        operations.check_none_runs(state, name)
     for taken in (new, volume_names.creating(new), volume_names.restoring(new)):
         rules.check_name_unused(state, taken, action)
     if MAIN_VOLUME in (old, new):

@@ -69,6 +69,8 @@ def _cluster(state: State, record: VolumeRecord, nodes: Reports) -> pb.Cluster:
         capacity=capacity_message(spec.capacity),
         scaling=scaling_message(spec.scaling) if spec.scaling else None,
         deletion_protection=spec.deletion_protection,
+        refresh=spec.refresh.expression if spec.refresh else "",
+        next_refresh_s=spec.refresh.next_s if spec.refresh else 0,
         backup_schedule=[
             pb.BackupSchedule(
                 job=it.job, expression=it.expression, next_s=it.next_s, **it.retention._asdict()

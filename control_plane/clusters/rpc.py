@@ -28,7 +28,7 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.custom_endpoints import check_custom, check_not_cluster_endpoint, put_custom
 from control_plane.state import rules
-from control_plane.state.clusters import aurora, clones, cluster_specs
+from control_plane.state.clusters import aurora, clones, cluster_specs, operations
 from control_plane.state.clusters.imports import set_import
 from control_plane.state.clusters.software import request_software
 from control_plane.state.clusters.upgrades import is_upgrading
@@ -88,6 +88,7 @@ class ClusterHandlers:
         software = _initial_software(state, engine, request)
 
         def finish(state: State) -> State:
+            state = operations.commit(state, request.claim.id, request.claim.secret, name)
             state = clones.finish_clone(state, name, source)
             state = _with_initial_spec(state, request)
             state = cluster_specs.set_parameters(state, name, options)
@@ -130,6 +131,8 @@ class ClusterHandlers:
         if is_upgrading(state, request.name):
             raise InvalidRequest(f"cannot reset {request.name} while it is being upgraded")
         if request.dry_run:
+            if request.HasField("prepare_script"):
+                clones.set_script(state, request.name, request.prepare_script)
             return BacktrackReply()
         restore_point, writer_term, left_s = await uninterrupted(self._reset(request))
         return BacktrackReply(landed=moment_of(restore_point), term=writer_term.term, left_s=left_s)
@@ -138,6 +141,7 @@ class ClusterHandlers:
         name = request.name
 
         def finish(state: State) -> State:
+            state = operations.commit(state, request.claim.id, request.claim.secret, name)
             if request.HasField("prepare_script"):
                 state = clones.set_script(state, name, request.prepare_script)
             return with_records(clones.finish_reset(state, name, request.staging), request.record)

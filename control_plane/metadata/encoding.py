@@ -15,6 +15,7 @@ from cluster.versions import PREVIOUS
 from control_plane.state.audit_entries import AuditEntry
 from control_plane.state.legacy_records import NEW_FIELDS, to_format_8
 from control_plane.state.models.core import ApiRecord, Event, Group, Members, Placement, SlotHolder
+from control_plane.state.models.operations import Operation
 from control_plane.state.state import State, VolumeRecord
 from volume.errors import UnknownFormat
 from volume.stored_names import API_RECORD_PREFIX
@@ -25,6 +26,7 @@ _ONE_KEY_EACH: Final = {
     "api_records": (API_RECORD_PREFIX, str, ApiRecord),
     "events": ("event/", int, Event),
     "audit": ("audit/", int, AuditEntry),
+    "operations": ("operation/", str, Operation),
 }
 """The mappings of a State: the prefix of their keys, the type of the rest of a key, and that of a value."""
 

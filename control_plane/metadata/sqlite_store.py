@@ -17,8 +17,10 @@ from control_plane.metadata.store import Conflict
 from control_plane.state.state import State
 from volume.errors import UnknownFormat, VolumeBusy
 
-FORMAT: Final = 9
-"""Format 8 keeps Sixfold's own state in API records (control_plane/state/legacy_records.py).
+FORMAT: Final = 10
+"""Format 9 has no operations, and no schedules for clones.
+
+Format 8 also keeps Sixfold's own state in API records (control_plane/state/legacy_records.py).
 
 Format 7 also keeps the record of every deleted volume, and its table is STRICT.
 Format 6 also has no machines, CA, tokens or audit log. Format 5 also has no cluster specs, API records or

@@ -1,5 +1,6 @@
 """The jobs that schedules can name."""
 
+import json
 import os
 import secrets
 import uuid
@@ -7,6 +8,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
+from cluster.operations import Kind
 from cluster.scheduling.schedules import Job
 from cluster.security.passwords import SALT_BYTES
 from cluster.security.secret_versions import PASSWORD_BYTES
@@ -16,9 +18,14 @@ from control_plane.backup.uploader import Uploader
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.metadata.metadata import Metadata
+from control_plane.operations.controller import OperationController, new_id
 from control_plane.schedules import rules
 from control_plane.schedules.rules import StoredSchedule
 from control_plane.schedules.scheduler import JobRunner
+from control_plane.state.clusters import operations
+from control_plane.state.clusters.clones import check_resettable
+from control_plane.state.clusters.cluster_specs import check_not_idle
+from control_plane.state.models.operations import Operation
 from control_plane.state.state import State
 from control_plane.state.volumes.backups import backup_of
 from runtime.logs import get_logger
@@ -71,3 +78,18 @@ def backup_jobs(backups: BackupController) -> dict[str, JobRunner]:
         await metadata.change(lambda state: rules.advanced(state, due, clock.now(), **result))
 
     return {Job.BACKUP_SNAPSHOT: partial(run, take_snapshot), Job.BACKUP_VERIFY: partial(run, verify)}
+
+
+def clone_jobs(metadata: Metadata, controller: OperationController) -> dict[str, JobRunner]:
+    async def refresh(due: StoredSchedule, now_s: float) -> None:
+        def begin(state: State) -> State:
+            check_resettable(state, due.cluster)
+            check_not_idle(state, due.cluster)
+            arguments = json.dumps({"script": state.spec(due.cluster).prepare_script})
+            new = Operation(new_id(), Kind.RESET, due.cluster, now_s, arguments)
+            return operations.begin(rules.advanced(state, due, now_s), new)
+
+        await metadata.change(begin)
+        controller.wake()
+
+    return {Job.REFRESH: refresh}

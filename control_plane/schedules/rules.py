@@ -27,16 +27,16 @@ class StoredSchedule(NamedTuple):
     cluster: str
     schedule: Schedule
     record: ApiRecord | None = None
-    """The API record that holds it. A backup's schedules are in the cluster's spec instead."""
+    """The API record that holds it. The schedules of a backup and of a refresh are in the cluster's spec instead."""
 
 
 def schedules_in(state: State) -> Iterator[StoredSchedule]:
     for each in state.records.values():
-        yield from (StoredSchedule(each.volume.name, it) for it in each.spec.backup_schedules)
+        yield from (StoredSchedule(each.volume.name, it) for it in each.spec.schedules)
     for key, record in state.api_records.items():
         if key.startswith(SCHEDULE_PREFIX) and record.cluster:
             with suppress(InvalidRequest):  # an operator can store any record under SCHEDULE_PREFIX
-                if (schedule := parse_schedule(record.json)).job not in BACKUP_JOBS:
+                if (schedule := parse_schedule(record.json)).job not in (*BACKUP_JOBS, Job.REFRESH):
                     yield StoredSchedule(record.cluster, schedule, record)
 
 
@@ -44,7 +44,7 @@ def is_current(state: State, stored: StoredSchedule) -> bool:
     """Return whether the schedule is unchanged since it was read."""
     if stored.record:
         return state.api_records.get(stored.record.key) == stored.record
-    return stored.schedule in state.spec(stored.cluster).backup_schedules
+    return stored.schedule in state.spec(stored.cluster).schedules
 
 
 def advanced(state: State, due: StoredSchedule, now_s: float, **result: Any) -> State:
@@ -59,6 +59,8 @@ def advanced(state: State, due: StoredSchedule, now_s: float, **result: Any) -> 
         return put_api_records(
             state, [replace(due.record, json=json.dumps(json.loads(due.record.json) | result))]
         )
+    if due.schedule.job == Job.REFRESH:
+        return change_spec(state, due.cluster, refresh=replace(due.schedule, **result))
     return set_backup_schedule(state, due.cluster, due.schedule.job, replace(due.schedule, **result))
 
 

@@ -114,4 +114,4 @@ class Scheduler:
 
 
 def _source_of_schedules(state: State) -> object:
-    return state.api_records, [(it.volume.name, it.spec.backup_schedules) for it in state.records.values()]
+    return state.api_records, [(it.volume.name, it.spec.schedules) for it in state.records.values()]

@@ -47,6 +47,7 @@ NEW_FIELDS: Final[dict[type, tuple[str, ...]]] = {
         "importing",
         "import_version",
         "backup_schedules",
+        "refresh",
     ),
     VolumeRecord: ("release", "history_start"),
     Instance: ("settings",),
@@ -220,6 +221,7 @@ def to_format_8(state: State) -> State:
         },
         api_records=records_for_clients(state),
         clock=None,
+        operations={},
     )
 
 

@@ -29,6 +29,7 @@ from control_plane.state.models.core import (
 )
 from control_plane.state.models.etcd import EtcdCluster
 from control_plane.state.models.machines import JoinToken, Machine, ProcessOverride, SharedSettings
+from control_plane.state.models.operations import Operation
 from control_plane.state.models.pki import Pki, RegionToken, Rotation
 from control_plane.state.models.upgrades import Upgrade
 from control_plane.state.models.usage import MeterState
@@ -111,6 +112,7 @@ class State:
     rotation: Rotation | None = None
     """The key exists only during a rotation, because older releases reject it."""
     clock: ClockHistory | None = None
+    operations: Mapping[str, Operation] = field(default_factory=dict)
 
     def machine(self, name: str) -> Machine:
         for each in self.machines:

@@ -6,7 +6,17 @@ from pathlib import Path
 from typing import Final
 
 _PACKAGES: Final = frozenset(
-    ("sixfold", "container", "launcher", "control_plane", "storage_node", "endpoints", "api", "db_instance")
+    (
+        "sixfold",
+        "container",
+        "launcher",
+        "control_plane",
+        "storage_node",
+        "endpoints",
+        "api",
+        "db_instance",
+        "operations",
+    )
 )
 """What Sixfold runs with `python -m`. In a wheel, all of them are below `sixfold`."""
 _GENERATIONS_MAX: Final = 16

@@ -20,11 +20,11 @@ from cluster.engine import EngineName
 from container.mysql_first_start import create_accounts, script_environment
 from container.settings import INNER_PORT, Account, CannotStart, accounts_of, cluster_environment
 from launcher.data_directory import DataDirectory
-from operations.client_programs import decoded_script
 from operations.errors import CommandFailed
 from runtime.files.user_files import UserFile, chunks_of, read_text
 from runtime.loops import poll_until_blocking
 from runtime.sql.postgres import connect
+from sixfold.connections.client_input import decoded_script
 from volume.errors import InvalidRequest
 
 _SCRIPTS: Final = Path("/docker-entrypoint-initdb.d")

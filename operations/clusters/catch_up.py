@@ -4,10 +4,9 @@ A write through a secondary region's cluster endpoint goes to the primary region
 some lag.
 """
 
-import typer
-
 from cluster.regions import cluster_option
 from operations.deployment.control_client import ControlClient
+from operations.reporting import remark
 from proto.regions_pb2 import CatchUpRequest
 from volume.errors import InvalidRequest, VolumeBusy
 
@@ -22,6 +21,6 @@ def catch_up(client: ControlClient, cluster: str, at: str | None = None) -> None
     try:
         client.ask_region(CatchUpRequest(cluster=cluster))
     except VolumeBusy as error:
-        typer.echo(f"Warning: {error}. `sixfold regions{cluster_option(cluster)}` shows the lag.", err=True)
+        remark(f"Warning: {error}. `sixfold regions{cluster_option(cluster)}` shows the lag.")
     except InvalidRequest:
         pass  # it is not a cluster, or the control plane runs an older release

@@ -3,17 +3,15 @@
 import time
 from typing import Final
 
-from rich.text import Text
-
 from clients.instance import software_message
 from cluster.engines.software import Software
 from cluster.security.protection import PROTECTION, cluster_key, cluster_record
 from operations.deployment.control_client import SLOW_S_MAX, ControlClient
 from operations.deployment.readiness import POLL_S, READY_S_MAX, StartDeadline, status_with_retry
 from operations.errors import CommandFailed
+from operations.reporting import activity
 from proto import clusters_pb2 as pb
 from proto.instance_pb2 import FetchReply
-from sixfold.display.output import console
 from volume.errors import no_such_cluster
 
 _DOWNLOAD_S_MAX: Final = 2000.0
@@ -41,7 +39,7 @@ def fetch_everywhere(client: ControlClient, cluster: str, software: Software) ->
     """Return the release of these binaries, once every instance of the cluster has them. Raises CommandFailed."""
     request = pb.FetchSoftwareRequest(cluster=cluster, software=software_message(software))
     give_up_at = time.monotonic() + _DOWNLOAD_S_MAX
-    with console.status("downloading on each machine"):
+    with activity("downloading on each machine"):
         while not (reply := client.ask(request, FetchReply, SLOW_S_MAX)).done:
             if reply.problem or time.monotonic() > give_up_at:
                 raise CommandFailed(
@@ -56,14 +54,14 @@ def restart_instance(client: ControlClient, cluster: str, instance: str) -> None
     if described(client, cluster).paused:  # no engine runs
         return
     deadline = StartDeadline(READY_S_MAX)
-    with console.status(f"restarting {instance}") as spinner:
+    with activity(f"restarting {instance}") as show:
         while any(
             it.name == instance and (it.restarting or not it.serves)
             for it in described(client, cluster).instance
         ):
             found = [each for each in status_with_retry(client, cluster).instances if each.id == instance]
             deadline.watch(found)
-            spinner.update(Text(f"restarting {instance}: {'; '.join(each.state for each in found)}"))
+            show(f"restarting {instance}: {'; '.join(each.state for each in found)}")
             if deadline.has_passed:
                 reason = "; ".join(each.failure or each.state for each in found)
                 raise CommandFailed(f"{instance} is not back after its restart: {reason}")

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from cluster.engines.table_name import TableName
 from operations.comparison.tables import Table, TableReader
 from operations.errors import CommandFailed
-from sixfold.display.output import counted, some_of
+from operations.text import counted, some_of
 
 
 @dataclass(slots=True)

@@ -7,11 +7,13 @@ from cluster.states import ProcessState
 from launcher import pids
 from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import DataDirectory, ProcessSpec
+from operations.deployment.access import connect
 from operations.deployment.names import suggestion
 from operations.deployment.rolling_upgrade import complete_machines
 from operations.errors import CommandFailed
 from proto import status_pb2 as pb
-from sixfold.options import connect
+from proto.instance_pb2 import ImportStatus
+from proto.status_pb2 import ClusterStatus
 from volume.errors import NotAllowed, NotTrusted, VolumeError
 from volume.ids import MAIN_VOLUME
 
@@ -83,3 +85,9 @@ def _process_status(process: ProcessSpec, alive: pids.LiveProcess | None) -> pb.
     else:
         row.pid, row.state = alive.pid, ProcessState.PAUSED if alive.paused else ProcessState.RUNNING
     return row
+
+
+def import_report(status: ClusterStatus) -> ImportStatus | None:
+    """Return the writer's report on the cluster's import, if it has one."""
+    reports = (each.report for each in status.instances if each.id == status.writer)
+    return next((each.importing for each in reports if each.HasField("importing")), None)

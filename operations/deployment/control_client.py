@@ -20,6 +20,7 @@ from cluster.processes import DesiredState
 from cluster.regions import RegionState
 from control_plane.state.models.core import InstanceReport, WriterTerm
 from operations.errors import OlderCluster
+from operations.reporting import progress
 from proto import control_pb2 as pb
 from proto import instance_pb2, regions_pb2
 from proto.clusters_pb2 import Cluster, DescribeReply, DescribeRequest, GetEventsReply, GetEventsRequest
@@ -27,7 +28,6 @@ from proto.status_pb2 import ClusterStatus
 from runtime.deployment import ID_METHOD, wrong_deployment
 from runtime.loops import NO_DEADLINE_S, wait_while
 from runtime.rpc.transport import Transport
-from sixfold.display.progress import ProgressLine
 from volume.errors import DeadlineExceeded, InvalidRequest, NotTrusted, PeerUnavailable, VolumeError
 from volume.ids import MAIN_VOLUME
 
@@ -83,6 +83,10 @@ class ControlClient:
         self._version = 0
         """The last known version of the directory of endpoints and instances."""
 
+    def twin(self) -> "ControlClient":
+        """Return a client of the same control plane, for another thread."""
+        return ControlClient(self._target)
+
     def __enter__(self) -> Self:
         return self
 
@@ -123,7 +127,7 @@ class ControlClient:
             except VolumeError:
                 return False
             if found.shutdowns:
-                line.show("; ".join(found.shutdowns))
+                show("; ".join(found.shutdowns))
             return bool(found.shutdowns) or may_be_remote
 
         async def ask(transport: Transport) -> Reply:
@@ -136,7 +140,7 @@ class ControlClient:
             except TimeoutError:
                 raise DeadlineExceeded("no answer in time") from None
 
-        with ProgressLine() as line:
+        with progress() as show:
             return self._run(ask)
 
     def status(self, cluster: str = MAIN_VOLUME, *, brief: bool = True) -> ClusterStatus:

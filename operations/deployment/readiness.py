@@ -1,24 +1,20 @@
 """Waits until a new process or writer is ready, and shows the reason if it fails."""
 
-import sys
 import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
-
-from rich.text import Text
 
 from cluster.instance_state import DOWNLOADING_TEXT, InstanceState, state_of
 from cluster.processes import DesiredState
 from cluster.states import ProcessState
 from launcher.data_directory import DataDirectory
 from operations.deployment.control_client import ControlClient
-from operations.errors import CommandFailed
+from operations.errors import CommandFailed, Interrupted
+from operations.reporting import activity, command, remark, say
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import WakeRequest
-from sixfold.display.command_hints import command
-from sixfold.display.output import console, print_warnings
-from sixfold.display.region_status import is_halted
+from proto.status_pb2 import ClusterStatus
 from volume.errors import NotAllowed, NotTrusted, VolumeError
 from volume.ids import MAIN_VOLUME
 
@@ -64,10 +60,7 @@ class StartDeadline:
                 self._at_s = time.monotonic() + self._seconds
                 if each.state not in self._announced:
                     self._announced.add(each.state)
-                    print(
-                        f"{each.id} is downloading {each.state.removeprefix(DOWNLOADING_TEXT)}.",
-                        file=sys.stderr,
-                    )
+                    remark(f"{each.id} is downloading {each.state.removeprefix(DOWNLOADING_TEXT)}.")
             if not each.report.HasField("upgrade"):
                 continue
             self._at_s, upgrade = time.monotonic() + self._seconds, each.report.upgrade
@@ -76,9 +69,8 @@ class StartDeadline:
                 kept = (
                     f" The snapshot {upgrade.snapshot} keeps the earlier state." if upgrade.snapshot else ""
                 )
-                print(
-                    f"{each.id} is upgrading its data from version {upgrade.from_version} to {upgrade.to_version}.{kept}",
-                    file=sys.stderr,  # stdout may carry the result of `sixfold sql`
+                remark(
+                    f"{each.id} is upgrading its data from version {upgrade.from_version} to {upgrade.to_version}.{kept}"
                 )
 
     def _has_advanced(self, instance: pb.Instance) -> bool:
@@ -106,7 +98,7 @@ def status_with_retry(control: ControlClient, cluster: str = MAIN_VOLUME) -> pb.
             raise
         except VolumeError:
             if time.monotonic() > give_up_at:
-                raise CommandFailed("the control plane stopped responding: see `sixfold status`") from None
+                raise Interrupted("the control plane stopped responding: see `sixfold status`") from None
             time.sleep(POLL_S)
 
 
@@ -124,7 +116,7 @@ def wait_until_ready(
 ) -> pb.ClusterStatus:
     """Return the status once a new process is ready. Raises CommandFailed if it does not start."""
     deadline = StartDeadline(READY_S_MAX)
-    with console.status(f"waiting for {id}") as spinner:
+    with activity(f"waiting for {id}") as show:
         while True:
             found = status_with_retry(control, cluster)
             process = next((each for each in found.processes if each.id == id), None)
@@ -132,7 +124,7 @@ def wait_until_ready(
             if not problem:
                 return found
             deadline.watch(found.instances)
-            spinner.update(Text(f"waiting for {id}: {problem}"))
+            show(f"waiting for {id}: {problem}")
             if deadline.has_passed:
                 if process is None or not process.pid or process.crashes:
                     raise did_not_start(folder, id, problem)
@@ -152,7 +144,7 @@ def wait_for_other_clusters(folder: DataDirectory, control: ControlClient) -> No
             deadline.watch(instances)
             if deadline.has_passed:
                 how = command("status", dir=folder.path, cluster=cluster)
-                console.out(f"{cluster} is not available yet: see `{how}`")
+                say(f"{cluster} is not available yet: see `{how}`")
                 break
             control.wait_for_change()
 
@@ -193,13 +185,9 @@ def resume_and_wait(
         if _all_serve(found, with_readers=with_readers):
             return found
         if deadline.has_passed:
-            print_warnings(
-                [
-                    f"{it.id} has not resumed yet: {it.state}"
-                    for it in found.instances
-                    if it.state != InstanceState.OK
-                ]
-            )
+            for each in found.instances:
+                if each.state != InstanceState.OK:
+                    remark(f"Warning: {each.id} has not resumed yet: {each.state}.")
             return found
         control.wait_for_change()
 
@@ -248,7 +236,7 @@ def readiness_problem(process: pb.Process, found: pb.ClusterStatus) -> str:
 def did_not_start(folder: DataDirectory, id: str, why: str) -> CommandFailed:
     """Show the last lines that the process has written. Returns the error to raise."""
     for line in last_lines(folder, id.partition("@")[0]):
-        console.out(f"  {line}")
+        say(f"  {line}")
     return CommandFailed(f"{id} did not start: {why}")
 
 
@@ -268,3 +256,17 @@ def _tail(path: Path) -> list[str]:
             return file.read().decode("utf-8", "replace").splitlines()[-LOG_LINES_SHOWN:]
     except OSError:
         return []
+
+
+def is_secondary(status: ClusterStatus) -> bool:
+    return status.regions.own != status.regions.primary
+
+
+def is_halted(status: ClusterStatus) -> bool:
+    """Return whether a secondary region's instances may be waiting for an operator, or for a promoted region
+    that does not serve yet.
+    """
+    regions = status.regions
+    return is_secondary(status) and bool(
+        regions.trouble or (regions.primary_terms[-1].cut_s and not regions.primary_terms[-1].begun)
+    )

@@ -1,19 +1,20 @@
 """Finds the address and the login with which a command reaches a cluster's engine."""
 
+import errno
+import socket
+
 from cluster.engine import EngineName, Login, parse_engine_name
 from cluster.instance_state import InstanceState, state_of
 from cluster.states import MachineState, ProcessState
 from launcher import pids
 from launcher.data_directory import DataDirectory
+from operations.deployment.access import connect
 from operations.deployment.cluster_status import ask_instances, status_of
-from operations.deployment.readiness import is_paused_or_resuming, resume_and_wait
+from operations.deployment.engines import login_of
+from operations.deployment.readiness import is_paused_or_resuming, is_secondary, resume_and_wait
 from operations.errors import CommandFailed, OlderCluster
 from proto.status_pb2 import ClusterStatus
 from runtime.network.addresses import host_and_port
-from sixfold.display.region_status import is_secondary
-from sixfold.engines import login_of
-from sixfold.local.settings import is_taken
-from sixfold.options import connect
 from volume.ids import MAIN_VOLUME
 
 
@@ -144,3 +145,15 @@ def _status_after_resume(
         return status
     with connect(data_dir.path, control) as client:
         return resume_and_wait(client, cluster, "`sixfold sql`", with_readers=with_readers)
+
+
+def is_taken(address: str) -> bool:
+    with socket.socket(socket.AF_INET6 if address.count(":") > 1 else socket.AF_INET) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind(host_and_port(address))
+        except OSError as error:
+            if error.errno == errno.EADDRINUSE:
+                return True
+            raise CommandFailed(f"cannot listen on {address}: {error.strerror}") from error
+    return False

@@ -3,28 +3,22 @@
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Annotated, Final, NamedTuple
-
-import typer
+from typing import Final, NamedTuple
 
 from cluster.engine import EngineName, parse_engine_name
 from launcher.data_directory import DataDirectory
 from operations.clusters.catch_up import catch_up
+from operations.clusters.creation import explaining_early_times
 from operations.clusters.temporary_clone import TemporaryClone, temporary_clone
+from operations.deployment.access import connect
 from operations.deployment.control_client import SLOW_S_MAX, ControlClient
+from operations.deployment.engines import client_bindir, use_password
 from operations.deployment.sql_target import connection_target
 from operations.errors import CommandFailed
 from operations.history.bisection import Commit
 from operations.history.engine import HistoryEngine, Server
 from proto.control_pb2 import FindPointReply, FindPointRequest, Moment
-from sixfold.clusters.clones import explaining_early_times
-from sixfold.engines import client_bindir, use_password
-from sixfold.options import connect
 from volume.errors import QuorumLost, VolumeBusy, no_such_cluster
-
-Database = Annotated[
-    str | None, typer.Option(metavar="NAME", help="The database. Default: the one that `sixfold sql` uses.")
-]
 
 _FIND_ATTEMPTS: Final = 3
 
@@ -98,10 +92,7 @@ class Past:
             if not each.time_us:
                 catch_up(self.client, each.source)
         with ExitStack() as stack:
-            clones = [
-                stack.enter_context(temporary_clone(self.client, *each, self.dir, self.control))
-                for each in states
-            ]
+            clones = [stack.enter_context(temporary_clone(self.client, *each)) for each in states]
             yield list(map(self._server_of, clones))
 
     def _server_of(self, clone: TemporaryClone) -> Server:

@@ -8,9 +8,9 @@ from operations.errors import CommandFailed
 from operations.history.bisection import Bisection, Change
 from operations.history.engine import ANSWER_ROWS_MAX, Answer, Server
 from operations.history.past import Past, State
+from operations.reporting import Update, progress
+from operations.text import counted
 from operations.times import format_time_us
-from sixfold.display.output import counted
-from sixfold.display.progress import ProgressLine
 
 _ANSWER_WIDTH: Final = 200
 
@@ -19,10 +19,10 @@ def find_change(
     past: Past, cluster: str, query: str, since_us: int, until_us: int
 ) -> tuple[Change[Answer], int]:
     """Return the change, and the number of clones that were asked. A time of 0 means no limit."""
-    with ProgressLine() as progress:
+    with progress() as show:
         now_us = past.now_us(cluster)
         until_us = min(until_us or now_us, now_us)
-        asker = _Asker(past, cluster, query, progress)
+        asker = _Asker(past, cluster, query, show)
         search = Bisection(lambda time_us: past.commit_at(State(cluster, time_us)), asker.answer_at)
         start_us = min(since_us or past.earliest_us(cluster) or until_us, until_us)
         change = search.between(start_us, until_us) if since_us else search.latest(start_us, until_us)
@@ -38,12 +38,12 @@ def find_change(
 class _Asker:
     """Runs the user's query at points in time."""
 
-    def __init__(self, past: Past, cluster: str, query: str, progress: ProgressLine) -> None:
-        self._past, self._cluster, self._query, self._progress = past, cluster, query, progress
+    def __init__(self, past: Past, cluster: str, query: str, show: Update) -> None:
+        self._past, self._cluster, self._query, self._show = past, cluster, query, show
         self._is_repeatable = False
 
     def answer_at(self, time_us: int) -> Answer:
-        self._progress.show(f"Asking {self._cluster} as of {format_time_us(time_us)}")
+        self._show(f"Asking {self._cluster} as of {format_time_us(time_us)}")
         with self._past.opened(State(self._cluster, time_us)) as (clone,):
             answer = self._ask(clone)
             if not self._is_repeatable and self._ask(clone) != answer:

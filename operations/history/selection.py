@@ -1,22 +1,14 @@
 """Chooses the tables that a command reads."""
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import Annotated
-
-import typer
 
 from cluster.engines.table_name import TableName
-from operations.client_programs import print_notice
 from operations.comparison.coverage import all_tables
 from operations.comparison.tables import Table, TableReader
 from operations.comparison.text import printable
 from operations.errors import CommandFailed
 from operations.history.engine import HistoryEngine, Server
-
-Tables = Annotated[
-    list[str] | None,
-    typer.Option("--table", metavar="NAME", help="Only this table, as NAME or SCHEMA.NAME. May be repeated."),
-]
+from operations.reporting import notice
 
 
 def find_table(typed: str, names: Collection[TableName], when: str) -> TableName:
@@ -60,7 +52,7 @@ def select_tables(
     if chosen <= unlogged and (unlogged or (others and not sides[0].only_database)):
         raise CommandFailed(f"there is no table to compare: {'; '.join(notices)}")
     for each in notices:
-        print_notice(printable(each))
+        notice(printable(each))
     return chosen - unlogged, notices
 
 

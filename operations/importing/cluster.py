@@ -1,33 +1,38 @@
-"""The cluster that imports, as the commands see it: its stored import, its writer, and the writer's report."""
+"""The cluster that imports, as its operations see it: its stored import, its writer, and the writer's report."""
 
+import re
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from importlib import import_module
 from pathlib import Path
 from typing import Final, cast
 
 from clients.instance import import_from, import_message
 from cluster.engine import EngineName, parse_engine_name
-from cluster.imports import Import, ImportPhase
+from cluster.imports import Import, ImportPhase, ImportSource
+from cluster.states import ProcessState
 from launcher.data_directory import DataDirectory
 from operations.clusters.software import described
+from operations.deployment.cluster_status import import_report
 from operations.deployment.control_client import ControlClient
+from operations.deployment.engines import client_bindir, fetch, login_of, use_password
 from operations.deployment.readiness import READY_S_MAX, StartDeadline, status_with_retry
 from operations.deployment.sql_target import status_and_address
-from operations.errors import CommandFailed
+from operations.errors import CommandFailed, Declined, Interrupted
 from operations.history.engine import Server
-from operations.importing.importer import EngineImport, Importer
+from operations.importing.importer import EngineImport, Importer, LoginRefused
+from operations.reporting import command
+from operations.stored.run import Run
 from proto.clusters_pb2 import ChangeClusterRequest, GetImportRequest, ImportVersion
 from proto.instance_pb2 import ImportStatus
 from runtime.installation import module_name
-from sixfold.display.command_hints import command
-from sixfold.display.import_status import import_report
-from sixfold.engines import client_bindir, login_of, use_password
-from volume.errors import NotAllowed
+from runtime.loops import poll_until_blocking
+from volume.errors import NotAllowed, PeerUnavailable
 
 _POLL_S: Final = 0.05
 _LOGIN_S_MAX: Final = 5.0
+_WRITER_S_MAX: Final = 600.0
 _ERROR_S_MAX: Final = 15.0
 """How long a writer may report an error before a command gives up. The engines retry within this time."""
 
@@ -136,17 +141,50 @@ class ImportingCluster:
         if self.control is None:
             use_password(data_dir)
         status, address = status_and_address(data_dir, self.control, self.name, None, reader=False)
+        if status.control_plane == ProcessState.DOWN:  # only it knows the login and the version
+            raise Interrupted("the control plane is not responding")
         bindir = client_bindir(data_dir, status, downloads=True)
+        if not bindir and self.control is None:  # this machine may run no instance of the engine
+            fetch(parse_engine_name(status.engine))
         return Server(parse_engine_name(status.engine), address, login_of(status.instances), bindir)
 
     def lock(self, importer: Importer, job: Import) -> None:
-        if not importer.lock(job.id):
-            raise CommandFailed(
-                f"another command is working on the import of {self.name}: wait for it, or stop it"
-            )
+        """The sessions of a killed worker close a moment after it."""
+        if not poll_until_blocking(lambda: importer.lock(job.id), _POLL_S, _LOGIN_S_MAX):
+            raise Interrupted(f"another session at the source holds the lock of the import of {self.name}")
 
-    @contextmanager
-    def source_session(self, engine: EngineImport, job: Import) -> Iterator[Importer]:
-        with driver_errors(engine), closing(engine.open_source(job.source)) as importer:
-            self.lock(importer, job)
+    def next_target(self, phase: ImportPhase) -> Server:
+        """Return the writer once one serves with this phase, as after a failover."""
+        deadline_s = time.monotonic() + _WRITER_S_MAX
+        while True:
+            with suppress(Interrupted, PeerUnavailable):
+                status = status_with_retry(self.client, self.name)
+                serves = any(it.id == status.writer and it.report.serves for it in status.instances)
+                if status.idle or (serves and (import_report(status) or ImportStatus()).phase == phase):
+                    return self.target()
+            if time.monotonic() > deadline_s:
+                raise CommandFailed(f"{self.name} has had no writer for {_WRITER_S_MAX:.0f} s")
+            self.client.wait_for_change()
+
+
+def cluster_of(run: Run) -> ImportingCluster:
+    return ImportingCluster(run.client, run.cluster, run.dir, run.control)
+
+
+@contextmanager
+def source_session(run: Run, engine: EngineImport, source: ImportSource) -> Iterator[Importer]:
+    """Log in to the source. A worker that cannot do so at the start leaves the work to the user's command."""
+    # libpq would take these for a local socket, and for a connection string, which can name files.
+    if not run.in_command and (re.search(r"^$|[/@,]", source.host) or re.search("=|://", source.database)):
+        raise Declined("a worker accepts no such name of a host or database")
+    with driver_errors(engine):
+        try:
+            importer = engine.open_source(source)
+        except CommandFailed as error:
+            if run.has_begun and not isinstance(error, LoginRefused):
+                raise Interrupted(str(error)) from error
+            if run.has_begun or run.in_command:
+                raise
+            raise Declined(f"the worker {error}") from error
+        with closing(importer):
             yield importer

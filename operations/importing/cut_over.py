@@ -3,18 +3,27 @@
 import shlex
 import time
 from collections.abc import Collection, Sequence
-from contextlib import ExitStack, nullcontext, suppress
-from dataclasses import replace
-from typing import Final, NamedTuple
+from contextlib import ExitStack, nullcontext
+from dataclasses import asdict, replace
+from typing import Any, Final, NamedTuple
 
 from cluster.imports import Import, ImportPhase
+from cluster.operations import OperationStep
 from operations.comparison.coverage import Compared
 from operations.errors import CommandFailed
 from operations.history.engine import Server
-from operations.importing.cluster import ErrorTimer, ImportingCluster, driver_errors, engine_import
-from operations.importing.findings import Difference, Handling, Item, difference_lines
+from operations.importing.cluster import (
+    ErrorTimer,
+    ImportingCluster,
+    cluster_of,
+    engine_import,
+    source_session,
+)
+from operations.importing.findings import Difference, Handling, Item, difference_lines, named_lines
 from operations.importing.importer import Importer, SourceChanging, substitutes_of
-from sixfold.display.output import console, print_lines, some_of
+from operations.reporting import activity, say
+from operations.stored.run import Run
+from operations.text import some_of
 
 _QUIET_S: Final = 1.0
 """How long the source must stay unchanged before the cut-over succeeds."""
@@ -35,6 +44,14 @@ class CutOver(NamedTuple):
     compared: Compared | None = None
     """None if this run has not compared both sides."""
 
+    def as_json(self, accepted: Collection[str]) -> dict[str, Any]:
+        return self._asdict() | {
+            "equal": not self.differences,
+            "compared": self.compared and asdict(self.compared),
+            "inventory": [each._asdict() for each in self.inventory],
+            "differences": [it._asdict() | {"accepted": it.name in accepted} for it in self.differences],
+        }
+
 
 class SidesDiffer(CommandFailed):
     """The cut-over was refused, because it found differences that the user has not accepted."""
@@ -48,62 +65,52 @@ class SidesDiffer(CommandFailed):
         self.result: Final = result
 
 
-def cut_over_import(cluster: ImportingCluster, accepted: Collection[str] = ()) -> CutOver:
+def cut_over(run: Run) -> None:
     """Make the cluster equal to its source, verify that, and end the import. Raises SidesDiffer."""
-    job, engine = _job_of(cluster), engine_import(cluster.engine())
-    if job.phase is ImportPhase.COPYING:
-        raise CommandFailed(f"the first copy of {cluster.name} is incomplete: run `sixfold import` again")
-    target = cluster.target()
-    with cluster.source_session(engine, job) as importer:
+    cluster = cluster_of(run)
+    if cluster.job is None and run.step is OperationStep.RELEASING:
+        return
+    job, engine = copied_job_of(cluster), engine_import(cluster.engine())
+    target = cluster.next_target(job.phase) if run.has_begun else cluster.target()
+    with source_session(run, engine, job.source) as importer:
+        cluster.lock(importer, job)
         report = importer.inspect()
-        result = CutOver([*report.inventory, *substitutes_of(importer, target)])
-        if job.phase is ImportPhase.FOLLOWING:
-            result = _equalize(cluster, importer, job, target, result.inventory, accepted)
-        else:
-            console.out("An interrupted cut-over has compared both sides, so this one only cleans up.")
-            result = result._replace(
-                differences=[Difference(it, "accepted before the interruption") for it in accepted]
-            )
+        if job.phase is ImportPhase.FOLLOWING or run.step is not OperationStep.RELEASING:
+            _compare(run, cluster, importer, target, [*report.inventory, *substitutes_of(importer, target)])
         _stop_following(cluster, job)
         engine.release_target(job, target)
         importer.finish(target)
         importer.release_source(job)
     cluster.forget(engine.WHILE_FOLLOWING, report.settings)
-    return result
 
 
-def abandon_import(cluster: ImportingCluster) -> None:
-    """End the import without any check. If the cleanup at the source fails, it is left to the user."""
-    job, engine = _job_of(cluster), engine_import(cluster.engine())
-    with driver_errors(engine):
-        engine.release_target(job, cluster.target())
-    if statements := job.follows and engine.manual_cleanup(job):
+def _compare(
+    run: Run, cluster: ImportingCluster, importer: Importer, target: Server, inventory: Sequence[Item]
+) -> None:
+    job, accepted = job_of(cluster), run.arguments["accepted"]
+    if job.phase is ImportPhase.FOLLOWING:
+        run.advance(OperationStep.COMPARING)
         try:
-            with cluster.source_session(engine, job) as importer:
-                importer.release_source(job)
-        except CommandFailed as error:
-            console.out(f"The source was not cleaned up: {' '.join(str(error).split())}")
-            console.out(f"It keeps its log until you run this there: {statements}")
-    cluster.forget(engine.WHILE_FOLLOWING)
-    cluster.wait_for_phase(None)
+            result = _equalize(cluster, importer, job, target, inventory, accepted)
+        except SidesDiffer as refusal:
+            run.saved |= refusal.result.as_json(accepted) | {"follows": True}
+            raise
+    else:
+        say("An interrupted cut-over has compared both sides, so this one only cleans up.")
+        result = CutOver(inventory, [Difference(it, "accepted before the interruption") for it in accepted])
+    say(*named_lines(inventory))
+    if result.differences:
+        say("Accepted differences:", *difference_lines(result.differences))
+    run.advance(OperationStep.RELEASING, **result.as_json(accepted), follows=False)
 
 
-def end_before_deletion(cluster: ImportingCluster) -> None:
-    """End the import of a cluster that is about to be deleted. Nothing changes if the source is unreachable."""
-    job, engine = _job_of(cluster), engine_import(cluster.engine())
-    try:
-        if engine.manual_cleanup(job):
-            with cluster.source_session(engine, job) as importer:
-                with suppress(CommandFailed, engine.ERRORS):  # the cluster may be stopped
-                    engine.release_target(job, cluster.target())
-                importer.release_source(job)
-    except CommandFailed as error:
-        abandon = cluster.command("cut-over", "--abandon")
-        raise CommandFailed(f"{error}. To end the import without its source, run `{abandon}`") from error
-    cluster.forget({})
+def copied_job_of(cluster: ImportingCluster) -> Import:
+    if (job := job_of(cluster)).phase is ImportPhase.COPYING:
+        raise CommandFailed(f"the first copy of {cluster.name} is incomplete: run `sixfold import` again")
+    return job
 
 
-def _job_of(cluster: ImportingCluster) -> Import:
+def job_of(cluster: ImportingCluster) -> Import:
     if cluster.job is None:
         raise CommandFailed(
             f"no cluster named {cluster.name!r} follows a source, so there is nothing to cut over"
@@ -132,17 +139,17 @@ def _equalize(
         if current_marker() != marker or importer.has_open_writes():
             raise SourceChanging(job.source)
 
-    with console.status("catching up"):
+    with activity("catching up"):
         marker = current_marker()
         quiet_at_s = time.monotonic() + _QUIET_S
         time.sleep(_FIRST_CHECK_S)
         check_unchanged()
     started_s = time.monotonic()
     with ExitStack() as uncommitted:
-        with console.status("copying what replication does not carry"):
+        with activity("copying what replication does not carry"):
             uncommitted.enter_context(importer.copy_unreplicated(job, target) or nullcontext())
         copied_s = time.monotonic()
-        with console.status("comparing both sides"):
+        with activity("comparing both sides"):
             differences = [
                 *(
                     Difference(f"{it.kind} {it.name}", it.advice)
@@ -156,9 +163,9 @@ def _equalize(
         )
         time.sleep(max(0.0, quiet_at_s - time.monotonic()))
         check_unchanged()
-        console.out(str(result.compared))
+        say(str(result.compared))
         if refused := [each for each in differences if each.name not in accepted]:
-            print_lines(["Differences:", *difference_lines(refused)])
+            say("Differences:", *difference_lines(refused))
             raise SidesDiffer(cluster, result, refused)
     return result
 

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from sixfold.display.output import some_of
+from operations.text import some_of
 
 _DETAIL_LINES_MAX: Final = 12
 

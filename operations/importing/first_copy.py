@@ -1,31 +1,36 @@
 """The steps of `sixfold import`: check the source, create the cluster, copy, and start following."""
 
-import getpass
 import secrets
-import sys
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
-from dataclasses import replace
-from typing import NamedTuple
+from contextlib import contextmanager
+from dataclasses import asdict, replace
+from functools import partial
+from typing import Any, NamedTuple
 
 from cluster.engine import EngineName
 from cluster.engines.software import OFFERED, parse_version, series_of, version_key
 from cluster.imports import ID_PREFIX, Import, ImportPhase, ImportSource
+from cluster.operations import OperationStep
 from db_instance.engines.programs import PACKAGES
 from launcher.data_directory import DataDirectory
+from operations.clusters.creation import make_cluster, wait_for_new_cluster
 from operations.clusters.software import described
-from operations.comparison.coverage import Compared
+from operations.deployment.engines import bindir_of, fetch_for, running_version
 from operations.deployment.readiness import StillStarting, status_with_retry
-from operations.errors import CommandFailed
-from operations.importing.cluster import ImportingCluster, driver_errors, engine_import
-from operations.importing.findings import Handling, Item, item_lines
-from operations.importing.importer import EngineImport, Importer, LoginRefused, SourceReport, substitutes_of
+from operations.errors import CommandFailed, Declined, Interrupted
+from operations.importing.cluster import (
+    ImportingCluster,
+    cluster_of,
+    driver_errors,
+    engine_import,
+    source_session,
+)
+from operations.importing.findings import Handling, Item, item_lines, named_lines
+from operations.importing.importer import Importer, LoginRefused, SourceReport, substitutes_of
 from operations.importing.pipelines import Program, outputs_of
+from operations.reporting import activity, notice, say
+from operations.stored.run import Run
 from proto.clusters_pb2 import MakeClusterRequest, Options
-from sixfold.clusters.clones import make_cluster, wait_for_new_cluster
-from sixfold.display.output import console, print_lines
-from sixfold.engines import bindir_of, fetch_for, running_version
-from sixfold.parsing.source_urls import PASSWORD_VARIABLE
 
 
 class ImportOptions(NamedTuple):
@@ -37,48 +42,93 @@ class ImportOptions(NamedTuple):
     once: bool
     restart: bool
 
-
-class Imported(NamedTuple):
-    """The result of `sixfold import`."""
-
-    source: ImportSource
-    inventory: Sequence[Item]
-    compared: Compared | None
-    """None if the import follows, because the cut-over then compares both sides."""
+    def as_arguments(self) -> dict[str, Any]:
+        """Return what the operation stores, which is all but the password."""
+        return {**self._asdict(), "source": asdict(replace(self.source, password=""))}
 
 
-def start_import(cluster: ImportingCluster, options: ImportOptions) -> Imported:
-    """Start the import, or continue an interrupted one.
+def _options_of(arguments: Mapping[str, Any]) -> ImportOptions:
+    source = replace(ImportSource(**arguments["source"]), password=arguments.get("password", ""))
+    return ImportOptions(
+        EngineName(arguments["engine"]), source, arguments["version"], arguments["once"], arguments["restart"]
+    )
 
-    Afterwards `cluster.job` is None unless it follows.
-    """
-    engine, earlier = engine_import(options.engine), cluster.job
-    source = _continued_source(cluster, options)
-    with driver_errors(engine), closing(_log_in(engine, source)) as importer:
-        report = importer.inspect()
-        if earlier and earlier.source.database not in (source.database, report.source.database):
-            raise _other_source(cluster, earlier, source)
-        inventory = list(report.inventory)
-        if earlier and earlier.phase is ImportPhase.FOLLOWING and not options.restart:
-            _update_secrets(cluster, earlier, report.source)
-        else:
-            job = _plan(report, earlier, once=options.once)
-            cluster.lock(importer, job)
-            settings = {**report.settings, **(engine.WHILE_FOLLOWING if job.follows else {})}
-            if earlier is None:
-                _create_cluster(cluster, job, _version(cluster, report, options), options.engine, settings)
-            else:
-                cluster.store_with_settings(job, cluster.settings() | settings)
-            with _advising_to_repeat(cluster), driver_errors(engine):
-                _add_extensions(cluster, report, options)
-                inventory += _copy(cluster, importer, job)
-    if cluster.job:
+
+def import_database(run: Run) -> None:
+    """Start the import, or continue an interrupted one."""
+    cluster = cluster_of(run)
+    if run.step is not OperationStep.FINISHING:
+        options = _options_of(run.arguments)
+        source = continued_source(cluster, options)
+        try:
+            with source_session(run, engine_import(options.engine), source) as importer:
+                _check_same_server(run, importer, source)
+                _check_and_copy(run, cluster, importer, options)
+        except LoginRefused as error:
+            unstored = "" if source.password else ". The password of a single copy is not stored"
+            raise CommandFailed(f"{error}{unstored}: run the same command again") from error
+    if (job := cluster.job) and not job.follows:
+        cluster.forget({})
+    elif job:
+        if job.phase is ImportPhase.COPYING:
+            cluster.store(replace(job, phase=ImportPhase.FOLLOWING, position=run.saved["position"]))
         cluster.wait_for_phase(ImportPhase.FOLLOWING)
-    cluster.wait_for_database(report.source.database)
-    return Imported(report.source, inventory, None if cluster.job else importer.compared)
+    cluster.wait_for_database(run.saved["database"])
 
 
-def _continued_source(cluster: ImportingCluster, options: ImportOptions) -> ImportSource:
+def _check_same_server(run: Run, importer: Importer, source: ImportSource) -> None:
+    """An address may mean another server here than on the user's machine. The command holds a lock at its own."""
+    if not (run.in_command or run.has_begun) and importer.lock(
+        run.arguments.get("held_lock", run.claim.message.id)
+    ):
+        raise Declined(f"the worker cannot confirm that it reaches the same server at {source}")
+
+
+def _check_and_copy(run: Run, cluster: ImportingCluster, importer: Importer, options: ImportOptions) -> None:
+    report, earlier = importer.inspect(), cluster.job
+    if earlier and earlier.source.database not in (options.source.database, report.source.database):
+        raise _other_source(cluster, earlier, options.source)
+    inventory = list(report.inventory)
+    if earlier and earlier.phase is ImportPhase.FOLLOWING and not options.restart:
+        _update_secrets(cluster, earlier, report.source)
+        job = earlier
+    else:
+        job = _plan(report, earlier, once=options.once)
+        cluster.lock(importer, job)
+        _prepare_cluster(run, cluster, job, report, options)
+        with _advising_to_repeat(cluster), driver_errors(engine_import(options.engine)):
+            _add_extensions(cluster, report, options)
+            run.advance(OperationStep.COPYING)
+            position, substitutes = _copy(cluster, importer, job)
+        job, inventory = replace(job, position=position), [*inventory, *substitutes]
+    say(*named_lines(inventory), *([] if job.follows else [str(importer.compared)]))
+    run.advance(
+        OperationStep.FINISHING,
+        source=str(report.source),
+        database=report.source.database,
+        position=job.position,
+        follows=job.follows,
+        compared=None if job.follows else asdict(importer.compared),
+        inventory=[each._asdict() for each in inventory],
+    )
+
+
+def _prepare_cluster(
+    run: Run, cluster: ImportingCluster, job: Import, report: SourceReport, options: ImportOptions
+) -> None:
+    settings = {**report.settings, **(engine_import(options.engine).WHILE_FOLLOWING if job.follows else {})}
+    if cluster.job is None:
+        version = _version(cluster, report, options)
+        run.advance(OperationStep.CREATING)
+        _create_cluster(cluster, job, version, options.engine, settings)
+        return
+    if cluster.job.phase is ImportPhase.COPYING and run.step is not OperationStep.CREATING:
+        notice("the source's snapshot of the interrupted copy is gone, so the copy starts again")
+    run.advance(OperationStep.CREATING)
+    cluster.store_with_settings(job, cluster.settings() | settings)
+
+
+def continued_source(cluster: ImportingCluster, options: ImportOptions) -> ImportSource:
     """Check that the command fits the cluster's import, if any. Return the source, with the stored password as a
     default."""
     earlier, source = cluster.job, options.source
@@ -129,19 +179,6 @@ def _update_secrets(cluster: ImportingCluster, job: Import, source: ImportSource
     cluster.store(replace(job, source=source))
 
 
-def _log_in(engine: EngineImport, source: ImportSource) -> Importer:
-    try:
-        return engine.open_source(source)
-    except LoginRefused as error:
-        if not sys.stdin.isatty():
-            raise CommandFailed(
-                f"{error}. Give the password with --password-file or {PASSWORD_VARIABLE}"
-            ) from None
-    return engine.open_source(
-        replace(source, password=getpass.getpass(f"Password of {source.user} at {source}: "))
-    )
-
-
 def _plan(report: SourceReport, earlier: Import | None, *, once: bool) -> Import:
     """Decide whether the import follows its source. Raises CommandFailed with every problem that prevents it."""
     follows = not (once or report.cannot_follow)
@@ -154,9 +191,9 @@ def _plan(report: SourceReport, earlier: Import | None, *, once: bool) -> Import
         advice = "" if of_any_copy else ". To copy the database without following it, add --once"
         raise CommandFailed(f"cannot import {report.source}: {'; '.join(problems)}{advice}")
     if follows:
-        print_lines(report.follow_notices)
+        say(*report.follow_notices)
     elif not once:
-        console.out(f"The database is copied once, and later changes will be missing. {report.cannot_follow}")
+        say(f"The database is copied once, and later changes will be missing. {report.cannot_follow}")
     source = report.source if follows else replace(report.source, password="")
     return Import(earlier.id if earlier else ID_PREFIX + secrets.token_hex(6), source, follows=follows)
 
@@ -187,7 +224,7 @@ def _version(cluster: ImportingCluster, report: SourceReport, options: ImportOpt
         unfit = {it: reason for it, reason in unfit.items() if f" {it}." not in printed.decode()}
     version = version_for(options.engine, report.version, options.version, unfit)
     if options.version is None and (reason := unfit.get(version_for(options.engine, report.version, None))):
-        console.out(f"{reason}, so {cluster.name} runs version {version}.")
+        say(f"{reason}, so {cluster.name} runs version {version}.")
     return version
 
 
@@ -220,24 +257,21 @@ def _add_extensions(cluster: ImportingCluster, report: SourceReport, options: Im
         )
 
 
-def _copy(cluster: ImportingCluster, importer: Importer, job: Import) -> Sequence[Item]:
-    """Make the first copy, and return what the cluster has in another form."""
+def _copy(cluster: ImportingCluster, importer: Importer, job: Import) -> tuple[str, Sequence[Item]]:
+    """Make the first copy. Returns its position, and what the cluster has in another form."""
     cluster.wait_for_phase(ImportPhase.COPYING)
-    target = cluster.target()
-    with console.status(f"copying {job.source}"):
-        position = importer.copy(job, target)
-    substitutes = substitutes_of(importer, target)
-    if job.follows:
-        cluster.store(replace(job, phase=ImportPhase.FOLLOWING, position=position))
-    else:
-        cluster.forget({})
-    return substitutes
+    next_target = partial(cluster.next_target, ImportPhase.COPYING)
+    with activity(f"copying {job.source}"):
+        position = importer.copy(job, next_target(), next_target)
+    return position, substitutes_of(importer, next_target())
 
 
 @contextmanager
 def _advising_to_repeat(cluster: ImportingCluster) -> Iterator[None]:
     try:
         yield
+    except Interrupted:
+        raise
     except CommandFailed as error:
         raise CommandFailed(
             f"{str(error).rstrip('. ')}. The copy is incomplete: run the same command again, or give up with"

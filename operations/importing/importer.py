@@ -10,6 +10,7 @@ from operations.comparison.coverage import Compared
 from operations.errors import CommandFailed
 from operations.history.engine import Server
 from operations.importing.findings import Difference, Item
+from operations.importing.resuming import NextTarget
 
 
 class LoginRefused(CommandFailed):
@@ -60,16 +61,21 @@ class Importer(Protocol):
     def compared(self) -> Compared:
         """What `differences` has compared, or the `copy` of an import that does not follow."""
 
+    @property
+    def password(self) -> str:
+        """The password that the session has used. The driver may have found it in a file."""
+
     def inspect(self) -> SourceReport:
         """Check the source, without changing it. Both `import` and `cut-over` begin with this."""
 
     def lock(self, id: str) -> bool:
         """Keep other commands away from this import until `close`. Return False if one is running."""
 
-    def copy(self, job: Import, target: Server) -> str:
+    def copy(self, job: Import, target: Server, next_target: NextTarget | None = None) -> str:
         """Replace the target's database with a consistent copy, and prepare replication from that point.
 
-        Returns the value of `Import.position`.
+        Returns the value of `Import.position`. If the writer is lost, the copy continues on `next_target()`.
+        Raises Interrupted if it can only start again.
         """
 
     def position(self) -> str:

@@ -3,13 +3,14 @@
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO, Final, NamedTuple
 
 from operations.errors import CommandFailed
 from runtime.sql.environment import program_environment
+from runtime.system.linux import exit_with_parent
 
 _ERROR_CHARS_MAX: Final = 1000
 _POLL_S: Final = 0.02
@@ -56,6 +57,7 @@ def started(
             stdin=stdin,
             stdout=stdout,
             stderr=errors,
+            preexec_fn=exit_with_parent,  # the next worker must not meet the programs of a killed one
         )
         try:
             yield Running(process, errors, Path(program.args[0]).name)
@@ -79,8 +81,15 @@ def outputs_of(programs: Sequence[Program]) -> list[bytes]:
         return [Path(each.name).read_bytes() for each in files]
 
 
-def run_pipelines(pipelines: Sequence[tuple[Program, Program]], jobs: int = 1) -> None:
-    """Pipe each dump into its load, up to `jobs` at a time. The first failure stops all of them."""
+def run_pipelines(
+    pipelines: Sequence[tuple[Program, Program]],
+    jobs: int = 1,
+    on_done: Callable[[int], None] = lambda _: None,
+) -> None:
+    """Pipe each dump into its load, up to `jobs` at a time. The first failure stops all of them.
+
+    `on_done` gets the number of pipelines that have succeeded.
+    """
     waiting, running = list(pipelines), list[tuple[Running, Running, ExitStack]]()
     with ExitStack() as all_programs:
         while waiting or running:
@@ -93,6 +102,7 @@ def run_pipelines(pipelines: Sequence[tuple[Program, Program]], jobs: int = 1) -
                 with stack:
                     load.check()  # a load that fails also breaks its dump, so its error comes first
                     dump.check()
+                on_done(len(pipelines) - len(waiting) - len(running))
             else:
                 time.sleep(_POLL_S)
 

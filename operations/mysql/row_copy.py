@@ -3,6 +3,7 @@
 mysqldump cannot do that: it rounds FLOAT, converts text to one character set, and loses the types inside JSON.
 """
 
+from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
@@ -33,14 +34,25 @@ def prepare_to_load(target: "pymysql.Connection[Any]") -> None:
     execute(target, "; ".join(f"SET {each}" for each in _LOAD_SETTINGS))
 
 
-def copy_rows(source: MysqlReader, table: Table, target: "pymysql.Connection[Any]", into: TableName) -> None:
-    """Insert all rows into a table with the same columns. The next statement is built while one runs."""
+def copy_rows(
+    source: MysqlReader,
+    table: Table,
+    target: "pymysql.Connection[Any]",
+    into: TableName,
+    keeps_snapshot: Callable[[], bool] = lambda: False,
+) -> None:
+    """Insert all rows into a table with the same columns. The next statement is built while one runs.
+
+    A failure may disconnect the source, unless `keeps_snapshot` then returns True.
+    """
     [(packet_bytes,)] = rows_of(target, "SELECT @@max_allowed_packet")  # a session cannot raise it
     inserts = _inserts(source, table, into, min(_INSERT_BYTES, packet_bytes // 2))
     with ThreadPoolExecutor(1) as pool, closing(inserts) as statements:
         running: Future[int] | None = None
         for statement in statements:
             if running:
+                if running.exception() and keeps_snapshot():
+                    deque(statements, maxlen=0)  # only disconnecting would end the scan sooner
                 running.result()
             running = pool.submit(target.query, statement)
         if running:

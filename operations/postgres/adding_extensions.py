@@ -13,10 +13,10 @@ from operations.deployment.control_client import ControlClient
 from operations.errors import CommandFailed
 from operations.postgres import extensions
 from operations.postgres.extensions import PACKAGE_OF, Session
+from operations.reporting import say
 from proto.clusters_pb2 import ChangeClusterRequest
 from proto.instance_pb2 import StatusReply
 from proto.status_pb2 import ClusterStatus
-from sixfold.display.output import console
 
 
 class ExtensionInstaller:
@@ -60,7 +60,7 @@ class ExtensionInstaller:
             with self._session(self._writer) as session:
                 extensions.preload(session, libraries)
         for instance in [each for each in self._instances if self._needs_restart(each)]:
-            console.out(f"Restarting {instance.instance}.")
+            say(f"Restarting {instance.instance}.")
             restart_instance(self._client, cluster.name, instance.instance)
             self.restarted.append(instance.instance)
 

@@ -18,8 +18,8 @@ from operations.postgres.table_reader import (
     quote_name,
     relation,
 )
+from operations.text import counted
 from runtime.sql.postgres import major_of
-from sixfold.display.output import counted
 
 _EVENTS: Final = ("INSERT", "UPDATE", "DELETE")
 _NUMBER_TYPES: Final = re.compile(r"(smallint|integer|bigint|numeric(\([0-9,-]+\))?)")

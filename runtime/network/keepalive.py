@@ -35,7 +35,12 @@ def enable_fast_keepalive(transport: asyncio.BaseTransport) -> None:
 def _enable(transport: asyncio.BaseTransport, probes: _Probes) -> None:
     with suppress(OSError):  # also for a Unix socket
         if not transport.is_closing() and (connection := transport.get_extra_info("socket")):
-            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, probes.idle_s)
-            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, probes.interval_s)
-            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, probes.tries)
-            connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            enable_socket_keepalive(connection, probes)
+
+
+def enable_socket_keepalive(connection: socket.socket, probes: _Probes = _FAST) -> None:
+    with suppress(OSError):
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, probes.idle_s)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, probes.interval_s)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, probes.tries)
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)

@@ -7,13 +7,13 @@ from typing import NamedTuple
 from backup.encryption import stored_key
 from backup.store import BackupStore
 from launcher.data_directory import DataDirectory
+from operations.deployment.access import connect
 from operations.errors import CommandFailed
 from proto import archive_pb2 as pb
 from runtime.encryption.master_key import KeySource
 from runtime.objects.access import ARCHIVE_KEY, access_from_environment
 from runtime.objects.opening import open_objects
 from sixfold.local.master_key import backup_access, key_source_of
-from sixfold.options import connect
 
 
 class OpenBackup(NamedTuple):

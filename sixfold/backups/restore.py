@@ -7,6 +7,7 @@ cluster.
 
 import asyncio
 import time
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -18,9 +19,13 @@ from backup.store import BackupStore
 from cluster.states import RestorePhase
 from control_plane.state.rules import check_name
 from launcher.data_directory import AWAITS_RESTORE, DataDirectory, DeploymentSpec
+from operations.clusters.restores import wait_until_restored
+from operations.deployment.access import connect
 from operations.deployment.control_client import ControlClient
-from operations.deployment.readiness import problem_of, status_with_retry
+from operations.deployment.engines import fetch_for
+from operations.deployment.readiness import status_with_retry
 from operations.errors import CommandFailed
+from operations.reporting import command
 from operations.times import format_time_us, parse_time_us
 from proto.archive_pb2 import ObjectAccess
 from proto.restore_pb2 import RestoreRequest
@@ -28,20 +33,15 @@ from proto.status_pb2 import ClusterStatus
 from runtime.encryption.master_key import KeySource, WrappedKey
 from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess, access_from_environment
 from runtime.objects.opening import open_objects
-from sixfold.display.command_hints import command
 from sixfold.display.output import console, on_interrupt, size_text
-from sixfold.engines import fetch_for
 from sixfold.local.master_key import backup_access, key_source_of, use_master_key
 from sixfold.local.settings import Settings, check_engines, new_spec
 from sixfold.local.source_binaries import with_source_binaries
 from sixfold.local.starting import start_processes
 from sixfold.local.stop import stop
-from sixfold.options import connect
 from volume.commit_stamps import wall_us
 from volume.ids import MAIN_VOLUME
 
-_STALL_TIMEOUT_S: Final = 180.0
-"""How long the command waits for a stalled restore. The restore itself continues afterwards."""
 NO_SETTINGS: Final = Settings()
 
 
@@ -56,9 +56,10 @@ def restore_from(
     key: KeySource | None = None,
     *,
     keeps_data_key: bool = False,
+    wait: Callable[[ControlClient], None] | None = None,
 ) -> ClusterStatus:
     """Restore, and return once the new cluster serves. `key` opens the backup, and encrypts a new data
-    directory: with the backup's own data key if `keeps_data_key`, as a takeover requires.
+    directory: with the backup's own data key if `keeps_data_key`, as a takeover requires. `wait` replaces the wait.
     """
     check_name(new, "restore")
     data_dir, cluster = DataDirectory(dir), new
@@ -94,7 +95,10 @@ def restore_from(
             with on_interrupt(
                 f"The restore continues in the background. `{status_command}` shows its progress."
             ):
-                return _wait_until_serving(client, data_dir, cluster, status_command)
+                if wait:
+                    wait(client)
+                    return status_with_retry(client, cluster)
+                return wait_until_restored(client, data_dir, cluster, status_command)
         except CommandFailed:
             if control is None and status_with_retry(client).restore.state == RestorePhase.FAILED:
                 stop(data_dir, data_dir.load())  # the deployment has no cluster
@@ -177,32 +181,3 @@ def _check_empty(data_dir: DataDirectory, spec: DeploymentSpec) -> None:
             raise CommandFailed(
                 f"{data_dir.path} contains files of an earlier deployment in {process.id}: choose another --dir"
             )
-
-
-def _wait_until_serving(
-    client: ControlClient, data_dir: DataDirectory, cluster: str, status_command: str
-) -> ClusterStatus:
-    deadline_s = time.monotonic() + _STALL_TIMEOUT_S
-    with console.status("restoring") as spinner:
-        while True:
-            status = status_with_retry(client, cluster)
-            state, problem = status.restore.state, status.restore.problem
-            if state in (RestorePhase.NONE, RestorePhase.FAILED):
-                raise CommandFailed(f"nothing was restored: {problem or 'the restore was deleted'}")
-            if state != RestorePhase.PREPARING:
-                waits = [
-                    problem_of(data_dir, each, status) for each in status.processes if each.role == "instance"
-                ]
-                if waits and not any(waits):
-                    return status
-                problem = problem or next(filter(None, waits), "no instance has started")
-            if status.restore.damaged:
-                raise CommandFailed(f"{problem}. Put the object back, or restore to another point in time")
-            if not problem:
-                deadline_s = time.monotonic() + _STALL_TIMEOUT_S
-            elif time.monotonic() > deadline_s:
-                raise CommandFailed(
-                    f"the restore is stalled: {problem}. It keeps retrying; `{status_command}` shows its progress"
-                )
-            spinner.update(problem.replace("[", r"\[") or "storage nodes are reading the backup's log")
-            client.wait_for_change()

@@ -7,7 +7,10 @@ from typing import Final
 
 from cluster.states import RestorePhase
 from launcher.data_directory import DataDirectory
+from operations.deployment.access import connect
+from operations.deployment.engines import login_of
 from operations.errors import CommandFailed
+from operations.reporting import command
 from operations.times import format_duration, format_time_us, parse_time_us
 from proto.archive_pb2 import ObjectAccess, SetBackupRequest
 from proto.status_pb2 import ClusterStatus
@@ -15,14 +18,12 @@ from runtime.encryption.master_key import KeySource
 from runtime.objects.access import access_from_environment
 from sixfold.backups.restore import inspect_backup, restore_from
 from sixfold.backups.takeover import take_over_backup
-from sixfold.display.command_hints import command
 from sixfold.display.disabled import print_copy_json, print_disabled
 from sixfold.display.output import console, json_result, print_lines, text_output
-from sixfold.engines import login_of, writer_connection_lines
+from sixfold.engines import writer_connection_lines
 from sixfold.local.launch import next_steps
 from sixfold.local.master_key import backup_access, key_source_of
 from sixfold.local.settings import Settings
-from sixfold.options import connect
 from volume.commit_stamps import wall_us
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME

@@ -19,13 +19,13 @@ _SNAPSHOT_AT: Final = "cron(0 3 * * ? *)"
 _OFF: Final = "off"
 
 
-def _parse_time_of_day(text: str) -> str:
+def parse_time_of_day(text: str) -> str:
     if (found := re.fullmatch(r"([01]?[0-9]|2[0-3]):([0-5][0-9])", text)) is None:
         raise typer.BadParameter(f"invalid time of day {text}: use hours and minutes in UTC, such as 03:00")
     return f"cron({int(found[2])} {int(found[1])} * * ? *)"
 
 
-def _parse_interval(text: str) -> str:
+def parse_interval(text: str) -> str:
     if text == _OFF:
         return text
     hours, rest = divmod(int(parse_duration(text).total_seconds()), 3600)
@@ -45,7 +45,7 @@ KeepMonthly = Annotated[int | None, _count_option("Keep the last daily snapshot 
 SnapshotAt = Annotated[
     str | None,
     typer.Option(
-        parser=_parse_time_of_day,
+        parser=parse_time_of_day,
         metavar="HH:MM",
         help="The time of the daily snapshot, in UTC. Default: 03:00.",
         rich_help_panel=_PANEL,
@@ -54,7 +54,7 @@ SnapshotAt = Annotated[
 VerifyEvery = Annotated[
     str | None,
     typer.Option(
-        parser=_parse_interval,
+        parser=parse_interval,
         metavar="LENGTH|off",
         help="Verify the backup's objects now, and then at this interval.",
         rich_help_panel=_PANEL,

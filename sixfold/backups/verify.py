@@ -20,18 +20,20 @@ from backup.verification import BackupVerifier, VerificationResult
 from cluster.engine import EngineName
 from cluster.states import RestorePhase
 from launcher.data_directory import DataDirectory
+from operations.deployment.access import connect
 from operations.deployment.control_client import ControlClient
+from operations.deployment.engines import bindir_of
 from operations.deployment.readiness import status_with_retry
 from operations.errors import CommandFailed
+from operations.text import counted
 from operations.times import format_time_us
 from proto.archive_pb2 import BackupStatus
 from proto.status_pb2 import ClusterStatus
 from runtime.encryption.master_key import KeySource
 from runtime.loops import poll_until_blocking
-from sixfold.display.output import console, counted, size_text
-from sixfold.engines import CLIENTS, bindir_of
+from sixfold.display.output import console, size_text
+from sixfold.engines import CLIENTS
 from sixfold.local.master_key import use_master_key
-from sixfold.options import connect
 from sixfold.testing.temporary import reserved_ports, temporary_folder
 from volume.commit_stamps import wall_us
 from volume.quorum import COPIES

@@ -7,12 +7,12 @@ from typing import Any, Final
 
 from cluster.usage import SCALED
 from launcher.data_directory import DataDirectory
+from operations.deployment.access import connect
 from operations.deployment.control_client import SLOW_S_MAX
 from operations.errors import CommandFailed
 from proto.meter_pb2 import GetUsageReply, GetUsageRequest, Usage
 from sixfold.billing.charges import SERVERLESS, Quantities, charges, quantities, totals
 from sixfold.billing.prices import Prices
-from sixfold.options import connect
 
 DEFAULT_CLASS: Final = "db.r6g.large"
 _ACUS_MAX: Final = 256

@@ -69,6 +69,9 @@ TREE: Final = {
         "endpoints": Entry("endpoints", "Addresses for clients, and allowed networks", "list add set remove"),
         "extensions": Entry("extensions", "PostgreSQL's extensions", "list add reindex"),
         "regions": Entry("regions", "Secondary regions", "list follow set switchover promote remove token"),
+        "operations": Entry(
+            "operations", "Running imports, resets and other long work", "list follow cancel"
+        ),
         "machines": Entry(
             "machines", "Machines, and their systemd service", "list invite join remove take-over service"
         ),

@@ -2,10 +2,10 @@
 
 from datetime import UTC, datetime
 
+from operations.clusters.creation import explaining_early_times
 from operations.deployment.control_client import SLOW_S_MAX, ControlClient
 from operations.deployment.readiness import wait_for_writer
 from proto import control_pb2 as pb
-from sixfold.clusters.clones import explaining_early_times
 
 
 def find_restore_point(client: ControlClient, cluster: str, time_us: int) -> int:

@@ -10,10 +10,10 @@ from clients.capacity import capacity_from
 from cluster.capacity import PAUSE_AFTER_S_MAX, check_capacity
 from operations.deployment.control_client import ControlClient
 from operations.deployment.readiness import READY_S_MAX, StartDeadline, status_with_retry
+from operations.deployment.sql_target import is_taken
 from operations.errors import CommandFailed
 from operations.times import parse_duration
 from proto.capacity_pb2 import Capacity, SetCapacityRequest
-from sixfold.local.settings import is_taken
 
 MIN_ACU_HELP: Final = "Minimum capacity of an instance, in steps of 0.5 ACU. 0 enables auto-pause."
 MAX_ACU_HELP: Final = "Maximum capacity of an instance; 0 means no limit."

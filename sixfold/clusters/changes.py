@@ -54,6 +54,8 @@ def apply_changes(
     if scaling:
         request.scaling.policy.CopyFrom(scaling_message(changed_policy(before, scaling)))
     changed = {field.name for field, _ in request.ListFields()} - {"name"}
+    if not changed:
+        return before
     if changed == {"window_s"} and before.is_snapshot:  # its only setting
         client.change(SetWindowRequest(volume=name, window_s=request.window_s))
         return described(client, name)

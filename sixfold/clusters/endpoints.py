@@ -16,6 +16,7 @@ from cluster.routing.networks import parse_networks
 from cluster.routing.ports import CUSTOM_PORTS, READER_PORT
 from endpoints.balancing import rank_targets, readers_or_writer
 from operations.deployment.control_client import ControlClient
+from operations.deployment.readiness import is_secondary
 from operations.errors import CommandFailed
 from proto.clusters_pb2 import (
     ChangeClusterRequest,
@@ -26,7 +27,6 @@ from proto.clusters_pb2 import (
 )
 from runtime.network.addresses import host_and_port
 from sixfold.display.output import console
-from sixfold.display.region_status import is_secondary
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 

@@ -9,15 +9,15 @@ import psycopg
 
 from cluster.engine import EngineName
 from launcher.data_directory import DataDirectory
+from operations.deployment.access import connect
 from operations.deployment.control_client import ControlClient
+from operations.deployment.engines import use_password
 from operations.deployment.readiness import is_paused_or_resuming, resume_and_wait
 from operations.errors import CommandFailed
 from operations.postgres.adding_extensions import ExtensionInstaller
 from proto.instance_pb2 import StatusReply
 from proto.status_pb2 import ClusterStatus
 from sixfold.display.output import console
-from sixfold.engines import use_password
-from sixfold.options import connect
 
 _ALIASES: Final = {"pgvector": "vector"}
 

@@ -4,16 +4,18 @@ from pathlib import Path
 
 from cluster.engine import parse_engine_name
 from cluster.engines.software import parse_version, series_of
+from cluster.operations import Kind
 from launcher.data_directory import DataDirectory
+from operations.clusters.creation import make_cluster, wait_for_new_cluster
 from operations.deployment.control_client import ControlClient
+from operations.deployment.engines import fetch_for, running_version
 from operations.deployment.readiness import wait_until_ready
 from operations.errors import CommandFailed
 from proto import control_pb2 as pb
 from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
 from proto.status_pb2 import ClusterStatus
-from sixfold.clusters.clones import make_cluster, wait_for_new_cluster
 from sixfold.clusters.settings import settings_of
-from sixfold.engines import fetch_for, running_version
+from sixfold.connections.operations import OperationCall
 from volume.errors import ImportRuns
 
 
@@ -55,8 +57,6 @@ def delete_cluster(client: ControlClient, name: str, dir: Path, control: str | N
     try:
         client.change(pb.DeleteClusterRequest(name=name))
     except ImportRuns:
-        from operations.importing.cluster import ImportingCluster
-        from operations.importing.cut_over import end_before_deletion
+        from sixfold.clusters.imports import end_import
 
-        end_before_deletion(ImportingCluster(client, name, dir, control))
-        client.change(pb.DeleteClusterRequest(name=name))
+        end_import(OperationCall(client, dir, control), Kind.DELETE, name)

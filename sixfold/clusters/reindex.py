@@ -9,12 +9,12 @@ from psycopg import sql
 from cluster.engine import EngineName, StaleIndex
 from cluster.instance_state import InstanceState, state_of
 from launcher.data_directory import DataDirectory
+from operations.deployment.access import connect
+from operations.deployment.engines import use_password
 from operations.deployment.readiness import is_paused_or_resuming, resume_and_wait
 from operations.errors import CommandFailed
 from operations.postgres.extensions import open_session
 from sixfold.display.output import console
-from sixfold.engines import use_password
-from sixfold.options import connect
 
 
 def rebuild_stale_indexes(dir: Path, control: str | None, cluster: str) -> list[StaleIndex]:

@@ -14,11 +14,11 @@ from operations.deployment.readiness import (
     status_with_retry,
     wait_until_ready,
 )
+from operations.reporting import command
 from operations.times import format_duration
 from proto.status_pb2 import ClusterStatus
 from proto.upgrades_pb2 import StartUpgradeRequest, Upgrade
 from sixfold.clusters.upgrades import follow, has_failed, is_current, running_release, target_version
-from sixfold.display.command_hints import command
 from sixfold.display.output import console
 from sixfold.display.upgrade_status import is_running
 

@@ -14,6 +14,7 @@ import typer
 
 from clients.as_json import json_object
 from launcher.data_directory import DataDirectory
+from operations.deployment.access import connect
 from operations.times import format_duration
 from proto import archive_pb2 as pb
 from sixfold.backups.configuration import Keep, Rate, backup_location, configure_backup
@@ -34,7 +35,7 @@ from sixfold.clusters.events import reporting_warnings
 from sixfold.display.backup_status import backup_line
 from sixfold.display.output import confirm, console, print_json
 from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes, connect
+from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes
 from volume.ids import MAIN_VOLUME
 
 _URLS: Final = "a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH"

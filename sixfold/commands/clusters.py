@@ -16,8 +16,10 @@ import typer
 from cluster.engine import EngineName, parse_engine_name
 from launcher.data_directory import DataDirectory
 from operations.clusters.software import described
+from operations.deployment.access import connect
 from operations.deployment.names import snapshot_names
 from operations.errors import CommandFailed
+from operations.reporting import command
 from operations.times import format_time, parse_duration
 from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
 from sixfold.billing.estimate import DEFAULT_CLASS, estimate_cost
@@ -35,7 +37,7 @@ from sixfold.clusters.capacity import (
 from sixfold.clusters.changes import apply_changes, parse_parameters
 from sixfold.clusters.events import all_events, reporting_warnings, writer_changes
 from sixfold.clusters.lifecycle import check_not_stopped, create_cluster, delete_cluster, start_cluster
-from sixfold.clusters.reset import reset_clone
+from sixfold.clusters.prepared_clones import reset_clone, schedule_refresh
 from sixfold.clusters.scaling import (
     InCooldown,
     MaxReaders,
@@ -55,9 +57,7 @@ from sixfold.display.cluster_settings import (
     print_settings,
     settings_object,
 )
-from sixfold.display.command_hints import command
-from sixfold.display.disabled import print_copy_json
-from sixfold.display.output import confirm, console, json_result, print_json, print_lines, text_output
+from sixfold.display.output import confirm, console, json_result, print_json, print_lines
 from sixfold.engines import AuroraDefaults, EngineVersion, parse_engine, writer_connection_lines
 from sixfold.options import (
     DEFAULT_DIR,
@@ -65,9 +65,9 @@ from sixfold.options import (
     Control,
     Dir,
     NewCluster,
+    NoWait,
     Yes,
     complete_cluster,
-    connect,
     resolve_cluster_name,
 )
 from volume.ids import MAIN_VOLUME
@@ -89,6 +89,13 @@ Retention = Annotated[
     typer.Option(
         metavar="LENGTH",
         help="The retention window for backtracks and clones, such as '3 days'; '0 s' keeps no history.",
+    ),
+]
+Refresh = Annotated[
+    str | None,
+    typer.Option(
+        metavar="HH:MM|LENGTH|off",
+        help="Reset a clone every day at this time (UTC), or at an interval such as '6 hours'.",
     ),
 ]
 DeletionProtection = Annotated[
@@ -168,6 +175,7 @@ def set_(
     name: OptionalName = MAIN_VOLUME,
     set: Parameters = None,
     retention: Retention = None,
+    refresh: Refresh = None,
     deletion_protection: DeletionProtection = None,
     gateway: Gateway = None,
     min_acu: MinAcu = None,
@@ -205,10 +213,12 @@ def set_(
         capacity=capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients),
         scaling=ChangeClusterRequest.AutoScaling() if no_autoscaling else None,
     )
-    if not (request.ListFields() or scaling):
+    if not (request.ListFields() or scaling or refresh):
         raise typer.BadParameter("specify a setting to change; `sixfold clusters show` shows them")
     request.name = name
     with json_result(as_json) as result, connect(dir, control) as client:
+        if refresh:
+            schedule_refresh(client, name, refresh, yes=yes)
         with reporting_warnings(client, name, result):
             found = apply_changes(client, request, scaling, is_here=control is None, yes=yes)
         result |= settings_object(found)
@@ -300,6 +310,7 @@ def reset(
     control: Control = None,
     as_json: AsJson = False,
     yes: Yes = False,
+    no_wait: NoWait = False,
 ) -> None:
     """Replace a clone's data with the newest data of its source. Clients must reconnect.
 
@@ -309,10 +320,8 @@ def reset(
     Example:
         sixfold clusters reset dev
     """
-    with connect(dir, control) as client, text_output(as_json=as_json):
-        time_us, status = reset_clone(client, name, prepare, dir, control, yes=yes)
-    if as_json:
-        print_copy_json(name, time_us, status)
+    with json_result(as_json) as result, connect(dir, control) as client:
+        result |= reset_clone(client, name, prepare, dir, control, yes=yes, no_wait=no_wait)
 
 
 def delete(

@@ -15,11 +15,12 @@ from typing import Annotated, Final
 import typer
 
 from cluster.routing.endpoint import READER_ENDPOINT, Endpoint
+from operations.deployment.access import connect
 from operations.errors import CommandFailed
 from proto.clusters_pb2 import DropEndpointRequest
 from sixfold.clusters.endpoints import allow_networks, put_endpoint, routes_of
 from sixfold.display.output import console, json_result, print_json, text_table
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance, connect
+from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance
 from volume.ids import MAIN_VOLUME
 
 Name = Annotated[str, typer.Argument(metavar="NAME", help="The custom endpoint.")]

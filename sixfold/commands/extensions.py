@@ -12,10 +12,10 @@ from rich.text import Text
 
 from operations.deployment.readiness import status_with_retry
 from operations.postgres.extensions import list_all
+from operations.reporting import command
 from sixfold.clusters.events import reporting_warnings
 from sixfold.clusters.extensions import add_extensions, open_writer
 from sixfold.clusters.reindex import rebuild_stale_indexes
-from sixfold.display.command_hints import command
 from sixfold.display.output import console, json_result, new_table, print_json
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir
 from volume.ids import MAIN_VOLUME

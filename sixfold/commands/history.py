@@ -1,21 +1,30 @@
 """`sixfold when`, `diff`, `undo` and `restore-table`: find a mistake, and take back only that."""
 
 import sys
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 import typer
 
-from operations.history.engine import Answer
-from operations.history.past import Database, State, open_past
-from operations.history.search import answer_text, commit_time, find_change
-from operations.history.selection import Tables
+from operations.history.past import State, open_past
+from operations.history.queries import side_of
+from operations.history.search import answer_text, find_change
+from operations.reporting import command
 from operations.times import parse_time_us
-from sixfold.display.command_hints import command
 from sixfold.display.output import console, json_result
 from sixfold.history.diff import print_diff
 from sixfold.history.table_restore import restore_table_from
 from sixfold.history.undo import undo_span
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_source, resolve_cluster_name
+from sixfold.options import (
+    DEFAULT_DIR,
+    AsJson,
+    Cluster,
+    Control,
+    Database,
+    Dir,
+    Tables,
+    complete_source,
+    resolve_cluster_name,
+)
 from volume.ids import MAIN_VOLUME
 
 _DIFFERENT: Final = 3
@@ -57,7 +66,7 @@ def when(
         raise typer.BadParameter("--since must be before --until")
     with open_past(cluster, dir, control, database) as past:
         change, clones = find_change(past, cluster, query, since_us, until_us)
-    old, new = _side(change.old_us, change.old), _side(change.new_us, change.new)
+    old, new = side_of(change.old_us, change.old), side_of(change.new_us, change.new)
     options = (*(("--database", database) if database else ()), "--at", old["time"], "--to", new["time"])
     with json_result(as_json, cluster=cluster, old=old, new=new, clones=clones):
         console.out(f"Until {old['time']}: {answer_text(change.old)}")
@@ -66,10 +75,6 @@ def when(
             console.out(
                 f"To {purpose} the change: {command(name, *options, dir=dir, control=control, cluster=cluster)}"
             )
-
-
-def _side(time_us: int, answer: Answer) -> dict[str, Any]:
-    return {"time": commit_time(time_us), "time_s": time_us / 1e6, **answer._asdict()}
 
 
 def diff(

@@ -1,21 +1,17 @@
 """`sixfold import` and `cut-over`: move a live database into a new cluster."""
 
-import time
-from dataclasses import asdict, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from launcher.data_directory import DataDirectory
-from operations.deployment.readiness import status_with_retry
-from operations.importing.cluster import ImportingCluster
-from operations.importing.findings import named_lines
-from operations.importing.first_copy import ImportOptions, start_import
-from sixfold.clusters.imports import cut_over_and_report
-from sixfold.display.output import console, on_interrupt, print_json, print_lines, text_output
-from sixfold.engines import writer_connection_lines
-from sixfold.options import DEFAULT_DIR, AsJson, Control, Dir, NewCluster, complete_cluster, connect
+from operations.deployment.access import connect
+from operations.importing.first_copy import ImportOptions
+from sixfold.clusters.imports import cut_over_and_report, import_and_report
+from sixfold.connections.operations import OperationCall
+from sixfold.display.output import json_result
+from sixfold.options import DEFAULT_DIR, AsJson, Control, Dir, NewCluster, NoWait, complete_cluster
 from sixfold.parsing.source_urls import PASSWORD_VARIABLE, parse_source_url, source_password
 
 
@@ -43,6 +39,7 @@ def import_(
     restart: Annotated[
         bool, typer.Option("--restart", help="Discard the data of a running import, and copy it again.")
     ] = False,
+    no_wait: NoWait = False,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
     as_json: AsJson = False,
@@ -50,42 +47,18 @@ def import_(
     """Copy a live PostgreSQL or MySQL database into a new cluster, and keep following it.
 
     The source needs no superuser, and stays writable. `sixfold status` shows
-    the lag, and `sixfold cut-over` completes the move. After an interruption,
-    run the same command again.
+    the lag, and `sixfold cut-over` completes the move. The copy continues if
+    the terminal closes; Ctrl-C cancels it.
 
     Example:
         sixfold import shop --from postgresql://app@db.example.com/shop
     """
-    started_s, (engine, source) = time.monotonic(), parse_source_url(url)
+    engine, source = parse_source_url(url)
     options = ImportOptions(
         engine, replace(source, password=source_password(password_file)), engine_version, once, restart
     )
-    with connect(dir, control) as client, text_output(as_json=as_json):
-        cluster = ImportingCluster(client, name, dir, control)
-        with on_interrupt(
-            f"Interrupted. Run the same command again, or give up with `{cluster.command('clusters delete')}`."
-        ):
-            source, inventory, compared = start_import(cluster, options)
-        status, elapsed_s = status_with_retry(client, name), time.monotonic() - started_s
-        print_lines(named_lines(inventory))
-        if compared:
-            console.out(str(compared))
-        console.out(f"Imported {source} into {name} in {elapsed_s:.1f} s.")
-        print_lines(writer_connection_lines(status, DataDirectory(dir)))
-        if cluster.job:
-            console.out(
-                f"{name} follows its source. Stop all writes there, then run: {cluster.command('cut-over')}"
-            )
-    if as_json:
-        result = {
-            "cluster": name,
-            "source": str(source),
-            "endpoint": status.endpoint,
-            "follows": bool(cluster.job),
-            "compared": compared and asdict(compared),
-            "inventory": [each._asdict() for each in inventory],
-        }
-        print_json(result | {"elapsed_s": elapsed_s})
+    with json_result(as_json) as result, connect(dir, control) as client:
+        result |= import_and_report(OperationCall(client, dir, control, no_wait), name, options)
 
 
 def cut_over(
@@ -107,6 +80,7 @@ def cut_over(
             metavar="DIFFERENCE", help="Cut over despite this difference, as a refusal names it. Repeatable."
         ),
     ] = None,
+    no_wait: NoWait = False,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
     as_json: AsJson = False,
@@ -122,5 +96,5 @@ def cut_over(
     if abandon and accept:
         raise typer.BadParameter("--abandon compares nothing, so it takes no --accept")
     with connect(dir, control) as client:
-        cluster = ImportingCluster(client, name, dir, control)
-        cut_over_and_report(cluster, accept or [], abandon=abandon, as_json=as_json)
+        call = OperationCall(client, dir, control, no_wait)
+        cut_over_and_report(call, name, accept or [], abandon=abandon, as_json=as_json)

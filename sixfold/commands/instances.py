@@ -13,6 +13,7 @@ import typer
 from clients.as_json import json_object
 from launcher.data_directory import DataDirectory
 from operations.clusters.software import restart_instance
+from operations.deployment.access import connect
 from operations.deployment.control_client import SLOW_S_MAX
 from operations.deployment.names import cluster_of_instance
 from operations.deployment.readiness import wait_for_writer, wait_until_ready
@@ -22,7 +23,7 @@ from sixfold.clusters.events import reporting_warnings
 from sixfold.clusters.lifecycle import check_not_stopped
 from sixfold.display.output import console, json_result, print_json
 from sixfold.display.status import print_instances
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance, connect
+from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_DEFAULT, TIER_MAX
 

@@ -8,12 +8,13 @@ import typer
 
 from clients.as_json import json_object
 from cluster.load import KEEP_S
+from operations.deployment.access import connect
 from operations.errors import CommandFailed
 from operations.times import parse_past_s
 from proto import load_pb2 as pb
 from sixfold.display.load import print_load, print_sessions
 from sixfold.display.output import console
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance, connect
+from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance
 from volume.ids import MAIN_VOLUME
 
 _ASK_S_MAX: Final = 10.0

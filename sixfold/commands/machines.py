@@ -15,6 +15,7 @@ import typer
 
 from clients.as_json import json_object
 from launcher.data_directory import DataDirectory, MachineSpec
+from operations.deployment.access import connect
 from operations.deployment.cluster_status import status_of
 from operations.deployment.rolling_upgrade import complete_machines
 from operations.errors import CommandFailed
@@ -31,7 +32,7 @@ from sixfold.local.launch import run
 from sixfold.local.master_key import MasterKeyCommand, key_source
 from sixfold.local.options import Api, Detach, Dns, MySql, Postgres, engine_options
 from sixfold.local.systemd import UNITS
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes, connect
+from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes
 from sixfold.parsing.hosts import own_address, parse_address, parse_zone
 from sixfold.regions.steps import leave_region
 from volume.ids import MAIN_VOLUME

@@ -10,12 +10,13 @@ from typing import Annotated
 import typer
 
 from clients.as_json import json_object
+from operations.deployment.access import connect
 from proto.control_pb2 import DrainReply, DrainRequest, RemoveNodeRequest
 from sixfold.deployment.accept_loss import parse_group, rebuild_group
 from sixfold.deployment.nodes import add_node, drain_node
 from sixfold.deployment.scrub import finding_lines, is_intact, scrub_nodes, summary_line
 from sixfold.display.output import console, json_result, print_json, print_lines, size_text, text_table
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes, connect
+from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes
 from volume.ids import MAIN_VOLUME
 
 Node = Annotated[str, typer.Argument(metavar="NODE", help="A storage node such as s3.")]

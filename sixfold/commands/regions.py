@@ -13,6 +13,7 @@ from typing import Annotated
 import typer
 
 from clients.as_json import json_object
+from operations.deployment.access import connect
 from operations.errors import CommandFailed
 from operations.times import parse_lag_limit
 from proto import regions_pb2 as pb
@@ -23,7 +24,7 @@ from sixfold.display.output import confirm, console, json_result, print_json
 from sixfold.display.region_status import region_notes, regions_table
 from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
 from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes, connect
+from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, NoWait, Yes
 from sixfold.regions.primary_change import promote_region, switch_over
 from sixfold.regions.steps import check_supports_regions, leave_region
 from volume.ids import MAIN_VOLUME
@@ -115,6 +116,7 @@ def follow(
     mysql: MySql = None,
     master_key_file: MasterKeyFile = None,
     master_key_command: MasterKeyCommand = None,
+    no_wait: NoWait = False,
     as_json: AsJson = False,
 ) -> None:
     """Create a secondary region in an empty data directory.
@@ -131,7 +133,13 @@ def follow(
     settings = replace(engine_options(set, postgres, mysql), base_port=base_port, readers=readers)
     with json_result(as_json) as result:
         result |= follow_primary(
-            primary, name, own_url, dir, settings, key_source(master_key_file, master_key_command)
+            primary,
+            name,
+            own_url,
+            dir,
+            settings,
+            key_source(master_key_file, master_key_command),
+            no_wait=no_wait,
         )
 
 

@@ -3,14 +3,15 @@
 import math
 import time
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from operations.deployment.access import connect
 from operations.deployment.readiness import status_with_retry
 from operations.errors import CommandFailed
+from operations.reporting import command
 from operations.times import format_time_us, parse_duration, parse_time_us
 from sixfold.backups.takeover import TakeOver
 from sixfold.clusters.backtrack import backtrack_cluster, find_restore_point, with_offset
@@ -23,8 +24,7 @@ from sixfold.clusters.capacity import (
     capacity_request,
     check_new_capacity,
 )
-from sixfold.clusters.clones import ClusterMaker, clone_and_report, make_cluster
-from sixfold.display.command_hints import command
+from sixfold.clusters.clones import clone_and_report
 from sixfold.display.disabled import print_copy_json, print_disabled
 from sixfold.display.output import console, print_json, text_output
 from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
@@ -38,8 +38,8 @@ from sixfold.options import (
     Control,
     Dir,
     NewCluster,
+    NoWait,
     complete_snapshot,
-    connect,
 )
 from volume.ids import MAIN_VOLUME
 
@@ -71,6 +71,7 @@ def clone(
     max_acu: MaxAcu = None,
     pause_after: PauseAfter = None,
     quiet_clients: QuietClients = None,
+    no_wait: NoWait = False,
     as_json: AsJson = False,
 ) -> None:
     """Create a copy-on-write clone of a cluster. No data is copied.
@@ -88,11 +89,13 @@ def clone(
     if ttl is not None and not ttl_s:
         raise CommandFailed("--ttl must be above zero; omit it to keep the clone indefinitely")
     check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
-    make: ClusterMaker = make_cluster
+    if no_wait and (prepare is None or upgrade):
+        raise typer.BadParameter("--no-wait needs --prepare, and excludes --upgrade")
+    script = None
     if prepare is not None:
-        from operations.clusters.prepared_clones import make_prepared_clone, read_script
+        from sixfold.clusters.scripts import read_script  # other clones start sooner
 
-        make = partial(make_prepared_clone, read_script(prepare), dir, control)
+        script = read_script(prepare)
     clone_and_report(
         cluster,
         new,
@@ -101,7 +104,8 @@ def clone(
         at=at,
         ttl_s=ttl_s,
         capacity=spec,
-        make=make,
+        script=script,
+        no_wait=no_wait,
         upgrade=upgrade,
         as_json=as_json,
     )

@@ -14,6 +14,7 @@ import typer
 from clients.as_json import json_object
 from clients.pki import CONTROL_FILE
 from launcher.data_directory import DataDirectory
+from operations.deployment.access import connect, control_address
 from operations.deployment.control_client import ControlClient
 from operations.errors import CommandFailed
 from operations.times import format_time, parse_past_s
@@ -26,7 +27,7 @@ from sixfold.display.backup_status import encryption_label
 from sixfold.display.output import console, json_result, print_fields, print_json
 from sixfold.display.status_warnings import rotation_line
 from sixfold.local.master_key import key_source
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, connect, control_address
+from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir
 from sixfold.security.certificates import certify
 from sixfold.security.key_rotation import report_backup_keys, rotate_backup_key, rotate_deployment_key
 from sixfold.security.rotation import replace_passwords, rotate

@@ -12,15 +12,16 @@ from typing import Annotated
 import typer
 
 from operations.clusters.catch_up import catch_up
+from operations.clusters.creation import explaining_early_times
+from operations.deployment.access import connect
 from operations.deployment.control_client import SLOW_S_MAX
 from operations.deployment.names import snapshot_names, suggestion
 from operations.errors import CommandFailed
 from operations.times import format_time, format_time_us, parse_time_us
 from proto import control_pb2 as pb
 from proto.clusters_pb2 import MakeSnapshotAtRequest
-from sixfold.clusters.clones import explaining_early_times
 from sixfold.display.output import confirm, console, json_result, print_json, text_table
-from sixfold.options import DEFAULT_DIR, AsJson, At, Cluster, Control, Dir, Yes, complete_snapshot, connect
+from sixfold.options import DEFAULT_DIR, AsJson, At, Cluster, Control, Dir, Yes, complete_snapshot
 from volume.ids import MAIN_VOLUME
 
 

@@ -6,10 +6,11 @@ import typer
 
 from cluster.engine import EngineName, Login, parse_engine_name
 from launcher.data_directory import DataDirectory
+from operations.deployment.engines import client_bindir, login_of, use_password
 from operations.deployment.sql_target import status_and_address
 from operations.errors import CommandFailed
 from sixfold.display.output import print_json
-from sixfold.engines import CLIENTS, client_bindir, login_of, use_password
+from sixfold.engines import CLIENTS
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance
 from volume.ids import MAIN_VOLUME
 
@@ -65,7 +66,7 @@ def sql(
         raise typer.BadParameter("--at queries a temporary clone: omit --instance and --reader")
     else:
         # Imported only here, so that other statements start quickly.
-        from operations.clusters.temporary_clone import clone_at
+        from sixfold.clusters.clones import clone_at
 
         with clone_at(cluster, at, dir, control) as copy:
             done = run(copy)

@@ -11,10 +11,12 @@ import typer
 
 from clients.as_json import json_object
 from cluster.security.roles import TOKEN, aws_secret_of, key_id_of, parse_role, role_label
+from operations.deployment.access import connect
+from operations.text import counted
 from operations.times import format_time, parse_duration
 from proto import rights_pb2 as pb
-from sixfold.display.output import console, counted, print_json, text_table
-from sixfold.options import DEFAULT_DIR, AsJson, Control, Dir, connect
+from sixfold.display.output import console, print_json, text_table
+from sixfold.options import DEFAULT_DIR, AsJson, Control, Dir
 
 _LIFETIME: Final = "30 days"
 _SECONDS_MAX: Final = 2**63

@@ -8,6 +8,7 @@ import typer
 
 from cluster.states import MachineState
 from launcher.data_directory import DataDirectory
+from operations.deployment.access import connect
 from operations.deployment.cluster_status import status_of
 from proto.control_pb2 import ShutdownReply, ShutdownRequest
 from sixfold.clusters.capacity import Gateway, MaxAcu, MinAcu, PauseAfter, QuietClients, capacity_request
@@ -38,7 +39,7 @@ from sixfold.local.options import Api, BasePort, Detach, Dns, MySql, Postgres, S
 from sixfold.local.settings import requiring_passwords
 from sixfold.local.starting import check_exists
 from sixfold.local.stop import running, stop
-from sixfold.options import DEFAULT_DIR, AsJson, Dir, connect
+from sixfold.options import DEFAULT_DIR, AsJson, Dir
 from sixfold.parsing.locales import parse_locale
 
 

@@ -5,14 +5,15 @@ from typing import Annotated, Any
 import typer
 
 from clients.as_json import json_object
+from operations.deployment.access import connect
 from operations.errors import CommandFailed
+from operations.reporting import command
 from proto.upgrades_pb2 import CancelUpgradeRequest, Upgrade
 from sixfold.clusters.events import reporting_warnings
 from sixfold.clusters.upgrade_report import failure_message, upgrade_cluster
 from sixfold.clusters.upgrades import has_failed
-from sixfold.display.command_hints import command
 from sixfold.display.output import console, on_interrupt, print_json, text_output
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, connect
+from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir
 from volume.ids import MAIN_VOLUME
 
 

@@ -12,10 +12,12 @@ from urllib.parse import quote
 
 from cluster.engine import Login
 from db_instance.engines.programs import MYSQL
-from operations.client_programs import client_program, print_notice, program_command, run_script
+from operations.client_programs import NO_LOGIN_FILE, client_program, program_command
 from operations.errors import CommandFailed
 from operations.mysql.dumps import adapted
+from operations.reporting import notice
 from runtime.network.addresses import host_and_port, is_loopback
+from sixfold.connections.client_input import run_script
 
 URL_SCHEME: Final = "mysql"
 CATALOG_QUERY: Final = "SELECT count(*) FROM information_schema.tables"
@@ -30,8 +32,6 @@ _NO_OPTION_FILES: Final = ("--no-defaults", "--no-login-paths")
 """A password in the option files is meant for another server, and an account without a password
 rejects it.
 """
-NO_LOGIN_FILE: Final = {"MYSQL_TEST_LOGIN_FILE": "/nonexistent"}
-"""The client of MySQL 8.0 has no --no-login-paths, and needs this in its environment instead."""
 
 
 def setting_name(written: str) -> str:
@@ -122,5 +122,5 @@ def run(address: str, login: Login, bindir: str, statement: str | None, *, read_
     if statement is not None:
         return subprocess.run([*args, "-e", statement or " "], check=False).returncode == 0
     if not sys.stdin.isatty():
-        return run_script([*args, "--unbuffered"], os.environ, lambda chunks: adapted(chunks, print_notice))
+        return run_script([*args, "--unbuffered"], os.environ, lambda chunks: adapted(chunks, notice))
     return subprocess.run(args, check=False).returncode == 0

@@ -11,12 +11,14 @@ from urllib.parse import quote
 
 from cluster.engine import Login
 from db_instance.engines.programs import POSTGRES
-from operations.client_programs import client_program, print_notice, program_command, run_script
+from operations.client_programs import client_program, program_command
 from operations.postgres.dumps import WHY_IN_PLACE, DumpAdapter, makes_tablespace_elsewhere
 from operations.postgres.locales import asks_for_byte_order, byte_order_warnings
 from operations.postgres.script_parts import Script
+from operations.reporting import notice
 from runtime.network.addresses import host_and_port
 from runtime.sql.environment import libpq_variables_hidden
+from sixfold.connections.client_input import run_script
 
 URL_SCHEME: Final = "postgresql"
 CATALOG_QUERY: Final = "SELECT count(*) FROM pg_class"
@@ -75,7 +77,7 @@ def run(address: str, login: Login, bindir: str, statement: str | None, *, read_
     else:
         done = subprocess.run(psql, env=environment, check=False).returncode == 0
     for warning in byte_order_warnings(address, login, by_bytes):
-        print_notice(warning)
+        notice(warning)
     return done
 
 
@@ -89,12 +91,12 @@ def _run_statement(
     if done:
         by_bytes += filter(None, map(asks_for_byte_order, parts))
     elif any(map(makes_tablespace_elsewhere, parts)):
-        print_notice(f"{WHY_IN_PLACE}; use LOCATION '' to create the tablespace inside the volume")
+        notice(f"{WHY_IN_PLACE}; use LOCATION '' to create the tablespace inside the volume")
     return done
 
 
 def _adapted(chunks: Iterable[bytes], login: Login, by_bytes: list[bytes]) -> Iterator[bytes]:
-    adapter = DumpAdapter(login.user.encode(), login.database.encode(), print_notice)
+    adapter = DumpAdapter(login.user.encode(), login.database.encode(), notice)
     for part in Script(chunks, os.environb.get(b"PGCLIENTENCODING", b"")).parts():
         if database := asks_for_byte_order(part):
             by_bytes.append(database)

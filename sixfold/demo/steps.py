@@ -8,10 +8,10 @@ from typing import Final
 
 from cluster.engine import EngineName
 from cluster.instance_state import InstanceState
+from operations.deployment.engines import fetch
 from operations.errors import CommandFailed
 from sixfold.demo.client import Client
 from sixfold.display.output import console
-from sixfold.engines import fetch
 from sixfold.testing import Cluster, temporary_cluster
 from sixfold.testing.cluster import wait_until
 from sixfold.testing.drivers import DRIVERS

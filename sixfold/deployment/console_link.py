@@ -18,16 +18,16 @@ from typing import Final
 from cluster.security.roles import KEY_PREFIX, aws_secret_of, key_id_of
 from launcher import pids
 from launcher.data_directory import DataDirectory
+from operations.deployment.access import control_address, token_in_environment
 from operations.deployment.control_client import ControlClient
+from operations.deployment.sql_target import is_taken
 from operations.errors import CommandFailed
+from operations.reporting import command
 from runtime.aws.signature import KEY_FILE, REGION, AccessKey, read_access_key
 from runtime.deployment import wrong_deployment
 from runtime.network.addresses import address_at, host_and_port
 from runtime.objects.opening import write_privately
-from sixfold.display.command_hints import command
 from sixfold.local.api_access import parse_api, url_of
-from sixfold.local.settings import is_taken
-from sixfold.options import control_address, token_in_environment
 
 RESPONSE_TIMEOUT_S: Final = 30.0
 """This is generous because the API server imports its libraries when its first client connects."""

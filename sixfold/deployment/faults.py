@@ -16,9 +16,9 @@ from cluster.processes import Action, DesiredState, ProcessStatus, plan_processe
 from launcher import pids
 from launcher.command_lines import command_line
 from launcher.data_directory import AGENT, CONTROL_LOCK, DataDirectory, DeploymentSpec, ProcessSpec
+from operations.deployment.access import connect
 from operations.errors import CommandFailed
 from runtime.loops import poll_until_blocking
-from sixfold.options import connect
 from volume.errors import NotTrusted, PeerUnavailable
 
 SETTLE_S_MAX: Final = 3.0

@@ -8,6 +8,7 @@ from cluster.routing.ports import BASE_PORTS, CONTROL_PORT
 from cluster.versions import VERSION
 from launcher.assignment import with_settings
 from launcher.data_directory import DataDirectory, DeploymentSpec, MachineSpec
+from operations.deployment.access import TypedAddress
 from operations.deployment.control_client import SLOW_S_MAX, ControlClient, ControlTarget
 from operations.errors import CommandFailed
 from proto import machines_pb2 as pb
@@ -21,7 +22,7 @@ from sixfold.display.output import console
 from sixfold.local.machine_up import check_machine_ports
 from sixfold.local.master_key import check_outside, store_data_key, use_master_key
 from sixfold.local.replacement import NEEDS_ACCESS_TOKEN, remove_lost_machine
-from sixfold.parsing.hosts import TypedAddress, address_towards, resolve
+from sixfold.parsing.hosts import address_towards, resolve
 from volume.errors import NotTrusted, PeerUnavailable
 
 

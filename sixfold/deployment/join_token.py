@@ -8,9 +8,9 @@ from typing import Final
 
 import typer
 
+from operations.deployment.access import token_in_environment
 from operations.errors import CommandFailed
 from runtime.files.user_files import UserFile, chunks_of, decode_text
-from sixfold.options import token_in_environment
 
 _TOKEN_BYTES_MAX: Final = 4096
 NEEDS_JOIN_TOKEN: Final = "create one with `sixfold machines invite` on a machine of the deployment"

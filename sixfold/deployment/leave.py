@@ -6,12 +6,14 @@ from typing import Final
 from cluster.states import MachineState
 from launcher.data_directory import DataDirectory, MachineSpec, Stage
 from operations.deployment.control_client import SLOW_S_MAX, ControlClient
+from operations.deployment.readiness import is_secondary
 from operations.errors import CommandFailed
+from operations.text import counted
 from proto import machines_pb2 as pb
 from proto.status_pb2 import ClusterStatus
 from sixfold.display.machine_status import replacement_advice
-from sixfold.display.output import console, counted, on_interrupt, print_lines, print_progress
-from sixfold.display.region_status import is_secondary, own_cluster_option
+from sixfold.display.output import console, on_interrupt, print_lines, print_progress
+from sixfold.display.region_status import own_cluster_option
 from sixfold.local.stop import stop
 from volume.errors import MachineRemoved, PeerUnavailable
 

@@ -9,16 +9,17 @@ from rich.status import Status
 
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
 from launcher.local_instances import check_zone, emptiest_zone
+from operations.deployment.access import connect
 from operations.deployment.control_client import ControlClient
 from operations.deployment.readiness import status_with_retry, wait_until_ready
+from operations.deployment.sql_target import is_taken
 from operations.errors import CommandFailed
+from operations.text import counted
 from proto import status_pb2 as pb
 from proto.control_pb2 import AddNodeReply, AddNodeRequest, DrainReply, DrainRequest
-from sixfold.display.output import console, counted, on_interrupt, print_progress
+from sixfold.display.output import console, on_interrupt, print_progress
 from sixfold.display.status_tables import copy_progress, segment_name
 from sixfold.local.layout import HOST, next_storage
-from sixfold.local.settings import is_taken
-from sixfold.options import connect
 from volume.segment_state import SERVING_STATES
 
 POLL_S: Final = 0.25

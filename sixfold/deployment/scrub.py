@@ -8,8 +8,9 @@ from rich.progress import BarColumn, Progress, TaskID, TextColumn
 
 from operations.deployment.control_client import ControlClient
 from operations.errors import CommandFailed
+from operations.text import counted
 from proto.control_pb2 import NodeScrub, ScrubReply, ScrubRequest
-from sixfold.display.output import console, counted, on_interrupt, size_text
+from sixfold.display.output import console, on_interrupt, size_text
 from volume.errors import VolumeError
 
 SCRUB_S_MAX: Final = 8.0

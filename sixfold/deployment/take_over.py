@@ -11,11 +11,11 @@ import typer
 from launcher import pids
 from launcher.data_directory import AGENT, DataDirectory
 from launcher.etcd_files import ETCD_ID, EtcdFiles
+from operations.deployment.access import connect
 from operations.deployment.control_client import ControlClient
 from operations.errors import CommandFailed
 from proto.machines_pb2 import LeaveRequest
 from sixfold.display.output import console
-from sixfold.options import connect
 from volume.errors import VolumeError
 
 ELECTION_S_MAX: Final = 10.0

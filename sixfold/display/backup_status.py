@@ -7,9 +7,10 @@ from datetime import datetime
 
 from rich.text import Text
 
+from operations.text import counted
 from operations.times import format_time
 from proto.archive_pb2 import BackupStatus
-from sixfold.display.output import counted, size_text
+from sixfold.display.output import size_text
 
 
 def encryption_label(master_id: str) -> str:

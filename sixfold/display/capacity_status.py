@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from rich.text import Text
 
 from cluster.capacity import DRAIN_S_MAX
+from operations.text import counted
 from operations.times import format_duration, format_time
 from proto.status_pb2 import CapacityStatus, ClusterStatus, GatewayStatus, Instance
-from sixfold.display.output import counted
 
 
 def capacity_notes(instances: Sequence[Instance]) -> list[Text]:

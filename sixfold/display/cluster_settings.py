@@ -29,6 +29,8 @@ def settings_object(cluster: pb.Cluster) -> dict[str, Any]:
         "capacity": asdict(capacity_from(cluster.capacity)),
         "scaling": asdict(scaling_from(cluster.scaling)) if cluster.HasField("scaling") else None,
         "added": [each.name for each in cluster.instance if each.scaled],
+        "refresh": cluster.refresh or None,
+        "next_refresh_s": cluster.next_refresh_s or None,
         "deletion_protection": cluster.deletion_protection,
         "parameters": dict(sorted(cluster.options.settings.items())),
         "pending_restart": pending_restart(cluster),
@@ -46,6 +48,10 @@ def _state(cluster: pb.Cluster) -> str:
     if cluster.stopped or cluster.paused:
         return "stopped" if cluster.stopped else "paused"
     return "available" if any(each.serves for each in cluster.instance) else "unavailable"
+
+
+def refresh_text(cluster: pb.Cluster) -> str:
+    return cluster.refresh and f"{cluster.refresh}, next at {format_time(cluster.next_refresh_s)}"
 
 
 def print_settings(cluster: pb.Cluster) -> None:
@@ -71,6 +77,7 @@ def print_settings(cluster: pb.Cluster) -> None:
         "quiet clients": ", ".join(capacity.quiet_clients),
         "gateway": "enabled" if capacity.has_gateway else "disabled",
         "auto scaling": _policy(cluster) if cluster.HasField("scaling") else "disabled",
+        "refresh": refresh_text(cluster),
         "deletion protection": "enabled" if cluster.deletion_protection else "disabled",
         "parameters": ", ".join(
             f"{name}={value}" for name, value in sorted(cluster.options.settings.items())

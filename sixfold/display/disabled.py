@@ -34,7 +34,10 @@ def _sentences(item: Disabled) -> Iterator[str]:
 
 
 def print_copy_json(cluster: str, time_us: int, status: ClusterStatus, **more: object) -> None:
-    """Print the JSON result. `time_us` is the restore point."""
+    print_json(copy_object(cluster, time_us, status) | more)
+
+
+def copy_object(cluster: str, time_us: int, status: ClusterStatus) -> dict[str, object]:
+    """Return the JSON result. `time_us` is the restore point."""
     disabled = [json_object(each) for each in disabled_in(status)]
-    result = {"cluster": cluster, "time_s": time_us / 1e6, "endpoint": status.endpoint, "disabled": disabled}
-    print_json(result | more)
+    return {"cluster": cluster, "time_s": time_us / 1e6, "endpoint": status.endpoint, "disabled": disabled}

@@ -3,15 +3,9 @@
 from rich.text import Text
 
 from cluster.imports import ImportPhase
-from proto.instance_pb2 import ImportStatus
+from operations.deployment.cluster_status import import_report
 from proto.status_pb2 import ClusterStatus
 from sixfold.display.output import size_text
-
-
-def import_report(status: ClusterStatus) -> ImportStatus | None:
-    """Return the writer's report on the cluster's import, if it has one."""
-    reports = (each.report for each in status.instances if each.id == status.writer)
-    return next((each.importing for each in reports if each.HasField("importing")), None)
 
 
 def import_notes(status: ClusterStatus) -> list[Text]:
@@ -27,9 +21,9 @@ def import_notes(status: ClusterStatus) -> list[Text]:
             Text(f"The import from {report.source} fails: {report.error.rstrip('.')}.{kept}", style="red")
         ]
     lines: dict[str, str] = {
-        ImportPhase.COPYING: f"The copy of {report.source} is incomplete. Unless `sixfold import` is running, run it again.",
+        ImportPhase.COPYING: f"The copy of {report.source} is incomplete. Unless `sixfold operations` shows it running, run `sixfold import` again.",
         ImportPhase.FOLLOWING: f"{status.cluster} follows {report.source}, {report.lag_s:.1f} s behind.{kept}",
-        ImportPhase.ENDING: f"The cut-over from {report.source} is incomplete. Unless `sixfold cut-over` is running, run it again.",
+        ImportPhase.ENDING: f"The cut-over from {report.source} is incomplete. Unless `sixfold operations` shows it running, run `sixfold cut-over` again.",
     }
     return [
         Text(

@@ -1,8 +1,9 @@
 """The database load by wait event and statement, and the current sessions."""
 
+from operations.text import counted
 from operations.times import format_time
 from proto import load_pb2 as pb
-from sixfold.display.output import console, counted, text_table
+from sixfold.display.output import console, text_table
 
 
 def print_load(name: str, reply: pb.GetLoadReply) -> None:

@@ -8,9 +8,10 @@ from rich.text import Text
 
 from cluster.routing.ports import BASE_PORT, BASE_PORTS, CONTROL_PORT
 from cluster.states import LossCost, MachineState
+from operations.text import counted
 from proto import status_pb2 as pb
 from runtime.network.addresses import address_at, host_and_port
-from sixfold.display.output import counted, new_table
+from sixfold.display.output import new_table
 from volume.quorum import COPIES
 
 _COSTS: Final[dict[str, str]] = {

@@ -8,22 +8,7 @@ from rich.text import Text
 from cluster.regions import cluster_option
 from cluster.states import REGION_OK
 from proto.regions_pb2 import GlobalStatus
-from proto.status_pb2 import ClusterStatus
 from sixfold.display.output import new_table
-
-
-def is_secondary(status: ClusterStatus) -> bool:
-    return status.regions.own != status.regions.primary
-
-
-def is_halted(status: ClusterStatus) -> bool:
-    """Return whether a secondary region's instances may be waiting for an operator, or for a promoted region
-    that does not serve yet.
-    """
-    regions = status.regions
-    return is_secondary(status) and bool(
-        regions.trouble or (regions.primary_terms[-1].cut_s and not regions.primary_terms[-1].begun)
-    )
 
 
 def own_cluster_option(regions: GlobalStatus) -> str:

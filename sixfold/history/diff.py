@@ -3,15 +3,15 @@
 import json
 from collections.abc import Sequence
 from dataclasses import asdict
-from difflib import unified_diff
 
 from cluster.engines.table_name import TableName
 from operations.comparison.compare import RowChange, TableDifference, compare, other_differences
 from operations.comparison.coverage import Compared
 from operations.comparison.tables import Table, TableReader
 from operations.comparison.text import change_json, change_line, difference_json, printable, summary_lines
-from operations.history.engine import HistoryEngine, Server
+from operations.history.engine import Server
 from operations.history.past import Past, State
+from operations.history.queries import schema_diff
 from operations.history.selection import select_tables
 from operations.times import format_time_us
 from sixfold.display.progress import ProgressLine
@@ -23,18 +23,13 @@ def print_diff(past: Past, states: Sequence[State], tables: list[str], *, rows: 
     with past.opened(*states) as sides, engine.reader(sides[0]) as old, engine.reader(sides[1]) as new:
         only, notices = select_tables(engine, sides, (old, new), tables)
         output = (_JsonOutput if as_json else _TextOutput)(states, sides)
-        schema = [] if tables else _schema_diff(engine, *sides)
+        schema = [] if tables else schema_diff(engine, *sides)
         output.begin(schema, notices)
         differences, compared = _compare_rows(old, new, only, output if rows else None)
         others = [] if tables else other_differences(old, new)
         differs = bool(schema or differences or others)
         output.end(differences, others, compared, differs=differs)
     return differs
-
-
-def _schema_diff(engine: HistoryEngine, old: Server, new: Server) -> list[str]:
-    texts = [engine.schema_text(each).splitlines() for each in (old, new)]
-    return [] if texts[0] == texts[1] else list(unified_diff(texts[0], texts[1], "old", "new", lineterm=""))
 
 
 class _TextOutput:

@@ -4,15 +4,16 @@ from collections.abc import Mapping
 from dataclasses import asdict
 
 from cluster.engines.table_name import TableName
-from operations.client_programs import print_notice
 from operations.comparison.coverage import all_tables
 from operations.comparison.tables import Table
 from operations.comparison.text import printable
 from operations.errors import CommandFailed
 from operations.history.past import Past, State
 from operations.history.selection import find_table
+from operations.reporting import notice
+from operations.text import some_of
 from operations.times import format_time_us
-from sixfold.display.output import console, some_of
+from sixfold.display.output import console
 
 
 def restore_table_from(past: Past, state: State, table: str, new_name: str | None) -> dict[str, object]:
@@ -33,7 +34,7 @@ def restore_table_from(past: Past, state: State, table: str, new_name: str | Non
             compared = past.engine.restore_table(clone, writer, found, name, notices.append)
         finally:
             for each in notices:
-                print_notice(printable(each))
+                notice(printable(each))
     copy = f" as {name}" if name != found.name else ""
     console.out(str(compared))
     console.out(f"Restored {found.name} from {format_time_us(clone.time_us)}{copy}.")

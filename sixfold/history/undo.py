@@ -9,7 +9,6 @@ from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict
 from typing import Any
 
-from operations.client_programs import print_notice
 from operations.comparison.compare import TableDifference, other_differences
 from operations.comparison.text import difference_json, printable, summary_lines
 from operations.deployment.control_client import SLOW_S_MAX
@@ -17,10 +16,11 @@ from operations.errors import CommandFailed
 from operations.history.past import Past, State
 from operations.history.selection import select_tables
 from operations.history.undo_script import UndoScript
+from operations.reporting import command, notice
+from operations.text import counted
 from proto.clusters_pb2 import MakeClusterReply, MakeSnapshotRequest
 from proto.control_pb2 import DeleteClusterRequest
-from sixfold.display.command_hints import command
-from sixfold.display.output import console, counted, print_lines, text_output
+from sixfold.display.output import console, print_lines, text_output
 from sixfold.display.progress import ProgressLine
 from volume.errors import VolumeError
 
@@ -89,7 +89,7 @@ def _prepare(
             )
     script.notices += notices
     for each in script.notices:
-        print_notice(printable(each))
+        notice(printable(each))
     script.notices += left_out
     return script, differences
 

@@ -8,10 +8,10 @@ import typer
 from cluster.security.roles import KEY_PREFIX
 from launcher import pids
 from launcher.data_directory import DataDirectory, DeploymentSpec
+from operations.reporting import command
 from runtime.aws.fallback import parse_fallback
 from runtime.aws.signature import KEY_FILE, REGION, AccessKey
 from runtime.network.addresses import PORT_MAX, address_at, host_and_port
-from sixfold.display.command_hints import command
 from sixfold.local.layout import HOST
 
 

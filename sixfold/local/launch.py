@@ -15,24 +15,26 @@ from cluster.states import ProcessState
 from launcher import pids
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from operations.client_programs import shortest_invocation
+from operations.deployment.access import check_no_conflict, connect
 from operations.deployment.cluster_status import status_of
+from operations.deployment.engines import client_bindir, login_of
 from operations.deployment.readiness import did_not_start, status_or_none
+from operations.reporting import command
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import Capacity
 from runtime.network.other_users import admission_library
 from sixfold.clusters.capacity import apply_capacity
 from sixfold.display.capacity_status import pause_lines
-from sixfold.display.command_hints import command
 from sixfold.display.output import console, print_lines
 from sixfold.display.status_warnings import warnings
-from sixfold.engines import client_bindir, connection_lines, login_of, writer_connection_lines
+from sixfold.engines import connection_lines, writer_connection_lines
 from sixfold.local import machine_up, systemd
 from sixfold.local.api_access import api_usage_lines
 from sixfold.local.other_users import WITHOUT_LIBRARY
 from sixfold.local.settings import Settings
 from sixfold.local.starting import start
 from sixfold.local.stop import running, stop
-from sixfold.options import DEFAULT_DIR, check_no_conflict, connect
+from sixfold.options import DEFAULT_DIR
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 

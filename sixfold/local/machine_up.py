@@ -5,18 +5,19 @@ from typing import Final
 
 from cluster.routing.ports import BASE_PORTS, CONTROL_PORT
 from launcher.data_directory import DataDirectory, DeploymentSpec, MachineSpec, Stage
+from operations.deployment.access import check_has_not_left, connect
+from operations.deployment.sql_target import is_taken
 from operations.errors import CommandFailed
+from operations.reporting import command
 from proto import status_pb2 as pb
 from proto.machines_pb2 import MakeJoinTokenReply, MakeJoinTokenRequest
 from runtime.network.addresses import address_at
 from runtime.password_file import new_password, password_in_environment, read_password, write_password
-from sixfold.display.command_hints import command
 from sixfold.display.output import console
 from sixfold.local.layout import machine_ports
-from sixfold.local.settings import Settings, is_taken
+from sixfold.local.settings import Settings
 from sixfold.local.stop import running, stop
 from sixfold.multi_writer import writers_of
-from sixfold.options import check_has_not_left, connect
 from sixfold.parsing.hosts import own_address
 
 FIRST_NAME: Final = "m1"

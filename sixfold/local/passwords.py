@@ -8,6 +8,8 @@ from typing import Final
 from cluster.security.passwords import check_chosen
 from launcher import pids
 from launcher.data_directory import DataDirectory
+from operations.deployment.access import connect
+from operations.deployment.sql_target import is_taken
 from operations.errors import CommandFailed
 from runtime.aws.signature import KEY_FILE, new_access_key, write_access_key
 from runtime.password_file import (
@@ -18,8 +20,6 @@ from runtime.password_file import (
     write_replica_password,
 )
 from runtime.tls.directory import CONFIRMATIONS, confirmation
-from sixfold.local.settings import is_taken
-from sixfold.options import connect
 
 _WAIT_S: Final = 60.0
 _POLL_S: Final = 0.1

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from launcher.data_directory import DataDirectory, DeploymentSpec
+from operations.deployment.access import connect
 from operations.errors import CommandFailed
 from proto.clusters_pb2 import DropReaderRequest
 from sixfold.local.api_files import changes_api_files, saved_api_files
@@ -14,7 +15,6 @@ from sixfold.local.dns import dns_address, with_dns
 from sixfold.local.layout import moved, with_api
 from sixfold.local.settings import Settings, changes
 from sixfold.multi_writer import writers_of
-from sixfold.options import connect
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 

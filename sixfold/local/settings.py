@@ -1,7 +1,5 @@
 """The settings of `sixfold up`: checks them, and writes them to cluster.json."""
 
-import errno
-import socket
 import subprocess
 import sys
 from collections.abc import Collection, Iterable
@@ -15,12 +13,14 @@ from cluster.settings.mysql_settings import normal, why_ignored
 from cluster.settings.postgres_settings import REQUIRE_PASSWORDS
 from db_instance.engines.programs import package_of
 from launcher.data_directory import AURORA_DEFAULTS, ENGINE_VERSION, DataDirectory, DeploymentSpec
+from operations.deployment.engines import bindir_of, fetch
+from operations.deployment.sql_target import is_taken
 from operations.errors import CommandFailed
+from operations.reporting import command
 from runtime.aws.signature import AccessKey
 from runtime.installation import module_name
 from runtime.network.addresses import host_and_port
-from sixfold.display.command_hints import command
-from sixfold.engines import CLIENTS, bindir_of, fetch
+from sixfold.engines import CLIENTS
 from sixfold.local.dns import with_dns
 from sixfold.local.layout import cluster_spec, listeners, moved, with_api, with_readers
 from sixfold.local.stop import running
@@ -281,15 +281,3 @@ def check_api(folder: DataDirectory, settings: Settings) -> None:
             )
     if "api" not in running(folder, before) and is_taken(settings.api):
         raise CommandFailed(f"{settings.api} is in use by another program: choose another address with --api")
-
-
-def is_taken(address: str) -> bool:
-    with socket.socket(socket.AF_INET6 if address.count(":") > 1 else socket.AF_INET) as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind(host_and_port(address))
-        except OSError as error:
-            if error.errno == errno.EADDRINUSE:
-                return True
-            raise CommandFailed(f"cannot listen on {address}: {error.strerror}") from error
-    return False

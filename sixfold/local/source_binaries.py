@@ -10,11 +10,12 @@ from pathlib import Path
 
 from cluster.engine import EngineName
 from launcher.data_directory import DataDirectory, DataDirectoryError
+from operations.deployment.access import connect
+from operations.deployment.engines import bindir_of
 from operations.errors import CommandFailed
 from sixfold.display.output import console
-from sixfold.engines import bindir_of
 from sixfold.local.settings import Settings
-from sixfold.options import DEFAULT_DIR, connect
+from sixfold.options import DEFAULT_DIR
 from volume.errors import VolumeError
 
 

@@ -11,6 +11,7 @@ from launcher.command_lines import command_line, machine_command_line
 from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import CONTROL_LOCK, DataDirectory, DeploymentSpec, Stage
 from launcher.etcd_files import EtcdFiles
+from operations.deployment.access import check_no_conflict, connect
 from operations.errors import CommandFailed
 from runtime.aws.signature import KEY_FILE, ensure_access_key
 from sixfold.display.output import console
@@ -33,7 +34,6 @@ from sixfold.local.settings import (
 from sixfold.local.startup_wait import has_crash_loop, wait_for_control_plane, wait_for_startup
 from sixfold.local.stop import kill_moved, running, stop
 from sixfold.multi_writer import check_tables, check_writers_on_machines, writers_of
-from sixfold.options import check_no_conflict, connect
 
 
 class StartResult(NamedTuple):

@@ -7,26 +7,27 @@ from cluster.processes import DesiredState
 from cluster.states import MachineState, RestorePhase
 from launcher import pids
 from launcher.data_directory import DataDirectory, DeploymentSpec, Stage
+from operations.deployment.access import connect
 from operations.deployment.control_client import ControlClient
 from operations.deployment.readiness import (
     CRASHES_MAX,
     StartDeadline,
     did_not_start,
+    is_secondary,
     problem_of,
     readiness_problem,
     status_or_none,
     wait_for_other_clusters,
 )
+from operations.deployment.sql_target import is_taken
 from operations.errors import CommandFailed
+from operations.reporting import command
 from proto import status_pb2 as pb
 from proto.clusters_pb2 import AddReaderRequest
-from sixfold.display.command_hints import command
 from sixfold.display.output import console
-from sixfold.display.region_status import is_secondary
 from sixfold.engines import CLIENTS
 from sixfold.local.machine_up import check_machine
-from sixfold.local.settings import Settings, is_taken
-from sixfold.options import connect
+from sixfold.local.settings import Settings
 from volume.ids import MAIN_VOLUME
 
 READY_S_MAX: Final = 180.0

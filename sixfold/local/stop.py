@@ -12,13 +12,13 @@ from typing import Final
 
 from launcher import pids
 from launcher.data_directory import SUPERVISOR, DataDirectory, DeploymentSpec
+from operations.deployment.access import connect
 from operations.errors import CommandFailed
 from proto.control_pb2 import ShutdownReply, ShutdownRequest
 from runtime.files.shutdown_files import ShutdownFiles
 from runtime.loops import poll_until_blocking
 from sixfold.display.output import print_warnings
 from sixfold.display.progress import ProgressLine
-from sixfold.options import connect
 from volume.errors import NotAllowed, VolumeError
 
 STOP_S_MAX: Final = 10.0

@@ -4,40 +4,21 @@ import errno
 import re
 import socket
 from ipaddress import ip_address
-from typing import NamedTuple
 
 import typer
 
 from control_plane.state.models.machines import ZONE_NAMES, is_full_name
+from operations.deployment.access import TypedAddress, split_address
 from operations.errors import CommandFailed
-from runtime.network.addresses import PORT_MAX, address_at, is_loopback
-
-
-class TypedAddress(NamedTuple):
-    """An address as the user typed it: a host and an optional port."""
-
-    host: str
-    """A name or an IP address."""
-    port: int | None
-
-    def __str__(self) -> str:
-        return self.host if self.port is None else address_at(self.host, self.port)
+from runtime.network.addresses import is_loopback
 
 
 def parse_address(text: str) -> TypedAddress:
-    """Parse HOST, HOST:PORT, an IPv6 address with or without brackets, or a URL.
-
-    Raises typer.BadParameter.
-    """
-    bare = re.sub(r"^[a-z]+://([^@/]*@)?([^/]*).*", r"\2", text.strip().lower())
-    found = re.fullmatch(
-        r"(?:\[([\da-f:.]+)\]|([\w.-]+))(?::(\d{1,5}))?|([\da-f.]*:[\da-f.]*:[\da-f:.]*)", bare
-    )
-    if found is None or (found[3] and not 0 < int(found[3]) <= PORT_MAX):
-        raise typer.BadParameter(
-            f"invalid address {text!r}: use a form such as 10.0.0.1, db1.example.com or 10.0.0.1:5440"
-        )
-    return TypedAddress(found[1] or found[2] or found[4], int(found[3]) if found[3] else None)
+    """Like `split_address`, but raises typer.BadParameter."""
+    try:
+        return split_address(text)
+    except CommandFailed as error:
+        raise typer.BadParameter(str(error)) from None
 
 
 def parse_zone(text: str) -> str:

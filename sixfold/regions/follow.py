@@ -10,10 +10,13 @@ from typing import Final, NamedTuple
 from backup.restore_plan import RestorePlan, plan_restore
 from backup.store import BackupStore
 from clients.regions import FIRST_REGION_STATE
+from cluster.operations import Kind
 from cluster.regions import Region, RegionState
-from cluster.states import REGION_OK
 from launcher.data_directory import DataDirectory, DeploymentSpec
+from operations.deployment.access import connect
+from operations.deployment.control_client import ControlClient
 from operations.errors import CommandFailed
+from operations.reporting import command
 from proto import regions_pb2 as pb
 from proto.status_pb2 import ClusterStatus
 from runtime.encryption.master_key import KeySource
@@ -22,14 +25,14 @@ from runtime.objects.access import ObjectStoreAccess
 from runtime.objects.opening import open_objects, write_privately
 from runtime.password_file import password_in_environment, write_password
 from sixfold.backups.restore import restore_from
-from sixfold.display.command_hints import command
+from sixfold.connections.operations import OperationCall
 from sixfold.display.output import console
 from sixfold.local.master_key import backup_access, use_master_key
 from sixfold.local.settings import Settings, check_engines, check_ports, new_spec
 from sixfold.local.source_binaries import with_source_binaries
-from sixfold.options import DEFAULT_DIR, connect
+from sixfold.options import DEFAULT_DIR
 from sixfold.parsing.region_urls import names_control_plane, parse_region
-from sixfold.regions.steps import check_supports_regions, wait_for_regions
+from sixfold.regions.steps import check_supports_regions
 from volume.commit_stamps import wall_us
 from volume.errors import NotTrusted, PeerUnavailable, VolumeError
 from volume.ids import MAIN_VOLUME
@@ -52,7 +55,14 @@ class Primary(NamedTuple):
 
 
 def follow_primary(
-    typed: Primary, name: str, own_url: str | None, dir: Path, settings: Settings, key: KeySource | None
+    typed: Primary,
+    name: str,
+    own_url: str | None,
+    dir: Path,
+    settings: Settings,
+    key: KeySource | None,
+    *,
+    no_wait: bool,
 ) -> dict[str, object]:
     """Create the region in an empty data directory, print how to use it, and return the fields of --json."""
     cluster_url, primary_name, cluster, backup = typed
@@ -77,12 +87,18 @@ def follow_primary(
     assert region_state.topology is not None
     primary = replace(primary, sql=region_state.topology.primary.sql)
     file = data_dir.data_dir(spec.control.id) / FIRST_REGION_STATE
+    result: dict[str, object] = {}
+
+    def join(client: ControlClient) -> None:
+        call = OperationCall(client, dir, None, no_wait)
+        call.run(Kind.JOIN_REGION, MAIN_VOLUME, {"primary": primary.sql})
+        result.update(call.result)
+
     try:
         write_privately(file, pb.RegionState(**asdict(region_state)).SerializeToString())
         if password:
             write_password(data_dir.password_file, password)
-        restore_from(backup, MAIN_VOLUME, dir, settings)
-        _wait_for_replication(dir, primary)
+        restore_from(backup, MAIN_VOLUME, dir, settings, wait=join)
     except (CommandFailed, VolumeError, OSError) as error:
         if not data_dir.exists():
             file.unlink(missing_ok=True)
@@ -91,11 +107,12 @@ def follow_primary(
         raise CommandFailed(
             f"{reason}. The primary retains log for {region_state.own} until you run `{undo}`"
         ) from error
-    console.out(
-        f"Created the secondary region {region_state.own} of {primary.sql} in {time.monotonic() - started_s:.1f} s."
-    )
+    if not no_wait:
+        console.out(
+            f"Created the secondary region {region_state.own} of {primary.sql} in {time.monotonic() - started_s:.1f} s."
+        )
     _print_next_steps(spec, region_state, dir)
-    return {
+    return result | {
         "region": region_state.own,
         "endpoint": spec.endpoint,
         "reader_endpoint": spec.process("endpoints").address,
@@ -164,13 +181,3 @@ async def _wait_for_backup(access: ObjectStoreAccess, cluster: str, time_s: floa
             if is_late or wall_us(restore_plan.mark.time_us) >= 1e6 * time_s:
                 return restore_plan
         await asyncio.sleep(_POLL_S)
-
-
-def _wait_for_replication(dir: Path, primary: Region) -> None:
-    failure = f"nothing is being replicated: check that the backup is a recent one of {primary.sql}"
-    with connect(dir) as client:
-        wait_for_regions(client, MAIN_VOLUME, _is_replicating, failure)
-
-
-def _is_replicating(status: pb.GlobalStatus) -> bool:
-    return any(each.name == status.own and each.state == REGION_OK for each in status.members)

@@ -7,12 +7,13 @@ import typer
 from cluster.regions import PrimaryTerm, RegionState
 from operations.deployment.control_client import ControlClient
 from operations.deployment.readiness import status_with_retry
+from operations.regions import wait_for_regions
 from proto import regions_pb2 as pb
 from proto.status_pb2 import ClusterStatus
 from sixfold.display.disabled import print_disabled
 from sixfold.display.output import console
 from sixfold.display.region_status import backup_warning, exact_time
-from sixfold.regions.steps import check_supports_regions, wait_for_regions, warn_about_tables
+from sixfold.regions.steps import check_supports_regions, warn_about_tables
 
 
 def switch_over(client: ControlClient, cluster: str, to: str) -> PrimaryTerm:

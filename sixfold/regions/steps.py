@@ -1,12 +1,9 @@
 """The steps that several commands about a global database share."""
 
-import time
-from collections.abc import Callable
-
 import typer
 
 from operations.deployment.control_client import ControlClient
-from operations.deployment.readiness import READY_S_MAX, status_with_retry
+from operations.deployment.readiness import status_with_retry
 from operations.errors import CommandFailed, OlderCluster
 from proto import regions_pb2 as pb
 from sixfold.display.disabled import print_disabled
@@ -62,14 +59,3 @@ def warn_about_tables(before: pb.GlobalStatus) -> None:
                 " schema change, which may have had another result here.",
                 err=True,
             )
-
-
-def wait_for_regions(
-    client: ControlClient, cluster: str, condition: Callable[[pb.GlobalStatus], bool], failure: str
-) -> None:
-    deadline_s = time.monotonic() + READY_S_MAX
-    while not condition(found := status_with_retry(client, cluster).regions):
-        if found.trouble or time.monotonic() > deadline_s:
-            states = "; ".join(f"{each.name}: {each.state}" for each in found.members)
-            raise CommandFailed(f"{failure} ({found.trouble or states})")
-        client.wait_for_change()

@@ -12,6 +12,7 @@ import typer
 
 from backup.encryption import store_key, stored_key
 from launcher.data_directory import DataDirectory
+from operations.deployment.access import connect
 from operations.deployment.control_client import ControlClient
 from operations.errors import CommandFailed
 from runtime.encryption.master_key import Encryption, KeySource
@@ -19,7 +20,6 @@ from runtime.objects.access import access_from_environment
 from runtime.objects.opening import open_objects
 from sixfold.display.output import console
 from sixfold.local.master_key import check_outside, make_if_missing, not_encrypted
-from sixfold.options import connect
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 

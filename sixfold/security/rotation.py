@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Final
 
 from launcher.data_directory import DataDirectory
+from operations.deployment.access import connect
 from operations.deployment.control_client import ControlClient
 from operations.errors import CommandFailed
 from proto.machines_pb2 import RotateReply, RotateRequest
@@ -13,7 +14,6 @@ from runtime.password_file import read_password
 from sixfold.display.output import print_progress
 from sixfold.display.status_warnings import rotation_line
 from sixfold.local.passwords import chosen_password, rotate_on_loopback
-from sixfold.options import connect
 from volume.errors import VolumeError
 
 _POLL_S: Final = 1.0

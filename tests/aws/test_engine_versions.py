@@ -4,8 +4,8 @@ import json
 
 import pytest
 
+from operations.deployment.access import connect
 from proto.clusters_pb2 import ChangeClusterRequest
-from sixfold.options import connect
 from tests.aws.aws_tools import refused, wait
 
 NEW = {"Engine": "aurora-postgresql", "MasterUsername": "keeper", "MasterUserPassword": "a password"}

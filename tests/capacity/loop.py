@@ -23,10 +23,10 @@ from clients.capacity import scaling_message
 from cluster.capacity import Load, Scaling
 from cluster.engine import EngineName
 from cluster.processes import DesiredState
+from operations.deployment.access import control_address
 from operations.deployment.control_client import ControlClient
 from proto import capacity_pb2, clusters_pb2
 from runtime.network.addresses import host_and_port
-from sixfold.options import control_address
 from tests.capacity.loop_clients import FAULTS, KILL, Ledger, LoopClient
 from tests.capacity.loop_drivers import DRIVERS
 from tests.capacity.loop_states import SCHEMA, STATES

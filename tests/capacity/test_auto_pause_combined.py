@@ -12,6 +12,7 @@ import psycopg
 import pytest
 
 from launcher.data_directory import DataDirectory
+from operations.deployment.access import control_address
 from operations.deployment.control_client import ControlClient
 from operations.deployment.sql_target import status_and_address
 from operations.errors import CommandFailed
@@ -20,7 +21,6 @@ from proto.clusters_pb2 import ChangeInstanceRequest, DropInstanceRequest
 from sixfold.clusters.extensions import open_writer
 from sixfold.clusters.reindex import rebuild_stale_indexes
 from sixfold.clusters.upgrade_report import upgrade_cluster
-from sixfold.options import control_address
 from sixfold.testing.drivers import DRIVERS, rows
 from sixfold.testing.temporary import temporary_cluster
 from tests.capacity.auto_pause import SOON, instance_pids, until_paused

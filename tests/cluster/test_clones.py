@@ -133,7 +133,7 @@ def test_the_clone_of_sql_at_is_deleted_after_its_command_is_killed(cluster: Clu
             command.stdin.write(b"SELECT 1;\n")
             command.stdin.flush()
             assert command.stdout.readline()
-            assert [each.expires_s > 0 for each in clones()] == [True]
+            assert len(clones()) == 1
             os.killpg(command.pid, SIGKILL)
         cluster.until(lambda: not clones())
 

@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import pymysql
@@ -14,8 +15,10 @@ import pytest
 
 from cluster.engine import EngineName
 from sixfold.testing.drivers import DRIVERS, rows
+from tests.harness.api_client import api_client
 from tests.harness.import_sources import PASSWORD, PASSWORD_PART, contents, execute, shop_source, writing
 from tests.harness.waiting import wait_until
+from tests.harness.workers import operations_of, signal_worker, worker_pids
 
 pytestmark = pytest.mark.long
 
@@ -63,21 +66,30 @@ def _refusal(cluster, *arguments):
     return result.stderr
 
 
-def _kill_during_the_copy(cluster, arguments):
-    """Run `sixfold import` until its dump program runs, check the process list, and kill the command."""
+def _interrupt_during_the_copy(cluster, arguments):
+    """Run `sixfold import` until its dump program runs, check the process list, and press Ctrl-C."""
     words = [sys.executable, "-m", "sixfold", *arguments, "--dir", str(cluster.folder.path)]
-    with subprocess.Popen(words, start_new_session=True) as process:
+    with subprocess.Popen(words, preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL)) as process:
+        (id,) = wait_until(
+            lambda: [it.id for it in operations_of(cluster) if it.state == "running"], "its start", 120
+        )
+        (worker,) = wait_until(lambda: worker_pids(id), "the worker")
 
         def command_lines():
-            found = []
+            found = [Path(f"/proc/{worker}/environ").read_text()]
             with suppress(OSError):
-                for child in Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split():
+                for child in Path(f"/proc/{worker}/task/{worker}/children").read_text().split():
                     found.append(Path(f"/proc/{child}/cmdline").read_text())
             assert process.poll() is None and PASSWORD_PART not in "".join(found)
             return found
 
         wait_until(lambda: any("dump\0" in each for each in command_lines()), "the dump", 120, 0.002)
-        os.killpg(process.pid, signal.SIGKILL)
+        os.kill(worker, signal.SIGSTOP)
+        process.send_signal(signal.SIGINT)
+        wait_until(lambda: operations_of(cluster)[-1].state == "cancelling", "the cancellation")
+        os.kill(worker, signal.SIGCONT)
+    assert process.returncode == 130
+    cluster.until(lambda: operations_of(cluster)[-1].state == "cancelled")
 
 
 def _files_with_password(cluster):
@@ -93,9 +105,9 @@ def test_an_import_under_load_survives_kills_and_ends_equal(shared_cluster, sour
     start = ("import", name, "--from", source.url, "--password-file", password_file)
     assert "--password-file" in _refusal(cluster, *start[:4])
     with writing(source):
-        _kill_during_the_copy(cluster, start)
+        _interrupt_during_the_copy(cluster, start)
         assert "incomplete" in _refusal(cluster, "cut-over", name)
-        wait_until(lambda: cluster.run(*start).returncode == 0, lambda: cluster.run(*start).stderr, 60)
+        cluster.must(*start)
         cluster.must("instances", "add", "--cluster", name)
         _kill_writer(cluster, name)
         cluster.until(lambda: _report(cluster, name).get("phase") == "following")
@@ -266,3 +278,134 @@ def test_a_single_copy_and_an_abandoned_import(shared_cluster, source, password_
             cluster.must("cut-over", "left", "--abandon")
         cluster.until(lambda: _report(cluster, "left") == {})
         cluster.must("clusters", "delete", "left")
+
+
+_GATES = (
+    """CREATE FUNCTION waits_for(name) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN
+         WHILE current_setting('session_replication_role') = 'replica'
+           AND NOT EXISTS (SELECT FROM pg_database WHERE datname = $1) LOOP PERFORM pg_sleep(0.1); END LOOP;
+         RETURN true;
+       END $$""",
+    "CREATE FUNCTION gate(name) RETURNS bool IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN public.waits_for($1); END'",
+    "CREATE UNLOGGED TABLE fleeting AS SELECT 1 AS id",
+    "CREATE TABLE zone (id int PRIMARY KEY, first name CHECK (gate(first)), second name)",
+    "CREATE INDEX ON zone (gate(second))",
+    "INSERT INTO zone VALUES (1, 'go_rows', 'go_indexes')",
+)
+"""In the cluster, the last table's row and its index each wait until a database of that name exists."""
+
+
+def _try_rows(cluster, source, name, query):
+    with suppress(DRIVERS[source.engine].error), _connect(cluster, source, name) as session:
+        return rows(session, query)
+    return []
+
+
+def _start_copy(cluster, source, name, password_file, *options):
+    words = ("import", name, "--from", source.url, "--password-file", password_file, "--no-wait", "--json")
+    id = json.loads(cluster.must(*words, *options))["operation"]
+    cluster.until(lambda: bool(cluster.spec().instances_of(name)))
+    return id
+
+
+def _wait_at_gate(cluster, source, name, statement):
+    query = f"SELECT pid, backend_start FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query ~ '{statement}'"
+    return wait_until(
+        lambda: _try_rows(cluster, source, name, query), lambda: str(operations_of(cluster)), 120, 0.3
+    )
+
+
+def _open_gate(cluster, source, name, gate):
+    with _connect(cluster, source, name) as session:
+        execute(session, f"CREATE DATABASE {gate} TEMPLATE template0")
+
+
+def _assert_continued(cluster, id):
+    followed = cluster.run("operations", "follow", id, "--json")
+    assert followed.returncode == 0 and json.loads(followed.stdout)["attempt"] == 1, followed.stderr
+    assert re.search(r"keeps [1-9]", followed.stderr) and "again." not in followed.stderr, followed.stderr
+    cluster.until(lambda: not worker_pids(id))
+
+
+def test_a_copy_from_postgres_continues_on_the_next_writer(shared_cluster, password_file):
+    cluster, name, loaded_by = shared_cluster, "continued", "SELECT xmin::text FROM orders WHERE id = 1"
+    with shop_source(EngineName.POSTGRES) as source, source.connect() as old:
+        execute(old, "SET ROLE owner", *_GATES)
+        with writing(source):
+            id = _start_copy(cluster, source, name, password_file)
+            _wait_at_gate(cluster, source, name, "COPY")
+            (transaction,) = _try_rows(cluster, source, name, loaded_by)
+            cluster.kill_at_once([cluster.pids()["control"]])
+            cluster.must("up", "--detach")
+            for statement, gate in (("COPY", "go_rows"), ("CREATE INDEX", "go_indexes")):
+                waiting = partial(_wait_at_gate, cluster, source, name, statement)
+                before = waiting()
+                _kill_writer(cluster, name)
+                cluster.until(lambda: waiting() != before)  # noqa: B023
+                _open_gate(cluster, source, name, gate)
+            _assert_continued(cluster, id)
+        assert _try_rows(cluster, source, name, loaded_by) == [transaction]
+        assert _try_rows(cluster, source, name, "SELECT id, lo_get(4711) FROM fleeting") == [(1, b"old")]
+        assert json.loads(cluster.must("cut-over", name, "--json"))["equal"]
+        cluster.must("clusters", "delete", name)
+
+
+def test_a_copy_from_mysql_continues_on_the_next_writer(shared_cluster, password_file):
+    cluster, name = shared_cluster, "continued-mysql"
+    with shop_source(EngineName.MYSQL) as source, source.connect() as old:
+        execute(
+            old,
+            "CREATE TABLE zone (id int AUTO_INCREMENT, filler text, KEY (id))",
+            "INSERT INTO zone (filler) SELECT repeat('x', 100) FROM orders a, orders b WHERE a.id <= 300",
+            "ALTER TABLE zone AUTO_INCREMENT = 7000000",
+        )
+        with writing(source):
+            id = _start_copy(cluster, source, name, password_file)
+            wait_until(
+                lambda: _try_rows(cluster, source, name, "SELECT 1 FROM zone LIMIT 1"), "a row", 120, 0.05
+            )
+            signal_worker(id, signal.SIGSTOP)
+            _kill_writer(cluster, name)
+            signal_worker(id, signal.SIGCONT)
+            _assert_continued(cluster, id)
+        assert "=7000000" in str(_try_rows(cluster, source, name, "SHOW CREATE TABLE zone"))
+        assert json.loads(cluster.must("cut-over", name, "--json"))["equal"]
+        cluster.must("clusters", "delete", name)
+
+
+def test_a_copy_whose_snapshot_is_gone_starts_again(shared_cluster, password_file):
+    cluster, name, password = shared_cluster, "again", "stored nowhere"
+    Path(password_file).write_text(password)
+    with shop_source(EngineName.POSTGRES) as source, source.connect() as old:
+        execute(old, f"ALTER ROLE owner PASSWORD '{password}'", "SET ROLE owner", *_GATES)
+        id = _start_copy(cluster, source, name, password_file, "--once")
+        before = _wait_at_gate(cluster, source, name, "COPY")
+        signal_worker(id)
+        cluster.until(lambda: _wait_at_gate(cluster, source, name, "COPY") != before)
+        execute(
+            old,
+            "INSERT INTO orders (total) VALUES (0)",
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'owner'",
+        )
+        for gate in ("go_indexes", "go_rows"):
+            _open_gate(cluster, source, name, gate)
+        followed = cluster.run("operations", "follow", id)
+        assert followed.returncode == 0 and followed.stderr.count("starts again") == 2, followed.stderr
+        with _connect(cluster, source, name) as new:
+            assert contents(new) == contents(old)
+    files = (each for each in cluster.folder.data_dir("control").rglob("*") if each.is_file())
+    assert not any(password.encode() in each.read_bytes() for each in files)
+    cluster.must("clusters", "delete", name)
+
+
+def test_the_rds_api_deletes_a_cluster_during_its_first_copy(shared_cluster, password_file):
+    cluster, name = shared_cluster, "unwanted"
+    with shop_source(EngineName.POSTGRES) as source, source.connect() as old:
+        execute(old, "SET ROLE owner", *_GATES)
+        _start_copy(cluster, source, name, password_file)
+        _wait_at_gate(cluster, source, name, "COPY")
+        rds = api_client(cluster)
+        rds.delete_db_instance(DBInstanceIdentifier=f"{name}-db1")
+        rds.delete_db_cluster(DBClusterIdentifier=name, SkipFinalSnapshot=True)
+        cluster.must("operations", "follow", name)
+        assert name not in cluster.must("clusters") and rows(old, _LEFT_AT_SOURCE) == []

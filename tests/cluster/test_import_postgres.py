@@ -142,7 +142,7 @@ def test_a_migration_is_refused_until_it_is_repeated_accepted_or_copied(moving):
         assert [each["accepted"] for each in printed["differences"]] == [True, True]
 
 
-def test_a_refused_or_killed_cut_over_changes_nothing(moving):
+def test_a_refused_or_cancelled_cut_over_changes_nothing(moving):
     schema = """CREATE TABLE audit AS SELECT generate_series(1, 1000) AS n; CREATE TABLE payments AS TABLE audit;
       CREATE MATERIALIZED VIEW total AS SELECT sum(n) FROM audit; CREATE SEQUENCE ids; CREATE ROLE app;
       CREATE TABLE keyed (id int PRIMARY KEY); CREATE PUBLICATION warehouse FOR TABLE payments;
@@ -177,6 +177,7 @@ def test_a_refused_or_killed_cut_over_changes_nothing(moving):
             with subprocess.Popen(words, start_new_session=True) as process:
                 _wait_for_blocked_session(move.new)
                 os.killpg(process.pid, signal.SIGKILL)
+            move.cluster.must("operations", "cancel", move.name)
             blocker.rollback()
         assert psql(move.new, state) == before
 

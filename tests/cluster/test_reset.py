@@ -8,8 +8,11 @@ from datetime import UTC, datetime
 import pytest
 
 from cluster.engine import EngineName
+from operations.deployment.access import connect
+from proto.operations_pb2 import ScheduleRefreshRequest
 from sixfold.testing.drivers import DRIVERS
 from tests.harness.real_cluster import Cluster
+from tests.harness.workers import operations_of
 
 pytestmark = pytest.mark.long
 
@@ -97,7 +100,7 @@ def test_nobody_sees_the_data_before_the_script(cluster, tmp_path):
     cluster.must("clusters", "delete", "masked")
 
 
-def test_only_administrators_reach_the_script_and_a_kill_leaves_nothing(cluster, tmp_path):
+def test_only_administrators_reach_the_script_and_a_cancellation_leaves_nothing(cluster, tmp_path):
     is_postgres, script = cluster.engine is EngineName.POSTGRES, tmp_path / "slow.sql"
     script.write_text("SELECT pg_sleep(300);" if is_postgres else "DO sleep(300);")
     words = [
@@ -121,4 +124,40 @@ def test_only_administrators_reach_the_script_and_a_kill_leaves_nothing(cluster,
                 driver.connect(f"{scheme}://clerk@{cluster.spec().endpoint_of(name)}/{'main' * is_postgres}")
         finally:
             process.kill()
+    assert json.loads(cluster.must("operations", "cancel", "never", "--json"))["state"] == "cancelled"
     cluster.until(lambda: _names(cluster) == set())
+
+
+def test_only_the_command_runs_a_script_that_includes_a_file(cluster, tmp_path):
+    _set_emails(cluster, "secret")
+    (included := tmp_path / "included.sql").write_text("UPDATE people SET email = 'included';\n")
+    include = r"\i" if cluster.engine is EngineName.POSTGRES else "source"
+    (script := tmp_path / "mask.sql").write_text(f"{include} {included}\n")
+    assert "omit --no-wait" in cluster.run("clone", "own", "--prepare", str(script), "--no-wait").stderr
+    cluster.must("clone", "own", "--prepare", str(script))
+    assert _query(cluster, "own") == ["included"] and operations_of(cluster)[-1].in_command
+    assert "no worker can" in cluster.run("clusters", "set", "own", "--refresh", "03:00").stderr
+    cluster.must("clusters", "delete", "own")
+
+
+def test_a_schedule_refreshes_a_prepared_clone(cluster, tmp_path):
+    _set_emails(cluster, "secret")
+    (script := tmp_path / "mask.sql").write_text("UPDATE people SET email = concat(length(email), '*');")
+    cluster.must("clone", "nightly", "--prepare", str(script), "--no-wait")
+    cluster.must("operations", "follow", "nightly")
+    _set_emails(cluster, "secret", "new")
+    assert (
+        json.loads(cluster.must("clusters", "set", "nightly", "--refresh", "2 days", "--json"))["refresh"]
+        == "rate(2 days)"
+    )
+    with connect(cluster.folder.path) as client:
+        client.change(
+            ScheduleRefreshRequest(
+                cluster="nightly", expression="cron(* * * * ? *)", script=script.read_text()
+            )
+        )
+    cluster.until(lambda: ("reset", "nightly") in {(it.kind, it.cluster) for it in operations_of(cluster)})
+    cluster.must("clusters", "set", "nightly", "--refresh", "off")
+    cluster.must("operations", "follow", "nightly")
+    assert _query(cluster, "nightly") == ["6*", "3*"] and _names(cluster) == set()
+    cluster.must("clusters", "delete", "nightly")

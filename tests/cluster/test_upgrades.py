@@ -10,8 +10,8 @@ from contextlib import contextmanager
 import pytest
 
 from cluster.engine import EngineName
+from operations.deployment.access import connect
 from proto.upgrades_pb2 import StartUpgradeRequest
-from sixfold.options import connect
 from tests.cluster.upgrade_loop import run_round
 from tests.harness.ledger import Ledger, run_clients, until_acknowledged
 from tests.harness.real_cluster import Cluster

@@ -24,9 +24,9 @@ from typing import Final
 from cluster.engines.software import DEFAULT_SERIES, OFFERED, series_of
 from launcher import pids
 from launcher.data_directory import SUPERVISOR
+from operations.deployment.access import connect
 from proto.upgrades_pb2 import GetUpgradeRequest, StartUpgradeRequest, Upgrade
 from sixfold.display.upgrade_status import is_running
-from sixfold.options import connect
 from tests.harness.dialects import add_engine_option
 from tests.harness.engine_processes import engine_programs
 from tests.harness.ledger import Ledger, Load, until_acknowledged

@@ -6,7 +6,7 @@ import pytest
 
 from cluster.engine import EngineName
 from cluster.engines.software import Software
-from sixfold.engines import fetch
+from operations.deployment.engines import fetch
 from tests.harness.plaintext import MARK, places_with_mark
 from tests.harness.waiting import wait_until
 from tests.machines.hosts import connect, hosts, needs_root

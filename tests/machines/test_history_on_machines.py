@@ -52,3 +52,4 @@ def test_an_import_follows_its_source_until_the_cut_over(deployment) -> None:
     host.must("sql", "INSERT INTO orders VALUES (2)")
     assert json.loads(host.must("cut-over", "shop", "--json"))["equal"]
     assert _count(host, "orders", "shop") == 2
+    assert {each["runs_in"] for each in json.loads(host.must("operations", "--json"))} == {"worker"}

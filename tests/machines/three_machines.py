@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from cluster.engine import EngineName
+from operations.deployment.access import control_address
 from operations.deployment.control_client import ControlClient
 from runtime.network.addresses import host_and_port
-from sixfold.options import control_address
 from tests.harness.chaos.base_cluster import BaseCluster, health_problems
 from tests.harness.chaos.machine import Exit
 from tests.harness.chaos.setup import is_complete

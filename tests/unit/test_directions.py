@@ -23,6 +23,7 @@ _PACKAGES: Final = (
     "control_plane",
     "api",
     "launcher",
+    "operations",
     "sixfold",
 )
 
@@ -102,6 +103,7 @@ PROTO_EDGES: Final = {
     "control_plane/regions/router.py",
     "control_plane/regions/rpc.py",
     "control_plane/pki/rpc.py",
+    "control_plane/operations/rpc.py",
     "control_plane/upgrades/rpc.py",
     "control_plane/volumes/layouts.py",
     "control_plane/status/upgrade_status.py",
@@ -142,7 +144,8 @@ MAY_IMPORT: Final = {
     "launcher": _SHARED,
     "api": {*_SHARED, "launcher"},
     "control_plane": {*_SHARED, "backup", "launcher"},
-    "sixfold": {*_SHARED, "backup", "launcher", "control_plane", "endpoints", "api"},
+    "operations": {*_SHARED, "launcher", "control_plane"},
+    "sixfold": {*_SHARED, "operations", "backup", "launcher", "control_plane", "endpoints", "api"},
 }
 """The command line calls the control plane.
 
@@ -167,6 +170,7 @@ DOWNWARD: Final = {
         "failover",
         "clusters",
         "capacity",
+        "operations",
         "schedules",
         "regions",
         "upgrades",
@@ -298,7 +302,9 @@ def test_services_meet_only_in_proto() -> None:
             other = name.split(".")[0]
             if other == package or other not in {*_PACKAGES, "proto"}:
                 continue
-            if package in ("sixfold", "api", "launcher") and name.startswith("db_instance.engines.programs"):
+            if package in ("sixfold", "operations", "api", "launcher") and name.startswith(
+                "db_instance.engines.programs"
+            ):
                 continue  # this file stands alone, and says where psql is
             assert other in MAY_IMPORT[package], (
                 f"{file}:{line} imports {name}: {package} may import {sorted(MAY_IMPORT[package]) or 'nothing of ours'}; "
@@ -308,7 +314,7 @@ def test_services_meet_only_in_proto() -> None:
 
 def test_generated_code_is_touched_only_at_the_edges() -> None:
     for file in _FILES:
-        if file in PROTO_EDGES or file.startswith(("clients/", "sixfold/", "api/")):
+        if file in PROTO_EDGES or file.startswith(("clients/", "operations/", "sixfold/", "api/")):
             continue
         for line, name in _imports(file):
             assert name.split(".")[0] != "proto", (
@@ -360,6 +366,17 @@ def test_only_the_entry_point_imports_commands() -> None:
             assert not name.startswith("sixfold.commands"), (
                 f"{file}:{line} imports {name}: move what both need out of sixfold/commands/"
             )
+
+
+def test_operations_neither_print_nor_prompt() -> None:
+    for file in (file for file in _FILES if file.startswith("operations/")):
+        assert not {name.split(".")[0] for _, name in _imports(file)} & {
+            "typer",
+            "rich",
+            "getpass",
+            "argparse",
+        }
+        assert not re.search(r"\b(print|input)\(", (_ROOT / file).read_text()), f"{file}: use reporting.py"
 
 
 def test_no_state_is_compared_with_a_literal() -> None:

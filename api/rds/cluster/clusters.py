@@ -5,6 +5,7 @@ from typing import Final
 from api.arns import kind_and_name, name_among, name_in, new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
+from api.operations import delete_cluster
 from api.rds.cluster.automated_snapshots import changed_schedule, first_schedule, release_automated_snapshots
 from api.rds.cluster.global_clusters import HOW_TO_ADD_REGIONS, joining
 from api.rds.cluster.instances import modify_db_instance
@@ -28,7 +29,7 @@ from api.records import ApiRecord, Fields, pick, put_records
 from cluster.engines.aurora_versions import RUNS_AS
 from cluster.security.protection import PROTECTION, check_unprotected
 from proto import clusters_pb2 as pb
-from proto import control_pb2
+from volume.errors import ImportRuns
 from volume.ids import MAIN_VOLUME
 
 _FILTERS: Final = {
@@ -221,7 +222,10 @@ async def delete_db_cluster(control: ControlClient, given: Fields) -> Fields:
         raise invalid_combination("specify either FinalDBSnapshotIdentifier or SkipFinalSnapshot")
     if given.get("FinalDBSnapshotIdentifier"):
         await make_final_snapshot(control, inventory, cluster, given["FinalDBSnapshotIdentifier"])
-    await control.change(control_pb2.DeleteClusterRequest(name=cluster.name))
+    try:
+        await delete_cluster(control, cluster.name)
+    except ImportRuns as error:
+        raise invalid_cluster_state(str(error)) from error
     keep = not given.get("DeleteAutomatedBackups", True)
     await release_automated_snapshots(control, inventory, cluster.name, keep=keep)
     return {"DBCluster": fields | {"Status": "deleting"}}

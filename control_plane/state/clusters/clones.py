@@ -22,6 +22,12 @@ SCRIPTS_LENGTH_MAX: Final = 8 * 1024 * 1024
 
 def set_script(state: State, name: str, script: str | None) -> State:
     """Store the script that every reset of the clone must run."""
+    if state.spec(name).refresh and script != state.spec(name).prepare_script:
+        # An operator may replace a script, but only an administrator may have a worker run one.
+        raise InvalidRequest(
+            f"cannot replace the script of {name} while it has a schedule: run"
+            f" `sixfold clusters set {name} --refresh off` first"
+        )
     length = len(json.dumps(script))
     if length > SCRIPT_LENGTH_MAX:
         raise InvalidRequest(f"a script has at most {SCRIPT_LENGTH_MAX // 1024} KiB")

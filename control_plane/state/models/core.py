@@ -131,6 +131,12 @@ class ClusterSpec:
     """Increases with each change of `importing`, and is 0 without one."""
     backup_schedules: tuple[Schedule, ...] = ()
     """At most one for each of BACKUP_JOBS, in that order."""
+    refresh: Schedule | None = None
+    """The schedule on which a clone is reset."""
+
+    @property
+    def schedules(self) -> tuple[Schedule, ...]:
+        return (*self.backup_schedules, self.refresh) if self.refresh else self.backup_schedules
 
     @property
     def flags(self) -> Flags:

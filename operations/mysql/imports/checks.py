@@ -19,7 +19,7 @@ from operations.mysql.imports import settings as import_settings
 from operations.mysql.imports.accounts import matches
 from operations.mysql.imports.inventory import foreign_parents, inventory
 from operations.mysql.table_reader import SYSTEM_SCHEMAS
-from sixfold.display.output import some_of
+from operations.text import some_of
 
 _PASSWORD_BYTES_MAX: Final = 32
 _GRANT: Final = re.compile(r"GRANT (.+?) ON (?:\*|[`\"](.+)[`\"])\.\* TO ")

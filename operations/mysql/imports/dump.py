@@ -10,15 +10,15 @@ from cluster.engine import EngineName
 from cluster.imports import ImportSource
 from cluster.settings.mysql_sessions import own_session
 from db_instance.engines.programs import MYSQL
-from operations.client_programs import client_program, print_notice
+from operations.client_programs import NO_LOGIN_FILE, client_program
+from operations.deployment.engines import fetch
 from operations.history.engine import Server
 from operations.importing.pipelines import Program, authority_file, outputs_of, started
 from operations.mysql.dumps import adapted
 from operations.mysql.imports.events import with_disabled_events
+from operations.reporting import notice
 from runtime.files.user_files import chunks_of
 from runtime.network.addresses import host_and_port
-from sixfold.connections.mysql import NO_LOGIN_FILE
-from sixfold.engines import fetch
 
 IS_LIMITED: Final = (
     "@@sql_select_limit < 1e9 OR NOT @@sql_big_selects /*!50708 OR @@max_execution_time BETWEEN 1 AND 9999 */"
@@ -49,7 +49,8 @@ _DUMP: Final = (
 _BEFORE_ROWS: Final = ("--routines", "--skip-triggers")
 _AFTER_ROWS: Final = ("--no-create-db", "--no-create-info", "--triggers", "--events")
 _LOAD: Final = (
-    "--binary-mode",
+    "--binary-mode",  # it also disables the client's commands, which a source could put into its dump
+    "--local-infile=0",
     "--comments",
     # The source has accepted these definitions, perhaps in a session with other settings.
     f"--init-command={own_session({'explicit_defaults_for_timestamp': '1'})}",
@@ -98,7 +99,7 @@ def load(script: IO[bytes], target: Server, *, disables_events: bool = False) ->
     host, port = host_and_port(target.address)
     args = [client_program(MYSQL, "mysql", target.bindir), *_CLIENT, *_LOAD]
     args += ["-h", host, "-P", str(port), "-u", target.login.user]
-    lines = adapted(chunks_of(script), print_notice)
+    lines = adapted(chunks_of(script), notice)
     with started(Program(args, NO_LOGIN_FILE), stdin=subprocess.PIPE) as client:
         assert client.process.stdin is not None
         with suppress(BrokenPipeError), client.process.stdin as pipe:

@@ -1,13 +1,13 @@
 """The MySQL implementation of `EngineImport` (operations/importing/importer.py): a snapshot, and the binary log.
 
-The command makes the first copy, and finds its GTIDs. The writer replicates from there
+The worker makes the first copy, and finds its GTIDs. The writer replicates from there
 (db_instance/engines/mysql/replication/importing.py). Nothing is created at the source.
 """
 
 import random
 import ssl
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
@@ -18,29 +18,28 @@ import pymysql
 from cluster.engine import Login
 from cluster.engines.mysql_definers import create_placeholder
 from cluster.engines.mysql_names import quote_name
-from cluster.engines.table_name import TableName
 from cluster.imports import Import, ImportSource
-from operations.client_programs import print_notice
 from operations.comparison.compare import FULL_TEXT, compare
 from operations.comparison.coverage import Compared, all_tables
-from operations.comparison.tables import Table
 from operations.errors import CommandFailed
 from operations.history.engine import Server
 from operations.importing.findings import Difference, difference_lines
 from operations.importing.importer import LoginRefused, SourceChanging, SourceReport
+from operations.importing.resuming import CopyTarget, NextTarget
 from operations.mysql import connections
 from operations.mysql.connections import rows_of
 from operations.mysql.definitions import Definitions, definition_differences, definitions
-from operations.mysql.full_text import OTHER_STOPWORDS, searches_differ
+from operations.mysql.full_text import OTHER_STOPWORDS
 from operations.mysql.imports import checks as import_checks
 from operations.mysql.imports import dump as import_dump
 from operations.mysql.imports.accounts import account_differences
 from operations.mysql.imports.events import copy_event_statuses, definer_differences
 from operations.mysql.imports.settings import setting_differences
-from operations.mysql.row_copy import copy_rows, float_defaults, prepare_to_load, set_default, verify_rows
+from operations.mysql.imports.tables import TableCopy, connect_to_target
 from operations.mysql.table_reader import MysqlReader, lists_json_types, stored_database
+from operations.reporting import notice
+from operations.text import some_of
 from runtime.sql import mysql
-from sixfold.display.output import some_of
 
 ERRORS: Final = pymysql.Error
 WHILE_FOLLOWING: Final[Mapping[str, str]] = {"event_scheduler": "OFF"}
@@ -100,12 +99,6 @@ def _connect_to_source(source: ImportSource) -> "pymysql.Connection[Any]":
         return connect({"ssl_disabled": True})
 
 
-def _connect_to_target(target: Server) -> "pymysql.Connection[Any]":
-    connection = connections.connect(target)
-    rows_of(connection, "SET information_schema_stats_expiry = 0")
-    return connection
-
-
 class MysqlImporter:
     """The `Importer` of MySQL."""
 
@@ -129,12 +122,16 @@ class MysqlImporter:
     def _session_in(self, target: Server) -> "pymysql.Connection[Any]":
         """Return the one session with the target. If the writer restarts, the command fails instead of mixing states."""
         if self._target_session is None:
-            self._target_session = self._stack.enter_context(_connect_to_target(target))
+            self._target_session = self._stack.enter_context(connect_to_target(target))
             self._target_session.select_db(self._source.database)
         return self._target_session
 
     def _in_target(self, target: Server, query: str, *values: object) -> list[tuple[Any, ...]]:
         return rows_of(self._session_in(target), query, *values)
+
+    @property
+    def password(self) -> str:
+        return self._source.password
 
     def inspect(self) -> SourceReport:
         return import_checks.inspect(self._session, self._source)
@@ -142,9 +139,10 @@ class MysqlImporter:
     def lock(self, id: str) -> bool:
         return rows_of(self._session, "SELECT get_lock(%s, 0)", id) == [(1,)]
 
-    def copy(self, job: Import, target: Server) -> str:
+    def copy(self, job: Import, target: Server, next_target: NextTarget | None = None) -> str:
         database = self._source.database
-        _empty(target, database)
+        writer = CopyTarget(target, next_target, ERRORS, self._watch, partial(rows_of, self._session, "DO 0"))
+        writer.continuing(lambda: _empty(writer.server, database))
         with _connect_to_source(self._source) as reading:
             rows_of(reading, "SET lock_wait_timeout = 3600")
             before = definitions(reading, database)
@@ -156,19 +154,24 @@ class MysqlImporter:
                 tables = all_tables(snapshot)
                 if definitions(self._session, database) != before:
                     raise CommandFailed("the source's schema changed while the copy began")
-                with self._definers_of_functions(target):
-                    import_dump.load(dump.before_rows, target)
-                self._copy_tables(job, snapshot, tables.values(), target)
+                with writer.or_start_again(), self._definers_of_functions(writer.server):
+                    import_dump.load(dump.before_rows, writer.server)
+                rows = TableCopy(job, snapshot, list(tables.values()), writer, is_mariadb=self._is_mariadb)
+                self.compared = writer.continuing(lambda: rows.copy(database))
                 # After an abandoned import, the cluster's scheduler runs.
                 runs_events = job.follows and rows_of(reading, "SELECT @@event_scheduler") == [("ON",)]
-                import_dump.load(dump.after_rows, target, disables_events=not runs_events)
-        self._report_copy(job, before, target)
+                with writer.or_start_again():
+                    import_dump.load(dump.after_rows, writer.server, disables_events=not runs_events)
+                    self._report_copy(job, before, writer.server)
         return position
+
+    def _watch(self, target: Server) -> Callable[[], object]:
+        return partial(rows_of, self._stack.enter_context(connect_to_target(target)), "DO 0")
 
     @contextmanager
     def _definers_of_functions(self, target: Server) -> Iterator[None]:
         """Provide a placeholder for each missing one during the block."""
-        with _connect_to_target(target) as session, ExitStack() as created:
+        with connect_to_target(target) as session, ExitStack() as created:
             present = rows_of(session, "SELECT user, host FROM mysql.user")
             for (definer,) in rows_of(self._session, _FUNCTION_DEFINERS):
                 user, _, host = definer.rpartition("@")
@@ -178,37 +181,12 @@ class MysqlImporter:
                         rows_of(session, statement)
             yield
 
-    def _copy_tables(
-        self, job: Import, snapshot: MysqlReader, tables: Iterable[Table], target: Server
-    ) -> None:
-        snapshot.query("SAVEPOINT unlocked")
-        with _connect_to_target(target) as session:
-            prepare_to_load(session)
-            for name, column, default in float_defaults(snapshot.query, self._source.database):
-                set_default(session, TableName(self._source.database, name), column, default)
-            for table in tables:
-                with _naming(table):
-                    copy_rows(snapshot, table, session, table.name)
-                    # A cut-over compares all tables, but only after the application has stopped.
-                    if not job.follows or any(each.generated for each in table.columns):
-                        self.compared.add_table(
-                            verify_rows(snapshot, self._comparable(table), session, table.name)
-                        )
-                    if searches_differ(snapshot.query, table.name, partial(rows_of, session), table.name):
-                        print_notice(f"the full-text index of {table.name} differs: {OTHER_STOPWORDS}")
-                snapshot.query("ROLLBACK TO SAVEPOINT unlocked")  # releases the table's metadata lock
-
-    def _comparable(self, table: Table) -> Table:
-        """Leave out MariaDB's floating-point columns, because it prints the same values in another way."""
-        omitted = ("float", "double") if self._is_mariadb else ()
-        return replace(table, columns=tuple(it for it in table.columns if not it.type.startswith(omitted)))
-
     def _report_copy(self, job: Import, of_source: Definitions, target: Server) -> None:
         """Say what a copy lacks that the inventory could not foresee."""
         if found := list(self._schema_differences(of_source, target)):
-            print_notice("\n".join(["the cluster differs from its source:", *difference_lines(found)]))
+            notice("\n".join(["the cluster differs from its source:", *difference_lines(found)]))
         if not job.follows and (events := [name for kind, name in of_source if kind == "event"]):
-            print_notice(
+            notice(
                 "events are disabled, so that they run only at the source. Enable them with ALTER EVENT ... ENABLE:"
                 f" {some_of(events)}"
             )
@@ -312,7 +290,7 @@ class MysqlImporter:
         self._raise_counters(target)
         copy_event_statuses(self._session, self._session_in(target))
         if running := sorted(name for (name,) in rows_of(self._session, _RUNNING_EVENTS)):
-            print_notice(
+            notice(
                 "the cluster now runs these events, and so does the source until you turn its event_scheduler off:"
                 f" {some_of(running)}"
             )
@@ -328,7 +306,7 @@ class MysqlImporter:
 
     def _report_missing_definers(self, target: Server) -> None:
         if missing := sorted(name for (name,) in self._in_target(target, _MISSING_DEFINERS)):
-            print_notice(
+            notice(
                 "accounts are not copied; create these, because triggers, views, routines or events run as them:"
                 f" {some_of(missing)}"
             )
@@ -342,21 +320,13 @@ class MysqlImporter:
 
 def _empty(target: Server, database: str) -> None:
     """Drop an earlier copy, and the default database, so that commands connect to the imported one."""
-    with _connect_to_target(target) as session:
+    with connect_to_target(target) as session:
         # An earlier attempt may have replicated an XA PREPARE, whose locks would block the DROP.
         for format, length, _, data in rows_of(session, "XA RECOVER CONVERT XID"):
             xid = bytes.fromhex(data[2:])
             rows_of(session, f"XA ROLLBACK X'{xid[:length].hex()}', X'{xid[length:].hex()}', {format:d}")
         for name in (database, Login().database):
             rows_of(session, f"DROP DATABASE IF EXISTS {quote_name(name)}")
-
-
-@contextmanager
-def _naming(table: Table) -> Iterator[None]:
-    try:
-        yield
-    except (CommandFailed, pymysql.Error) as error:
-        raise CommandFailed(f"cannot copy {table.name}: {error.args[-1]}") from error
 
 
 def open_source(source: ImportSource) -> MysqlImporter:

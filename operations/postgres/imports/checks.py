@@ -14,7 +14,7 @@ from operations.postgres.imports.database import unfit_versions
 from operations.postgres.imports.extensions import extensions_of
 from operations.postgres.imports.inventory import inventory_of
 from operations.postgres.imports.settings import Settings, settings_inventory
-from sixfold.display.output import some_of
+from operations.text import some_of
 
 _VERSION_MIN: Final = 12
 

@@ -13,7 +13,7 @@ from operations.errors import CommandFailed
 from operations.importing.findings import Handling, Item
 from operations.postgres.extensions import Session
 from operations.postgres.imports.roles import grant
-from sixfold.display.output import some_of
+from operations.text import some_of
 
 _THIS_DATABASE: Final = "FROM pg_database WHERE datname = current_database()"
 

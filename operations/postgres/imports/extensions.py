@@ -6,14 +6,14 @@ from contextlib import suppress
 import psycopg
 from psycopg.sql import SQL, Identifier
 
+from operations.deployment.engines import running_version
 from operations.deployment.readiness import status_with_retry
 from operations.importing.cluster import ImportingCluster
 from operations.importing.findings import Handling, Item
 from operations.postgres import extensions
 from operations.postgres.adding_extensions import ExtensionInstaller
 from operations.postgres.extensions import Session
-from sixfold.display.output import console
-from sixfold.engines import running_version
+from operations.reporting import say
 
 
 def extensions_of(session: Session) -> dict[str, str]:
@@ -41,7 +41,7 @@ def add_extensions(
         allows_older=not keeps_release
     )
     if (release := running_version(status_with_retry(cluster.client, cluster.name))) != writer.engine_version:
-        console.out(
+        say(
             f"The packages of the source's extensions are built for PostgreSQL {release}, so {cluster.name} runs that"
             f" release instead of {writer.engine_version}. A later --engine-version may have a current release."
         )

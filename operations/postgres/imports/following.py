@@ -9,8 +9,8 @@ from cluster.settings.postgres_sessions import OF_APPLY_WORKER, known_to
 from operations.importing.findings import Handling, Item
 from operations.postgres.extensions import Session
 from operations.postgres.imports.settings import Settings, formats_like_c, list_items
+from operations.text import some_of
 from runtime.sql.postgres import major_of
-from sixfold.display.output import some_of
 
 TRUNCATE_SUFFIX: Final = "_truncate"
 """Ends the name of the second publication. It carries only TRUNCATE, which needs no key."""

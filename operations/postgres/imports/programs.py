@@ -3,13 +3,15 @@
 import os
 import re
 import tempfile
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
 
 from cluster.imports import ID_PREFIX
+from operations.errors import CommandFailed
 from operations.importing.pipelines import Program, outputs_of, run, run_pipelines
 from operations.postgres.imports.checks import SourceTable
+from operations.reporting import activity
 from volume.limits import MIB
 
 _JOBS: Final = min(4, os.cpu_count() or 1)
@@ -62,32 +64,50 @@ class FirstCopy(NamedTuple):
         return self.source.dump.with_args(f"--snapshot={self.snapshot}", f"--encoding={self.encoding}")
 
     @contextmanager
-    def schema(self) -> Iterator[None]:
-        """Create the tables before the block, and their indexes, constraints and triggers after it."""
+    def schema(self) -> Iterator[Sequence[str]]:
+        """Dump the schema, and yield the arguments with which pg_restore reads it."""
         with tempfile.NamedTemporaryFile() as archive, tempfile.NamedTemporaryFile(buffering=0) as entries:
             sections = ("--section=pre-data", "--section=post-data", "--no-subscriptions")
             run(self._dump.with_args("--format=custom", *sections, f"--file={archive.name}"))
             (listed,) = outputs_of([Program([self.target.restore.args[0], "--list", archive.name], {})])
             entries.write(_NOT_RESTORED.sub(b"", listed))
-            restore = self.target.restore.with_args(
-                "--exit-on-error", "--no-tablespaces", f"--use-list={entries.name}", archive.name
-            )
-            run(restore.with_args("--section=pre-data"))
-            yield
-            run(restore.with_args("--section=post-data", f"--jobs={_JOBS}"))
+            yield "--no-tablespaces", f"--use-list={entries.name}", archive.name
 
-    def rows(self, tables: Sequence[SourceTable], excluded: Iterable[str]) -> None:
-        # pg_dump reads a pattern in the dump's encoding, so it would miss some of the other names.
-        movable = (it for it in tables if it.columns and (self.encoding == "UTF8" or it.name.isascii()))
+    def create_tables(self, schema: Sequence[str]) -> None:
+        run(self.target.restore.with_args("--exit-on-error", "--section=pre-data", *schema))
+
+    def create_indexes(self, schema: Sequence[str], *, is_repeated: bool) -> None:
+        """Also create the constraints and triggers. A repetition fails for those that exist, so compare its result."""
+        restore = self.target.restore.with_args("--section=post-data", f"--jobs={_JOBS}", *schema)
+        if is_repeated:
+            with suppress(CommandFailed):
+                run(restore)
+        else:
+            run(restore.with_args("--exit-on-error"))
+
+    def can_exclude(self, table: SourceTable) -> bool:
+        """pg_dump reads a pattern in the dump's encoding, so it would miss some names."""
+        return self.encoding == "UTF8" or table.name.isascii()
+
+    def rows(self, tables: Sequence[SourceTable], excluded: Collection[str]) -> None:
+        movable = (it for it in tables if it.columns and self.can_exclude(it) and it.name not in excluded)
         large = sorted(
             (each for each in movable if each.size_bytes >= _LARGE_BYTES),
             key=lambda it: -it.size_bytes,
         )[:_LARGE_TABLES_MAX]
-        names = [*excluded, *(each.name for each in large)]
-        others = self._dump.with_args("--section=data", *(f"--exclude-table-data={name}" for name in names))
-        run_pipelines(
-            [(others, self.target.psql.with_args("--file=-")), *map(self._frozen_copy, large)], _JOBS
-        )
+        without = (f"--exclude-table-data={name}" for name in (*excluded, *(each.name for each in large)))
+        # An archive, because psql would obey the meta-commands that a source can put into a script.
+        others = self._dump.with_args("--section=data", "--format=custom", "--compress=0", *without)
+        pipelines = [
+            (others, self.target.restore.with_args("--exit-on-error")),
+            *map(self._frozen_copy, large),
+        ]
+        with activity("copying rows") as show:
+            run_pipelines(
+                pipelines,
+                _JOBS,
+                lambda done: show(f"copying rows: {done} of {len(pipelines)} parts are done"),
+            )
 
     def _frozen_copy(self, table: SourceTable) -> tuple[Program, Program]:
         """Return a pipeline for one table. Without FREEZE, the first scan would write every page to storage again."""

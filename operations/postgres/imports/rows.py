@@ -21,7 +21,7 @@ from operations.postgres.imports.relations import (
     column_checksums,
     relations_of,
 )
-from sixfold.display.output import some_of
+from operations.text import some_of
 
 _CHUNK_BYTES: Final = 256 * 1024
 _SEQUENCES_PER_QUERY: Final = 200

@@ -15,7 +15,7 @@ from dataclasses import replace
 from functools import partial, wraps
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Final
+from typing import ClassVar, Final
 
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
@@ -27,9 +27,11 @@ from control_plane.election import leadership
 from control_plane.machines.join_rules import found
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
+from control_plane.operations.workers import Workers
 from control_plane.routing import routing_table
 from control_plane.state.models.core import Instance, Node, NodeId
 from control_plane.state.models.machines import Machine, SharedSettings
+from control_plane.state.models.operations import Operation
 from control_plane.state.rules import put_nodes
 from control_plane.state.state import State
 from proto import clusters_pb2, control_pb2, machines_pb2
@@ -313,9 +315,21 @@ def _own_transport(*_: object, **__: object) -> Process | None:
     return current_process.get()
 
 
+class SimWorkers(Workers):
+    """Starts no process. A test takes an assigned operation, and speaks for a worker on another machine."""
+
+    assigned: ClassVar[list[Operation]] = []
+
+    def spawn(self, id: str) -> SimpleNamespace:
+        return SimpleNamespace(pid=0, kill=lambda: None)
+
+    async def assign(self, child: object, operation: Operation, secrets: str) -> None:
+        self.assigned.append(operation)
+
+
 _SIMULATED: Final = {
     service: {"RealClock": SimClock, "serve_metrics": _no_metrics_server},
-    wiring: {"SocketTransport": _own_transport, "RegionTransport": _own_transport},
+    wiring: {"SocketTransport": _own_transport, "RegionTransport": _own_transport, "Workers": SimWorkers},
     routing_table: {"RealClock": SimClock},
     leadership: {"SqliteStore": _CrashingStore},
 }
@@ -335,6 +349,7 @@ def simulated(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
     def run_test(**parameters: object) -> None:
         trace = Trace(echo=True)  # pytest shows it if the test fails
         trace.capture_events()
+        SimWorkers.assigned.clear()
         gc.disable()  # collections during the run would take a fifth of its time
         try:
             with tempfile.TemporaryDirectory(prefix="sixfold-", dir=_IN_MEMORY) as path, replaced(_SIMULATED):

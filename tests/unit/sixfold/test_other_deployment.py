@@ -11,6 +11,7 @@ from clients.control import CONTROL
 from launcher import pids
 from launcher.command_lines import command_line
 from launcher.data_directory import DataDirectory
+from operations.deployment.access import control_address
 from operations.deployment.control_client import ControlClient
 from operations.errors import CommandFailed
 from proto.control_pb2 import DeleteClusterRequest
@@ -22,7 +23,6 @@ from sixfold.commands.console import console
 from sixfold.commands.sql import sql
 from sixfold.commands.up import up
 from sixfold.local.layout import cluster_spec
-from sixfold.options import control_address
 from tests.harness.idle_process import idle_process
 from tests.harness.ports import free_ports
 from volume.errors import WrongDeployment

@@ -25,6 +25,7 @@ from control_plane.state.legacy_records import (
 from control_plane.state.models.core import ApiRecord, Instance
 from control_plane.state.models.machines import Machine
 from control_plane.state.models.upgrades import Upgrade
+from control_plane.state.rules import change_spec
 from control_plane.state.state import State
 from proto import clusters_pb2 as pb
 from tests.unit.control_plane.simulated_deployment import simulated
@@ -96,6 +97,7 @@ def test_no_new_field_is_stored_while_a_machine_cannot_read_it():
 
     names = {"clock", *(name for each in NEW_FIELDS.values() for name in each)}
     state = replace(TYPED, upgrades=(replace(UPGRADE, warnings=("a warning",)),))
+    state = change_spec(state, "main", refresh=Schedule("refresh", "refresh", "rate(1 day)", 1))
     assert not new_fields(state)
     assert new_fields(replace(state, machines=(replace(TYPED.machines[0], version=VERSION),))) == names
 

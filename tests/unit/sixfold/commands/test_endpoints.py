@@ -18,7 +18,7 @@ def test_a_known_endpoint_can_be_changed_when_no_address_is_free(
 ) -> None:
     folder, control = DataDirectory(tmp_path), FakeControl()
     folder.save(cluster_spec(60_000))
-    monkeypatch.setattr("sixfold.options.ControlClient", control)
+    monkeypatch.setattr("operations.deployment.access.ControlClient", control)
     control.known_endpoints = [
         Endpoint(f"e{offset}", f"{HOST}:{60_000 + offset}") for offset in CUSTOM_PORTS
     ] + [Endpoint("reader", f"{HOST}:60001")]

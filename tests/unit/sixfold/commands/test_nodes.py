@@ -35,7 +35,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def control(monkeypatch: pytest.MonkeyPatch) -> FakeControl:
     fake = FakeControl()
-    monkeypatch.setattr("sixfold.options.ControlClient", fake)
+    monkeypatch.setattr("operations.deployment.access.ControlClient", fake)
     return fake
 
 

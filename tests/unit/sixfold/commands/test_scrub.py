@@ -28,7 +28,7 @@ def run(monkeypatch: pytest.MonkeyPatch) -> Any:
 
     def run(*scrubs: Any, terminal: bool = False) -> tuple[bool, str, FakeControl]:
         control = FakeControl(statuses=[{}], scrubs=scrubs)
-        monkeypatch.setattr("sixfold.options.ControlClient", control)
+        monkeypatch.setattr("operations.deployment.access.ControlClient", control)
         monkeypatch.setattr(module, "console", Console(width=160, force_terminal=terminal))
         monkeypatch.setattr("sixfold.display.output.console", module.console)
         sound = True

@@ -141,7 +141,7 @@ def test_sizes_are_human_readable(size: int, expected: str) -> None:
 
 def test_elsewhere_the_status_is_that_of_the_chosen_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     control = FakeControl(statuses=[{}])
-    monkeypatch.setattr("sixfold.options.ControlClient", control)
+    monkeypatch.setattr("operations.deployment.access.ControlClient", control)
     status.status(cluster="copy", as_json=True, control="h:1")
     assert control.cluster == "copy"
 

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from operations.client_programs import decoded_script
 from operations.errors import CommandFailed
 from operations.mysql.dumps import adapted
+from sixfold.connections.client_input import decoded_script
 
 _LOG_OFF = b"SET @@SESSION.SQL_LOG_BIN= 0;\n"
 

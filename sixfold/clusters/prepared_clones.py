@@ -1,0 +1,88 @@
+"""Starts the operations that prepare and reset a clone, and schedules its resets."""
+
+import time
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from google.protobuf.json_format import MessageToDict
+
+from cluster.operations import Kind
+from operations.clusters.catch_up import catch_up
+from operations.clusters.prepared_clones import source_of, stored_script
+from operations.clusters.software import described
+from operations.deployment.control_client import SLOW_S_MAX, ControlClient
+from operations.deployment.readiness import status_with_retry, wait_for_writer
+from operations.errors import CommandFailed
+from operations.times import format_time_us
+from proto.clusters_pb2 import MakeClusterRequest, ResetClusterRequest
+from proto.control_pb2 import BacktrackReply
+from proto.operations_pb2 import ScheduleRefreshRequest
+from sixfold.backups.schedules import parse_interval, parse_time_of_day
+from sixfold.clusters.scripts import read_script, run_with_client, why_script_runs_here
+from sixfold.connections.operations import OperationCall
+from sixfold.display.cluster_settings import refresh_text
+from sixfold.display.disabled import copy_object, print_disabled
+from sixfold.display.output import confirm, console
+
+
+def _call(client: ControlClient, dir: Path, control: str | None, no_wait: bool) -> OperationCall:
+    return OperationCall(client, dir, control, no_wait, partial(run_with_client, dir, control))
+
+
+def prepare_clone(
+    client: ControlClient, request: MakeClusterRequest, dir: Path, control: str | None, *, no_wait: bool
+) -> dict[str, Any]:
+    call, reason = (
+        _call(client, dir, control, no_wait),
+        why_script_runs_here(client, request.source, request.prepare_script),
+    )
+    call.run(Kind.CLONE, request.name, {"request": MessageToDict(request)}, why_here=reason)
+    return call.result
+
+
+def reset_clone(
+    client: ControlClient,
+    name: str,
+    prepare: Path | None,
+    dir: Path,
+    control: str | None,
+    *,
+    yes: bool,
+    no_wait: bool,
+) -> dict[str, object]:
+    """Reset the clone, print the result, and return the fields of --json."""
+    source = source_of(client, name)
+    script = stored_script(client, name) if prepare is None else read_script(prepare)
+    confirm(f"All changes in {name} will be replaced by the newest data of {source}.", yes=yes)
+    started_s = time.monotonic()
+    if script is None and not no_wait:  # this is one request, so it needs no worker
+        catch_up(client, source)
+        reply = client.ask(ResetClusterRequest(name=name), BacktrackReply, SLOW_S_MAX)
+        wait_for_writer(client, reply.term, name)
+        time_us = reply.landed.time_us
+    else:
+        call = _call(client, dir, control, no_wait)
+        call.run(Kind.RESET, name, {"script": script}, why_here=why_script_runs_here(client, name, script))
+        if no_wait:
+            return call.result
+        time_us = call.result["time_us"]
+    status, elapsed_s = status_with_retry(client, name), time.monotonic() - started_s
+    prepared = "" if script is None else ", and ran its script,"
+    console.out(f"Reset {name} to {source} as of {format_time_us(time_us)}{prepared} in {elapsed_s:.1f} s.")
+    print_disabled(status)
+    return copy_object(name, time_us, status)
+
+
+def schedule_refresh(client: ControlClient, name: str, when: str, *, yes: bool) -> None:
+    """`when` is a time of day, an interval or `off`."""
+    request = ScheduleRefreshRequest(cluster=name)
+    if when != "off":
+        request.expression = parse_time_of_day(when) if ":" in when else parse_interval(when)
+        source, script = source_of(client, name), stored_script(client, name)
+        if reason := why_script_runs_here(client, name, script):
+            raise CommandFailed(f"no worker can refresh {name}, because {reason}")
+        confirm(f"Each refresh will replace all changes in {name} by the newest data of {source}.", yes=yes)
+        request.script = script or ""
+    client.change(request)
+    console.out(f"The refresh of {name} is {refresh_text(described(client, name)) or 'off'}.")

@@ -1,0 +1,47 @@
+"""Reads the script of `--prepare`, and runs it if the command does the work itself."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Final
+
+from cluster.engine import EngineName, parse_engine_name
+from operations.clusters.scripts import check_needs_no_client
+from operations.clusters.software import described
+from operations.deployment.control_client import ControlClient
+from operations.errors import CommandFailed, Declined
+from runtime.files.user_files import read_text
+
+_SCRIPT_BYTES_MAX: Final = 200 * 1024
+_SESSION_VARIABLES: Final = ("PGOPTIONS", "PGTZ", "PGDATESTYLE", "PGCLIENTENCODING", "PGSERVICE")
+
+
+def read_script(file: Path) -> str:
+    script = read_text(file)
+    if not script.strip():
+        raise CommandFailed(f"{file} is empty, so it would prepare nothing")
+    if len(json.dumps(script)) > _SCRIPT_BYTES_MAX:
+        raise CommandFailed(f"{file} is too large: a script may have about {_SCRIPT_BYTES_MAX // 1024} KiB")
+    return script
+
+
+def run_with_client(dir: Path, control: str | None, cluster: str, script: str) -> bool:
+    where = ["--control", control] if control else ["--dir", str(dir)]
+    sql = [sys.executable, "-P", "-m", "sixfold", "sql", "--cluster", cluster, *where]
+    return subprocess.run(sql, input=script.encode(), stdout=sys.stderr).returncode == 0
+
+
+def why_script_runs_here(client: ControlClient, cluster: str, script: str | None) -> str:
+    """Return why no worker could run the script as `sixfold sql` does here; empty if one can."""
+    if script is None:
+        return ""
+    engine = parse_engine_name(described(client, cluster).engine)
+    if engine is EngineName.POSTGRES and (names := list(filter(os.environ.get, _SESSION_VARIABLES))):
+        return f"{names[0]} applies to the script"
+    try:
+        check_needs_no_client(engine, script)
+    except Declined as reason:
+        return str(reason)
+    return ""
