@@ -7,15 +7,13 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
 from typing import Any, Final
 
-import botocore.session
 import psycopg
 import pymysql
-from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
 from cluster.engine import EngineName
-from runtime.aws.signature import KEY_FILE, REGION, read_access_key
 from runtime.network.addresses import address_at, host_and_port
+from tests.harness.api_client import api_client
 from tests.harness.dialects import ERRORS
 from tests.model.deployment import Deployment, NotYet, eventually, rows_at
 from tests.model.ledger import Violation, compare
@@ -24,18 +22,6 @@ from tests.model.world import World
 from volume.ids import MAIN_VOLUME
 
 _API_ERRORS: Final = (BotoCoreError, ClientError)
-
-
-def _client(region: Deployment, service: str = "rds") -> Any:
-    key = read_access_key(region.folder.data_dir("api") / KEY_FILE)
-    return botocore.session.Session().create_client(
-        service,
-        REGION,
-        endpoint_url=f"http://{region.spec().process('api').address}",
-        aws_access_key_id=key.id,
-        aws_secret_access_key=key.secret,
-        config=Config(retries={"total_max_attempts": 1}, proxies={}),
-    )
 
 
 def _patiently(kind: str, call: Callable[[], Any]) -> Any:
@@ -67,7 +53,7 @@ def _request(world: World, call: Callable[[], object], done: Callable[[], bool] 
 def rename(world: World) -> None:
     """The cluster keeps its history, its proxy and its secret."""
     region, old, new = world.primary, a_copy(world), world.new_name("renamed")
-    call = partial(_client(region).modify_db_cluster, DBClusterIdentifier=old, NewDBClusterIdentifier=new)
+    call = partial(api_client(region).modify_db_cluster, DBClusterIdentifier=old, NewDBClusterIdentifier=new)
     if region.ledger.clusters[old].backup:
         try:
             call()
@@ -81,7 +67,7 @@ def rename(world: World) -> None:
 @operation(1, LONG_WEIGHTS)
 def proxy(world: World) -> None:
     """Give a cluster a proxy, which needs no gateway at the cluster endpoint."""
-    region, rds = world.primary, _client(world.primary)
+    region, rds = world.primary, api_client(world.primary)
     name, cluster = world.rng.choice(list(region.ledger.clusters.items()))
     if not cluster.proxy:
         named = {"DBProxyName": world.new_name("proxy")}
@@ -104,9 +90,9 @@ def rotate_password(world: World) -> None:
     name, cluster = world.rng.choice(list(region.ledger.clusters.items()))
     world.write(region, name)  # resumes it
     if not cluster.secret:
-        found = _client(region).modify_db_cluster(DBClusterIdentifier=name, ManageMasterUserPassword=True)
+        found = api_client(region).modify_db_cluster(DBClusterIdentifier=name, ManageMasterUserPassword=True)
         cluster.secret = found["DBCluster"]["MasterUserSecret"]["SecretArn"]
-    old, secrets = _login(region, cluster.secret), _client(region, "secretsmanager")
+    old, secrets = _login(region, cluster.secret), api_client(region, "secretsmanager")
     with world.under_load(region, name):
         token = str(uuid.uuid4())
         _request(world, partial(secrets.rotate_secret, SecretId=cluster.secret, ClientRequestToken=token))
@@ -119,7 +105,7 @@ def rotate_password(world: World) -> None:
 
 
 def _login(region: Deployment, secret: str) -> dict[str, str]:
-    secrets = _client(region, "secretsmanager")
+    secrets = api_client(region, "secretsmanager")
     found = json.loads(
         _patiently("no secret", partial(secrets.get_secret_value, SecretId=secret))["SecretString"]
     )

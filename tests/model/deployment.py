@@ -12,10 +12,14 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from cluster.engine import EngineName
+from cluster.operations import UNFINISHED
 from launcher import pids
+from operations.errors import REPORTED_ERRORS
+from proto.operations_pb2 import Operation
 from tests.harness.dialects import ERRORS, Connect
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import WaitTimeout, wait_until
+from tests.harness.workers import operations_of, signal_worker
 from tests.model.ledger import Ledger, Rows, Violation
 from tests.model.plan import Interrupt
 
@@ -84,13 +88,20 @@ class Deployment(Cluster):
         return ["--base-port", str(self.port), "--set", self.dialect.LITTLE_MEMORY]
 
     def execute(
-        self, *arguments: str, interrupt: Interrupt | None = None, after_s: float = 0.0
+        self,
+        *arguments: str,
+        interrupt: Interrupt | None = None,
+        after_s: float = 0.0,
+        at: Sequence[str] = (),
     ) -> subprocess.CompletedProcess[str]:
-        """Run a command. A command that finishes before its interrupt is not interrupted."""
+        """Run a command. A command that finishes before its interrupt is not interrupted.
+
+        With `at`, the interrupt waits until a stored operation is at one of these steps.
+        """
         self._log(f"  {self.name}$ sixfold {shlex.join(arguments)}")
         try:
             if interrupt:
-                status, printed = self._run_interrupted(arguments, interrupt, after_s)
+                status, printed = self._run_interrupted(arguments, interrupt, after_s, at)
             else:
                 done = self.run(*arguments, timeout_s=_COMMAND_S)
                 status, printed = done.returncode, done.stdout + done.stderr
@@ -103,7 +114,7 @@ class Deployment(Cluster):
         return subprocess.CompletedProcess(arguments, status, printed)
 
     def _run_interrupted(
-        self, arguments: Sequence[str], interrupt: Interrupt, after_s: float
+        self, arguments: Sequence[str], interrupt: Interrupt, after_s: float, at: Sequence[str]
     ) -> tuple[int, str]:
         with subprocess.Popen(
             [sys.executable, "-m", "sixfold", *arguments],
@@ -118,6 +129,9 @@ class Deployment(Cluster):
         ) as command:
             try:
                 _wait_for_first_socket(command)
+                id = self._wait_for_step(command, at) if at else ""
+                if id and interrupt in (Interrupt.KILL_WORKER, Interrupt.KILL_ALL):
+                    signal_worker(id)
                 with suppress(subprocess.TimeoutExpired):
                     command.communicate(timeout=after_s)
                 if command.poll() is None:
@@ -127,11 +141,35 @@ class Deployment(Cluster):
                 command.kill()
         return command.returncode, printed
 
+    def running_operations(self) -> list[Operation]:
+        try:
+            return [each for each in operations_of(self) if each.state in UNFINISHED]
+        except REPORTED_ERRORS as error:
+            raise NotYet(error) from error
+
+    def _wait_for_step(self, command: subprocess.Popen[str], steps: Sequence[str]) -> str:
+        def reached() -> list[str]:
+            with suppress(NotYet):
+                for each in self.running_operations():
+                    if each.attempt and not each.in_command and each.step in steps:
+                        self._log(f"    {each.kind} is at {each.step}")
+                        return [each.id]
+            return [] if command.poll() is None else [""]
+
+        return wait_until(reached, "the operation's step", _COMMAND_S, 0.01)[0]
+
+    def wait_for_operations(self) -> None:
+        def check() -> None:
+            if found := self.running_operations():
+                raise NotYet(found)
+
+        eventually("an operation does not end", check)
+
     def _interrupt(self, command: subprocess.Popen[str], interrupt: Interrupt) -> None:
         self._log(f"    interrupted: {interrupt}")
         if interrupt is Interrupt.CTRL_C:
             os.killpg(command.pid, signal.SIGINT)
-        elif interrupt is not Interrupt.KILL_CONTROL_PLANE:
+        elif interrupt in (Interrupt.KILL_COMMAND, Interrupt.KILL_ALL):
             command.kill()
         self.crash(interrupt)
 

@@ -52,6 +52,7 @@ class ClusterModel:
     rows: Rows = frozenset()
     history: list[PointInTime] = field(default_factory=list)
     backup: BackupModel | None = None
+    is_prepared: bool = False
     paused: bool = False
     source: str = ""
     """The cluster or snapshot that `reset` copies; empty if the model does not know one."""

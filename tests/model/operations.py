@@ -149,16 +149,30 @@ def backtrack(world: World) -> None:
     cluster.rows, cluster.paused = point.rows, False
 
 
+@operation(0.5, LONG_WEIGHTS)
+def prepare(world: World) -> None:
+    """Create a clone with a script that fails if it runs twice on the same data."""
+    region, script = world.primary, world.folder / "prepare.sql"
+    script.write_text(
+        "CREATE TABLE prepared (id int); INSERT INTO numbers VALUES (0, ''); DELETE FROM numbers WHERE id = 0;"
+    )
+    name = _create(world, region, region.ledger.main.rows, "clone", "--prepare", str(script))
+    region.ledger.clusters[name].source = MAIN_VOLUME
+    region.ledger.clusters[name].is_prepared = True
+    region.succeed("sql", "--cluster", name, "SELECT * FROM prepared")
+
+
 @operation(1, LONG_WEIGHTS)
 def reset(world: World) -> None:
-    """Reset a clone of `main`. A new one has a script, which deletes a row that no step writes."""
-    region, script = world.primary, world.folder / "prepare.sql"
+    """Reset a clone of `main`. Only that of a prepared one is a stored operation."""
+    region = world.primary
     clones = region.ledger.clusters
-    name = next((it for it, each in clones.items() if each.source == MAIN_VOLUME and not each.backup), "")
+    fitting = (it for it, each in clones.items() if each.source == MAIN_VOLUME and not each.backup)
+    name = next((it for it in fitting if clones[it].is_prepared or not world.step.at), "")
     if not name:
-        script.write_text("INSERT INTO numbers VALUES (0, ''); DELETE FROM numbers WHERE id = 0;")
-        name = _create(world, region, region.ledger.main.rows, "clone", "--prepare", str(script))
-        clones[name].source = MAIN_VOLUME
+        with world.uninterrupted():
+            prepare(world)
+        name = list(clones)[-1]
     world.write(region, name)
     world.write(region, MAIN_VOLUME)
     world.command(region, "clusters", "reset", name)

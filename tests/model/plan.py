@@ -15,7 +15,7 @@ from cluster.engine import EngineName
 
 _INTERRUPTED_SHARE: Final = 0.4
 _FLAGS: Final = ("gateway", "encrypted", "reader")
-_STEP: Final = re.compile(r"([a-z-]+)(?::(\d+))?(?:/([a-z-]+)@(\d+(?:\.\d+)?))?")
+_STEP: Final = re.compile(r"([a-z-]+)(?::(\d+))?(?:/([a-z-]+)@(?:(\d+(?:\.\d+)?)|([a-z]+)))?")
 
 
 class Interrupt(StrEnum):
@@ -25,6 +25,20 @@ class Interrupt(StrEnum):
     KILL_COMMAND = "kill-command"
     KILL_CONTROL_PLANE = "kill-control-plane"
     KILL_ALL = "kill-all"
+    KILL_WORKER = "kill-worker"
+
+
+STORED_STEPS: Final = {
+    "import-once": ("checking", "creating", "copying", "finishing"),
+    "import-live": ("checking", "creating", "copying", "finishing"),
+    "cut-over": ("checking", "comparing", "releasing"),
+    "abandon": ("checking", "releasing"),
+    "delete-import": ("checking", "releasing", "finishing"),
+    "prepare": ("checking", "staging", "preparing", "switching", "starting"),
+    "reset": ("checking", "staging", "preparing", "switching", "starting"),
+    "follow": ("checking", "restoring", "replicating"),
+}
+"""The steps of the stored operation that each of these runs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,24 +63,30 @@ class Configuration:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One operation. Its text is `clone:17`, or `clone:17/ctrl-c@0.8` with an interrupt after 0.8 s."""
+    """One operation. Its text is `clone:17`, or `clone:17/ctrl-c@0.8` with an interrupt after 0.8 s.
+
+    In `reset:17/kill-worker@staging`, the interrupt comes at that step of the stored operation.
+    """
 
     operation: str
     seed: int = 0
     """Seeds the step's own choices."""
     interrupt: Interrupt | None = None
     after_s: float = 0.0
+    at: str = ""
 
     def __str__(self) -> str:
-        interrupt = f"/{self.interrupt}@{self.after_s:g}" if self.interrupt else ""
+        interrupt = f"/{self.interrupt}@{self.at or format(self.after_s, 'g')}" if self.interrupt else ""
         return f"{self.operation}:{self.seed}{interrupt}"
 
     @classmethod
     def parse(cls, text: str) -> Self:
         if (found := _STEP.fullmatch(text)) is None:
             raise ValueError(f"{text!r} is not a step")
-        operation, seed, interrupt, after_s = found.groups()
-        return cls(operation, int(seed or 0), interrupt and Interrupt(interrupt), float(after_s or 0))
+        operation, seed, interrupt, after_s, at = found.groups()
+        return cls(
+            operation, int(seed or 0), interrupt and Interrupt(interrupt), float(after_s or 0), at or ""
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +116,11 @@ def draw(seed: int, length: int, weights: Mapping[str, float]) -> Plan:
         (name,) = rng.choices(names, [weights[name] for name in names])
         step = Step(name, rng.randrange(100))
         if rng.random() < _INTERRUPTED_SHARE:
-            step = Step(name, step.seed, rng.choice(list(Interrupt)), round(10 ** rng.uniform(-2, 0.5), 2))
+            step = Step(
+                name, step.seed, rng.choice(list(Interrupt)[:-1]), round(10 ** rng.uniform(-2, 0.5), 2)
+            )
+            if name in STORED_STEPS and step.seed % 3:
+                own = Random(f"{seed} {step}")
+                step = Step(name, step.seed, own.choice(list(Interrupt)), at=own.choice(STORED_STEPS[name]))
         steps.append(step)
     return Plan(configuration, tuple(steps))

@@ -1,5 +1,7 @@
 """The operations of the model-based test that make a cluster a global database, and change its primary."""
 
+from contextlib import nullcontext
+
 from tests.model.deployment import Deployment, NotYet, eventually
 from tests.model.ledger import ClusterModel, Violation
 from tests.model.operations import LONG_WEIGHTS, a_copy, back_up, key_option, operation
@@ -29,7 +31,8 @@ def follow(world: World) -> None:
     primary, secondary = world.primary, world.new_deployment("region")
     primary.succeed("clusters", "set", "--min-acu", "0.5", "--no-gateway")  # a region can have neither
     world.write(primary, MAIN_VOLUME)
-    source = back_up(world, primary, MAIN_VOLUME)
+    with world.uninterrupted() if world.step.at else nullcontext():
+        source = back_up(world, primary, MAIN_VOLUME)
     arguments = [
         "regions",
         "follow",

@@ -7,6 +7,7 @@ from pathlib import Path
 from random import Random
 
 import tests.model.history_operations
+import tests.model.import_operations
 import tests.model.region_operations  # noqa: F401 - registers its operations
 from tests.model.api_operations import check_proxies_and_secrets
 from tests.model.deployment import Deployment, eventually

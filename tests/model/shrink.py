@@ -19,7 +19,11 @@ def shrink(plan: Plan, fails: Callable[[Plan], bool]) -> Iterator[Plan]:
                 start += size
         size //= 2
     for index, step in enumerate(plan.steps):
-        steps = (*plan.steps[:index], replace(step, interrupt=None, after_s=0.0), *plan.steps[index + 1 :])
+        steps = (
+            *plan.steps[:index],
+            replace(step, interrupt=None, after_s=0.0, at=""),
+            *plan.steps[index + 1 :],
+        )
         if step.interrupt and fails(simpler := replace(plan, steps=steps)):
             yield (plan := simpler)
     plain = replace(plan, configuration=Configuration(plan.configuration.engine))

@@ -4,7 +4,7 @@ import shlex
 
 import pytest
 
-from tests.model.plan import Configuration, Plan, Step
+from tests.model.plan import STORED_STEPS, Configuration, Interrupt, Plan, Step
 from tests.model.run import plan_of, run
 from tests.model.shrink import shrink
 
@@ -12,6 +12,21 @@ from tests.model.shrink import shrink
 @pytest.mark.timeout(600)
 def test_a_short_seed_agrees_with_the_ledger(tmp_path):
     plan = plan_of(169, 5)
+    failure = run(plan, tmp_path, print)
+    assert failure is None, f"{failure.violation}\nTo reproduce it: {plan.command()}"
+
+
+def _at_every_step(operation: str) -> list[tuple[Step, ...]]:
+    steps = tuple(Step(operation, 0, Interrupt.KILL_WORKER, at=each) for each in STORED_STEPS[operation])
+    return [(each,) for each in steps] if operation == "follow" else [steps]  # a run has one secondary region
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "steps", [it for name in STORED_STEPS for it in _at_every_step(name)], ids=lambda it: it[0].operation
+)
+def test_a_stored_operation_completes_after_its_worker_is_killed_at_any_step(tmp_path, steps):
+    plan = Plan(Configuration.parse("postgres"), steps)
     failure = run(plan, tmp_path, print)
     assert failure is None, f"{failure.violation}\nTo reproduce it: {plan.command()}"
 

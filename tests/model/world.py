@@ -11,9 +11,10 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+from tests.harness.workers import operations_of
 from tests.model.deployment import Deployment, NotYet, eventually
 from tests.model.ledger import Rows, compare
-from tests.model.plan import Configuration, Interrupt, Step
+from tests.model.plan import STORED_STEPS, Configuration, Interrupt, Step
 from volume.ids import MAIN_VOLUME
 
 _BETWEEN_WRITES_S: Final = 0.05
@@ -81,9 +82,20 @@ class World:
         """
         if self.step.interrupt is None:
             return on.succeed(*arguments)
-        first = on.execute(*arguments, interrupt=self.step.interrupt, after_s=self.step.after_s)
-        if on in self.regions or not first.returncode:  # an unfinished deployment may refuse to start
+        step = self.step
+        steps = STORED_STEPS[step.operation] if step.at else ()
+        at = steps[steps.index(step.at) :] if step.at else ()  # a short step may pass between two polls
+        first = on.execute(*arguments, interrupt=step.interrupt, after_s=step.after_s, at=at)
+        if on in self.regions or not first.returncode or at:  # an unfinished deployment may refuse to start
             self.recover(on)
+            on.wait_for_operations()
+        if (
+            at
+            and step.interrupt is not Interrupt.CTRL_C
+            and (step.at != "checking" or step.interrupt is Interrupt.KILL_WORKER)
+        ):
+            # It needs no command once it has checked its source.
+            return on.succeed("operations", "follow", operations_of(on)[-1].id)
 
         def repeat() -> str:
             if done():
@@ -93,6 +105,14 @@ class World:
             return again.stdout
 
         return eventually(f"{arguments[0]} cannot be repeated", repeat) if first.returncode else first.stdout
+
+    @contextmanager
+    def uninterrupted(self) -> Iterator[None]:
+        step, self.step = self.step, Step(self.step.operation)
+        try:
+            yield
+        finally:
+            self.step = step
 
     def recover(self, on: Deployment) -> None:
         """Start what the step's interrupt may have killed."""
