@@ -29,12 +29,12 @@ from control_plane.state.volumes.fork_points import ANY_LSN
 from control_plane.volumes.placement_rules import place
 from db_instance.files.free_space import bitmap_page
 from db_instance.files.pages import GROUP_PAGES, PAGE
+from operations.deployment.cluster_status import status_of
 from proto.status_pb2 import ClusterStatus
 from proto.storage_pb2 import ListLayersReply, ListLayersRequest
 from runtime.clock import RealClock
 from runtime.loops import poll_until_blocking
 from runtime.rpc.socket_transport import SocketTransport
-from sixfold.cluster_status import status_of
 from storage_node.layers.layer_file import LAYER_FORMAT
 from volume.errors import DeadlineExceeded, QuorumLost
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, PageNumber, VolumeId

@@ -22,8 +22,8 @@ from bench.sixfold_side import SixfoldSide, sixfold_side
 from cluster.instance_state import InstanceState
 from cluster.states import RestorePhase
 from launcher.pids import has_exited
+from operations.deployment.cluster_status import status_of
 from proto.status_pb2 import ClusterStatus
-from sixfold.cluster_status import status_of
 from volume.limits import MIB
 
 BUFFERS: Final = "128MB"
