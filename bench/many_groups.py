@@ -1,6 +1,6 @@
 """Measures how costs grow with the number of protection groups. --part selects the subject:
 
-control     CPU time of a control plane with 12 and 100 storage nodes: while idle, for single operations, and when a node
+control     CPU time of a control plane with 100 storage nodes: while idle, for single operations, and when a node
             is lost. Its loop and its metadata are real. The nodes and the clock are simulated. Takes a minute.
 node        CPU time of one storage node with empty segments: for an open, a fork, and its periodic work. Takes a minute.
 deployment  Real deployments in which about ten small groups hold the database, and each other group one page.
@@ -39,7 +39,7 @@ def measure(settings: argparse.Namespace, counts: list[int], table: TextTable, f
         for groups in counts:
             table.add(*uvloop.run(many_groups_node.measure(groups, folder)))
     elif settings.part == "control":
-        for nodes, groups in product(settings.nodes or (12, 100), counts):
+        for nodes, groups in product(settings.nodes or [100], counts):
             table.add(*asyncio.run(many_groups_control.measure(groups, nodes, folder)))
     else:
         many_groups_deployment.measure(settings, counts, table, folder)
