@@ -22,6 +22,7 @@ from volume.errors import StaleEpoch
 from volume.limits import PAGE_SIZE_BYTES
 from volume_client import opening, segment_calls
 from volume_client.volume import Volume
+from volume_client.writing import growth
 
 PER_GROUP = volume_world.SEGMENT_BYTES // PAGE_SIZE_BYTES
 
@@ -43,6 +44,20 @@ def test_a_new_group_joins_the_open_streams() -> None:
         lsn = volume.commit({3 * PER_GROUP: page("new")})
         await soon(lambda: list(volume._log.frontier.scl[2].values()) == [lsn] * 6)
         assert [node.leases.writers[VOLUME] for node in world.nodes.values()] == streams
+        await volume.close()
+
+    in_world(scenario)
+
+
+def test_a_large_volume_keeps_one_spare_group(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(growth, "_SPARE_FROM_GROUPS", 2)
+
+    async def scenario(world: World) -> None:
+        volume = await _written(world, 2)
+        for last, groups in ((2 * PER_GROUP, 3), (2 * PER_GROUP + 1, 4)):
+            await volume.durable(volume.commit({last: page("new")}))
+            await asyncio.sleep(1)  # in virtual time
+            assert volume.size_pages == groups * PER_GROUP
         await volume.close()
 
     in_world(scenario)
