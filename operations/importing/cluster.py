@@ -153,14 +153,14 @@ class ImportingCluster:
         if not poll_until_blocking(lambda: importer.lock(job.id), _POLL_S, _LOGIN_S_MAX):
             raise Interrupted(f"another session at the source holds the lock of the import of {self.name}")
 
-    def next_target(self, phase: ImportPhase) -> Server:
-        """Return the writer once one serves with this phase, as after a failover."""
+    def next_target(self) -> Server:
+        """Return the writer once one serves, as after a failover."""
         deadline_s = time.monotonic() + _WRITER_S_MAX
         while True:
             with suppress(Interrupted, PeerUnavailable):
                 status = status_with_retry(self.client, self.name)
                 serves = any(it.id == status.writer and it.report.serves for it in status.instances)
-                if status.idle or (serves and (import_report(status) or ImportStatus()).phase == phase):
+                if status.idle or serves:
                     return self.target()
             if time.monotonic() > deadline_s:
                 raise CommandFailed(f"{self.name} has had no writer for {_WRITER_S_MAX:.0f} s")

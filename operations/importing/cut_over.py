@@ -71,7 +71,7 @@ def cut_over(run: Run) -> None:
     if cluster.job is None and run.step is OperationStep.RELEASING:
         return
     job, engine = copied_job_of(cluster), engine_import(cluster.engine())
-    target = cluster.next_target(job.phase) if run.has_begun else cluster.target()
+    target = cluster.next_target() if run.has_begun else cluster.target()
     with source_session(run, engine, job.source) as importer:
         cluster.lock(importer, job)
         report = importer.inspect()

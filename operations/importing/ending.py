@@ -27,7 +27,7 @@ def abandon(run: Run) -> None:
         if statements and not (run.in_command or run.has_begun):
             with source_session(run, engine, job.source):
                 pass  # if a worker cannot reach the source, the user's command may
-        target = cluster.next_target(job.phase) if run.has_begun else cluster.target()
+        target = cluster.next_target() if run.has_begun else cluster.target()
         run.advance(OperationStep.RELEASING, **CutOver().as_json(()) | {"equal": False, "follows": False})
         with driver_errors(engine):
             engine.release_target(job, target)
@@ -78,5 +78,5 @@ def _release(run: Run, cluster: ImportingCluster, job: Import) -> None:
         is_continued = run.has_begun
         run.advance(OperationStep.RELEASING)
         with suppress(CommandFailed, engine.ERRORS):  # the cluster may be stopped
-            engine.release_target(job, cluster.next_target(job.phase) if is_continued else cluster.target())
+            engine.release_target(job, cluster.next_target() if is_continued else cluster.target())
         importer.release_source(job)

@@ -4,7 +4,6 @@ import secrets
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, replace
-from functools import partial
 from typing import Any, NamedTuple
 
 from cluster.engine import EngineName
@@ -260,10 +259,9 @@ def _add_extensions(cluster: ImportingCluster, report: SourceReport, options: Im
 def _copy(cluster: ImportingCluster, importer: Importer, job: Import) -> tuple[str, Sequence[Item]]:
     """Make the first copy. Returns its position, and what the cluster has in another form."""
     cluster.wait_for_phase(ImportPhase.COPYING)
-    next_target = partial(cluster.next_target, ImportPhase.COPYING)
     with activity(f"copying {job.source}"):
-        position = importer.copy(job, next_target(), next_target)
-    return position, substitutes_of(importer, next_target())
+        position = importer.copy(job, cluster.next_target(), cluster.next_target)
+    return position, substitutes_of(importer, cluster.next_target())
 
 
 @contextmanager

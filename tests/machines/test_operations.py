@@ -29,19 +29,33 @@ def _listed(host):
     return {each["kind"]: each for each in json.loads(host.must("operations", "--json"))}
 
 
+def _elect_another(three, leader) -> None:
+    stopped = set()
+
+    def has_changed() -> bool:
+        if (status := three.status()) is None:
+            return False
+        if three.leader() is not leader:
+            return True
+        name = f"control@{status['metadata']['leader']}"
+        if (pid := next(it["pid"] for it in status["processes"] if it["id"] == name)) and pid not in stopped:
+            stopped.add(pid)
+            os.kill(pid, signal.SIGTERM)
+        return False
+
+    wait_until(has_changed, "another leader", 90, 1.0)
+
+
 def test_a_worker_reports_to_the_next_leader(three) -> None:
     leader = three.leader()
     host = next(each for each in three.hosts if each is not leader)
     (script := host.home / "waits.sql").write_text(_WAITS)
     host.must("clone", "masked", "--prepare", str(script), "--no-wait")
-    wait_until(lambda: _listed(host)["clone"]["step"] == "preparing", "the script", interval_s=1.0)
-    status, staging = host.status(), _listed(host)["temporary-clone"]["cluster"]
-    (pid,) = (
-        it["pid"] for it in status["processes"] if it["id"] == f"control@{status['metadata']['leader']}"
+    wait_until(
+        lambda: _listed(host)["clone"]["step"] == "preparing", lambda: f"the script: {_listed(host)}", 90, 1.0
     )
-    os.kill(pid, signal.SIGSTOP)
-    wait_until(lambda: three.leader() is not leader, "another leader", interval_s=1.0)
-    os.kill(pid, signal.SIGKILL)
+    staging = _listed(host)["temporary-clone"]["cluster"]
+    _elect_another(three, leader)
     # The staging clone may be gone before it answers.
     host.run("sql", "--cluster", staging, "CREATE ROLE go")
     assert json.loads(host.must("operations", "follow", "masked", "--json"))["attempt"] == 1
