@@ -120,17 +120,10 @@ class Pin:
         few: list[GroupId] = []
         for alike in self._by_membership().values():
             members = groups[alike[0]]
-            if (
-                members.count(
-                    {it.node for it in members.members if kept.get(it.node, _NONE).issuperset(alike)}
-                )
-                < WRITE_QUORUM
-            ):
-                few += (
-                    it
-                    for it in alike
-                    if members.count({node for node in kept if it in kept[node]}) < WRITE_QUORUM
-                )
+            with_all = {it.node for it in members.members if kept.get(it.node, _NONE).issuperset(alike)}
+            for group in alike if members.count(with_all) < WRITE_QUORUM else ():
+                if members.count({node for node in kept if group in kept[node]}) < WRITE_QUORUM:
+                    few.append(group)
         return sorted(few)
 
     def _by_membership(self) -> dict[int, list[GroupId]]:

@@ -215,9 +215,8 @@ class Compactor:
         await self._sharing.offer_images(segment)
         segment.retention.expire_pins(self._clock.monotonic())
         if segment.dependents and self._due(segment) is not None:
-            await layer_changes.materialize_dependents(
-                segment
-            )  # the plan must respect the layers that they share
+            # The plan must respect the layers that they share.
+            await layer_changes.materialize_dependents(segment)
         if (wanted := self._due(segment)) is None:
             return
         if wanted.kind == "drop":
