@@ -1,4 +1,4 @@
-"""Seeds of random tests: `make test` runs the first few, and `make test-long` runs the others."""
+"""Seeds of random tests: CI runs the first few, and `make test-long` runs the others."""
 
 import pytest
 
