@@ -12,10 +12,7 @@ from cluster.engines.software import DEFAULT_SERIES, OFFERED
 from cluster.states import MachineState
 from db_instance.engines import programs
 from launcher.data_directory import DataDirectory
-from operations.deployment.engines import (
-    client_bindir,
-    login_of,
-)
+from operations.deployment.engines import client_bindir, login_of
 from proto import status_pb2 as pb
 from runtime.network.addresses import address_at, host_and_port
 from sixfold.connections import mysql, postgres

@@ -9,9 +9,7 @@ from typing import Annotated, Final
 import typer
 
 from launcher.data_directory import DataDirectory
-from operations.deployment.access import (
-    connect,
-)
+from operations.deployment.access import connect
 from operations.deployment.control_client import ControlClient
 from operations.deployment.names import check_cluster_exists, cluster_names, instance_names, snapshot_names
 from operations.errors import REPORTED_ERRORS

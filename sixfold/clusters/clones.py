@@ -12,9 +12,7 @@ from launcher.data_directory import DataDirectory
 from operations.clusters.catch_up import catch_up
 from operations.clusters.creation import make_cluster, wait_for_new_cluster
 from operations.clusters.software import described
-from operations.clusters.temporary_clone import (
-    temporary_clone,
-)
+from operations.clusters.temporary_clone import temporary_clone
 from operations.deployment.access import connect
 from operations.times import format_time, format_time_us, parse_time_us
 from proto.capacity_pb2 import Capacity

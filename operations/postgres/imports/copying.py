@@ -14,12 +14,7 @@ from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 
 from cluster.engine import Login
-from cluster.imports import (
-    AUTHORITY_FILE,
-    PASSFILE,
-    UNDO_OVERRIDES,
-    Import,
-)
+from cluster.imports import AUTHORITY_FILE, PASSFILE, UNDO_OVERRIDES, Import
 from operations.comparison.coverage import Compared
 from operations.errors import CommandFailed
 from operations.history.engine import Server
@@ -37,18 +32,9 @@ from operations.postgres.imports.programs import FirstCopy
 from operations.postgres.imports.relations import inexact_columns, relations_of
 from operations.postgres.imports.roles import copy_roles
 from operations.postgres.imports.schemas import Definitions
-from operations.postgres.imports.sessions import (
-    wal_sender_options,
-)
-from operations.postgres.imports.settings import (
-    copy_settings,
-)
-from operations.postgres.imports.sides import (
-    Sides,
-    release_target,
-    source_conninfo,
-    target_session,
-)
+from operations.postgres.imports.sessions import wal_sender_options
+from operations.postgres.imports.settings import copy_settings
+from operations.postgres.imports.sides import Sides, release_target, source_conninfo, target_session
 from operations.reporting import activity, notice
 
 _TRANSACTION_S_MAX: Final = 300

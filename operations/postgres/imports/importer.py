@@ -7,12 +7,7 @@ from typing import Final
 import psycopg
 from psycopg.sql import SQL, Identifier
 
-from cluster.imports import (
-    ID_PREFIX,
-    RESUME_TRIGGERS,
-    Import,
-    ImportSource,
-)
+from cluster.imports import ID_PREFIX, RESUME_TRIGGERS, Import, ImportSource
 from operations.comparison.coverage import Compared
 from operations.history.engine import Server
 from operations.importing.findings import Difference, Handling, Item
@@ -29,9 +24,7 @@ from operations.postgres.imports.extensions import extension_substitutes
 from operations.postgres.imports.following import TRUNCATE_SUFFIX
 from operations.postgres.imports.large_objects import copy_large_objects, large_objects_checksum
 from operations.postgres.imports.rows import RowCopy, common_relations, sequence_states
-from operations.postgres.imports.settings import (
-    settings_of,
-)
+from operations.postgres.imports.settings import settings_of
 from operations.postgres.imports.sides import LOCK_S_MAX, Sides
 from operations.postgres.imports.sides import release_target as release_target
 
