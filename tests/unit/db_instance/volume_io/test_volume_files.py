@@ -97,12 +97,14 @@ def test_a_read_that_waits_sees_a_write_that_overtakes_it(
     in_world(scene)
 
 
-def test_no_sync_succeeds_after_a_refused_commit_has_taken_its_data(tmp_path: Path) -> None:
+def test_no_sync_or_read_succeeds_after_a_refused_commit_has_taken_its_data(tmp_path: Path) -> None:
     async def scene(world: World) -> None:
         volume = await world.open("old")
         files = VolumeFiles(volume, SimClock(), LocalPages(tmp_path), FILE_NAMES)
         await files.open(0, 0)
         ino = await files.call(files.tree.names.create, ROOT, b"file", stat.S_IFREG | 0o600, 0, 0)
+        await files.call(files.tree.write, ino, 0, 2 * page("old"))
+        await files.sync(ino)
         await files.call(files.tree.write, ino, 0, 2 * page("never committed"))
         await world.open("new")
         await volume.fenced
@@ -112,6 +114,9 @@ def test_no_sync_succeeds_after_a_refused_commit_has_taken_its_data(tmp_path: Pa
             await files.sync(ino)
         with pytest.raises(StaleEpoch):  # as the mount syncs
             files.commit_small(files.tree.sync(ino, own=True))
+        assert files.read_now(ino, 0, 1) is None
+        with pytest.raises(StaleEpoch):
+            await files.read(ino, 0, 1)
 
     in_world(scene)
 
