@@ -4,7 +4,10 @@ A cluster gets startup options, because some settings act before the first state
 results follow as statements, so `SET ... TO DEFAULT` still gives the user's values to the user's functions.
 """
 
+import os
+import socket
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import psycopg
@@ -84,6 +87,16 @@ async def connect_async(kind: SessionKind, **parameters: Any) -> psycopg.AsyncCo
         await session.close()
         raise
     return session
+
+
+def disconnect(session: psycopg.AsyncConnection[Any]) -> None:
+    """End the session without waiting. A statement that another task runs on it fails."""
+    if not session.lock.locked():
+        session.pgconn.finish()
+        return
+    # psycopg's C code holds a pointer to the connection while it waits, so only the last reference may free it.
+    with suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(session.fileno())) as link:
+        link.shutdown(socket.SHUT_RDWR)
 
 
 def major_of(session: psycopg.BaseConnection[Any]) -> int:

@@ -341,3 +341,15 @@ def _descendants(process: int) -> list[int]:
     for each in found:
         found += [child for child, parent in parents.items() if parent == each]
     return found[1:]
+
+
+async def test_closing_a_monitor_fails_its_query_without_freeing_the_connection(host: EngineHost) -> None:
+    await host.start()
+    monitor = host.engine._server.new_monitor()
+    querying = asyncio.create_task(monitor.query("SELECT pg_sleep(20)"))
+    await wait_until_async(lambda: monitor._session and monitor._session.lock.locked())
+    connection = monitor._session.pgconn
+    monitor.close()
+    assert connection.pgconn_ptr is not None
+    with pytest.raises(psycopg.OperationalError):
+        await querying

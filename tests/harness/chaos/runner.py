@@ -2,6 +2,7 @@
 
 import argparse
 import random
+import signal
 import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack
@@ -78,6 +79,8 @@ def _run_faults(
     load.end()
     end = time.monotonic()
     findings = [serves, Finding("faults", injector.violations), Finding("logs", cluster.bugs())]
+    crashed = (it for it in cluster.exits() if -it.status in (signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT))
+    findings.append(Finding("crashes", [f"{it.name} has died of signal {-it.status}" for it in crashed]))
     if not serves.violations:
         findings += [wait_until_converged(cluster), scrub_all(cluster)]
         findings += check_all(cluster, ledger, history, load.clients)

@@ -11,6 +11,7 @@ from cluster.load import ACTIVE_S
 from db_instance.engines.engine import Activity, EngineError
 from db_instance.engines.postgres.sessions import APPLICATION, IS_OPEN, MAINTENANCE, Sessions
 from runtime.clock import Clock
+from runtime.sql.postgres import disconnect
 
 MUST_LEAVE: Final = f"""
 -- A statement that drops, renames or copies this database waits five seconds for other sessions to leave.
@@ -174,5 +175,5 @@ class Monitor:
 
     def close(self) -> None:
         if self._session is not None:
-            self._session.pgconn.finish()
+            disconnect(self._session)
             self._session = None

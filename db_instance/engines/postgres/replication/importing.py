@@ -16,7 +16,7 @@ from db_instance.engines.postgres.replication.import_truncates import TruncateRe
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import APPLICATION, Sessions
 from runtime.clock import Clock
-from runtime.sql.postgres import AT_SOURCE, connect_async
+from runtime.sql.postgres import AT_SOURCE, connect_async, disconnect
 
 _SAMPLES_MAX: Final = 3600
 
@@ -170,5 +170,5 @@ class PostgresFollower:
     def close(self) -> None:
         self._monitor.close()
         if self._source is not None:
-            self._source.pgconn.finish()
+            disconnect(self._source)
             self._source = None
