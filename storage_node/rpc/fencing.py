@@ -171,7 +171,7 @@ async def _add_unsynced_tail(reply: pb.PromiseReply, segment: SegmentStore) -> N
     if segment.group_slot.filling:
         reply.filling = True
         return
-    if _has_tail(segment):
+    if _may_have_tail(segment):
         await prepare_tail(segment)
         runs, cpls, reply.chain_base = report_tail(segment)
         reply.run_first.extend(first for first, _ in runs)
@@ -184,7 +184,7 @@ async def _add_unsynced_tail(reply: pb.PromiseReply, segment: SegmentStore) -> N
     reply.newest_commit_us = newest_time_us(segment)
 
 
-def _has_tail(segment: SegmentStore) -> bool:
+def _may_have_tail(segment: SegmentStore) -> bool:
     """Return whether the segment may hold log above its known VDL. An idle one does not."""
     chain = segment.chain
     return chain.known_vdl < chain.scl or chain.known_vdl < segment.layers.complete_lsn or chain.has_gap
