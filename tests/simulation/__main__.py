@@ -8,11 +8,13 @@ import os
 import random
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
 from itertools import islice
 from typing import Final
 
+from tests.simulation.command_line import add_fault_option
+from tests.simulation.faults import FAULTS, Fault
 from tests.simulation.simulation import SECONDS, result_line
 from tests.simulation.world import has_many_groups
 
@@ -30,13 +32,14 @@ def main() -> int:
         "--seconds", type=float, default=SECONDS, help="the duration of the faults, in virtual time"
     )
     parser.add_argument("--many-groups", action="store_true", help="skip the seeds without many groups")
+    add_fault_option(parser, FAULTS)
     parser.add_argument("--quiet", action="store_true", help="no trace")
     found = parser.parse_args()
     if found.seed is not None:
-        return _one(found.seed, found.seconds, echo=not found.quiet)
+        return _one(found.seed, found.seconds, found.fault, echo=not found.quiet)
     first, last = (int(part) for part in found.seeds.split("-")) if found.seeds else (0, 0)
     seeds = _new_seeds() if found.forever else iter(range(first, last + 1))
-    return _many(filter(has_many_groups, seeds) if found.many_groups else seeds, found.seconds)
+    return _many(filter(has_many_groups, seeds) if found.many_groups else seeds, found.seconds, found.fault)
 
 
 def _new_seeds() -> Iterator[int]:
@@ -44,7 +47,7 @@ def _new_seeds() -> Iterator[int]:
         yield random.SystemRandom().randrange(2**32)
 
 
-def _many(seeds: Iterator[int], seconds: float) -> int:
+def _many(seeds: Iterator[int], seconds: float, faults: Sequence[Fault]) -> int:
     """Run seeds on every core.
 
     Each worker runs only a few, because the greenlets of killed writers leak memory.
@@ -54,20 +57,20 @@ def _many(seeds: Iterator[int], seconds: float) -> int:
     context = multiprocessing.get_context("spawn")
     pool = ProcessPoolExecutor(os.cpu_count(), mp_context=context, max_tasks_per_child=_SEEDS_A_PROCESS)
     with pool:
-        waiting = {pool.submit(result_line, seed, seconds) for seed in islice(seeds, _AHEAD)}
+        waiting = {pool.submit(result_line, seed, seconds, faults) for seed in islice(seeds, _AHEAD)}
         while waiting:
             done, waiting = wait(waiting, return_when=FIRST_COMPLETED)
             for line in (task.result() for task in done):
                 count += 1
                 failed += line.startswith("FAILED")
                 print(line, flush=True)
-            waiting |= {pool.submit(result_line, seed, seconds) for seed in islice(seeds, len(done))}
+            waiting |= {pool.submit(result_line, seed, seconds, faults) for seed in islice(seeds, len(done))}
     print(f"{count} seeds, {failed} failed, {time.perf_counter() - started:.0f} s")
     return 1 if failed else 0
 
 
-def _one(seed: int, seconds: float, *, echo: bool) -> int:
-    line = result_line(seed, seconds, echo)
+def _one(seed: int, seconds: float, faults: Sequence[Fault], *, echo: bool) -> int:
+    line = result_line(seed, seconds, faults, echo)
     print(line, flush=True)
     return int(line.startswith("FAILED"))
 

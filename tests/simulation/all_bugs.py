@@ -7,9 +7,9 @@ from tests.simulation import backup_bugs, bugs, failover_bugs, fork_bugs
 from tests.simulation.mutation_runner import run_all_bugs
 
 ALL_BUGS: Final = {
-    **dict.fromkeys(bugs.BUGS, bugs.simulate),
-    **dict.fromkeys(fork_bugs.FORK_BUGS, fork_bugs.simulate),
-    **dict.fromkeys(failover_bugs.FAILOVER_BUGS, failover_bugs.simulate),
+    **bugs.SIMULATIONS,
+    **fork_bugs.SIMULATIONS,
+    **failover_bugs.SIMULATIONS,
     **dict.fromkeys(backup_bugs.BACKUP_BUGS, backup_bugs.simulate),
 }
 """Each bug, with the simulation that must detect it."""

@@ -11,9 +11,11 @@ import sys
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
-from tests.simulation.mutation_runner import run_bugs
+from tests.simulation import faults
+from tests.simulation.mutation_runner import run_all_bugs
 from tests.simulation.simulation import simulate
 
 
@@ -459,16 +461,6 @@ def fast_path_caches_what_a_commit_has_overtaken() -> None:
     StorageAccess.keep = keep  # type: ignore[method-assign]
 
 
-def old_content_arrives_over_new() -> None:
-    """A read from storage overwrites a page that a commit has changed in the meantime."""
-    from volume_client.page_cache import PageCache
-
-    def arrived(self: Any, page: Any, version: Any) -> None:
-        self._pages[page] = version
-
-    PageCache.arrived = arrived  # type: ignore[method-assign]
-
-
 def local_cache_trusted_after_a_restart() -> None:
     from volume_client.local.source import CacheSource
 
@@ -821,7 +813,6 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     evicted_above_the_vdl,
     required_lsn_too_low,
     fast_path_caches_what_a_commit_has_overtaken,
-    old_content_arrives_over_new,
     commit_leaves_a_run_current,
     local_cache_trusted_after_a_restart,
     changed_pages_without_deltas,
@@ -861,6 +852,23 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     fast_path_reads_past_the_write_buffer,
 )
 
+_NEEDED_FAULTS: Final = {
+    (faults.nodes_die_between_promise_and_timeline,): [promise_not_persisted],
+    (faults.everything_loses_power,): [timeline_of_a_volume_forgotten],
+    (faults.writer_dies_without_a_quorum,): [truncation_ignored, lsns_used_again],
+    (faults.last_log_is_torn,): [recovery_ignores_gaps, commits_in_halves],
+    (faults.zone_and_one_more_lose_power,): [nothing_sent_again_after_a_broken_stream],
+    (faults.node_stays_down_while_two_are_partitioned, faults.node_is_drained): [
+        any_member_of_a_slot_suffices
+    ],
+    (faults.writer_misses_a_replacement,): [stale_membership_accepted],
+    (faults.writer_is_replaced_while_running,): [leases_not_waited_for, lease_ignored],
+}
+"""Among all kinds of faults, these bugs show only in one of dozens of seeds."""
+
+SIMULATIONS: Final = dict.fromkeys(BUGS, simulate)
+for _needed, _bugs in _NEEDED_FAULTS.items():
+    SIMULATIONS.update(dict.fromkeys(_bugs, partial(simulate, faults=_needed)))
 
 if __name__ == "__main__":
-    sys.exit(run_bugs(BUGS, simulate, "python -m tests.simulation.bugs"))
+    sys.exit(run_all_bugs(SIMULATIONS, "python -m tests.simulation.bugs"))

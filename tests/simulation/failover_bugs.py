@@ -7,11 +7,12 @@ import asyncio
 import dataclasses
 import sys
 from collections.abc import Callable
+from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final
 
-from tests.simulation.failovers import simulate
-from tests.simulation.mutation_runner import run_bugs
+from tests.simulation.failovers import simulate, writer_loses_its_connections
+from tests.simulation.mutation_runner import run_all_bugs
 
 
 def a_new_writer_does_not_wait_for_the_old_one() -> None:
@@ -141,6 +142,10 @@ FAILOVER_BUGS: Final[tuple[Callable[[], None], ...]] = (
     rebase_before_the_replay,
 )
 
+SIMULATIONS: Final = dict.fromkeys(FAILOVER_BUGS, simulate) | dict.fromkeys(
+    (a_new_writer_does_not_wait_for_the_old_one, two_writers),
+    partial(simulate, faults=[writer_loses_its_connections]),
+)
 
 if __name__ == "__main__":
-    sys.exit(run_bugs(FAILOVER_BUGS, simulate, "python -m tests.simulation.failover_bugs"))
+    sys.exit(run_all_bugs(SIMULATIONS, "python -m tests.simulation.failover_bugs"))

@@ -40,7 +40,7 @@ from db_instance.overlay.store import LocalOverlay
 from db_instance.server import InstanceService
 from proto import control_pb2
 from tests.simulation import control, faults
-from tests.simulation.command_line import main
+from tests.simulation.command_line import fault_options, main
 from tests.simulation.faults import Fault, FaultInjector
 from tests.simulation.forks import UncheckedWorld
 from tests.simulation.lineage import Append, Lineage, VolumeHistory
@@ -416,15 +416,17 @@ class Outcome:
     reads: int
 
 
-def simulate(seed: int, *, echo: bool = False, seconds: float = SECONDS) -> Outcome:
+def simulate(
+    seed: int, *, echo: bool = False, seconds: float = SECONDS, faults: Sequence[Fault] = ()
+) -> Outcome:
     """Run one seed. Raises AssertionError, with the seed in its message."""
     trace = Trace(echo=echo)
     trace.capture_events()
     try:
         with small_limits(), replaced(_SMALL):
-            return run(_run_seed(seed, trace, seconds))
+            return run(_run_seed(seed, trace, seconds, faults))
     except Exception as error:
-        again = f"python -m tests.simulation.failovers --seed {seed}"
+        again = f"python -m tests.simulation.failovers --seed {seed}{fault_options(faults)}"
         raise AssertionError(f"seed {seed}: {type(error).__name__}: {error}; {again}") from error
     finally:
         stop_capturing()
@@ -461,9 +463,9 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
 }
 
 
-async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
+async def _run_seed(seed: int, trace: Trace, seconds: float, only: Sequence[Fault]) -> Outcome:
     world = FailoverWorld(seed, trace)
-    injector = FailoverFaultInjector(world)
+    injector = FailoverFaultInjector(world, only)
     await world.start()
     for _ in world.machines:
         await world.start_writer()
@@ -490,4 +492,4 @@ async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
 
 
 if __name__ == "__main__":
-    sys.exit(main(simulate, "failovers", __doc__))
+    sys.exit(main(simulate, "failovers", __doc__, _FAULTS))

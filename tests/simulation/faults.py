@@ -27,10 +27,11 @@ _MANY_RECORDS: Final = 8
 
 
 class FaultInjector:
-    """The scheduler of random faults."""
+    """The scheduler of random faults, of all kinds or `only` of some."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, only: Sequence[Fault] = ()) -> None:
         self.world = world
+        self._only = [(fault, 1.0) for fault in only]
         self.rng = world.rng
         self.count = 0
         self._pause_s = self.rng.choice(_PAUSES_S)
@@ -40,7 +41,7 @@ class FaultInjector:
     async def run(self, seconds: float) -> None:
         """Inject faults for this long, some of them concurrently."""
         end = asyncio.get_running_loop().time() + seconds
-        faults, weights = zip(*self.faults(), strict=True)
+        faults, weights = zip(*(self._only or self.faults()), strict=True)
         while asyncio.get_running_loop().time() < end:
             await asyncio.sleep(self.rng.expovariate(1 / self._pause_s))
             await self.before_fault()
@@ -49,7 +50,9 @@ class FaultInjector:
             self.world.trace.note("fault", kind=fault.__name__)
             story = asyncio.create_task(fault(self))
             self._scenarios[story] = None
-            await asyncio.wait([story], timeout=self.rng.uniform(0.1, 4 * self._pause_s))
+            timeout_s = self.rng.uniform(0.1, 4 * self._pause_s)
+            # More faults would prevent the replacement that this one waits for.
+            await asyncio.wait([story], timeout=None if fault is writer_misses_a_replacement else timeout_s)
 
     async def before_fault(self) -> None:
         """Many faults come during a burst of commits, when the fast paths are open."""
@@ -477,6 +480,33 @@ async def node_stays_down_while_two_are_partitioned(m: FaultInjector) -> None:
         await m.world.start_node(away)
 
 
+async def writer_misses_a_replacement(m: FaultInjector) -> None:
+    """A node that hears only the writer is replaced, and the control plane cannot tell either of them.
+
+    The writer then loses two other nodes, so the replaced one would complete its quorum.
+    """
+    groups = m.world.control.groups()
+    if not groups or not m.world.writers:
+        return
+    writer, group, network = m.world.writers[-1].name, groups[0], m.world.network
+    voters = m.rng.sample([str(member.node) for member in group.voters], len(group.voters))
+    with_a_spare = {zone for name, zone in m.world.zones.items() if name not in voters}
+    old, *deaf = sorted(voters, key=lambda name: m.world.zones[name] not in with_a_spare)[:3]
+    if m.world.zones[old] not in with_a_spare:
+        return
+    for pair in [(writer, "control"), *((old, other) for other in m.hosts() if other not in (old, writer))]:
+        network.cut(*pair)
+        network.cut(*reversed(pair))
+    for _ in range(150):
+        if all(member.node != old for each in m.world.control.groups()[:1] for member in each.voters):
+            break
+        await asyncio.sleep(0.1)
+    for name in deaf:
+        network.cut(writer, name)
+    await asyncio.sleep(1.0)
+    network.heal()
+
+
 async def disk_is_lost(m: FaultInjector) -> None:
     """The node restarts with an empty disk.
 
@@ -689,7 +719,8 @@ FAULTS: Final[list[tuple[Fault, float]]] = [
     (disk_cannot_be_read, 4),
     (node_is_scrubbed, 1),
     (partitions_are_swizzled, 1),
-    (node_stays_down, 3),
+    (node_stays_down, 2),
+    (writer_misses_a_replacement, 1),
     (node_stays_down_while_two_are_partitioned, 2),
     (disk_is_lost, 3),
     (fault_during_a_copy, 4),

@@ -6,10 +6,12 @@ python -m tests.simulation.fork_bugs [--only NAME] [--seeds 40]
 import dataclasses
 import sys
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
+from tests.simulation import faults
 from tests.simulation.forks import simulate
-from tests.simulation.mutation_runner import run_bugs
+from tests.simulation.mutation_runner import run_all_bugs
 
 
 def fork_opened_with_empty_segments() -> None:
@@ -196,6 +198,16 @@ def local_cache_misses_changes_before_the_fork() -> None:
     CacheSource._logs_after = own_log  # type: ignore[method-assign]
 
 
+def old_content_arrives_over_new() -> None:
+    """A read from storage overwrites a page that a commit has changed in the meantime."""
+    from volume_client.page_cache import PageCache
+
+    def arrived(self: Any, page: Any, version: Any) -> None:
+        self._pages[page] = version
+
+    PageCache.arrived = arrived  # type: ignore[method-assign]
+
+
 FORK_BUGS: Final[tuple[Callable[[], None], ...]] = (
     fork_opened_with_empty_segments,
     the_sources_later_records_count_in_the_fork,
@@ -212,11 +224,16 @@ FORK_BUGS: Final[tuple[Callable[[], None], ...]] = (
     copies_forget_how_far_back_they_reach,
     deleting_a_volume_clears_what_forks_share,
     lsns_of_the_source_used_again,
+    old_content_arrives_over_new,
     local_cache_of_another_volume,
     local_cache_keeps_pages_from_after_the_fork,
     local_cache_misses_changes_before_the_fork,
 )
 
+SIMULATIONS: Final = dict.fromkeys(FORK_BUGS, simulate) | {
+    fork_of_log_that_is_not_durable: partial(simulate, faults=[faults.writer_dies_without_a_quorum]),
+    copies_forget_how_far_back_they_reach: partial(simulate, faults=[faults.node_is_drained]),
+}
 
 if __name__ == "__main__":
-    sys.exit(run_bugs(FORK_BUGS, simulate, "python -m tests.simulation.fork_bugs"))
+    sys.exit(run_all_bugs(SIMULATIONS, "python -m tests.simulation.fork_bugs"))

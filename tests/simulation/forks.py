@@ -14,6 +14,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import count
 from typing import Final
 
 from control_plane.state.models.core import PlacedVolume as VolumeModel
@@ -22,7 +23,7 @@ from storage_node.store import segment_reads
 from storage_node.store.segment_store import SegmentStore
 from tests.harness.direct_reads import DirectReads
 from tests.simulation import control, faults
-from tests.simulation.command_line import main
+from tests.simulation.command_line import fault_options, main
 from tests.simulation.faults import Fault, FaultInjector
 from tests.simulation.nodes import PIN_S, WINDOW_S, replaced, small_limits
 from tests.simulation.process import Process
@@ -223,7 +224,7 @@ class ForkWorld(UncheckedWorld):
                 past.check_acknowledged(volume.vdl, recovered.timeline)
                 if volume.size_pages > _PAGES_PER_GROUP:
                     wanted = past.at(recovered.vdl, recovered.timeline)
-                    found = dict(zip(_PAGES, await volume.read(_PAGES), strict=True))
+                    found = await self._read_during_a_commit(writer, volume, wanted)
                     _compare(f"{past.name} as {writer.name} opened it", recovered.vdl, found, wanted)
                     self.compared += 1
             except InvalidRequest:
@@ -234,6 +235,22 @@ class ForkWorld(UncheckedWorld):
                 await asyncio.sleep(0.3)
             else:
                 return volume
+
+    async def _read_during_a_commit(
+        self, writer: PageWriter, volume: Volume, wanted: dict[PageNumber, bytes]
+    ) -> Pages:
+        """Read all pages. Some writers commit before storage has answered, which updates `wanted`."""
+
+        def commit() -> None:
+            if writer.commits and self.openings % 3 == 0:
+                with suppress(VolumeError):
+                    wanted.update(writer.past.commits[self.commit(writer, volume)])
+
+        timer = asyncio.get_running_loop().call_later(0.0001, commit)
+        try:
+            return dict(zip(_PAGES, await volume.read(_PAGES), strict=True))
+        finally:
+            timer.cancel()
 
     def commit(self, writer: PageWriter, volume: Volume) -> Lsn:
         past = writer.past
@@ -425,17 +442,19 @@ class ForkWorld(UncheckedWorld):
                 self.check_kept(held.moment.point, held.pin)
         await held.release()
 
-    async def _hold(self) -> "HeldPin | None":
-        """Pin the current read point. Returns None if there is no writer, or too few nodes respond."""
+    def _present_state(self) -> PinnedState | None:
         volumes = [writer.instance.volume for writer in self.writers if writer.instance.state == "serving"]
         volume = volumes[-1] if volumes else None
         if volume is None or volume.fenced.done() or volume.size_pages <= _PAGES_PER_GROUP:
             return None
         point, timeline = volume.read_point(), volume._opened.recovered.timeline
-        name = self._user()
-        moment = PinnedState(
-            f"lsn {point.lsn}, pinned by {name}", point, self.pasts["main"].at(point.lsn, timeline)
-        )
+        return PinnedState(f"lsn {point.lsn}", point, self.pasts["main"].at(point.lsn, timeline))
+
+    async def _hold(self) -> "HeldPin | None":
+        """Pin the current read point. Returns None if there is no writer, or too few nodes respond."""
+        if (moment := self._present_state()) is None:
+            return None
+        name, point = self._user(), moment.point
         self._check_lagging_segments(moment)
         process = Process(name)
         client = VolumeControl(self.network.host(name, process), control.ADDRESS, name)
@@ -450,16 +469,23 @@ class ForkWorld(UncheckedWorld):
     def _check_lagging_segments(self, moment: PinnedState) -> None:
         """A read snapshot may ask any segment. One that is behind must refuse, or return the right pages."""
         for group, end in moment.point.group_ends.items():
-            pages = [page for page in _PAGES if group_of(page, _PAGES_PER_GROUP) == group]
             for segment in self._segments(VolumeId(1), group):
-                if segment.chain.durable_scl >= end:
-                    continue
-                with suppress(VolumeError):
-                    segment.chain.check_timeline(moment.point.timeline_epoch)
-                    versions = segment_reads.read_pages(segment, pages, moment.point.lsn, end).unpack(pages)
-                    found = {page: content for page, (_, content) in zip(pages, versions, strict=True)}
-                    wanted = {page: moment.pages[page] for page in pages}
-                    _compare(f"{moment.name}, on {segment.id}", moment.point.lsn, found, wanted)
+                if segment.chain.durable_scl < end:
+                    _check_right_or_refused(segment, moment)
+
+    async def check_new_segments(self) -> None:
+        """Read each copied or restarted segment at earlier points, which its layers may not cover."""
+        moments: list[PinnedState] = []
+        checked: set[SegmentStore] = set()
+        for turn in count():
+            await asyncio.sleep(0.05)
+            if turn % 20 == 0 and (moment := self._present_state()):
+                moments.append(moment)
+            for segment in (each for group in (0, 1) for each in self._segments(VolumeId(1), GroupId(group))):
+                if segment not in checked and not segment.group_slot.filling:
+                    checked.add(segment)
+                    for moment in moments:
+                        _check_right_or_refused(segment, moment)
 
     async def check_an_earlier_state(self) -> None:
         """Read at a point that may no longer be pinned.
@@ -644,6 +670,18 @@ class ForkWorld(UncheckedWorld):
                 await asyncio.sleep(0.1)
 
 
+def _check_right_or_refused(segment: SegmentStore, moment: PinnedState) -> None:
+    group, point = segment.id.group, moment.point
+    pages = [page for page in _PAGES if group_of(page, _PAGES_PER_GROUP) == group]
+    with suppress(VolumeError):
+        segment.chain.check_timeline(point.timeline_epoch)
+        versions = segment_reads.read_pages(segment, pages, point.lsn, point.group_ends[group]).unpack(pages)
+        found = {page: content for page, (_, content) in zip(pages, versions, strict=True)}
+        _compare(
+            f"{moment.name}, on {segment.id}", point.lsn, found, {page: moment.pages[page] for page in pages}
+        )
+
+
 def _check_images(segment: SegmentStore) -> None:
     """Check that no image was written or linked twice, and that every delta below an image has one too."""
     layers, where = segment.layers, f"{segment.id} of volume {segment.volume}"
@@ -708,29 +746,33 @@ class Outcome:
     deferred: int
 
 
-def simulate(seed: int, *, echo: bool = False, seconds: float = SECONDS) -> Outcome:
+def simulate(
+    seed: int, *, echo: bool = False, seconds: float = SECONDS, faults: Sequence[Fault] = ()
+) -> Outcome:
     """Run one seed. Raises AssertionError, with the seed in its message."""
     trace = Trace(echo=echo)
     trace.capture_events()
     try:
         with small_limits(), replaced({segment_calls: {"CALL_TIMEOUT_S": PIN_S / 3}}):
-            return run(_run_seed(seed, trace, seconds))
+            return run(_run_seed(seed, trace, seconds, faults))
     except Exception as error:
-        again = f"python -m tests.simulation.forks --seed {seed}"
+        again = f"python -m tests.simulation.forks --seed {seed}{fault_options(faults)}"
         raise AssertionError(f"seed {seed}: {type(error).__name__}: {error}; {again}") from error
     finally:
         stop_capturing()
 
 
-async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
+async def _run_seed(seed: int, trace: Trace, seconds: float, only: Sequence[Fault]) -> Outcome:
     world = ForkWorld(seed, trace)
-    injector = ForkFaultInjector(world)
+    injector = ForkFaultInjector(world, only)
     await world.start()
     await world.start_writer()
     await asyncio.sleep(2.0)
     using = [asyncio.create_task(world.use()) for _ in range(2)]
-    checking = asyncio.create_task(world.check_deferred_segments())
-    for task in [*using, checking]:
+    checking = [
+        asyncio.create_task(each) for each in (world.check_deferred_segments(), world.check_new_segments())
+    ]
+    for task in [*using, *checking]:
         task.add_done_callback(world._on_ended)
     await world.until_failure(injector.run(seconds))
     await injector.repair_all()
@@ -741,7 +783,8 @@ async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
         raise AssertionError(
             f"not quiescent {_QUIET_S:.0f} s after the last fault\n  {world.describe()}"
         ) from None
-    checking.cancel()
+    for task in checking:
+        task.cancel()
     world.check_bugs()
     outcome = Outcome(
         seed,
@@ -772,4 +815,4 @@ async def _end(world: ForkWorld, using: list[asyncio.Task[None]]) -> None:
 
 
 if __name__ == "__main__":
-    sys.exit(main(simulate, "forks", __doc__))
+    sys.exit(main(simulate, "forks", __doc__, _FAULTS))

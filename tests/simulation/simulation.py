@@ -14,10 +14,12 @@ import asyncio
 import os
 import time
 import traceback
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from tests.simulation.faults import FaultInjector
+from tests.simulation.command_line import fault_options
+from tests.simulation.faults import Fault, FaultInjector
 from tests.simulation.final_checks import check_corrupt_layers, check_final_state
 from tests.simulation.high_pages import has_high_pages
 from tests.simulation.nodes import small_limits
@@ -94,28 +96,31 @@ class Outcome:
             assert not self.lost_log, "a healthy disk was reported to have lost log"
 
 
-def simulate(seed: int, *, echo: bool = False, seconds: float = SECONDS) -> Outcome:
+def simulate(
+    seed: int, *, echo: bool = False, seconds: float = SECONDS, faults: Sequence[Fault] = ()
+) -> Outcome:
     """Run one seed. Raises AssertionError, with the seed in its message."""
     trace = Trace(echo=echo)
     trace.capture_events()
     seed_sqlite(seed)
     try:
         with small_limits():
-            return run(_run_seed(seed, trace, seconds))
+            return run(_run_seed(seed, trace, seconds, faults))
     except Exception as error:
         repeat = f"make sim SEED={seed}"
-        if seconds != SECONDS:
+        if seconds != SECONDS or faults:
             repeat = f"python -m tests.simulation --seed {seed} --seconds {seconds:g}"
+            repeat += fault_options(faults)
         raise AssertionError(f"seed {seed}: {type(error).__name__}: {error}; {repeat}") from error
     finally:
         stop_capturing()
 
 
-def result_line(seed: int, seconds: float, echo: bool = False) -> str:
+def result_line(seed: int, seconds: float, faults: Sequence[Fault], echo: bool = False) -> str:
     """Run a seed, and return its result as one line."""
     started = time.perf_counter()
     try:
-        outcome = simulate(seed, echo=echo, seconds=seconds)
+        outcome = simulate(seed, echo=echo, seconds=seconds, faults=faults)
     except AssertionError as error:
         if os.environ.get("TRACEBACK"):
             traceback.print_exc()
@@ -123,9 +128,9 @@ def result_line(seed: int, seconds: float, echo: bool = False) -> str:
     return f"{outcome} in {time.perf_counter() - started:.2f} s"
 
 
-async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
+async def _run_seed(seed: int, trace: Trace, seconds: float, faults: Sequence[Fault]) -> Outcome:
     world = World(seed, trace, has_high_pages=has_high_pages(seed), has_many_groups=has_many_groups(seed))
-    injector = FaultInjector(world)
+    injector = FaultInjector(world, faults)
     await world.start()
     writer = await world.start_writer()
     await world.until_failure(writer.opened.wait())

@@ -79,6 +79,8 @@ class Node:
             for segment in segments
             if segment.failed is None and not segment.group_slot.removed
         }
+        if self.service is not None:
+            self.promises.on_stop(self.service)
         self.damaged |= self.disk.faults.broken or self.disk.faults.full
 
     def check_acknowledged(self) -> None:
@@ -90,6 +92,8 @@ class Node:
             if segment.failed is None and segment.chain.timeline.epoch == epoch:
                 now = segment.chain.scl
                 assert now >= scl, f"{self.name} acknowledged lsn {scl} of {segment.id} and has {now}"
+        if not self.damaged:
+            self.promises.check_after_restart(self.service)
         # Read errors that continue can also affect the next start.
         self.damaged = bool(self.disk.faults.unreadable)
 
@@ -249,7 +253,7 @@ class World:
             for segment in segments:
                 now = segment.chain.timeline.epoch, segment.chain.durable_scl
                 before = told.get(segment, now)
-                assert now >= before, f"{segment.node} {segment.id}: (epoch, scl) {before}, and later {now}"
+                assert now >= before, f"{segment.id}: (epoch, scl) {before}, and later {now}"
                 told[segment] = now
 
     def _check_new_members(self) -> None:
@@ -537,6 +541,7 @@ class World:
         """After a commit was acknowledged, check that every LSN up to this one, or the VDL, is on four disks."""
         volume = instance.volume
         assert volume is not None
+        self._check_older_leases(volume)
         lsn = lsn or volume.vdl
         checked = self._checked.get(volume.epoch, Lsn(volume._opened.recovered.next_lsn - 1))
         members = {group.id: {member.node for member in group.voters} for group in self.control.groups()}
@@ -544,6 +549,15 @@ class World:
         assert not missing, f"acknowledged lsn {lsn}, but (lsn, disks): {missing[:5]}"
         self.checked_lsns += max(0, lsn - checked)
         self._checked[volume.epoch] = max(checked, lsn)
+
+    def _check_older_leases(self, volume: Volume) -> None:
+        """An older writer whose lease is still valid could answer a read without the acknowledged commit."""
+        for writer in self.writers:
+            if (older := writer.instance.volume) and older.epoch < volume.epoch:
+                left_s = older.lease.expiry_s - writer.clock.monotonic()
+                assert left_s <= 0, (
+                    f"epoch {volume.epoch} commits, but {writer.name}'s lease has {left_s} s left"
+                )
 
     async def stop_cleanly(self, writer: Writer) -> None:
         if writer.programs is not None:
