@@ -11,7 +11,7 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final
 
-from tests.simulation.failovers import simulate, writer_loses_its_connections
+from tests.simulation import failovers
 from tests.simulation.mutation_runner import run_all_bugs
 
 
@@ -142,10 +142,17 @@ FAILOVER_BUGS: Final[tuple[Callable[[], None], ...]] = (
     rebase_before_the_replay,
 )
 
-SIMULATIONS: Final = dict.fromkeys(FAILOVER_BUGS, simulate) | dict.fromkeys(
-    (a_new_writer_does_not_wait_for_the_old_one, two_writers),
-    partial(simulate, faults=[writer_loses_its_connections]),
-)
+_NEEDED_FAULTS: Final = {
+    a_new_writer_does_not_wait_for_the_old_one: failovers.writer_loses_its_connections,
+    two_writers: failovers.writer_loses_its_connections,
+    a_writer_stays_on_the_volume_that_was_left: failovers.operator_backtracks,
+    promoted_reader_keeps_tracked_changes: failovers.operator_fails_over,
+    rebase_before_the_replay: failovers.replay_lags,
+}
+
+SIMULATIONS: Final = dict.fromkeys(FAILOVER_BUGS, failovers.simulate) | {
+    bug: partial(failovers.simulate, faults=[fault]) for bug, fault in _NEEDED_FAULTS.items()
+}
 
 if __name__ == "__main__":
     sys.exit(run_all_bugs(SIMULATIONS, "python -m tests.simulation.failover_bugs"))

@@ -341,6 +341,14 @@ async def writer_loses_its_connections(m: "FailoverFaultInjector") -> None:
         m.world.network.heal(writers[0])
 
 
+async def replay_lags(m: "FailoverFaultInjector") -> None:
+    m.world.site.replay_delay_s = 1.5
+    try:
+        await asyncio.sleep(4.0)
+    finally:
+        m.world.site.replay_delay_s = 0.0
+
+
 async def operator_fails_over(m: "FailoverFaultInjector") -> None:
     await m.world.ask_control("Failover", control_pb2.FailoverRequest(), 5.0)
 
@@ -393,7 +401,8 @@ _FAULTS: Final[Sequence[tuple[Any, float]]] = (
     (operator_backtracks_while_one_is_partitioned, 5),
     (faults.node_dies, 2),
     (faults.node_loses_power, 2),
-    (faults.bulk_file_is_torn, 3),
+    (faults.bulk_file_is_torn, 2),
+    (replay_lags, 1),
     (faults.zone_loses_power, 1),
     (faults.hosts_are_cut_off, 3),
     (faults.network_is_bad, 2),

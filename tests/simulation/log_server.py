@@ -92,6 +92,7 @@ class SimEnvironment:
     servers: dict[int, "LogServer"] = field(default_factory=dict)
     """The servers that accept connections, by port."""
     release: str = "1"
+    replay_delay_s: float = 0.0
     readers_rebase: bool = True
     """If false, a reader restarts when its overlay is large, as MySQL's does."""
 
@@ -320,7 +321,7 @@ class LogServer:
         """Replay the writer's rows, into files that are still partly those of the read snapshot."""
         try:
             while not self._killed:
-                await self._clock.sleep(self._site.rng.choice([0.01, 0.05, 0.3]))
+                await self._clock.sleep(self._site.rng.choice([0.01, 0.05, 0.3]) + self._site.replay_delay_s)
                 for row in self._writer_rows():
                     await self._add(row)
                 if self._site.rng.random() < 0.2:
