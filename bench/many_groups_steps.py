@@ -16,7 +16,8 @@ import psycopg
 
 from bench import pgbench
 from bench.errors import BenchFailed
-from bench.many_groups_data import SEGMENT_BYTES, has_all_copies, until
+from bench.many_groups_data import has_all_copies, until
+from bench.many_groups_filler import SEGMENT_BYTES
 from bench.processes import PROC, cpu_seconds, memory_bytes, until_idle
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from cluster.instance_state import InstanceState
