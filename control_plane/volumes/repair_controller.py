@@ -25,7 +25,8 @@ from control_plane.state.state import State
 from control_plane.state.volumes.irregular_groups import Reports, irregular_on
 from control_plane.volumes.deletion_rules import orphan_segments, prune_records
 from control_plane.volumes.orphans import drop_orphans
-from control_plane.volumes.repair_rules import (
+from control_plane.volumes.repair_rules import plan_membership, will_be_created
+from control_plane.volumes.repair_steps import (
     Begin,
     Drop,
     EndLoss,
@@ -37,8 +38,6 @@ from control_plane.volumes.repair_rules import (
     Step,
     Tell,
     fence_of,
-    plan_membership,
-    will_be_created,
 )
 from runtime.clock import Clock
 from runtime.logs import get_logger

@@ -21,7 +21,8 @@ from control_plane.state.models.machines import Machine, SharedSettings
 from control_plane.state.models.node_reports import NodeReport, SegmentReport
 from control_plane.state.state import State
 from control_plane.status.machine_status import add_machines
-from control_plane.volumes.repair_rules import Begin, RepairInputs, plan_membership
+from control_plane.volumes.repair_rules import plan_membership
+from control_plane.volumes.repair_steps import Begin, RepairInputs
 from proto.status_pb2 import ClusterStatus
 from tests.unit.control_plane.machines.machine_states import ask, first, joined, on_loopback, with_groups
 from volume.errors import InvalidRequest

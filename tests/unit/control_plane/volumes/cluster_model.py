@@ -22,7 +22,8 @@ from control_plane.state.models.core import Group, Node, NodeId, PlacedVolume, S
 from control_plane.state.models.node_reports import NodeReport, SegmentReport
 from control_plane.volumes.placement_rules import place
 from control_plane.volumes.repair_controller import RepairController
-from control_plane.volumes.repair_rules import Begin, Finish, RepairInputs, Revert, Step, plan_membership
+from control_plane.volumes.repair_rules import plan_membership
+from control_plane.volumes.repair_steps import Begin, Finish, RepairInputs, Revert, Step
 from control_plane.volumes.segment_rules import plan_segments
 from volume import quorum_set
 from volume.errors import DeadlineExceeded, PeerUnavailable, SegmentFailed, StaleMembership, UnknownSegment

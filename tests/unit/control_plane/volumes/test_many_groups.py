@@ -22,7 +22,8 @@ from control_plane.state.volumes.irregular_groups import irregular_on
 from control_plane.status.cluster_status import LAST_GROUPS, StatusSources, describe
 from control_plane.volumes.layouts import volume_message
 from control_plane.volumes.repair_controller import RepairController, in_turn
-from control_plane.volumes.repair_rules import Begin, RepairInputs, plan_membership
+from control_plane.volumes.repair_rules import plan_membership
+from control_plane.volumes.repair_steps import Begin, RepairInputs
 from proto.control_pb2 import StatusReply, StatusRequest
 from sixfold.display.status import print_status
 from tests.simulation.sim_clock import SimClock

@@ -15,8 +15,8 @@ from control_plane.probes.reports import MembershipAck
 from control_plane.state.models.core import Group, Node, NodeId, PlacedVolume, Reason, SlotHolder
 from control_plane.state.models.node_reports import SegmentReport
 from control_plane.volumes.placement_rules import replacement_for
-from control_plane.volumes.repair_rules import (
-    MOVES_AT_ONCE,
+from control_plane.volumes.repair_rules import MOVES_AT_ONCE, plan_membership
+from control_plane.volumes.repair_steps import (
     Begin,
     Drop,
     EndLoss,
@@ -28,7 +28,6 @@ from control_plane.volumes.repair_rules import (
     Step,
     Tell,
     fence_of,
-    plan_membership,
 )
 from volume.ids import Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.limits import LEASE_S
