@@ -5,7 +5,7 @@ Every wait here uses the event loop's time, so it also runs on the simulator's c
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import nullcontext, suppress
 from typing import Any, Final, Literal, NoReturn, TypeVar
 
@@ -118,6 +118,21 @@ async def cancel_and_wait(*tasks: asyncio.Future[Any]) -> None:
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def for_each(items: Collection[T], work: Callable[[T], Awaitable[object]], at_once: int) -> None:
+    """Run the work for `at_once` items at a time. The first error cancels the others, and is raised."""
+    left = iter(items)
+
+    async def take_turns() -> None:
+        for item in left:
+            await work(item)
+
+    workers = [asyncio.create_task(take_turns()) for _ in range(min(len(items), at_once))]
+    try:
+        await asyncio.gather(*workers)
+    finally:
+        await cancel_and_wait(*workers)
 
 
 async def until_readable(descriptor: int) -> None:

@@ -1,12 +1,11 @@
 """An instance's RPCs to storage nodes, other than page reads."""
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple, TypeVar
 
 from clients.storage import StorageClient
 from proto import storage_pb2 as pb
-from runtime.loops import cancel_and_wait
+from runtime.loops import for_each
 from runtime.rpc.storage_messages import tail_of
 from runtime.rpc.transport import Stream, Transport
 from volume.errors import DeadlineExceeded, InvalidRequest, PeerUnavailable, VolumeError, error_from_text
@@ -213,25 +212,20 @@ async def _ask_each(
     segments: Sequence[AskedSegment], ask: Callable[[AskedSegment], Awaitable[T]], on_reply: OnReply[T]
 ) -> None:
     """Send a request for each segment. One that times out while the node answers others counts as a refusal."""
-    left, replies = iter(segments), 0
+    replies = 0
 
-    async def work() -> None:
+    async def work(segment: AskedSegment) -> None:
         nonlocal replies
-        for segment in left:
-            replies_before = replies
-            reply: T | VolumeError
-            try:
-                reply = await ask(segment)
-                replies += 1
-            except VolumeError as error:
-                is_silent = isinstance(error, DeadlineExceeded) and replies == replies_before
-                if is_silent or isinstance(error, PeerUnavailable):
-                    raise
-                reply = error
-            on_reply(segment, reply)
+        replies_before = replies
+        reply: T | VolumeError
+        try:
+            reply = await ask(segment)
+            replies += 1
+        except VolumeError as error:
+            is_silent = isinstance(error, DeadlineExceeded) and replies == replies_before
+            if is_silent or isinstance(error, PeerUnavailable):
+                raise
+            reply = error
+        on_reply(segment, reply)
 
-    workers = [asyncio.create_task(work()) for _ in segments[:_CALLS_AT_ONCE]]
-    try:
-        await asyncio.gather(*workers)
-    finally:
-        await cancel_and_wait(*workers)
+    await for_each(segments, work, _CALLS_AT_ONCE)

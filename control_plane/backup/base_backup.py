@@ -1,6 +1,5 @@
 """Uploads a base backup: for each group, the missing layers from one node, and then their list."""
 
-import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import suppress
@@ -12,7 +11,7 @@ from backup.envelope import wrap
 from backup.store import BackupStore
 from control_plane.backup.nodes import BackupNodes, SourceSegment, chunks_of
 from runtime.clock import Clock
-from runtime.loops import cancel_and_wait
+from runtime.loops import for_each
 from volume.errors import CorruptPage, LsnCollected, ObjectExists, StoreUnavailable, VolumeError
 from volume.ids import GroupId, VolumeId
 from volume.page import checksum, extend_checksum
@@ -199,15 +198,10 @@ class BaseCopier:
 
 async def _for_each(groups: Collection[GroupId], work: Callable[[GroupId], Awaitable[T]]) -> dict[GroupId, T]:
     """Run the work for a few groups at a time. The first error cancels the others."""
-    left, results = iter(groups), dict[GroupId, T]()
+    results: dict[GroupId, T] = {}
 
-    async def take_turns() -> None:
-        for group in left:
-            results[group] = await work(group)
+    async def collect(group: GroupId) -> None:
+        results[group] = await work(group)
 
-    tasks = [asyncio.create_task(take_turns()) for _ in range(min(len(groups), _GROUPS_AT_ONCE))]
-    try:
-        await asyncio.gather(*tasks)
-    finally:
-        await cancel_and_wait(*tasks)
+    await for_each(groups, collect, _GROUPS_AT_ONCE)
     return results

@@ -4,7 +4,6 @@ A node of an older release refuses these RPCs, and gets one request for each seg
 segment, for which that costs the same.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, TypeVar
@@ -17,7 +16,7 @@ from control_plane.probes.rpc_clients import RpcClients, lookup_of, member_messa
 from control_plane.state.models.core import Group, Node, NodeId, PlacedVolume, SlotHolder
 from control_plane.state.volumes.fork_points import Bound, CommitLookup
 from proto import storage_pb2 as pb
-from runtime.loops import cancel_and_wait
+from runtime.loops import for_each
 from runtime.rpc.storage_messages import tail_of
 from runtime.system.memory import collector_paused
 from volume.errors import DeadlineExceeded, InvalidRequest, PeerUnavailable, VolumeError
@@ -28,7 +27,7 @@ from volume.timeline import Timeline
 
 T = TypeVar("T")
 
-_CREATED_PER_CALL: Final = 1024
+_CREATED_PER_CALL: Final = 512
 """This bounds the time for which a request occupies the node, and the size of the file that lists its segments."""
 
 OnCreated = Callable[[Sequence[GroupId], VolumeError | None], None]
@@ -165,25 +164,20 @@ class SegmentBatches:
         self, groups: Sequence[GroupId], ask: Callable[[GroupId], Awaitable[T]]
     ) -> dict[GroupId, T]:
         """Send a request for each group, until the node is unreachable or silent. Return the answers."""
-        left, found = iter(groups), dict[GroupId, T]()
+        found, silent_at = dict[GroupId, T](), -1
 
-        async def work() -> None:
-            for group in left:
-                count_before = len(found)
-                try:
-                    found[group] = await ask(group)
-                    self._on_progress()
-                except (PeerUnavailable, DeadlineExceeded):
-                    if len(found) == count_before:
-                        return
-                except VolumeError:
-                    continue
+        async def work(group: GroupId) -> None:
+            nonlocal silent_at
+            if (count_before := len(found)) == silent_at:
+                return
+            try:
+                found[group] = await ask(group)
+                self._on_progress()
+            except VolumeError as error:
+                if isinstance(error, PeerUnavailable | DeadlineExceeded) and len(found) == count_before:
+                    silent_at = count_before
 
-        workers = [asyncio.create_task(work()) for _ in groups[:IN_FLIGHT_MAX]]
-        try:
-            await asyncio.gather(*workers)
-        finally:
-            await cancel_and_wait(*workers)
+        await for_each(groups, work, IN_FLIGHT_MAX)
         return found
 
 
