@@ -124,6 +124,7 @@ class Usage(_Steps):
     def growth(self) -> Iterator[Figure]:
         """Grow a table in steps, and measure those that add a group. With one large group, measure the first steps."""
         self._execute("CREATE TABLE padding (t text) WITH (fillfactor = 10, autovacuum_enabled = off)")
+        self._settle()
         pauses_s, volume = [], self._status().volume
         for _ in range(_STEPS_MAX):
             before, pause_s, volume = volume.groups, self._grow_table(), self._status().volume

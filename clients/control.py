@@ -13,7 +13,7 @@ CONTROL: Final = Service(pb.DESCRIPTOR)
 
 _WAIT_S: Final = 10.0
 _MARGIN_S: Final = 2.0
-_SNAPSHOT_S: Final = 40.0
+_SNAPSHOT_S: Final = 120.0
 
 
 class Routes(NamedTuple):

@@ -12,7 +12,9 @@ def main() -> int:
     # plane.
     fork_server = ForkServer() if config.local_cluster else None
     from control_plane.service import run
+    from runtime.system.memory import postpone_full_collections
 
+    postpone_full_collections()
     return run(config, fork_server)
 
 

@@ -1915,16 +1915,20 @@ class NodeStatusRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     CURSOR_FIELD_NUMBER: _builtins.int
+    TAKES_ROWS_FIELD_NUMBER: _builtins.int
     cursor: _builtins.bytes
     """of the last reply that the caller has applied; empty asks for all segments"""
+    takes_rows: _builtins.bool
+    """see NodeStatusReply.rows"""
     def __init__(
         self,
         *,
         cursor: _builtins.bytes = ...,
+        takes_rows: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cursor", b"cursor"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cursor", b"cursor", "takes_rows", b"takes_rows"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2144,6 +2148,8 @@ Global___Fill: _TypeAlias = Fill  # noqa: Y015
 
 @_typing.final
 class NodeStatusReply(_message.Message):
+    """A partial reply omits a segment in the state OK if only its volume's epochs, or a VDL above its log, have changed."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     NODE_FIELD_NUMBER: _builtins.int
@@ -2159,6 +2165,7 @@ class NodeStatusReply(_message.Message):
     IS_PARTIAL_FIELD_NUMBER: _builtins.int
     DROPPED_FIELD_NUMBER: _builtins.int
     VOLUME_FIELD_NUMBER: _builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     az: _builtins.str
     free_bytes: _builtins.int
@@ -2184,6 +2191,12 @@ class NodeStatusReply(_message.Message):
     def volume(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeStatus]:
         """all volumes, also in a partial reply"""
 
+    @_builtins.property
+    def rows(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """For a caller that takes them: the segments in the state OK without a transfer, which `segment` then omits. Each has
+        the numbers that STATUS_ROW in runtime/rpc/storage_messages.py lists.
+        """
+
     def __init__(
         self,
         *,
@@ -2200,10 +2213,11 @@ class NodeStatusReply(_message.Message):
         is_partial: _builtins.bool = ...,
         dropped: _abc.Iterable[Global___DroppedSegment] | None = ...,
         volume: _abc.Iterable[Global___VolumeStatus] | None = ...,
+        rows: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "clock_s", b"clock_s", "cursor", b"cursor", "dropped", b"dropped", "failed", b"failed", "free_bytes", b"free_bytes", "is_partial", b"is_partial", "lacks_fast_path", b"lacks_fast_path", "node", b"node", "segment", b"segment", "sync_us", b"sync_us", "version", b"version", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "clock_s", b"clock_s", "cursor", b"cursor", "dropped", b"dropped", "failed", b"failed", "free_bytes", b"free_bytes", "is_partial", b"is_partial", "lacks_fast_path", b"lacks_fast_path", "node", b"node", "rows", b"rows", "segment", b"segment", "sync_us", b"sync_us", "version", b"version", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

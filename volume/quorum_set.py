@@ -60,7 +60,10 @@ class QuorumSet:
 
     def of(self, node: str) -> Member | None:
         """Return the member on this node, or None."""
-        return next((member for member in self.members if member.node == node), None)
+        for member in self.members:
+            if member.node == node:
+                return member
+        return None
 
     @property
     def voters(self) -> tuple[Member, ...]:

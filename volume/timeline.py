@@ -9,6 +9,7 @@ of a lower epoch.
 import struct
 from bisect import bisect_left
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import Final
 
 from volume.errors import CorruptRecord, UnknownFormat
@@ -19,6 +20,7 @@ TIMELINE_FORMAT: Final = 1
 _HEAD: Final = struct.Struct("<HHIQ")
 _RANGE: Final = struct.Struct("<QQ")
 _CRC: Final = struct.Struct("<I")
+_UP_TO: Final = itemgetter(1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +41,7 @@ class Timeline:
         annulled = self.annulled
         if not annulled or lsn > annulled[-1][1]:
             return True
-        at = bisect_left(annulled, lsn, key=lambda pair: pair[1])
+        at = bisect_left(annulled, lsn, key=_UP_TO)
         return lsn <= annulled[at][0]
 
     def counts_all(self, first: Lsn, last: Lsn) -> bool:

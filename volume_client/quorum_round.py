@@ -1,6 +1,7 @@
 """Asks the segments of many protection groups, with one task for each node, until each group has a quorum of replies."""
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Generic, TypeVar
 
@@ -62,11 +63,15 @@ class QuorumRound(Generic[T]):
         return self._found
 
     def _by_node(self) -> list[dict[GroupId, AskedSegment]]:
-        nodes: dict[tuple[str, str], dict[GroupId, AskedSegment]] = {}
+        by_membership = defaultdict[int, list[GroupId]](list)
         for group, members in self._groups.items():
+            by_membership[id(members)].append(group)
+        nodes = defaultdict[tuple[str, str], dict[GroupId, AskedSegment]](dict)
+        for alike in by_membership.values():
+            members, ends = self._groups[alike[0]], [(it, self._ends.get(it, LSN_ZERO)) for it in alike]
             for member in members.members:
-                asked = AskedSegment(group, member, members.epoch, self._ends.get(group, LSN_ZERO))
-                nodes.setdefault((member.node, member.address), {})[group] = asked
+                asked = {group: AskedSegment(group, member, members.epoch, end) for group, end in ends}
+                nodes[member.node, member.address] |= asked
         return list(nodes.values())
 
     async def _ask_node(self, left: dict[GroupId, AskedSegment]) -> None:

@@ -25,7 +25,7 @@ from runtime import logs
 
 log = logs.get_logger("console")
 
-SLOW_S_MAX: Final = 40.0
+SLOW_S_MAX: Final = 120.0
 """The slowest calls stop processes, search for a restore point, or wait for a writer's final checkpoint."""
 
 _TIME_S_MAX: Final = 2**32

@@ -14,7 +14,15 @@ from typing import Any, Final
 from cluster.versions import PREVIOUS
 from control_plane.state.audit_entries import AuditEntry
 from control_plane.state.legacy_records import NEW_FIELDS, to_format_8
-from control_plane.state.models.core import ApiRecord, Event, Group, Members, Placement, SlotHolder
+from control_plane.state.models.core import (
+    ApiRecord,
+    Event,
+    Group,
+    Members,
+    Placement,
+    SlotHolder,
+    shared_members,
+)
 from control_plane.state.models.operations import Operation
 from control_plane.state.state import State, VolumeRecord
 from volume.errors import UnknownFormat
@@ -109,10 +117,10 @@ def _decode_value(key: str, found: Any) -> Any:
 def _decode_record(found: Any) -> VolumeRecord:
     """Decode each distinct list of members only once."""
     members: dict[str, Members] = {}
-    groups = []
+    groups, previous, text = [], None, ""
     for each in found["volume"]["groups"]:
-        if (text := repr(each["members"])) not in members:
-            members[text] = typed(Members, each["members"])
+        if each["members"] != previous and (text := repr(previous := each["members"])) not in members:
+            members[text] = shared_members(typed(Members, previous))
         groups.append(Group(**each | {"members": members[text]}))
     record: VolumeRecord = typed(VolumeRecord, found | {"volume": found["volume"] | {"groups": ()}})
     return replace(record, volume=replace(record.volume, groups=tuple(groups)))

@@ -2,9 +2,10 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cache
+from itertools import chain, islice
 from typing import Any, Final
 
 from clients.storage import StorageClient
@@ -16,11 +17,13 @@ from control_plane.state.models.node_reports import (
     with_changes,
 )
 from proto import storage_pb2 as pb
+from runtime.rpc.storage_messages import STATUS_ROW
+from runtime.system.memory import collector_paused
 from volume.errors import InvalidRequest
 from volume.ids import GroupId, Lsn, SegmentId, VolumeId
 from volume.segment_state import SegmentState
 
-_SEGMENTS_AT_ONCE: Final = 1024
+_SEGMENTS_AT_ONCE: Final = 4096
 """Other tasks, such as the renewal of the leader's lease, run between so many segments of a reply."""
 
 
@@ -32,13 +35,16 @@ class NodeStatus:
 
     async def ask(self, client: StorageClient) -> NodeReport:
         cursor, known = self._last
-        reply = await client.ask(pb.NodeStatusRequest(cursor=cursor), pb.NodeStatusReply)
+        reply = await client.ask(pb.NodeStatusRequest(cursor=cursor, takes_rows=True), pb.NodeStatusReply)
         dropped = [(VolumeId(each.volume), GroupId(each.group)) for each in reply.dropped]
         volumes = with_changes(known if reply.is_partial else {}, (), dropped)
-        for at in range(0, len(reply.segment), _SEGMENTS_AT_ONCE):
-            if at:
-                await asyncio.sleep(0)
-            volumes = with_changes(volumes, map(_segment_report, reply.segment[at : at + _SEGMENTS_AT_ONCE]))
+        reports = chain(map(_segment_report, reply.segment), _row_reports(reply.rows))
+        while True:
+            with collector_paused():
+                volumes = with_changes(volumes, some := list(islice(reports, _SEGMENTS_AT_ONCE)))
+            if len(some) < _SEGMENTS_AT_ONCE:
+                break
+            await asyncio.sleep(0)
         for each in reply.volume if reply.cursor else _volume_statuses(reply.segment):
             if (id := VolumeId(each.volume)) in volumes:
                 volumes[id] = _with_status(volumes[id], each)
@@ -100,6 +106,22 @@ def _segment_report(message: Any) -> SegmentReport:
         message.remote_damaged,
         message.history_bytes,
     )
+
+
+def _row_reports(numbers: Sequence[Any]) -> Iterator[SegmentReport]:
+    width, ok = len(STATUS_ROW), SegmentState.OK
+    if len(numbers) % width:
+        raise InvalidRequest("read a node's status: its last row is incomplete")
+    for at in range(0, len(numbers), width):
+        row = numbers[at : at + width]
+        volume, group, slot, scl, vdl, promised, timeline, membership, hot = row[:9]
+        retained, deltas, images, size, history, shared = row[9:]
+        id = _segment_id(group, slot)
+        report = SegmentReport(
+            volume, id, scl, vdl, promised, timeline, membership, ok, hot, deltas, images, size
+        )
+        report.retained_from, report.history_bytes, report.shared_bytes = retained, history, shared
+        yield report
 
 
 _segment_id = cache(SegmentId)

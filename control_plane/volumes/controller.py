@@ -130,7 +130,7 @@ class Volumes:
         volumes = (await self._metadata.state()).volumes()
         answering = self._node_poller.answering()
         at_once = max(CREATE_AT_ONCE_MAX, _CREATE_PER_NODE * len(answering))
-        await self._creator.create(plan_segments(volumes, answering)[:at_once])
+        await self._creator.create(plan_segments(volumes, answering, at_once))
         await self._delete_incomplete_forks(volumes)
 
     async def are_settled(self) -> bool:

@@ -25,6 +25,9 @@ FAILED_RESTORES_KEPT: Final = 20
 REMOVED_AT_ONCE_MAX: Final = 2000
 """Older releases kept every record. This limit keeps each transaction short while they are removed."""
 
+_ORPHANS_MAX: Final = 1024
+"""A round needs no more segments of one volume on one node, because one request drops them all."""
+
 _IDS_SKIPPED: Final = 1_000_000
 
 
@@ -50,7 +53,7 @@ def orphan_segments(
         if node.id in answering and node.id in reports
         for id, held in reports[node.id].volumes.items()
         if id <= highest and id not in live
-        for each in held.segments.values()
+        for each in islice(held.segments.values(), _ORPHANS_MAX)
     ]
 
 

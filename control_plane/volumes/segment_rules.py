@@ -2,8 +2,9 @@
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
+from itertools import islice
 
-from control_plane.state.models.core import Group, NodeId, PlacedVolume, SlotHolder
+from control_plane.state.models.core import Group, NodeId, PlacedVolume, SlotHolder, shared_members
 from control_plane.state.rules import change_volume
 from control_plane.state.state import State
 from volume.ids import GroupId, VolumeId
@@ -19,9 +20,11 @@ class CreateSegment:
     member: SlotHolder
 
 
-def plan_segments(volumes: Iterable[PlacedVolume], answering: Collection[NodeId]) -> list[CreateSegment]:
+def plan_segments(
+    volumes: Iterable[PlacedVolume], answering: Collection[NodeId], limit: int | None = None
+) -> list[CreateSegment]:
     """Plan the missing segments on reachable nodes: replacements, and those of groups not yet writable."""
-    return [
+    steps = (
         CreateSegment(volume, group, member)
         for volume in volumes
         if not volume.is_restoring
@@ -33,7 +36,8 @@ def plan_segments(volumes: Iterable[PlacedVolume], answering: Collection[NodeId]
         )
         for group in groups
         for member in missing
-    ]
+    )
+    return list(islice(steps, limit))
 
 
 def without_quorum(volume: PlacedVolume, group: GroupId | None) -> list[list[Group]]:
@@ -55,8 +59,11 @@ def mark_all_created(state: State, volume: VolumeId, node: NodeId, slots: Mappin
     for group, slot in slots.items():
         old = groups[group]
         if (members := marked.get((id(old.members), slot))) is None:
-            members = marked[id(old.members), slot] = tuple(
-                replace(it, created=True) if (it.slot, it.node) == (slot, node) else it for it in old.members
+            members = marked[id(old.members), slot] = shared_members(
+                tuple(
+                    replace(it, created=True) if (it.slot, it.node) == (slot, node) else it
+                    for it in old.members
+                )
             )
         groups[group] = Group(group, old.membership_epoch, members, old.loss_accepted, old.inherited_end)
     return change_volume(state, volume, groups=tuple(groups))

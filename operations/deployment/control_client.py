@@ -37,8 +37,8 @@ _ALL_SEGMENTS_S: Final = 60.0
 QUICK_S_MAX: Final = 2.0
 CHANGE_S_MAX: Final = 5.0
 
-SLOW_S_MAX: Final = 40.0
-"""The slowest calls stop processes, search for a restore point, or wait for a writer's final checkpoint or an
+SLOW_S_MAX: Final = 120.0
+"""The slowest calls stop processes, fork a volume of thousands of groups, or wait for a writer's final checkpoint or an
 unreachable machine.
 """
 

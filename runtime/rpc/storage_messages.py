@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from itertools import chain
-from typing import cast
+from typing import Final, cast
 
 from proto import storage_pb2 as pb
 from volume.errors import InvalidRequest
@@ -12,6 +12,25 @@ from volume.page_parts import PageParts
 from volume.quorum_set import Member, QuorumSet, membership_problem
 from volume.recovery import SegmentTail
 from volume.timeline import Timeline
+
+STATUS_ROW: Final = (
+    "volume",
+    "group",
+    "slot",
+    "scl",
+    "known_vdl",
+    "promised_epoch",
+    "timeline_epoch",
+    "membership_epoch",
+    "hot_bytes",
+    "retained_from",
+    "delta_layers",
+    "image_layers",
+    "layer_bytes",
+    "history_bytes",
+    "shared_bytes",
+)
+"""The fields of a SegmentStatus in `NodeStatusReply.rows`. Other releases rely on this order and length."""
 
 
 def membership_of(epoch: int, messages: Iterable[pb.Member], doing: str) -> QuorumSet:

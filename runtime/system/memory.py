@@ -17,6 +17,8 @@ _POLL_S: Final = 4.0
 _IDLE_CPU_S: Final = 0.1
 """A process is idle if it has used less CPU time than this between two polls."""
 
+_PARTIAL_COLLECTIONS: Final = 100
+
 _PIECE_BYTES: Final = 8 * MIB
 _KEPT_BYTES: Final = 32 * MIB
 """A busy process keeps this much free memory. Otherwise each large message gets new memory, with a fault for each page."""
@@ -53,6 +55,12 @@ def collector_paused() -> Iterator[None]:
     finally:
         if was_enabled:
             gc.enable()
+
+
+def postpone_full_collections() -> None:
+    """For a process that keeps objects for each segment: one fork would otherwise cause several scans of all of them."""
+    young, middle, _ = gc.get_threshold()
+    gc.set_threshold(young, middle, _PARTIAL_COLLECTIONS)
 
 
 def release_free_memory() -> None:

@@ -39,8 +39,9 @@ _IDLE_TICK_S: Final = 1.0
 _SLICE_STEPS: Final = 16
 """A slice of work ends after SLICE_S or this many steps, whichever comes first."""
 
-_CHANGED_MAX: Final = 256
-"""A round looks at no more changed segments than this. A restart or a new writer wakes thousands."""
+_ACTIVE_MAX: Final = 256
+_CHANGED_MAX: Final = 32
+"""A round looks at this many active segments, and other changed ones. A restart or a new writer wakes thousands."""
 
 _PLANNING_S: Final = 0.01
 """A round pauses after this much work."""
@@ -85,6 +86,10 @@ def _frees_expired_history(segment: SegmentStore, wanted: Plan) -> bool:
     return wanted.kind != "drop" and any(inherited_end < info.lsn_to <= since for info in wanted.inputs)
 
 
+def _is_active(segment: SegmentStore) -> bool:
+    return segment.streamed_at > -inf or segment.planner.has_step
+
+
 def _with_layers(segments: list[SegmentStore]) -> list[SegmentStore]:
     return [each for each in dict.fromkeys(segments) if each.layers.layers]
 
@@ -100,6 +105,7 @@ class Compactor:
         self._host = host
         self._clock = host.clock
         self._changed = host.activity.work_list()
+        self._active = host.activity.work_list()
         self._flushing = host.activity.work_list()
         self._sweep = Sweep(host.segments)
         self._round: list[SegmentStore] = []
@@ -149,7 +155,9 @@ class Compactor:
         """
         found_work, paused_s = False, self._clock.monotonic()
         changed = self._changed.take(None if self._was_nearly_full else _CHANGED_MAX)
-        self._round = _with_layers([*self._sweep.step(), *changed])
+        self._round = _with_layers(
+            [*self._sweep.step(), *changed, *self._active.take_if(_is_active, _ACTIVE_MAX)]
+        )
         for segment in sorted(self._round, key=self._has_writer, reverse=True):
             if segment.failed is None:
                 layers = segment.layers.layers
@@ -158,7 +166,7 @@ class Compactor:
                 await self._host.guard(segment, step)
                 found_work |= segment.layers.layers is not layers
                 if segment.planner.has_step:
-                    self._changed.keep(segment)
+                    self._active.keep(segment)
                 if self._clock.monotonic() - paused_s > _PLANNING_S:
                     await asyncio.sleep(PAUSE_S)
                     paused_s = self._clock.monotonic()
@@ -169,7 +177,8 @@ class Compactor:
         """Return the segments to look at during a long step. The next round still gets them."""
         for segment in self._sweep.step():
             self._changed.keep(segment)
-        return _with_layers([*self._round, *self._changed.select(lambda _: True, _CHANGED_MAX)])
+        changed = self._changed.select(lambda _: True, _ACTIVE_MAX)
+        return _with_layers([*self._round, *changed, *self._active.select(_is_active, _ACTIVE_MAX)])
 
     async def compress(self) -> bool:
         """Run one step of compression. Return False if there was nothing to do."""

@@ -1,6 +1,5 @@
 """Manages the layer files in the directory of one segment: their names, their readers, and their removal."""
 
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property
@@ -51,7 +50,7 @@ class LayerDirectory:
         self.remote: dict[str, RemoteFile] = {}
         """Layers whose files are still in a backup. All of them are inherited. The caller sets this before `open`."""
         self._count = 0
-        self._held = Counter[str]()
+        self._held: dict[str, int] = {}
         """The number of outstanding `hold` calls for each file."""
         self._remove_when_released: dict[str, int] = {}
         """Files that were retired while they were held, and their sizes in bytes."""
@@ -202,7 +201,7 @@ class LayerDirectory:
             reader = self.readers.pop(name, None)
             if reader is not None:
                 reader.close()
-            if self._held[name] and not isinstance(reader, RemoteReader):
+            if name in self._held and not isinstance(reader, RemoteReader):
                 self._remove_when_released[name] = 0 if reader is None else reader.file.size
             else:
                 self._disk.remove(self.path(name))
@@ -214,12 +213,15 @@ class LayerDirectory:
 
     def hold(self, names: Sequence[str]) -> Callable[[], None]:
         """Keep these files, even if they are retired, until the returned function is called."""
-        self._held.update(names)
+        for name in names:
+            self._held[name] = self._held.get(name, 0) + 1
 
         def release() -> None:
-            self._held.subtract(names)
             for name in names:
-                if not self._held[name] and self._remove_when_released.pop(name, None) is not None:
+                if holds := self._held.pop(name) - 1:
+                    self._held[name] = holds
+            for name in names:
+                if name not in self._held and self._remove_when_released.pop(name, None) is not None:
                     self._disk.remove(self.path(name))
 
         return release

@@ -70,33 +70,45 @@ class Digests:
         ]
 
     def _update(self) -> None:
+        by_membership = defaultdict[int, list[SegmentStore]](list)
         for segment in self._changed.take():
-            if self._peers.get(segment) != (
-                peers := () if segment.group_slot.removed else segment.group_slot.peers
-            ):
+            if segment.group_slot.removed:
                 self._remove(segment)
-                self._add(segment, peers)
-            self._set_hash(segment, _hash_of(segment))
+            else:
+                by_membership[id(segment.group_slot.membership)].append(segment)
+        for alike in by_membership.values():
+            peers = alike[0].group_slot.peers
+            if new := [each for each in alike if self._peers.get(each) != peers]:
+                self._add(new, peers)
+            self._rehash(alike, peers)
 
-    def _set_hash(self, segment: SegmentStore, new: int) -> None:
-        if change := self._hashes[segment] ^ new:
-            self._hashes[segment], bucket = new, _bucket_of(segment)
-            for peer in self._peers[segment]:
-                self._values[peer.node][bucket] ^= change
-
-    def _add(self, segment: SegmentStore, peers: tuple[Member, ...]) -> None:
-        self._peers[segment], self._hashes[segment] = peers, 0
-        self._buckets[_bucket_of(segment)][segment] = None
+    def _rehash(self, segments: list[SegmentStore], peers: tuple[Member, ...]) -> None:
+        changes = defaultdict[int, int](int)
+        for segment in segments:
+            old, self._hashes[segment] = self._hashes.get(segment, 0), (new := _hash_of(segment))
+            changes[_bucket_of(segment)] ^= old ^ new
         for peer in peers:
-            self._common[peer.node][segment] = None
-            self._addresses[peer.node, peer.address] += 1
+            values = self._values[peer.node]
+            for bucket, change in changes.items():
+                values[bucket] ^= change
+
+    def _add(self, segments: list[SegmentStore], peers: tuple[Member, ...]) -> None:
+        for segment in segments:
+            self._remove(segment)
+            self._peers[segment] = peers
+            self._buckets[_bucket_of(segment)][segment] = None
+        added = dict.fromkeys(segments)
+        for peer in peers:
+            self._common[peer.node] |= added
+            self._addresses[peer.node, peer.address] += len(added)
 
     def _remove(self, segment: SegmentStore) -> None:
         if segment not in self._peers:
             return
-        self._set_hash(segment, 0)
-        del self._hashes[segment], self._buckets[_bucket_of(segment)][segment]
+        old, bucket = self._hashes.pop(segment), _bucket_of(segment)
+        del self._buckets[bucket][segment]
         for peer in self._peers.pop(segment):
+            self._values[peer.node][bucket] ^= old
             del self._common[peer.node][segment]
             if not self._common[peer.node]:
                 del self._common[peer.node]

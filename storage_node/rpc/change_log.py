@@ -6,7 +6,7 @@ from typing import Final
 
 from storage_node.log.hot_log import SegmentKey
 
-_DROPPED_MAX: Final = 4096
+_DROPPED_MAX: Final = 16_384
 """A caller that has missed more dropped segments than this gets the whole status."""
 
 
@@ -33,12 +33,19 @@ class ChangeLog:
             self._complete_from = self._version
             self._dropped.clear()
 
+    def knows(self, cursor: bytes) -> bool:
+        """Return whether all changes since the cursor are known."""
+        return (
+            cursor[:8] == self._process
+            and self._complete_from <= int.from_bytes(cursor[8:16]) <= self._version
+        )
+
     def since(self, cursor: bytes) -> tuple[list[SegmentKey], list[SegmentKey]] | None:
         """Return the changed and the dropped segments, or None if they are not known for this cursor."""
         version = int.from_bytes(cursor[8:16])
-        if cursor[:8] != self._process or not self._complete_from <= version <= self._version:
-            return None
-        return _after(version, self._changed), _after(version, self._dropped)
+        return (
+            (_after(version, self._changed), _after(version, self._dropped)) if self.knows(cursor) else None
+        )
 
 
 def _after(version: int, ascending: dict[SegmentKey, int]) -> list[SegmentKey]:

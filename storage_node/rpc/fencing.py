@@ -171,7 +171,7 @@ async def _add_unsynced_tail(reply: pb.PromiseReply, segment: SegmentStore) -> N
     if segment.group_slot.filling:
         reply.filling = True
         return
-    if _may_have_tail(segment):
+    if segment.has_log_above(segment.chain.known_vdl):
         await prepare_tail(segment)
         runs, cpls, reply.chain_base = report_tail(segment)
         reply.run_first.extend(first for first, _ in runs)
@@ -182,9 +182,3 @@ async def _add_unsynced_tail(reply: pb.PromiseReply, segment: SegmentStore) -> N
         reply.chain_base = segment.chain.scl
     reply.scl, reply.known_vdl = segment.chain.scl, segment.chain.known_vdl
     reply.newest_commit_us = newest_time_us(segment)
-
-
-def _may_have_tail(segment: SegmentStore) -> bool:
-    """Return whether the segment may hold log above its known VDL. An idle one does not."""
-    chain = segment.chain
-    return chain.known_vdl < chain.scl or chain.known_vdl < segment.layers.complete_lsn or chain.has_gap

@@ -1,9 +1,11 @@
 """Builds a storage node's reply to NodeStatus, which the control plane requests every second or two."""
 
+from itertools import islice
 from typing import Final, NamedTuple
 
 from cluster.versions import VERSION
 from proto import storage_pb2 as pb
+from runtime.rpc.storage_messages import STATUS_ROW
 from storage_node.log.hot_log import SegmentKey
 from storage_node.node import StorageNode
 from storage_node.rpc.change_log import ChangeLog
@@ -13,6 +15,9 @@ from volume.ids import GroupId
 from volume.segment_state import SegmentState
 
 _STATES: Final = {state: pb.SegmentStatus.State.Value(state.name) for state in SegmentState}
+
+_SHARING_GROUPS_MAX: Final = 256
+"""A partial reply recounts the shared bytes of this many groups. A fork changes them in all groups of its source."""
 
 
 class _Sums(NamedTuple):
@@ -39,9 +44,12 @@ class StatusReport:
         """The layers and the timeline for which each segment's sums are valid."""
         self._sums: dict[SegmentKey, _Sums] = {}
         self._stale_groups: dict[GroupId, None] = {}
+        """The groups whose shared bytes must be recounted."""
+        self._essentials: dict[SegmentKey, object] = {}
+        """As last recorded. None for a segment that needs more than a row."""
         node.host.activity.when_removed(self._on_removed)
 
-    def build(self, cursor: bytes = b"") -> pb.NodeStatusReply:
+    def build(self, cursor: bytes = b"", *, in_rows: bool = False) -> pb.NodeStatusReply:
         node, host = self._node, self._node.host
         reply = pb.NodeStatusReply(
             node=node.id, az=node.az, free_bytes=host.free_bytes, sync_us=round(1e6 * host.log.recent_sync_s)
@@ -51,10 +59,11 @@ class StatusReport:
         if host.log.failed is not None:
             reply.failed = f"hot log: {host.log.failed}"
         self._record_changes()
-        self._add_segments(reply, cursor)
+        self._recount_sharing(_SHARING_GROUPS_MAX if self._log.knows(cursor) else None)
+        self._add_segments(reply, cursor, in_rows)
         return reply
 
-    def _add_segments(self, reply: pb.NodeStatusReply, cursor: bytes) -> None:
+    def _add_segments(self, reply: pb.NodeStatusReply, cursor: bytes, in_rows: bool) -> None:
         node, changes = self._node, self._log.since(cursor)
         reply.cursor, reply.is_partial = self._log.cursor, changes is not None
         volumes = {
@@ -67,52 +76,64 @@ class StatusReport:
             for id in node.host.volumes
         }
         changed, dropped = changes or (list(node.host.segments), [])
+        rows: list[int] = []
         for key in changed:
-            self._describe(reply.segment.add(), node.host.segments[key], volumes[key[0]])
+            row = _row_of(segment := node.host.segments[key], self._sums.get(key, _NO_LAYERS))
+            if in_rows and self._essentials.get(key):
+                rows += row
+            else:
+                status = reply.segment.add(**dict(zip(STATUS_ROW, row, strict=True)))
+                self._describe(status, segment, volumes[key[0]])
+        reply.rows.extend(rows)
         for volume, group in dropped:
             reply.dropped.add(volume=volume, group=group)
 
     def _on_removed(self, segment: SegmentStore) -> None:
         self._log.record(segment.key, is_dropped=True)
         self._summed.pop(segment.key, None)
+        self._essentials.pop(segment.key, None)
         if self._sums.pop(segment.key, None):
             self._stale_groups[segment.id.group] = None
 
     def _record_changes(self) -> None:
+        copying = self._node.gossip.copier.progress
         for segment in self._changed.take():
-            layers = segment.layers
-            self._log.record(segment.key)
-            if layers.remote or segment in self._node.gossip.copier.progress:
+            key, essentials = segment.key, _essentials_of(segment)
+            if segment.layers.remote or (copying and segment in copying):
                 self._changed.keep(segment)  # the progress of a transfer does not wake it
-            infos = (segment.deferral or layers).layers
-            state = (infos, segment.chain.timeline.epoch, len(layers.remote)) if infos else None
-            if self._summed.get(segment.key) != state:
-                self._summed[segment.key] = state
-                self._stale_groups[segment.id.group] = None
-        for group in self._stale_groups:
-            self._update_sums(group)
-        self._stale_groups.clear()
-
-    def _update_sums(self, group: GroupId) -> None:
-        host = self._node.host
-        for key, shared_bytes in host.shared_bytes(group).items():
-            if (sums := _sums_of(host.segments[key], shared_bytes)) != self._sums.get(key, _NO_LAYERS):
-                self._sums[key] = sums
+                essentials = None
+            if self._update_sums(segment) or not essentials or essentials != self._essentials.get(key):
+                self._essentials[key] = essentials
                 self._log.record(key)
 
+    def _update_sums(self, segment: SegmentStore) -> bool:
+        """Return whether the sums may have changed."""
+        key, chain, deferral = segment.key, segment.chain, segment.deferral
+        layers = (deferral.source or segment if deferral else segment).layers
+        # No new timeline annuls layers that end below the VDL.
+        epoch = chain.timeline.epoch if layers.complete_lsn > chain.known_vdl else 0
+        state = (layers.layers, epoch, len(layers.remote), not deferral) if layers.layers else None
+        if self._summed.get(key) == state:
+            return False
+        self._summed[key], self._stale_groups[key[1]] = state, None
+        self._sums[key] = _sums_of(segment, self._sums.get(key, _NO_LAYERS).shared_bytes)
+        return True
+
+    def _recount_sharing(self, groups_max: int | None) -> None:
+        for group in list(islice(self._stale_groups, groups_max)):
+            for segment in self._node.host.segments_in(group):
+                if segment.deferral and self._update_sums(segment):  # its source has flushed
+                    self._log.record(segment.key)
+            del self._stale_groups[group]
+            for key, shared_bytes in self._node.host.shared_bytes(group).items():
+                if (sums := self._sums.get(key, _NO_LAYERS)).shared_bytes != shared_bytes:
+                    self._sums[key] = sums._replace(shared_bytes=shared_bytes)
+                    self._log.record(key)
+
     def _describe(self, status: pb.SegmentStatus, segment: SegmentStore, volume: pb.VolumeStatus) -> None:
-        node, chain = self._node, segment.chain
-        status.volume, status.group, status.slot = segment.volume, segment.id.group, segment.id.slot
-        if sums := self._sums.get(segment.key):
-            status.delta_layers, status.image_layers = sums.delta_layers, sums.image_layers
-            status.layer_bytes, status.history_bytes = sums.layer_bytes, sums.history_bytes
-            status.shared_bytes = sums.shared_bytes
-        status.timeline_epoch = chain.timeline.epoch
-        status.scl, status.known_vdl = chain.durable_scl, chain.known_vdl
-        status.promised_epoch, status.membership_epoch = chain.promised, segment.group_slot.membership.epoch
+        """Add what a row lacks."""
+        node = self._node
         status.state, status.failure = _STATES[segment.state], segment.failed or ""
-        status.hot_bytes = segment.memory.size_bytes
-        status.retained_from = segment.layers.retained_from
         status.window_from = segment.retention.window_from
         status.hears_writer, status.writer_is_overdue = volume.hears_writer, volume.writer_is_overdue
         if segment.layers.remote:
@@ -125,13 +146,45 @@ class StatusReport:
             status.fill.bytes_per_s = progress.bytes_per_s
 
 
-def _sums_of(segment: SegmentStore, shared_bytes: int) -> _Sums:
-    infos = (segment.deferral or segment.layers).layers
-    kinds = [info.kind for info in infos]
-    return _Sums(
-        delta_layers=kinds.count("delta"),
-        image_layers=kinds.count("image"),
-        layer_bytes=sum(info.size_bytes for info in infos),
-        history_bytes=segment.layers.history_bytes(segment.chain.timeline),
-        shared_bytes=shared_bytes,
+def _row_of(segment: SegmentStore, sums: _Sums) -> tuple[int, ...]:
+    chain = segment.chain
+    return (
+        *segment.key,
+        segment.id.slot,
+        chain.durable_scl,
+        chain.known_vdl,
+        chain.promised,
+        chain.timeline.epoch,
+        segment.group_slot.membership.epoch,
+        segment.memory.size_bytes,
+        segment.layers.retained_from,
+        *sums,
     )
+
+
+def _essentials_of(segment: SegmentStore) -> object:
+    """Return what the control plane must know of a segment in the state OK, or None in any other state.
+
+    A new writer changes only the rest in an idle segment: its epochs, and a VDL above its log.
+    """
+    if segment.state is not SegmentState.OK:
+        return None
+    scl, epoch = segment.chain.durable_scl, segment.group_slot.membership.epoch
+    return (
+        scl,
+        min(scl, segment.chain.known_vdl),
+        epoch,
+        segment.memory.size_bytes,
+        segment.layers.retained_from,
+    )
+
+
+def _sums_of(segment: SegmentStore, shared_bytes: int) -> _Sums:
+    infos, deltas, size = (segment.deferral or segment.layers).layers, 0, 0
+    for info in infos:
+        deltas += info.kind == "delta"
+        size += info.size_bytes
+    if segment.deferral:
+        return _Sums(deltas, len(infos) - deltas, size, 0, size)
+    history_bytes = segment.layers.history_bytes(segment.chain.timeline)
+    return _Sums(deltas, len(infos) - deltas, size, history_bytes, min(size, shared_bytes))

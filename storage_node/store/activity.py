@@ -30,6 +30,12 @@ class WorkList:
         self._activity.distribute()
         return self._remove_first(limit)
 
+    def take_if(self, has_work: HasWork, limit: int | None) -> list[SegmentStore]:
+        """Like `select`, but also remove the segments that it returns."""
+        for segment in (found := self.select(has_work, limit)):
+            del self.segments[segment]
+        return found
+
     def _remove_first(self, count: int | None) -> list[SegmentStore]:
         first = list(islice(self.segments, count))
         if len(first) == len(self.segments):

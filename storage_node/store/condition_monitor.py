@@ -44,6 +44,11 @@ class ConditionMonitor:
         if self._watcher is not None:
             self._watcher(is_final)
 
+    def on_promise(self) -> None:
+        """Tell only the watcher. A promise gives no background task any work."""
+        if self._watcher is not None:
+            self._watcher(False)
+
     def fail(
         self, why: str, health: SegmentHealth = SegmentHealth.FAILED, cause: BaseException | None = None
     ) -> None:

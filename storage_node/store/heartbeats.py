@@ -17,7 +17,7 @@ class _Volume:
     """What the next heartbeat of a volume must look at."""
 
     promised: int = 0
-    """No segment has promised a newer epoch."""
+    """No segment has promised a newer epoch, other than through the epoch file."""
     waiting: dict[SegmentStore, None] = field(default_factory=dict)
 
 
@@ -32,7 +32,7 @@ class Heartbeats:
 
     def check_epoch(self, volume: VolumeId, epoch: Epoch) -> None:
         """Raise StaleEpoch if a healthy segment of the volume has promised a newer epoch."""
-        if epoch < self._of(volume).promised:
+        if epoch < max(self._of(volume).promised, self._host.epochs.of(volume).promised):
             for segment in self._host.segments_of(volume):
                 if segment.failed is None:
                     segment.chain.check_promised(epoch, "heartbeat")
@@ -49,7 +49,8 @@ class Heartbeats:
     def _of(self, volume: VolumeId) -> _Volume:
         for segment in self._changed.take():
             state = self._volumes[segment.volume]
-            state.promised = max(state.promised, segment.chain.promised)
+            if segment.chain.promised > state.promised:
+                state.promised = segment.chain.promised
             state.waiting[segment] = None
         return self._volumes.get(volume) or _Volume()
 
@@ -60,6 +61,4 @@ class Heartbeats:
 
 
 def _awaits_vdl(segment: SegmentStore) -> bool:
-    chain = segment.chain
-    known = min(chain.known_vdl, segment.retention.read_floor)
-    return known < chain.scl or known < segment.layers.complete_lsn or chain.has_gap
+    return segment.has_log_above(min(segment.chain.known_vdl, segment.retention.read_floor))

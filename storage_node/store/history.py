@@ -107,4 +107,4 @@ def newest_time_us(segment: SegmentStore) -> int:
     for frame in reversed([*segment.memory.frames, *segment.chain.buffered_frames]):
         if commits := commits_in(frame_records(frame)):
             return max(commit.time_us for commit in commits)
-    return max((info.commit_us for info in segment.layers.layers), default=0)
+    return max([info.commit_us for info in segment.layers.layers] or [0])

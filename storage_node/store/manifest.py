@@ -70,18 +70,18 @@ class ManifestFile:
         if self.saved is None:
             return ""
         try:
-            found = _encode(read_manifest(self._disk, self._folder))
+            found = _encode(read_manifest(self._disk, self._folder, uncached=True))
         except (VolumeError, OSError) as error:
             return str(error)
         wrong = [name for name, value in _encode(self.saved).items() if value != found.get(name)]
         return f"open {self._folder}/manifest: {', '.join(wrong)} as it was before" if wrong else ""
 
 
-def read_manifest(disk: Disk, folder: str) -> Manifest:
-    """Read the manifest from the disk. Raises CorruptRecord, UnknownFormat, OSError."""
-    file = UncachedFile(disk.open(f"{folder}/{MANIFEST}"))
+def read_manifest(disk: Disk, folder: str, *, uncached: bool = False) -> Manifest:
+    """Read the manifest, with `uncached` from the disk itself. Raises CorruptRecord, UnknownFormat, OSError."""
+    file = disk.open(f"{folder}/{MANIFEST}")
     try:
-        data = file.read(0, file.size)
+        data = (UncachedFile(file) if uncached else file).read(0, file.size)
     except OSError as error:
         if error.errno != errno.EIO:
             raise

@@ -94,7 +94,12 @@ class SegmentStore:
 
     def expect_log(self, end: Lsn) -> None:
         self.wanted_scl = end
-        self.condition.wake()
+        if end > self.chain.scl:
+            self.condition.wake()
+
+    def has_log_above(self, lsn: Lsn) -> bool:
+        """Return whether the segment may hold records above this LSN, valid or not."""
+        return lsn < self.chain.scl or lsn < self.layers.complete_lsn or self.chain.has_gap
 
     def check(self) -> None:
         self.condition.check_intact()
@@ -177,8 +182,9 @@ class SegmentStore:
         self.streamed_at = now_s
 
     def on_synced(self, scl: Lsn) -> None:
-        self.chain.on_synced(scl)
-        self.condition.wake()
+        if scl > self.chain.durable_scl:
+            self.chain.on_synced(scl)
+            self.condition.wake()
 
     def on_writer_message(self, epoch: Epoch, vdl: Lsn, read_floor: Lsn) -> None:
         """Learn the VDL and the read floor from a writer, if it has our timeline."""
@@ -190,8 +196,9 @@ class SegmentStore:
     def on_peer_status(self, vdl: Lsn) -> None:
         """Learn the VDL that a peer knows. The peer's timeline must not be newer than ours."""
         if self.chain.known_vdl < vdl:
-            self.condition.wake()
-        self.chain.learn_vdl(vdl)
+            if self.has_log_above(self.chain.known_vdl):
+                self.condition.wake()
+            self.chain.learn_vdl(vdl)
 
     @uninterruptible
     async def promise(self, epoch: Epoch) -> None:
@@ -205,7 +212,7 @@ class SegmentStore:
         """Reject older epochs than this one, which is durable in the epoch file."""
         if epoch > self.chain.promised:
             self.chain.promise(epoch)
-            self.condition.on_change()
+            self.condition.on_promise()
 
     @uninterruptible
     async def join(self, membership: QuorumSet, promised: Epoch) -> bool:
@@ -244,8 +251,9 @@ class SegmentStore:
             self.check()
             self.streamed_at = -inf  # a new stream may omit log that a quorum already has
             if timeline.epoch > self.chain.timeline.epoch:
-                with self.condition.detecting_corruption():
-                    counted = self.counted_scl(self.chain.scl, timeline)
+                if not timeline.counts(counted := self.chain.scl):
+                    with self.condition.detecting_corruption():
+                        counted = self.counted_scl(counted, timeline)
                 self.chain.install(timeline, counted)
                 self.memory = self.memory.clipped(timeline)
                 if annuls_flushed := not timeline.counts(self.flushed_lsn):

@@ -8,8 +8,8 @@ def _state_of(segment: SegmentStore) -> dict[str, object]:
     chain = segment.chain
     return {
         "SCL": (chain.scl, chain.durable_scl),
-        "VDL": chain.known_vdl,
-        "epochs": (chain.promised, chain.timeline.epoch, segment.group_slot.membership.epoch),
+        "VDL": segment.has_log_above(chain.known_vdl) and chain.known_vdl,
+        "epochs": (chain.timeline.epoch, segment.group_slot.membership.epoch),
         "state": segment.state,
         "log in memory": segment.memory.size_bytes,
         "layers": segment.layers.layers,

@@ -205,9 +205,20 @@ class SlotHolder:
 Members = tuple[SlotHolder, ...]
 
 
+class _SharedMembers(Members):
+    """A result of `_interned`. The type saves the next group with these members from hashing them."""
+
+    __slots__ = ()
+
+
 @lru_cache(maxsize=16384)
 def _interned(members: Members) -> Members:
-    return members
+    return _SharedMembers(members)
+
+
+def shared_members(members: Members) -> Members:
+    """Return one object for equal members. Thousands of groups have the same, and Placement recognizes them by identity."""
+    return members if type(members) is _SharedMembers else _interned(members)
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,8 +234,7 @@ class Group:
     """For a fork's group: its last record that comes from the source. None if the group started empty."""
 
     def __post_init__(self) -> None:
-        # Thousands of groups have the same members, and Placement recognizes them by identity.
-        object.__setattr__(self, "members", _interned(self.members))
+        object.__setattr__(self, "members", shared_members(self.members))
 
     @property
     def voters(self) -> tuple[SlotHolder, ...]:

@@ -6,7 +6,6 @@ A node sends only the segments that have changed, and a new report shares all th
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from functools import cached_property
 from operator import attrgetter
 from typing import Final, NamedTuple, TypeVar
 
@@ -36,6 +35,7 @@ class SegmentReport:
     known_vdl: Lsn
     promised_epoch: Epoch
     timeline_epoch: Epoch
+    """These three may be outdated for an idle segment in the state OK."""
     membership_epoch: Epoch
     state: SegmentState
     hot_bytes: int
@@ -89,10 +89,7 @@ class VolumeReport:
     """The volume's writer is connected to the node, and has a lease."""
     writer_is_overdue: bool = False
     """The writer is connected, but its heartbeat is so late that its lease expires soon."""
-
-    @cached_property
-    def sizes(self) -> Sizes:
-        return Sizes(*(sum(map(attrgetter(name), self.segments.values())) for name in Sizes._fields))
+    sizes: Sizes = field(default_factory=Sizes)
 
     def updated(self, changes: Mapping[GroupId, SegmentReport | None]) -> "VolumeReport":
         """Return the report with these changes. None drops a segment."""
@@ -100,8 +97,14 @@ class VolumeReport:
         healthy = {id: it.membership_epoch if it and it.state is ok else None for id, it in items}
         troubled = {id: it if it and (it.state is not ok or it.remote_problem) else None for id, it in items}
         segments = _updated(self.segments, changes)
-        vdl = max((it.known_vdl for it in changes.values() if it), default=LSN_ZERO)
-        if vdl < self.known_vdl:
+        old, new = list(filter(None, map(self.segments.get, changes))), list(filter(None, changes.values()))
+        sizes = (
+            of(self.sizes) - sum(map(of, old)) + sum(map(of, new)) for of in map(attrgetter, Sizes._fields)
+        )
+        vdl = max(map(attrgetter("known_vdl"), new), default=LSN_ZERO)
+        if vdl < self.known_vdl and all(it.known_vdl < self.known_vdl for it in old):
+            vdl = self.known_vdl
+        elif vdl < self.known_vdl:
             vdl = max(map(attrgetter("known_vdl"), segments.values()), default=LSN_ZERO)
         return replace(
             self,
@@ -112,6 +115,7 @@ class VolumeReport:
                 self.retained_from, {id: it.retained_from if it else None for id, it in items}
             ),
             known_vdl=vdl,
+            sizes=Sizes(*sizes),
         )
 
 
@@ -120,7 +124,7 @@ NO_SEGMENTS: Final = VolumeReport()
 
 def _updated(old: Mapping[GroupId, T], changes: Mapping[GroupId, T | None]) -> Mapping[GroupId, T]:
     """Apply the changes to a copy. Without a difference, return the same object, which keeps cached results valid."""
-    if all(old.get(id) == value for id, value in changes.items()):
+    if list(map(old.get, changes)) == list(changes.values()):
         return old
     new = dict(old)
     for id, value in changes.items():

@@ -9,7 +9,15 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from control_plane.state.models.core import Group, NodeId, Origin, PlacedVolume, RetiredVolume, SlotHolder
+from control_plane.state.models.core import (
+    Group,
+    NodeId,
+    Origin,
+    PlacedVolume,
+    RetiredVolume,
+    SlotHolder,
+    shared_members,
+)
 from volume.commit_stamps import Neighbors, wall_us
 from volume.errors import InvalidRequest, QuorumLost
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn
@@ -201,7 +209,7 @@ def voting_slots(volume: PlacedVolume) -> dict[NodeId, dict[GroupId, int]]:
 def groups_of_fork(source: PlacedVolume, point: ReadPoint) -> list[Group]:
     groups: list[Group] = []
     for alike in source.placement.by_members:
-        members = members_of_fork(alike[0])
+        members = shared_members(members_of_fork(alike[0]))
         groups += (Group(it.id, Epoch(1), members, inherited_end=point.group_ends[it.id]) for it in alike)
     return sorted(groups, key=lambda each: each.id)
 

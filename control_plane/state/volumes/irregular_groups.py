@@ -27,7 +27,12 @@ def irregular_on(volume: PlacedVolume, node: NodeId, report: NodeReport) -> list
     def compare() -> list[GroupId]:
         if not held.segments:
             return sorted(placement.by_node[node])
-        differing = {id for id, _ in placement.by_node.get(node, {}).items() ^ held.healthy.items()}
+        epochs, healthy = placement.by_node.get(node, {}), held.healthy
+        differing = (
+            set()
+            if epochs == healthy
+            else {id for id in {**epochs, **healthy} if epochs.get(id) != healthy.get(id)}
+        )
         return sorted(id for id in differing.union(held.troubled) if id < len(placement))
 
     return placement.cached(("irregular", node), [held.healthy, held.troubled.keys()], compare)

@@ -5,7 +5,9 @@ from collections.abc import Iterable
 
 import pytest
 
+from control_plane.probes.node_status import _row_reports, _segment_report
 from storage_node.budget import NodeBudget
+from storage_node.compaction import compactor
 from storage_node.layers.coverage import NEWEST
 from storage_node.repair import gossip
 from storage_node.rpc import change_log
@@ -91,6 +93,49 @@ def test_an_idle_segment_loses_its_expired_history() -> None:
         assert len(idle.layers.layers) == 5
         node.retention.set_window(VOLUME, NEWEST)
         await soon(lambda: [info.kind for info in idle.layers.layers] == ["image"], 60.0)
+
+    in_world(scenario)
+
+
+def test_a_new_writer_does_not_make_a_node_report_idle_segments() -> None:
+    async def scenario(world: World) -> None:
+        (volume, _), report = await _written(world), StatusReport(world.nodes["a"])
+        await volume.close()
+        cursor, volume = report.build().cursor, await world.open("w2")
+        await _write(volume, [0])
+        assert [(each.group, each.known_vdl) for each in report.build(cursor).segment] == [(0, volume.vdl)]
+        await volume.close()
+
+    in_world(scenario)
+
+
+def test_rows_report_the_same_as_the_messages_for_older_releases() -> None:
+    async def scenario(world: World) -> None:
+        (volume, last), node = await _written(world), world.nodes["a"]
+        await node.flusher.flush(last)
+        await _write(volume, [last.id.group, 0])
+        node.host.segment(VOLUME, 0).condition.fail("broken")
+        old, new = StatusReport(node).build(), StatusReport(node).build(in_rows=True)
+        assert not old.rows and new.segment[:] == old.segment[:1] and new.segment[0].failure == "broken"
+        assert list(_row_reports(new.rows)) == list(map(_segment_report, old.segment[1:]))
+        await volume.close()
+
+    in_world(scenario)
+
+
+def test_an_active_segment_does_not_wait_for_compaction_behind_idle_ones(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(activity, "_SWEEP_SEGMENTS", 0)
+    monkeypatch.setattr(compactor, "_CHANGED_MAX", 0)
+
+    async def scenario(world: World) -> None:
+        volume, active = await _written(world)
+        for _ in range(4):
+            await _write(volume, [active.id.group])
+            await world.nodes["a"].flusher.flush(active)
+        await volume.close()
+        await soon(lambda: active.layers.layers[0].kind == "image", 120.0)
 
     in_world(scenario)
 

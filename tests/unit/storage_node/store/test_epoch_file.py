@@ -54,6 +54,16 @@ async def _scrub(node: StorageNode) -> list[str]:
     return node.scrub.report.found
 
 
+def test_a_promise_refuses_the_lease_of_an_older_writer_of_idle_segments() -> None:
+    async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
+        node.leases.grant(VOLUME, 5)
+        await _promise(node, 6)
+        with pytest.raises(StaleEpoch):
+            node.leases.grant(VOLUME, 5)
+
+    with_node(work)
+
+
 def test_epochs_survive_a_power_cut_without_a_write_of_a_manifest() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         manifests = {path: disk.read_all(path) for path in disk.paths() if path.endswith("manifest")}
