@@ -20,7 +20,6 @@ from bench.processes import until_idle
 from bench.script import data_folder, say
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from db_instance.files.pages import PAGE
-from launcher.data_directory import DataDirectory
 from operations.deployment.cluster_status import status_of
 from proto.status_pb2 import ClusterStatus
 from runtime.loops import poll_until_blocking
@@ -61,19 +60,19 @@ def copy_of(
             until_idle(side.pids())
         (kept / "filled").touch()
     folder = data_folder(None, kept, "copy")
-    _reset(DataDirectory(kept / "sixfold"), folder)
+    _reset(kept / "sixfold", folder)
     with sixfold_side(folder / "sixfold", settings.base_port, buffers) as side:
         yield side
 
 
-def _reset(kept: DataDirectory, folder: Path) -> None:
+def _reset(kept: Path, folder: Path) -> None:
     """Make `folder` hold only a copy of the deployment."""
-    copy, nodes = data_folder(None, folder, "sixfold"), [each.id for each in kept.load().of_role("storage")]
+    copy, nodes = data_folder(None, folder, "sixfold"), [each.parent.name for each in kept.glob("*/segments")]
     run(["rm", "-rf", *(each for each in folder.iterdir() if each != copy)], timeout_s=WAIT_S)
-    _copy_except(nodes, kept.path, copy)
+    _copy_except(nodes, kept, copy)
     for node in nodes:
-        _copy_except(["segments"], kept.path / node, copy / node)
-        _link_tree(f"{kept.path}/{node}/segments", f"{copy}/{node}/segments")
+        _copy_except(["segments"], kept / node, copy / node)
+        _link_tree(f"{kept}/{node}/segments", f"{copy}/{node}/segments")
     run(["sync", "--file-system", folder], timeout_s=WAIT_S)
 
 
