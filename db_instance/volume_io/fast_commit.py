@@ -2,8 +2,8 @@
 
 A grant has a window into each of the engine's log files: the pages from the current write position on. A run of the
 fast path serves writes and reads within the windows. At an fdatasync, it commits what was written to that file and
-to the windows before it, sends the frame to four storage nodes, and answers when all four have acknowledged it.
-Only one commit is in flight at a time.
+to the windows before it, sends each protection group's frame to its chosen storage nodes, and answers when all have
+acknowledged. Only one commit is in flight at a time.
 
 A request that does not fit stops the run. The general path serves it, and completes a commit that is in flight.
 """
@@ -17,7 +17,7 @@ from db_instance.files.file import RegularFile
 from db_instance.files.file_names import Purpose
 from db_instance.files.inode import Inode
 from db_instance.files.pages import PAGE
-from volume.ids import LSN_ZERO, GroupId, Lsn, PageNumber
+from volume.ids import LSN_ZERO, Lsn, PageNumber
 from volume.limits import KIB
 from volume_client.writing.fast_log import FastLog, LogGrant, LogReport
 
@@ -116,13 +116,13 @@ class FastCommit:
         inos = [each for each, _ in logs]
         if ino not in inos or not self._tree.syncs_need_only(inos):
             return None
-        windows, group = [], None
+        windows = []
         for each, position in logs:
-            if (window := self._window(each, position, group)) is None:
+            if (window := self._window(each, position)) is None:
                 return None
             windows.append(window)
-            group = self._log.group_of(window.pages[0])
-        if group is None or (log := self._log.grant(group)) is None:
+        used = [each.pages[0] for each in windows] + [each.ino for each in windows if each.inode]
+        if (log := self._log.grant(set(map(self._log.group_of, used)))) is None:
             return None
         alignment = 0 if self._tree.file_names.order or log.end.follows_other_groups else self._block_bytes
         return CommitGrant(log, windows, alignment, _COMMIT_PAGES_MAX, _RUN_BYTES_MAX)
@@ -132,7 +132,7 @@ class FastCommit:
         not a log."""
         return self._tree.syncs_need_only([window.ino for window in grant.windows])
 
-    def _window(self, ino: int, position: int, group: GroupId | None) -> Window | None:
+    def _window(self, ino: int, position: int) -> Window | None:
         inode = self._tree.inode_in_memory(ino)
         if inode is None or inode.is_temporary or not isinstance(file := inode.content, RegularFile):
             return None
@@ -147,9 +147,6 @@ class FastCommit:
         if not pages or any(block >= first + len(pages) for block in written):
             return None
         grows = file.body.size < (first + len(pages)) * PAGE or file.size != file.body.size
-        used = [pages[0], *([ino] if grows else ())]
-        if len({*map(self._log.group_of, used), *(() if group is None else (group,))}) > 1:
-            return None
         blocks = {*range(current, min(current + self._block_bytes // PAGE, first + len(pages))), *written}
         known = [self._known(pages[block - first], written.get(block)) for block in sorted(blocks)]
         if grows:
@@ -193,7 +190,7 @@ class FastCommit:
         for window, (written, size, committed_size, write_end) in zip(grant.windows, windows, strict=True):
             first = window.offset // PAGE
             blocks = {first + window.pages.index(page): data for page, data in written}
-            lsn = log.last_lsn if log.frames else LSN_ZERO
+            lsn = log.last_lsn if log.commit_sizes else LSN_ZERO
             self._tree.on_fast_path(window.ino, blocks, size, committed_size, write_end, lsn)
             if write_end:
                 self.on_written(window.ino, write_end)

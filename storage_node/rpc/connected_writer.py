@@ -22,7 +22,7 @@ from volume.errors import VolumeError
 from volume.frame import HEADER_SIZE, FrameHeader, split_frames
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
 
-_SINGLE_ACKS_MAX: Final = 2
+_SINGLE_ACKS_MAX: Final = 3
 """Up to this many acknowledgements are cheaper one by one, because both sides handle those without a task."""
 
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import partial
+from itertools import groupby
 from typing import Final
 
 from db_instance.files.pages import PAGE
@@ -22,7 +23,7 @@ from tests.simulation.twin_io import VARINT, Channel, number_of
 from volume.frame import encode_frame
 from volume.page import ZERO_PAGE, checksum
 from volume.redo_record import COMMIT_STAMP, FLAG_CPL, FLAG_WHOLE_PAGE, RedoRecord, encode_record
-from volume_client.writing.fast_log import LogReport
+from volume_client.writing.fast_log import Chain, ChainReport, LogReport
 
 _ACKNOWLEDGEMENT: Final = re.compile(rb"\x0a([\x01-\x0a])%b\x12([\x01-\x0a])%b" % (VARINT, VARINT))
 """An AppendReply with one group and one SCL, each after its size."""
@@ -161,6 +162,29 @@ class _Window:
         return page.written or page.committed or (ZERO_PAGE if offset // PAGE * PAGE >= self.size else None)
 
 
+class _Chain:
+    """One group's log, with the frames that the run has added."""
+
+    def __init__(self, granted: Chain, nodes: int) -> None:
+        self.granted = granted
+        self.last_lsn = granted.last_lsn
+        self.in_flight = b""
+        self.scls = [0] * nodes
+        self._durable = (0, b"")
+
+    def frame_for(self, node: int) -> bytes:
+        return self.in_flight if self.granted.nodes >> node & 1 else b""
+
+    def awaits(self, node: int) -> bool:
+        return bool(self.in_flight and self.granted.quorum >> node & 1) and self.scls[node] < self.last_lsn
+
+    def on_durable(self) -> None:
+        self._durable, self.in_flight = (self.last_lsn, self._durable[1] + self.in_flight), b""
+
+    def report(self) -> ChainReport:
+        return ChainReport(self._durable, (self.last_lsn, self.in_flight), self.scls)
+
+
 class CommitTwin:
     """The state machine of one run of the commit fast path."""
 
@@ -188,11 +212,12 @@ class CommitTwin:
         self._send_answer = answer
         self._serve_other = serve_other
         self._clock = clock
-        self.last_lsn = end.last_lsn
+        self.chains = [_Chain(each, len(nodes)) for each in end.chains]
+        self.last_lsn = max(each.last_lsn for each in end.chains)
         self._next_lsn, self._vdl, self._stamp = end.next_lsn, end.vdl, end.stamp
-        self._follows_others = end.follows_other_groups or end.vdl < end.last_lsn
-        self._scls, self._beats = [0] * len(nodes), [0] * len(nodes)
-        self._frames: list[bytes] = []
+        self._follows_others = end.follows_other_groups or end.vdl < self.last_lsn
+        self._beats = [0] * len(nodes)
+        self._commit_sizes: list[int] = []
         self._commit_times: list[float] = []
         self._sent_s = 0.0
 
@@ -232,14 +257,12 @@ class CommitTwin:
             if page.has_changed
         ]
         log = LogReport(
-            b"".join(self._frames),
-            [len(frame) for frame in self._frames],
+            [chain.report() for chain in self.chains],
+            self._commit_sizes,
             self._commit_times,
-            self._vdl,
-            self.last_lsn,
+            self._next_lsn - 1,
             self._stamp,
             pages,
-            self._scls,
             self._clock.monotonic() - self._sent_s if self._is_waiting() else 0.0,
             self._beats,
         )
@@ -297,30 +320,42 @@ class CommitTwin:
         windows = windows[: windows.index(last) + 1]
         if not (pages := [page for window in windows for page in window.pages_to_commit()]):
             return Outcome.REFUSED if self._follows_others and not self._is_waiting() else Outcome.DONE
-        is_full = sum(map(len, self._frames)) >= self._grant.log_bytes_max
+        is_full = sum(self._commit_sizes) >= self._grant.log_bytes_max
         if self._is_waiting() or len(pages) > self._grant.commit_pages_max or is_full:
             return Outcome.REFUSED
         for window in windows:
             window.write_new_size()
-        end = self._end
-        self._stamp = max(self._stamp, int(1e6 * self._clock.now()) + end.stamp_offset_us)
-        records = [self._record(page, is_last=page is pages[-1]) for page in pages]
-        self._frames.append(encode_frame(end.volume, end.group, end.epoch, records, self._vdl))
+        self._put_commit(pages)
         self._sent_s = self._clock.monotonic()
-        message = encode_log(end.volume, end.epoch, self._vdl, self._frames[-1:])
-        taken = [node.send([message]) for node in self._nodes]
-        return Outcome.DONE if all(taken) and not end.follows_other_groups else Outcome.DONE_AND_STOP
+        taken = [self._send(node) for node in range(len(self._nodes))]
+        return Outcome.DONE if all(taken) and not self._end.follows_other_groups else Outcome.DONE_AND_STOP
 
-    def _record(self, page: _Page, *, is_last: bool) -> bytes:
+    def _put_commit(self, pages: list[_Page]) -> None:
+        end, pages = self._end, sorted(pages, key=self._chain_of)
+        self._stamp = max(self._stamp, int(1e6 * self._clock.now()) + end.stamp_offset_us)
+        for at, own in groupby(pages, self._chain_of):
+            chain = self.chains[at]
+            records = [self._record(chain, page, is_last=page is pages[-1]) for page in own]
+            chain.in_flight = encode_frame(end.volume, chain.granted.group, end.epoch, records, self._vdl)
+        self._commit_sizes.append(sum(len(chain.in_flight) for chain in self.chains))
+
+    def _chain_of(self, page: _Page) -> int:
+        return sum(chain.first_page <= page.number for chain in self._end.chains[1:])
+
+    def _send(self, node: int) -> bool:
+        end, frames = self._end, [frame for chain in self.chains if (frame := chain.frame_for(node))]
+        return not frames or self._nodes[node].send([encode_log(end.volume, end.epoch, self._vdl, frames)])
+
+    def _record(self, chain: _Chain, page: _Page, *, is_last: bool) -> bytes:
         crc = checksum(page.written)
         packed, is_whole = _pack_change(
             page.committed if page.lsn and crc % _WHOLE_ONE_IN else None, page.written
         )
         flags = is_last * FLAG_CPL | is_whole * FLAG_WHOLE_PAGE
         stamp = COMMIT_STAMP.pack(self._stamp, self._end.size_pages) if is_last else b""
-        number = page.number - self._end.page_base
-        record = RedoRecord(self._next_lsn, self.last_lsn, page.lsn, number, crc, flags, stamp + packed)
-        page.lsn = self.last_lsn = self._next_lsn
+        number = page.number - chain.granted.page_base
+        record = RedoRecord(self._next_lsn, chain.last_lsn, page.lsn, number, crc, flags, stamp + packed)
+        page.lsn = chain.last_lsn = self.last_lsn = self._next_lsn
         self._next_lsn += 1
         page.committed, page.written, page.has_changed = page.written, None, True
         return encode_record(record)
@@ -334,18 +369,19 @@ class CommitTwin:
         group_size, group, scl_size, scl = found.groups()
         if (group_size[0], scl_size[0]) != (len(group), len(scl)):
             return False
-        if number_of(group) != self._end.group or number_of(scl) > self.last_lsn:
-            return False
-        self._scls[index] = max(self._scls[index], number_of(scl))
-        return True
+        for chain in self.chains:
+            if number_of(group) == chain.granted.group and number_of(scl) <= chain.last_lsn:
+                chain.scls[index] = max(chain.scls[index], number_of(scl))
+                return True
+        return False
 
     def _is_waiting(self) -> bool:
-        return len(self._commit_times) < len(self._frames)
+        return len(self._commit_times) < len(self._commit_sizes)
 
     def _awaited(self) -> int | None:
         """Return the last node that has not acknowledged the pending commit."""
-        behind = [index for index, scl in enumerate(self._scls) if scl < self.last_lsn]
-        return behind[-1] if behind and self._is_waiting() else None
+        nodes = range(len(self._nodes))
+        return max((node for node in nodes for chain in self.chains if chain.awaits(node)), default=None)
 
     def _on_durable(self) -> None:
         if self.waiting_sync:
@@ -354,3 +390,5 @@ class CommitTwin:
         if self._is_waiting():
             self._vdl, self.goes_on = self.last_lsn, not self._follows_others
             self._commit_times.append(self._clock.monotonic() - self._sent_s)
+            for chain in self.chains:
+                chain.on_durable()

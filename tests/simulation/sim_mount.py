@@ -281,7 +281,8 @@ class SimMount:
     def _check_no_other_group_waits(self) -> None:
         """The same nodes usually get both groups' frames in order, so a crash would show this too rarely."""
         log = self._volume._log
-        for group in log.frontier.groups.keys() - {self._grant.log.end.group}:
+        changed = {chain.granted.group for chain in self._twin.chains if chain.in_flight}
+        for group in log.frontier.groups.keys() - changed:
             assert not list(log.unacknowledged.of(group)), f"a run has overtaken a commit of pg{group}"
 
     def _on_readable(self) -> None:
@@ -331,7 +332,7 @@ class SimMount:
         self._tables.book()
         log, windows = twin.report()
         self._fast.book(self._grant, log, windows)
-        self._counts["fast_commits"] += len(log.frame_sizes)
+        self._counts["fast_commits"] += len(log.commit_sizes)
         for stream in self._streams:
             stream.take_back()
         if twin.waiting_sync:

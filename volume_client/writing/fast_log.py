@@ -1,7 +1,7 @@
 """The volume's side of the writer's fast path (db_instance/volume_io/fast_commit.py): lends it the log's end,
 and records its commits."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from runtime.logs import get_logger
@@ -26,56 +26,76 @@ QUICK_COMMIT_S: Final = 0.02
 """With slower commits, runs would block the event loop for too long. A busy machine needs up to half of this, mostly to wait
 for a CPU, and would need more on the general path."""
 
+_CHAINS_MAX: Final = 3
+"""As in _fast_commit.c. MySQL's redo log, its binary log and that file's inode may each lie in another group."""
+
+
+class Chain(NamedTuple):
+    """The end of one group's log."""
+
+    group: GroupId
+    last_lsn: Lsn
+    nodes: int
+    """Bit n is set if the grant's stream n gets the group's frames."""
+    quorum: int
+    """The four of those bits whose nodes must acknowledge."""
+    first_page: int
+    page_base: int
+    """A record stores its page number minus this offset."""
+
 
 class LogEnd(NamedTuple):
-    """The position at which the next commit continues the log of one group."""
+    """The position at which the next commit continues the log."""
 
     volume: VolumeId
     epoch: Epoch
-    group: GroupId
+    chains: list[Chain]
+    """One for each group that the run may change, in ascending order."""
     next_lsn: Lsn
-    last_lsn: Lsn
-    """The group's last record."""
     vdl: Lsn
     stamp: int
     stamp_offset_us: int
     """A commit's stamp is the wall clock plus this offset, but at least the previous stamp, which is initially `stamp`."""
     size_pages: int
-    page_base: int = 0
-    """A record stores its page number minus this offset."""
     follows_other_groups: bool = False
-    """True if a commit in flight changes another group. This group's nodes cannot show that it is durable, so the run
-    sends one commit, and leaves the answer to Python."""
+    """True if a commit in flight changes a group that the next one may leave out. That one's acknowledgements cannot show
+    that both are durable, so the run sends one commit, and leaves the answer to Python."""
 
 
 class LogGrant(NamedTuple):
-    """What a run of the fast path may use: the end of one group's log, and the streams to four of its nodes."""
+    """What a run of the fast path may use: the end of the log, and the streams to the chosen nodes of its groups."""
 
     end: LogEnd
     clients: Sequence[NodeClient]
     streams: Sequence[Stream]
-    """The streams of the four clients. A commit is durable when all of them have acknowledged it."""
+    """The streams of the clients. A commit is durable when the quorum of each of its groups has acknowledged it."""
     hedge_s: float
     blocking_s: float
     """How long the event loop's other work waits for a commit in flight."""
     deferred: Sequence[Stream] = ()
-    """The streams of the other two nodes, if nothing waits for their replies. Those are then read after the run."""
+    """The streams of the groups' other nodes, if nothing waits for their replies. Those are then read after the run."""
+
+
+class ChainReport(NamedTuple):
+    """The frames that a run has added to one group's log. Each part has its last LSN, and its bytes if there are any."""
+
+    durable: tuple[Lsn, bytes]
+    in_flight: tuple[Lsn, bytes]
+    scls: Sequence[Lsn]
+    """The highest SCL that each stream has acknowledged, or 0."""
 
 
 class LogReport(NamedTuple):
-    """The commits of a run, one frame each. All of them are durable, except possibly the last."""
+    """The commits of a run. All of them are durable, except possibly the last."""
 
-    frames: bytes
-    frame_sizes: Sequence[int]
+    chains: Sequence[ChainReport]
+    commit_sizes: Sequence[int]
     commit_times: Sequence[float]
     """The latencies of the durable commits."""
-    vdl: Lsn
     last_lsn: Lsn
     stamp: int
     pages: Sequence[tuple[PageNumber, Lsn, bytes]]
     """The newest version of each page that the commits have changed."""
-    scls: Sequence[Lsn]
-    """The highest SCL that each stream has acknowledged, or 0."""
     waited_s: float
     """How long ago the last commit was sent, if it is not durable."""
     beats: Sequence[int]
@@ -115,12 +135,14 @@ class FastLog:
     def group_of(self, page: int) -> GroupId:
         return GroupId((page - 1) // self._opened.layout.pages_per_group)
 
-    def grant(self, group: GroupId) -> LogGrant | None:
-        clients = self._quorum.chosen(group)
+    def grant(self, groups: Collection[GroupId]) -> LogGrant | None:
+        ordered = sorted(groups)
+        clients = list(dict.fromkeys([client for group in ordered for client in self._quorum.chosen(group)]))
         for client in clients:
             client.send_deferred()  # another group may have chosen other nodes
-        streams = [stream for client in clients if (stream := client.free_stream(group)) is not None]
-        if not self.is_open or not clients or len(streams) < len(clients):
+        streams = [stream for client in clients if (stream := client.free_stream()) is not None]
+        chains = [chain for group in ordered[:_CHAINS_MAX] if (chain := self._chain(group, clients))]
+        if not self.is_open or len(streams) < len(clients) or len(chains) < len(groups):
             return None
         layout, clock, frontier = self._opened.layout, self._opened.commit_clock, self._log.frontier
         is_settled = frontier.vdl == frontier.last_sent
@@ -128,39 +150,53 @@ class FastLog:
         end = LogEnd(
             layout.volume,
             layout.epoch,
-            group,
+            chains,
             self._log.next_lsn,
-            frontier.sent_end(group),
             frontier.vdl,
             stamp,
             make_stamp(period_of(stamp), 0) + int(1e6 * clock.correction_s),
             min(len(frontier.groups) * layout.pages_per_group, STAMP_PAGES_MAX),
-            page_base(group, layout.pages_per_group),
-            follows_other_groups=not is_settled and frontier.waits_outside(group),
+            follows_other_groups=not is_settled and any(map(frontier.waits_outside, groups)),
         )
-        others = self._quorum.deferred(group) if is_settled else ()
+        others = self._quorum.others(ordered, clients) if is_settled else ()
         deferred = [stream for client in others if (stream := client.deferred_stream())]
         return LogGrant(end, clients, streams, self._quorum.hedge_s, self._quorum.hedge_s / 2, deferred)
 
+    def _chain(self, group: GroupId, clients: Sequence[NodeClient]) -> Chain | None:
+        """Return None unless the group has chosen four nodes, and all of them accept its frames."""
+        chosen, nodes, quorum = self._quorum.chosen(group), 0, 0
+        for at, client in enumerate(clients):
+            nodes |= client.carries(group) << at
+            quorum |= (client in chosen) << at
+        if not quorum or quorum & ~nodes:
+            return None
+        end, pages = self._log.frontier.sent_end(group), self._opened.layout.pages_per_group
+        return Chain(group, end, nodes, quorum, group * pages + 1, page_base(group, pages))
+
     def book(self, grant: LogGrant, report: LogReport) -> None:
-        group = grant.end.group
-        if report.frames:
+        if report.commit_sizes:
             self._redo.last_stamp = report.stamp
             for page, lsn, data in report.pages:
                 self._cache.commit(page, Version(lsn, data))
             self._on_committed([page for page, _, _ in report.pages])
-            cut = sum(report.frame_sizes[: len(report.commit_times)])
-            parts = (report.vdl, report.frames[:cut]), (report.last_lsn, report.frames[cut:])
-            batch = Batch([Frame(group, lsn, data) for lsn, data in parts if data])
-            self._log.on_sent(batch.frames, report.frame_sizes, report.commit_times, report.waited_s)
-            for client in grant.clients:
-                client.on_sent(batch)
-            self._quorum.defer(batch, grant.clients)
-        for client, scl, beat in zip(grant.clients, report.scls, report.beats, strict=True):
-            if scl:
-                client.on_acknowledged(group, scl)
+            self._book_frames(grant, report)
+        for chain, (_, _, scls) in zip(grant.end.chains, report.chains, strict=True):
+            for client, scl in zip(grant.clients, scls, strict=True):
+                if scl:
+                    client.on_acknowledged(chain.group, scl)
+        for client, beat in zip(grant.clients, report.beats, strict=True):
             if beat:
                 client.on_plain_confirmation(beat)
+
+    def _book_frames(self, grant: LogGrant, report: LogReport) -> None:
+        chains = list(zip(grant.end.chains, report.chains, strict=True))
+        durable = [Frame(chain.group, lsn, data) for chain, ((lsn, data), _, _) in chains if data]
+        in_flight = [Frame(chain.group, lsn, data) for chain, (_, (lsn, data), _) in chains if data]
+        self._log.on_sent((durable, in_flight), report.commit_sizes, report.commit_times, report.waited_s)
+        batch = Batch(durable + in_flight)
+        for client in grant.clients:
+            client.on_sent(batch)
+        self._quorum.defer(batch, grant.clients)
 
     def abandon(self, error: Exception) -> None:
         """Fail the volume after a run without a report. The run may have used LSNs, so the volume must be reopened."""

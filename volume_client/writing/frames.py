@@ -65,10 +65,13 @@ class Framer:
         """Return how many LSNs the writer may still allocate before it reaches the allocation limit above the VDL."""
         return max(vdl, self._floor) + LSN_ALLOCATION_LIMIT - self.next_lsn + 1
 
-    def skip_to(self, group: GroupId, end: Lsn) -> None:
-        """Skip the LSNs up to `end`, which the fast path has allocated, all in this group."""
-        assert end >= self.next_lsn
-        self._ends[group], self.next_lsn = end, Lsn(end + 1)
+    def skip(self, frames: Iterable[Frame]) -> SentCommit:
+        """Advance past these frames of the fast path, which together end with a whole commit."""
+        ends = {frame.group: frame.last_lsn for frame in frames}
+        assert min(ends.values()) >= self.next_lsn
+        self._ends.update(ends)
+        self.next_lsn = Lsn(max(ends.values()) + 1)
+        return SentCommit(Lsn(self.next_lsn - 1), tuple(ends.items()))
 
     def frames_of(self, changes: Sequence[Change], vdl: Lsn) -> tuple[SentCommit, list[Frame]]:
         """Assign LSNs to the changes of one commit, in order, and encode them as frames."""

@@ -30,6 +30,12 @@ class Batch:
         self.message = b""
         """The encoded message, cached by the first client that needs it."""
 
+    def within(self, groups: set[GroupId]) -> "Batch":
+        """Return the part that belongs to these groups."""
+        return (
+            self if groups >= self.groups else Batch([each for each in self.frames if each.group in groups])
+        )
+
 
 def batches_of(frames: Sequence[Frame]) -> Iterable[Batch]:
     """Split the frames into batches that each fit into one message."""
@@ -75,9 +81,10 @@ class SendQueue:
     def has_room(self) -> bool:
         return self._sent_bytes < _WINDOW_BYTES
 
-    def is_open_for(self, group: GroupId) -> bool:
-        """Return whether a batch of this group could be sent immediately."""
-        return not self._waiting and self._sent_bytes < _WINDOW_BYTES and group in self.groups
+    @property
+    def is_open(self) -> bool:
+        """True if a batch could be sent immediately."""
+        return not self._waiting and self._sent_bytes < _WINDOW_BYTES
 
     def passes(self, batch: Batch) -> bool:
         """Return whether the whole batch can bypass the queue. If so, record it as sent."""
@@ -90,8 +97,7 @@ class SendQueue:
 
     def offer(self, batch: Batch) -> int:
         """Enqueue the batch. Return how many batches were dropped on overflow because a write quorum has them."""
-        if not self.groups >= batch.groups:
-            batch = Batch([frame for frame in batch.frames if frame.group in self.groups])
+        batch = batch.within(self.groups)
         if not batch.frames:
             return 0
         self._waiting.append(batch)

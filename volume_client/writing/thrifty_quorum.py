@@ -53,10 +53,10 @@ class ThriftyQuorum:
         """Return the four nodes that receive the group's commits immediately, or none while all nodes do."""
         return self._chosen.get(group, ())
 
-    def deferred(self, group: GroupId) -> Sequence[NodeClient]:
-        """Return the other two nodes of a group that has chosen four."""
-        members, chosen = self._log.frontier.scl[group], self._chosen[group]
-        return [client for node in members if (client := self._clients[node]) not in chosen]
+    def others(self, groups: Sequence[GroupId], chosen: Sequence[NodeClient]) -> Sequence[NodeClient]:
+        """Return the nodes of these groups, except for the chosen ones."""
+        members = {node: self._clients[node] for group in groups for node in self._log.frontier.scl[group]}
+        return [client for client in members.values() if client not in chosen]
 
     def send(self, batch: Batch) -> None:
         if batch.size_bytes <= _SMALL_BYTES_MAX and batch.groups <= self._chosen.keys():
@@ -69,7 +69,7 @@ class ThriftyQuorum:
         for client in self._clients.values():
             client.offer(batch)
         if batch.size_bytes <= _SMALL_BYTES_MAX:
-            self._choosing |= batch.groups - self._chosen.keys()
+            self._choosing |= batch.groups  # all of them, so that they tend to choose the same nodes
 
     def defer(self, batch: Batch, sent_to: Sequence[NodeClient]) -> None:
         """Queue the batch for all nodes except `sent_to`, which have already received it."""

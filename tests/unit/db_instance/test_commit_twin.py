@@ -42,15 +42,16 @@ from tests.harness.lent_sockets import (
 from tests.simulation.commit_twin import CommitTwin, Outcome, fuse_request
 from volume.frame import frame_records, split_frames
 from volume.page import PACKED_ZEROS, ZERO_PAGE
-from volume.redo_record import FLAG_WHOLE_PAGE, apply_records, encode_record, only_page
-from volume_client.writing.fast_log import LogEnd, LogGrant, LogReport
+from volume.redo_record import FLAG_WHOLE_PAGE, RedoRecord, apply_records, encode_record, only_page
+from volume_client.writing.fast_log import Chain, ChainReport, LogEnd, LogGrant, LogReport
 
 run_commits = pytest.importorskip("db_instance._fast_commit").run_commits
 
 _LOGS: Final = (7, 8)
 _OTHER: Final = 9
 _NOISE: Final = random.Random(0).randbytes(4 * PAGE)
-_END: Final = LogEnd(1, 1, 0, 1001, 1000, 1000, 2**62, 0, 512)
+_CHAIN: Final = Chain(0, 1000, 0b1111, 0b1111, 1, 0)
+_END: Final = LogEnd(1, 1, [_CHAIN], 1001, 1000, 2**62, 0, 512)
 """Its stamp is in the future, so commits keep it."""
 
 
@@ -128,17 +129,26 @@ def _requests(rng: random.Random, windows: list[Window], fault_rate: float) -> l
     return found
 
 
+def _chains(rng: random.Random, last_lsn: int, nodes: int) -> list[Chain]:
+    """The inodes and each of the logs may lie in another group."""
+    group, chains = any_number(rng, 32), []
+    for at, first_page in enumerate(rng.choice([[1], [1], [1, 700], [1, 800], [1, 700, 800]])):
+        quorum = sum(1 << node for node in rng.sample(range(nodes), 4))
+        bits, base = quorum | rng.getrandbits(nodes), rng.choice([0, first_page - 1])
+        chains.append(Chain(group ^ at, last_lsn - at, bits, quorum, first_page, base))
+    return chains
+
+
 def _case(seed: int) -> Case:
     rng = random.Random(seed)
     fault_rate = rng.choice([0, 0.02, 0.1])
     windows = [_window(rng, ino) for ino in _LOGS[: rng.randint(1, 2)]]
-    last_lsn = 1000 + any_number(rng, 62)
+    last_lsn, nodes = 1000 + any_number(rng, 62), rng.choice([4] * 8 + [5, 6, 12])
     end = LogEnd(
         any_number(rng, 64),
         any_number(rng, 64),
-        any_number(rng, 32),
+        _chains(rng, last_lsn, nodes),
         last_lsn + rng.choice([1, 9]),
-        last_lsn,
         rng.choice([0, last_lsn, last_lsn, last_lsn]),
         _END.stamp,
         0,
@@ -153,7 +163,7 @@ def _case(seed: int) -> Case:
         rng.choice([rng.randrange(9000), 2**17, 2**17]),
     )
     attributes = tuple(None if rng.random() < 0.1 else rng.randbytes(104) for _ in windows)
-    links = tuple(Link.any(rng, fault_rate / 2) for _ in range(4))
+    links = tuple(Link.any(rng, fault_rate / 2) for _ in range(nodes))
     return Case(grant, _requests(rng, windows, fault_rate), attributes, links, seed, fault_rate)
 
 
@@ -190,9 +200,10 @@ class _Machine:
                 reply = AppendReply(beat=any_number(rng, 64), lacks_room=rng.random() < 0.2)
                 node.feed(packet(reply.SerializeToString()))
             if new and (log := read_log(new[-1][HEAD.size :])):
-                node.feed(self._acknowledgement(log[0][-1][0].last_lsn))
+                node.feed(b"".join(self._acknowledgement(head.group, head.last_lsn) for head, _ in log[0]))
             elif rng.random() < self._case.fault_rate:
-                node.feed(self._acknowledgement(self._case.grant.log.end.last_lsn))
+                chain = rng.choice(self._case.grant.log.end.chains)
+                node.feed(self._acknowledgement(chain.group, chain.last_lsn))
         fault = rng.choice(["work", "raise", *Outcome]) if rng.random() < self._case.fault_rate else None
         if fault == "raise":
             raise LookupError
@@ -200,8 +211,8 @@ class _Machine:
             self.loop.add_work()
         return fault if isinstance(fault, Outcome) else Outcome.DONE
 
-    def _acknowledgement(self, scl: int) -> bytes:
-        rng, group = self._rng, self._case.grant.log.end.group
+    def _acknowledgement(self, group: int, scl: int) -> bytes:
+        rng = self._rng
         usual = encode_ack(group, scl)
         if rng.random() >= 2 * self._case.fault_rate:
             return packet(usual)
@@ -267,15 +278,23 @@ def _observe(case: Case, run: Callable[[Case, _Machine], Any]) -> dict[str, Any]
         }
 
 
+def _records(chain: ChainReport) -> list[RedoRecord]:
+    (_, durable), (_, in_flight), _ = chain
+    return [record for _, frame in split_frames(durable + in_flight) for record in frame_records(frame)]
+
+
 def _stored(grant: CommitGrant, log: LogReport) -> dict[int, tuple[int, bytes]]:
     """Return the pages that storage computes from the frames, each with its LSN."""
     known = {each.page: (each.lsn, each.committed) for window in grant.windows for each in window.known}
-    pages, last_lsn = {}, grant.log.end.last_lsn
-    for header, frame in split_frames(log.frames):
-        records = frame_records(frame)
-        assert [record.is_cpl for record in records] == [False] * (header.record_count - 1) + [True]
-        for record in records:
-            page = record.page_number + grant.log.end.page_base
+    pages, records = {}, sorted(record for chain in log.chains for record in _records(chain))
+    assert [record.lsn for record in records] == list(range(grant.log.end.next_lsn, log.last_lsn + 1))
+    assert sum(record.is_cpl for record in records) == len(log.commit_sizes)
+    assert not records or records[-1].is_cpl
+    for chain, report in zip(grant.log.end.chains, log.chains, strict=True):
+        last_lsn = chain.last_lsn
+        for record in _records(report):
+            page = record.page_number + chain.page_base
+            assert chain == [each for each in grant.log.end.chains if each.first_page <= page][-1]
             lsn, before = (known | pages).get(page, (0, None))
             assert (record.group_prev_lsn, record.page_prev_lsn) == (last_lsn, lsn)
             assert lsn or record.flags & FLAG_WHOLE_PAGE
@@ -301,6 +320,7 @@ def test_c_and_twin_agree(seeds: int) -> None:
             )
             met.update(
                 several_commits=log.commit_times > 1,
+                several_groups=sum(bool(durable) for (_, durable), _, _ in log.chains) > 1,
                 new_size=any(page in _LOGS for page, _, _ in log.pages),
                 read=any(len(answer) > PAGE for answer in seen["answers"]),
                 waiting_sync=bool(seen["waiting_sync"]),
@@ -349,12 +369,12 @@ def test_a_record_names_a_high_page_by_its_place_in_the_group() -> None:
     base = 2**35 - 2**20
     ino, page = base + 2, base + 700
     known = [KnownPage(page, 900, ZERO_PAGE, None), KnownPage(ino, 900, ZERO_PAGE, None)]
-    log = LogGrant(_END._replace(page_base=base), (), (), 60.0, 0.0)
+    log = LogGrant(_END._replace(chains=[_CHAIN._replace(page_base=base)]), (), (), 60.0, 0.0)
     grant = CommitGrant(log, [Window(ino, 0, [page, page + 1], known, 0, 0, ZERO_PAGE)], 0, 15, 2**17)
     content = _NOISE[:PAGE]
     case = Case(grant, [_write(2, ino, 0, content), _sync(3, ino), _NODES_ANSWER])
     seen = _observe(case, _in_c)
-    assert [record.page_number for record in frame_records(seen["log"].frames)] == [700, 2]
+    assert [record.page_number for record in _records(seen["log"].chains[0])] == [700, 2]
     assert {each[0] for each in seen["log"].pages} == {page, ino}
     assert _stored(grant, seen["log"])[page] == (1001, content)
     assert seen == _observe(case, _in_twin)
@@ -367,6 +387,24 @@ def test_a_sync_is_answered_only_after_all_four_nodes(silent: int | None) -> Non
     assert (protocol.answer_header(3, 0) in seen["answers"]) == (silent is None)
 
 
+@pytest.mark.parametrize("silent", [None, *range(6)])
+def test_a_commit_in_two_groups_waits_for_the_nodes_of_both(silent: int | None) -> None:
+    case = _one_commit(
+        None, ZERO_PAGE, _END._replace(chains=[_CHAIN, Chain(1, 990, 0b111111, 0b111100, 700, 0)])
+    )
+    grant = case.grant._replace(windows=[Window(7, 0, [700], [], 0, 0, ZERO_PAGE)])
+    links = tuple(Link(True, fault="ends" * (index == silent)) for index in range(6))
+    seen = _observe(case._replace(grant=grant, links=links), _in_c)
+    assert (protocol.answer_header(3, 0) in seen["answers"]) == (silent is None)
+
+
+@pytest.mark.parametrize("quorums", [[], [0b111], [0b11110], [0b1111] * 4])
+def test_invalid_chains_are_refused(quorums: list[int]) -> None:
+    end = _END._replace(chains=[_CHAIN._replace(quorum=each) for each in quorums])
+    with pytest.raises(ValueError, match="expected"):
+        _observe(_one_commit(None, ZERO_PAGE, end), _in_c)
+
+
 @pytest.mark.parametrize("run", [_in_c, _in_twin])
 def test_a_commit_is_stamped_with_the_corrected_wall_clock(run: Callable[..., Any]) -> None:
     offset_us = 2**53
@@ -374,7 +412,7 @@ def test_a_commit_is_stamped_with_the_corrected_wall_clock(run: Callable[..., An
     log = _observe(_one_commit(None, ZERO_PAGE, _END._replace(stamp=5, stamp_offset_us=offset_us)), run)[
         "log"
     ]
-    assert frame_records(log.frames)[0].commit_stamp == (log.stamp, _END.size_pages)
+    assert _records(log.chains[0])[0].commit_stamp == (log.stamp, _END.size_pages)
     assert before_us - 1 <= log.stamp - offset_us <= time.time_ns() // 1000 + 1
 
 
@@ -408,7 +446,7 @@ def test_behind_commits_in_flight_a_sync_is_answered_only_after_a_commit_of_the_
     case = _one_commit(ZERO_PAGE, _NOISE[:PAGE] if has_changed else ZERO_PAGE, _END._replace(vdl=800))
     seen = _observe(case, run)
     assert (protocol.answer_header(3, 0) in seen["answers"]) == has_changed
-    assert seen["log"].vdl == (1001 if has_changed else 800)
+    assert seen["log"].commit_times == has_changed
 
 
 @pytest.mark.parametrize("run", [_in_c, _in_twin])
@@ -417,5 +455,5 @@ def test_behind_other_groups_a_commit_is_sent_and_its_sync_is_left_to_python(run
     end = _END._replace(follows_other_groups=True)
     seen = _observe(_one_commit(ZERO_PAGE, _NOISE[:PAGE] if has_changed else ZERO_PAGE, end), run)
     assert protocol.answer_header(3, 0) not in seen["answers"]
-    assert seen["log"].vdl == end.vdl
+    assert not seen["log"].commit_times
     assert all(seen["sent"]) == bool(seen["waiting_sync"]) == has_changed
