@@ -23,8 +23,7 @@ from volume_client.writing.thrifty_quorum import ThriftyQuorum
 events = get_logger("volume_client.writing.fast_log")
 
 QUICK_COMMIT_S: Final = 0.02
-"""With slower commits, runs would block the event loop for too long. A busy machine needs up to half of this, mostly to wait
-for a CPU, and would need more on the general path."""
+"""While commits are slower, the event loop's other work does not wait for them, but ends their run."""
 
 _CHAINS_MAX: Final = 3
 """As in _fast_commit.c. MySQL's redo log, its binary log and that file's inode may each lie in another group."""
@@ -129,8 +128,7 @@ class FastLog:
     @property
     def is_open(self) -> bool:
         """False if `grant` would refuse any group."""
-        is_quick = self._log.mean_commit_s < QUICK_COMMIT_S
-        return is_quick and self._quorum.is_thrifty and not self._lifetime.ended.done()
+        return self._quorum.is_thrifty and not self._lifetime.ended.done()
 
     def group_of(self, page: int) -> GroupId:
         return GroupId((page - 1) // self._opened.layout.pages_per_group)
@@ -160,7 +158,8 @@ class FastLog:
         )
         others = self._quorum.others(ordered, clients) if is_settled else ()
         deferred = [stream for client in others if (stream := client.deferred_stream())]
-        return LogGrant(end, clients, streams, self._quorum.hedge_s, self._quorum.hedge_s / 2, deferred)
+        blocking_s = self._quorum.hedge_s / 2 if self._log.mean_commit_s < QUICK_COMMIT_S else 0.0
+        return LogGrant(end, clients, streams, self._quorum.hedge_s, blocking_s, deferred)
 
     def _chain(self, group: GroupId, clients: Sequence[NodeClient]) -> Chain | None:
         """Return None unless the group has chosen four nodes, and all of them accept its frames."""

@@ -42,6 +42,8 @@ class ThriftyQuorum:
         self._chosen: dict[GroupId, list[NodeClient]] = {}
         """The four chosen nodes of each group. A group without an entry sends to all nodes."""
         self._choosing: set[GroupId] = set()
+        self._has_deferred = False
+        """True if a commit was deferred since the last batch. A heartbeat or a large commit may have emptied the queues."""
         self._batch_timer: asyncio.TimerHandle | None = None
         self._hedge_timer: asyncio.TimerHandle | None = None
 
@@ -76,6 +78,7 @@ class ThriftyQuorum:
         for client in self._clients.values():
             if client not in sent_to:
                 client.defer(batch)
+        self._has_deferred = True
         self._watch_oldest_commit()
 
     def on_progress(self) -> None:
@@ -103,11 +106,13 @@ class ThriftyQuorum:
                 timer.cancel()
         self._batch_timer = self._hedge_timer = None
         self._send_deferred()
+        self._has_deferred = False
         self._chosen.clear()
         self._choosing.clear()
 
     def _end_batch(self, count: int) -> None:
-        if count < _BATCHES_PER_CHOICE and any(client.queued_bytes for client in self._clients.values()):
+        if count < _BATCHES_PER_CHOICE and self._has_deferred:
+            self._has_deferred = False
             self._send_deferred()
             self._batch_timer = self._loop.call_later(BATCH_S, self._end_batch, count + 1)
         else:

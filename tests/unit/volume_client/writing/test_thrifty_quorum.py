@@ -7,6 +7,7 @@ import pytest
 from tests.unit.volume_client.volume_world import GROUP, VOLUME, World, in_world, page
 from volume.ids import PageNumber
 from volume_client.volume import Volume
+from volume_client.writing.fast_log import QUICK_COMMIT_S
 from volume_client.writing.thrifty_quorum import BATCH_S, HEDGE_S
 
 LATENCY_S = 0.0002
@@ -60,6 +61,10 @@ def test_a_large_commit_goes_to_all_nodes_behind_the_deferred_ones() -> None:
         await volume.durable(volume.commit(pages))
         await asyncio.sleep(4 * LATENCY_S)
         assert len(holders(world, volume)) == 6
+        await asyncio.sleep(BATCH_S)
+        assert volume.fast_log.is_open, "empty queues were taken for an idle period"
+        await asyncio.sleep(BATCH_S)
+        assert not volume.fast_log.is_open
         await volume.close()
 
     in_world(work)
@@ -83,16 +88,17 @@ def test_silent_nodes_among_the_four_delay_one_commit_by_the_hedge(silent: int) 
     in_world(work)
 
 
-def test_commits_that_are_all_slow_are_not_hedged():
+@pytest.mark.parametrize("sync_s", [1.5 * HEDGE_S, 1.2 * QUICK_COMMIT_S])
+def test_commits_that_are_all_slow_are_not_hedged_and_keep_the_fast_path(sync_s):
     async def work(world):
         volume, hedges = await idle_volume(world), []
         for disk in world.disks.values():
-            disk.faults.sync_s = (1.5 * HEDGE_S, 1.5 * HEDGE_S)
+            disk.faults.sync_s = (sync_s, sync_s)
         for _ in range(100):
             await world.commit(volume)
             hedges.append(volume._nodes.quorum.hedges)
         assert hedges[-1] == hedges[20]
-        assert volume.fast_log.is_open
+        assert bool(volume.fast_log.grant([GROUP]).blocking_s) == (sync_s < QUICK_COMMIT_S)
         await volume.close()
 
     in_world(work)
