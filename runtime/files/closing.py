@@ -4,8 +4,8 @@ import os
 import threading
 from typing import Final
 
-_DELAY_S: Final = 3.0
-"""A failover is usually complete by then, and no longer needs the CPU."""
+_DELAY_S: Final = 6.0
+"""A failover is usually complete by then, also with MySQL, and no longer needs the CPU."""
 
 
 def close_later(descriptor: int) -> None:

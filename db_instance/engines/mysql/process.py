@@ -36,6 +36,8 @@ _CERTIFICATE: Final = {
     "ssl_cert": f"{LOCAL}/server.crt",
     "ssl_key": f"{LOCAL}/server.key",
 }
+_SPARE_REDO_FILES: Final = f"{DATA}/#innodb_redo/#ib_redo*_tmp"
+"""InnoDB would delete these 30 or so files itself before its recovery, and wait for storage after each one."""
 _POLL_S: Final = 0.01
 _STEP_STALL_S: Final = 5.0
 _REFUSED_S: Final = 10.0
@@ -115,7 +117,7 @@ class Mysqld:
         }
         # The lock file names a process of another PID namespace, whose id may be in use in this one.
         script = (
-            f"rm -rf {LOCAL}/tmp/* {LOCAL}/run/*.lock && {repair_script(DATA)}"
+            f"rm -rf {LOCAL}/tmp/* {LOCAL}/run/*.lock {_SPARE_REDO_FILES} && {repair_script(DATA)}"
             f" && exec {shlex.join(['mysqld', *options(settings)])}"
         )
         if fixed is READER:
