@@ -52,7 +52,7 @@ class StorageAccess:
             del singles[page]
         self._cache.add_absent(singles)
         if local and singles:
-            local.keep_committed(singles)
+            local.keep_read(singles)
         self._cache.trim()
 
     def _keep_large(self, pages: list[PageNumber], lsns: list[Lsn], data: memoryview) -> None:
