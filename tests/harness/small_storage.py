@@ -166,5 +166,5 @@ class SmallStorage:
                 ClusterController(self._metadata, clusters, no_machines(), self._poller.deployment_clock)
             ),
         )
-        await self._poller.poll(1.0)
+        await self._poller.poll(30.0)  # the first group needs an answer from every node
         await self._volumes.create_main(self._group_bytes)
