@@ -69,10 +69,11 @@ class MountedVolume:
         write_back: bool = False,
         sockets: SocketTransport | None = None,
         file_names: FileNames = FILE_NAMES,
+        group_bytes: int = 64 * MIB,
     ) -> None:
         """With `sockets`, storage listens on loopback, and the mount has its fast paths."""
         self.folder = folder / "mounted"
-        self.storage = SmallStorage(sockets=sockets)
+        self.storage = SmallStorage(group_bytes=group_bytes, sockets=sockets)
         self._file_names = file_names
         self.volume: Volume
         self.files: VolumeFiles
