@@ -5,10 +5,11 @@ from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from storage_node.layers.layer_file import LayerWriter, split_entries
+from storage_node.layers.layer_file import IndexedBlobs, LayerWriter, split_entries
 from storage_node.layers.remote import ChunksMissing
 from volume.errors import ArchiveDamaged, CorruptPage
 from volume.ids import Lsn, PageNumber
+from volume.limits import MIB
 from volume.page import ZERO_PAGE
 from volume.redo_record import (
     Commit,
@@ -23,6 +24,8 @@ from volume.redo_record import (
 
 _PAGES_PER_STEP: Final = 200
 _RECORDS_PER_STEP: Final = 256
+_BYTES_PER_STEP: Final = MIB
+"""C joins this much at a time, so that the same memory is reused. A whole layer would cost a page fault for each 4 KiB."""
 
 _LONG_CHAIN: Final = 1024
 """If a page has this many records in a delta layer, the last one is stored as a full-page image."""
@@ -42,14 +45,45 @@ class BulkIndex(NamedTuple):
     """The encoded records of all other pages, ascending."""
 
 
+class SortedRecords(NamedTuple):
+    """A segment's log in memory, which C has sorted by page. It can be written only once."""
+
+    next_blobs: Callable[[int, int], IndexedBlobs | None]
+    """Takes an offset in the layer and a size, and returns the next pages; None after the last one."""
+    used_bytes: int
+    """The size of the records that stay in place in a bulk file."""
+    commit: Commit
+
+
+DeltaContent = Mapping[PageNumber, Sequence[bytes]] | BulkIndex | SortedRecords
+"""The mapping has each page's encoded records, ascending."""
+
+
 class LoggedRecords(NamedTuple):
     """A hot log file that receives no more frames, and can become a layer."""
 
     path: str
     crc: int
-    contents: BulkIndex
+    contents: BulkIndex | SortedRecords
     synced: Callable[[], Awaitable[None]]
     """Waits for the hot log's own sync. If that has failed, a second sync of the file may falsely succeed."""
+
+
+async def write_content(
+    writer: LayerWriter, content: DeltaContent, up_to: Lsn, page_before: Callable[[PageNumber], bytes]
+) -> None:
+    """Write and finish a layer. `write_records` describes the arguments."""
+    if isinstance(content, SortedRecords):
+        writer.commit = content.commit
+        while blobs := content.next_blobs(writer.size, _BYTES_PER_STEP):
+            writer.add_indexed(blobs)
+            await asyncio.sleep(0)
+        writer.finish()
+    elif isinstance(content, BulkIndex):
+        writer.commit, writer.emptied = content.commit, content.emptied
+        await write_records(writer, content.others, up_to, page_before, content.entries)
+    else:
+        await write_records(writer, content, up_to, page_before, b"")
 
 
 async def write_records(

@@ -120,8 +120,7 @@ class LayerDirectory:
             self._disk.link(logged.path, self.path(name))
         writer = LayerWriter(self.create(name), name, kind, lsn_from, lsn_to, format)
         if logged:
-            writer.crc, writer.commit = logged.crc, logged.contents.commit
-            writer.emptied = logged.contents.emptied
+            writer.crc = logged.crc
         try:
             yield writer
         finally:

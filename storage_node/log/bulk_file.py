@@ -69,12 +69,12 @@ class BulkFile:
     def on_appended(self, frame: bytes) -> None:
         self._offsets[frame[:HEADER_SIZE]] = self._size
         self._size += len(frame)
-        self._crc = extend_checksum(self._crc, frame)
+        self._crc = native_log.extend_over_frame(self._crc, frame) or extend_checksum(self._crc, frame)
 
     def records_for_layer(self, frames: list[bytes]) -> LoggedRecords | None:
         """Index these frames for a layer. Return None if too few of their records can stay in place in the file."""
         starts = [self._offsets.get(frame[:HEADER_SIZE], 0) for frame in frames]
-        index = native_log.index_frames(frames, starts) or index_frames(frames, starts)
+        index = native_log.sort_frames(frames, starts) or index_frames(frames, starts)
         if index.used_bytes < _USED_SHARE_MIN * self._size:
             return None
         return LoggedRecords(self._path, self._crc, index, self._synced)

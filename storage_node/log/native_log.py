@@ -4,8 +4,8 @@ If a function returns None, use its Python fallback."""
 from types import ModuleType
 
 from storage_node.layers import delta_writing
-from storage_node.layers.delta_writing import BulkIndex
-from storage_node.layers.layer_file import BLOBS_OFFSET, IndexedBlobs
+from storage_node.layers.delta_writing import SortedRecords
+from storage_node.layers.layer_file import IndexedBlobs
 from volume.frame import BODY_BYTES_MAX, FrameHeader, read_header
 from volume.ids import Lsn
 from volume.page import PACKED_ZEROS
@@ -27,17 +27,22 @@ def read_log(message: bytes) -> tuple[list[tuple[FrameHeader, bytes]], Lsn, Lsn]
     return [(read_header(frame), frame) for frame in frames], vdl, read_floor
 
 
-def sort_frames(frames: list[bytes]) -> tuple[IndexedBlobs, Commit] | None:
-    """Return the content of a delta layer of these frames, and its last commit. The fallback is `write_records`."""
-    chain_max = delta_writing._LONG_CHAIN
-    if native is None or (found := native.sort_frames(frames, BLOBS_OFFSET, chain_max, PACKED_ZEROS)) is None:
-        return None
-    return IndexedBlobs(*found[0]), Commit(*found[1])
+def extend_over_frame(before: int, frame: bytes) -> int | None:
+    """Extend a checksum over a verified frame, without reading its body. The fallback is `extend_checksum`."""
+    return native.extend_over_frame(before, frame) if native else None
 
 
-def index_frames(frames: list[bytes], starts: list[int]) -> BulkIndex | None:
-    """Index the frames of a bulk file. The fallback is the function of this name in bulk_file.py."""
-    if native is None or (found := native.index_frames(frames, starts, PACKED_ZEROS)) is None:
+def sort_frames(frames: list[bytes], starts: list[int] | None = None) -> SortedRecords | None:
+    """Sort the records of these frames for a delta layer, given the offset of each frame in a bulk file, or 0.
+
+    The fallbacks are `MemoryTable.by_page` and, for a bulk file, `index_frames` in bulk_file.py.
+    """
+    if native is None or (found := native.sort_frames(frames, starts, delta_writing._LONG_CHAIN)) is None:
         return None
-    entries, used_bytes, emptied, commit, others = found
-    return BulkIndex(entries, used_bytes, emptied, Commit(*commit), others)
+    records, used_bytes, commit = found
+
+    def next_blobs(offset: int, wanted_bytes: int) -> IndexedBlobs | None:
+        blobs = native.next_blobs(records, offset, wanted_bytes, PACKED_ZEROS)
+        return IndexedBlobs(*blobs) if blobs else None
+
+    return SortedRecords(next_blobs, used_bytes, Commit(*commit))

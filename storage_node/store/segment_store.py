@@ -319,9 +319,9 @@ class SegmentStore:
         """Write a layer of the log in memory, by the cheapest method that fits it. Return the layer's last LSN."""
         layers, start, end = self.layers, self.flushed_lsn, memory.last_lsn
         if logged := bulk.records_for_layer(memory.frames) if bulk else None:
-            await layers.write_delta(logged.contents.others, start, end, self.chain.timeline, logged)
+            await layers.write_delta(logged.contents, start, end, self.chain.timeline, logged)
         elif content := native_log.sort_frames(memory.frames):
-            await layers.write_sorted(*content, start, end)
+            await layers.write_delta(content, start, end, self.chain.timeline)
         else:
             while (indexed_end := memory.index_some()) < end:
                 await asyncio.sleep(0)

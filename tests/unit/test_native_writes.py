@@ -18,7 +18,7 @@ from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.log_model import GroupLog, cut, frame_of
 from volume import frame
 from volume.ids import WIDE_FIRST
-from volume.page import ZERO_PAGE
+from volume.page import ZERO_PAGE, extend_checksum
 from volume_client.page_cache import PageCache, Version
 from volume_client.writing import commit_framing, redo
 from volume_client.writing.frames import Framer
@@ -137,41 +137,49 @@ def test_a_frame_with_a_valid_checksum_and_impossible_lsns_is_refused(at, value)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_frames_get_the_same_index_or_none(seed):
+def test_a_checksum_extends_over_a_frame(seed):
     rng = random.Random(seed)
-    frames = _frames(rng)
-    starts = [rng.choice([0, 16, rng.getrandbits(40)]) for _ in frames]
-    assert native_log.index_frames(frames, starts) == bulk_file.index_frames(frames, starts)
-    for _ in range(100):
-        damaged, at = list(frames), rng.randrange(len(frames))
-        damaged[at] = _damaged(rng, frames[at])
-        if (index := native_log.index_frames(damaged, starts)) is not None:
-            expected = bulk_file.index_frames(damaged, starts)
-            assert index._replace(commit=index.commit.lsn) == expected._replace(commit=expected.commit.lsn)
+    large = Writer().commit({page: rng.randbytes(4096) for page in range(1, 80)})[0].frames
+    for data in [*_frames(rng), *(each.data for each in large)]:
+        before = rng.choice([0, rng.getrandbits(32)])
+        assert native_log.extend_over_frame(before, data) == extend_checksum(before, data)
+        for size in 71, len(data) - 1:
+            assert native_log.extend_over_frame(before, data[:size]) is None
 
 
-def _delta_file(write):
+def _delta_file(content, end):
     layers = LayerMap(SimDisk(random.Random(1)), "segment")
-    run(write(layers))
+    run(layers.write_delta(content, 0, end, GroupLog().timeline))
     (info,) = layers.layers
     file = layers.reader(info.name).file
     return info, file.read(0, file.size)
 
 
+def _take_all(records):
+    while records and records.next_blobs(32, 5000):
+        pass
+
+
 @pytest.mark.parametrize("seed", SEEDS)
-def test_frames_give_the_same_delta_layer_or_none(seed):
+def test_frames_give_the_same_delta_layer_or_none(seed, monkeypatch):
+    monkeypatch.setattr(delta_writing, "_BYTES_PER_STEP", [0, 500, 1 << 20][seed % 3])
     rng = random.Random(seed)
     frames = _frames(rng)
-    memory = MemoryTable(frames)
-    in_c = _delta_file(
-        lambda layers: layers.write_sorted(*native_log.sort_frames(frames), 0, memory.last_lsn)
-    )
-    timeline = GroupLog().timeline
-    assert in_c == _delta_file(
-        lambda layers: layers.write_delta(memory.by_page, 0, memory.last_lsn, timeline)
-    )
-    for _ in range(100):
-        native_log.sort_frames([*frames, _damaged(rng, rng.choice(frames))])  # the sanitizers check this
+    memory, starts = MemoryTable(frames), [rng.choice([0, 16, rng.getrandbits(40)]) for _ in frames]
+    end = memory.last_lsn
+    assert _delta_file(native_log.sort_frames(frames), end) == _delta_file(memory.by_page, end)
+    in_c, twin = native_log.sort_frames(frames, starts), bulk_file.index_frames(frames, starts)
+    assert (in_c.used_bytes, _delta_file(in_c, end)) == (twin.used_bytes, _delta_file(twin, end))
+    for _ in range(100):  # the sanitizers check this
+        _take_all(native_log.sort_frames([*frames[1:], _damaged(rng, rng.choice(frames))], starts))
+
+
+def test_sorted_records_do_not_depend_on_the_list_of_frames():
+    frames, memory = _frames(random.Random(1)), MemoryTable(_frames(random.Random(1)))
+    records = native_log.sort_frames(frames)
+    frames.clear()
+    frames += _frames(random.Random(2))
+    assert _delta_file(records, memory.last_lsn) == _delta_file(memory.by_page, memory.last_lsn)
 
 
 def test_a_long_chain_is_left_to_python(monkeypatch):
@@ -188,8 +196,7 @@ def test_nothing_leaks():
     def use():
         for _ in range(100):
             native_log.read_log(message), native_log.read_log(message[:-1] + b"?")
-            native_log.index_frames(frames, [0, *len(frames) * [16]])
-            native_log.index_frames([*frames, b"short"], [16, *len(frames) * [16]])
+            _take_all(native_log.sort_frames(frames, [0, *len(frames) * [16]]))
             native_log.sort_frames(frames), native_log.sort_frames([*frames, b"short"])
             Writer().commit({1: bytes(4096), 1000: bytes(4096)})
             with suppress(KeyError):
