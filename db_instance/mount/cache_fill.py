@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterable
+from math import ceil
 from typing import Final
 
 from db_instance.mount.read_ahead import FilePart, MissedParts
@@ -44,19 +45,24 @@ class CacheFill:
                 break
             if part := self._missed_parts.before_read(*miss) or self._missed_parts.on_miss(*miss):
                 self._waiting[miss[0], part] = None
-        if self._timer is None:
-            self._schedule(_PARTS_MIN)
+        if self._timer is None and self._waiting:
+            self._schedule(_PARTS_MIN, 1, self._idle_s())
 
-    def _schedule(self, parts: float) -> None:
-        loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(_STEP_S, self._step, parts, self._idle_s()) if self._waiting else None
+    def _schedule(self, parts: float, steps: int, idle_s: float) -> None:
+        self._timer = asyncio.get_running_loop().call_later(steps * _STEP_S, self._step, parts, steps, idle_s)
 
-    def _step(self, parts: float, idle_before_s: float) -> None:
-        """Halve the number of parts, and add those for which the idle time since the last step would have sufficed."""
-        parts = min(_PARTS_MAX, max(_PARTS_MIN, parts / 2) + (self._idle_s() - idle_before_s) / _PART_CPU_S)
-        whole, self._fraction = divmod(self._fraction + parts, 1)
-        self._fetch(int(whole))
-        self._schedule(parts)
+    def _step(self, parts: float, steps: int, idle_before_s: float) -> None:
+        """Halve the number of parts, and add those for which the idle time of a step would have sufficed.
+
+        Each timer stops a run of the fast path, so the steps that would fetch nothing are joined with the next one.
+        """
+        self._timer, idle_s = None, self._idle_s()
+        spare_s = max(0.0, idle_s - idle_before_s) / steps  # the total falls if the process loses a core
+        parts = min(_PARTS_MAX, max(_PARTS_MIN, parts / 2) + spare_s / _PART_CPU_S)
+        whole, self._fraction = divmod(self._fraction + steps * parts, 1)
+        self._fetch(min(_PARTS_MAX, int(whole)))
+        if self._waiting:
+            self._schedule(parts, ceil((1 - self._fraction) / parts), idle_s)
 
     def _fetch(self, parts: int) -> None:
         """Begin to fetch waiting parts, until this many are in flight."""

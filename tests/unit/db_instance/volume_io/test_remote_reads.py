@@ -185,3 +185,14 @@ def test_idle_cpu_speeds_up_the_fill_of_the_local_cache(idle_cores, parts):
         assert writer.local.size_bytes // MIB == 6
 
     _with_writer(scenario, blocks=6 * 256)
+
+
+def test_the_fill_wakes_a_busy_instance_once_for_each_part():
+    async def scenario(world, writer):
+        wakes = []
+        fill = CacheFill(writer.files, MissedParts(), lambda: wakes.append(None) or 0.0)
+        fill.on_misses([(writer.ino, offset, PAGE) for offset in range(0, 4 * MIB, MIB // 2)])
+        await asyncio.sleep(1)
+        assert (writer.local.size_bytes // MIB, len(wakes)) == (4, 2 + 4)  # two measure the first step
+
+    _with_writer(scenario, blocks=4 * 256)
