@@ -7,7 +7,9 @@ is validated like the instance's own. A page that no longer has its hash comes f
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import Final
+from itertools import filterfalse
+from operator import sub
+from typing import Final, cast
 
 from runtime.logs import get_logger
 from volume.ids import Lsn, PageNumber
@@ -15,9 +17,10 @@ from volume.limits import PAGE_SIZE_BYTES
 from volume_client.local.files import CacheFiles, SiblingFiles
 from volume_client.local.index import CacheIndex, decode_label
 from volume_client.local.lineage import NO_STAMP, Lineage, common_state
+from volume_client.local.old_versions import read_versions
 from volume_client.local.source import CacheSource
 from volume_client.local.tracking import TrackedChanges
-from volume_client.versions import Versions
+from volume_client.versions import Version, Versions
 
 events = get_logger("volume_client.local_cache")
 
@@ -26,6 +29,14 @@ _BORROW_S: Final = 600.0
 
 _WAITS_MAX: Final = 8
 """How often one read waits for the disk. One request to storage is faster for the remaining pages."""
+
+_SHORT_RUN_PAGES: Final = 8
+"""For runs of up to this mean length, C's work for each page costs less than Python's for each run."""
+
+
+def _are_scattered(pages: Sequence[int]) -> bool:
+    runs = len(pages) - list(map(sub, pages[1:], pages)).count(1)
+    return runs > 1 and len(pages) <= _SHORT_RUN_PAGES * runs
 
 
 def choose_sibling(siblings: Sequence[SiblingFiles], now: Lineage, above: Lsn) -> SiblingFiles | None:
@@ -76,6 +87,17 @@ class BorrowedPages:
 
     def stop(self) -> None:
         self.index, self._files, self._committed = CacheIndex(1), None, None
+
+    def scattered_now(self, pages: Sequence[PageNumber]) -> dict[PageNumber, Version]:
+        """If the ascending pages form short runs, return those that need no wait. They are current and durable."""
+        if self._files is None or not _are_scattered(listed := self.index.among(pages)):
+            return {}
+        lent, found = self.index.lend()._replace(file=self._files.lent), dict[int, Version]()
+        for _ in range(2):  # the first attempt makes the kernel read the pages that it lacks
+            found |= read_versions(
+                filterfalse(found.__contains__, listed), self.index, lent, self._files.read_now
+            )
+        return cast("dict[PageNumber, Version]", found)
 
     async def read(self, pages: Iterable[PageNumber], found: Callable[[range, Versions], None]) -> None:
         """Call `found` for runs among these ascending pages. Each run is current and durable during its call."""

@@ -1,6 +1,7 @@
 """A fork or a promoted reader uses exactly those cached pages that are its own version, also from a sibling's cache."""
 
 import asyncio
+import os
 import random
 from pathlib import Path
 
@@ -126,6 +127,21 @@ def test_a_clone_reads_the_cache_of_its_running_source(
     in_world(scene)
 
 
+def test_scattered_pages_of_a_sibling_are_verified_and_admitted() -> None:
+    async def scene(world: World) -> None:
+        await (await _filled(world, first := LocalCache(theirs := _files(), MIB))).close()
+        await first.close()
+        volume = await _open(world, "main", cache := LocalCache(_files(theirs), MIB))
+        theirs.pages[PAGE_SIZE_BYTES] = NEW
+        volume.commit({PageNumber(3): NEW})
+        odd = list(OLD)[::2]
+        assert list(cache._sibling.scattered_now(odd)) == odd[2:]
+        assert await cache.read(odd) == {number: OLD[number] for number in odd[2:]}
+        assert (cache.borrowed, cache.size_bytes) == (18, 18 * PAGE_SIZE_BYTES)
+
+    in_world(scene)
+
+
 def test_a_failing_sibling_costs_only_its_pages() -> None:
     async def scene(world: World) -> None:
         await (await _filled(world, first := LocalCache(theirs := _files(), MIB))).close()
@@ -180,6 +196,8 @@ async def test_siblings_on_a_real_disk(tmp_path: Path) -> None:
     sibling, foreign = await caches["db1"].siblings()
     assert (sibling.label, await sibling.open(), await foreign.open()) == (b"db2", b"index", b"")
     assert await sibling.read(MIB, PAGE_SIZE_BYTES) == NEW
+    (fd, slot_bytes, decrypt), slot = sibling.lent, MIB // PAGE_SIZE_BYTES
+    assert decrypt(os.pread(fd, slot_bytes, slot * slot_bytes), slot) == NEW
     await caches["db2"].erase()
     assert await sibling.read(MIB, PAGE_SIZE_BYTES) == sibling.read_now(MIB, PAGE_SIZE_BYTES) == b""
     assert len(await caches["db1"].siblings()) == 1
