@@ -196,3 +196,13 @@ def test_the_fill_wakes_a_busy_instance_once_for_each_part():
         assert (writer.local.size_bytes // MIB, len(wakes)) == (4, 2 + 4)  # two measure the first step
 
     _with_writer(scenario, blocks=4 * 256)
+
+
+def test_filled_parts_are_preloaded_and_scanned_ones_are_not():
+    async def scenario(world, writer):
+        writer.files.prefetch(writer.ino, 0, MIB, keep=True)
+        writer.files.fill_local_cache(writer.ino, MIB, MIB)
+        await asyncio.sleep(1)
+        assert writer.local._files.preloaded == [(writer.pages(256, 256).start * PAGE, MIB)]
+
+    _with_writer(scenario, blocks=2 * 256)
