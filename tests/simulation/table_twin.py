@@ -77,6 +77,7 @@ class TableTwin:
         self._routes: list[Route] = []
         self._grants: dict[int, TableGrant | None] = {}
         self._written: dict[int, TableWrites] = {}
+        self._allowed: dict[int, int] = {}
         self._totals = Counter[str]()
 
     def book(self) -> None:
@@ -85,6 +86,7 @@ class TableTwin:
             written = [self._written[ino] for ino in self._grants if ino in self._written]
             self._book(written, totals["reads"], totals["writes"], totals["cached_pages"])
         self._grants, self._written, self._totals, self._routes = {}, {}, Counter(), []
+        self._allowed = {}
 
     def serve(self, request: bytes) -> Outcome:
         if (
@@ -187,10 +189,14 @@ class TableTwin:
             return ZERO_PAGE
         return places.memory[page].data if page in places.memory else page
 
+    def _holes_allowed(self, grant: TableGrant, ino: int) -> int:
+        self._allowed[ino] = self._allowed.get(ino) or grant.holes_max()
+        return self._allowed[ino]
+
     def _write(self, grant: TableGrant, header: protocol.Header, blocks: range, data: bytes) -> Outcome:
         holes = [block for block in blocks if not _page_of(grant, block)]
         if self._totals["added"] >= grant.blocks_max or (
-            holes and self._totals["holes"] + len(holes) > grant.holes_max
+            holes and self._totals["holes"] + len(holes) > self._holes_allowed(grant, header.node)
         ):
             return Outcome.REFUSED
         added = sum(block not in grant.file.written for block in blocks)

@@ -79,7 +79,7 @@ def _messages(data):
 
 
 def _grant(extents, places, written=None):
-    return TableGrant(LentFile(2**30, extents, written or {}, {}), 0, 0, 0, False, False, places)
+    return TableGrant(LentFile(2**30, extents, written or {}, {}), 0, 0, int, False, False, places)
 
 
 class _InC:

@@ -60,6 +60,11 @@ def _read(unique, ino, offset, size):
     return fuse_request(Operation.READ, unique, ino, protocol.READ.pack(0, offset, size))
 
 
+def _holes_max(calls, allowed):
+    calls.append(("holes_max", allowed))
+    return allowed
+
+
 class _Machine:
     """A device with requests, some files, and the places of their pages."""
 
@@ -82,12 +87,13 @@ class _Machine:
                 [None, [(first, rng.choice(pages[:-4]), rng.choice([4, 4, 3])) for first in pages[::4]]]
             ),
         )
+        self.calls = []
         self.grants = {ino: self._grant() for ino in range(1, 1 + rng.choice([1, 2, 12, 20]))}
         first, *others = [self._request(unique) for unique in range(1, rng.randint(2, 26))]
         self.size, self.buffer = len(first), bytearray(first.ljust(20 * PAGE, b"\xee"))
         self.device = Wire(stack, Link(), print)
         self.device.near.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 20)
-        self.loop, self.calls, self.answers = EventLoop(stack, [self.device]), [], []
+        self.loop, self.answers = EventLoop(stack, [self.device]), []
         for request in others:
             self.device.feed(request)
         self.device.far.shutdown(socket.SHUT_WR)
@@ -103,7 +109,7 @@ class _Machine:
             LentFile(_BLOCKS * PAGE - rng.choice([0, 0, 1]), extents, written, frozen),
             rng.choice([0, PAGE, *[2 * PAGE] * 20]),
             rng.choice([0, 4, *[99] * 20]),
-            rng.choice([0, 2, 99, 99]),
+            partial(_holes_max, self.calls, rng.choice([0, 2, 99, 99])),
             rng.random() < 0.3,
             rng.random() < 0.5,
             self.places,
@@ -224,6 +230,18 @@ def test_a_grant_of_other_types_is_an_error(changes):
         assert not cold.device.sent()
 
 
+@pytest.mark.parametrize("holes_max", [None, lambda: None, lambda: -1])
+def test_no_hole_is_written_without_a_valid_limit(holes_max):
+    request = fuse_request(Operation.WRITE, 1, 1, protocol.READ.pack(0, 0, PAGE) + bytes(PAGE))
+    with ExitStack() as stack:
+        machine, file = _Machine(stack, 0), LentFile(PAGE, [], {}, {})
+        machine.grants = {1: TableGrant(file, PAGE, 9, holes_max, False, False, machine.places)}
+        machine.size, machine.buffer = len(request), bytearray(request)
+        with pytest.raises((TypeError, OverflowError)):
+            _in_c(machine)
+        assert not file.written and not machine.device.sent()
+
+
 class _ColdCache:
     """One block whose page is in a local cache that must wait for its disk."""
 
@@ -236,7 +254,7 @@ class _ColdCache:
         places = PagePlaces(
             {}, {}, NO_PAGE_FILE, LentCache(file, 2, array("I", [0, 1]), hashes, bytearray(2))
         )
-        self.grant = TableGrant(LentFile(PAGE, [Extent(0, 1, 1)], {}, {}), 0, 0, 0, False, False, places)
+        self.grant = TableGrant(LentFile(PAGE, [Extent(0, 1, 1)], {}, {}), 0, 0, int, False, False, places)
         self.device, self.returns = Wire(stack, Link(), print), os.eventfd(0)
         stack.callback(os.close, self.returns)
         stack.callback(self.take_back, 0.0)
