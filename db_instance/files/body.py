@@ -95,6 +95,8 @@ class Body:
 
     def runs(self) -> list[Run]:
         """Return every page that the current or the stored state uses."""
+        if not (self.extents.total or self.dropped or self._extent_pages):
+            return []
         return [*(run for _, run in self.extents), *self.dropped, *self.extent_pages()]
 
     def extent_pages(self) -> list[Run]:
@@ -102,7 +104,8 @@ class Body:
 
     def cut(self, block: int) -> None:
         """Drop the blocks from here on."""
-        self.dropped += self.extents.cut(block)
+        if self.extents.total:
+            self.dropped += self.extents.cut(block)
         self.changed = True
 
     def store(self, space: FreeSpace) -> dict[PageNumber, bytes]:
@@ -110,7 +113,8 @@ class Body:
         extents, count = self.extents, len(self.extents)
         changed_from = extents.changed_from if self._extent_pages else 0
         needed = 0 if count <= _INLINE else -(-count // _PER_PAGE)
-        self._resize_extent_pages(needed, space)
+        if needed != len(self._extent_pages):
+            self._resize_extent_pages(needed, space)
         changed = {}
         for index in range(changed_from // _PER_PAGE, needed):
             encoded = _EXTENT_PAGE + extents.encode(index * _PER_PAGE, (index + 1) * _PER_PAGE)

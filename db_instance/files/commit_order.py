@@ -113,6 +113,8 @@ class CommitOrder:
 
     def nothing_precedes(self, logs: Collection[int]) -> bool:
         """Return True if no other file must be committed before these log files."""
+        if not (self._ordered or self._redo):
+            return True
         return not (self._ordered and self._preceding_tables()) and not any(
             ino not in logs and self._has_changes(inode) for ino, inode in self._redo.items()
         )

@@ -66,6 +66,10 @@ class Directory:
     def __len__(self) -> int:
         return len(self._places)
 
+    @property
+    def changed_pages(self) -> int:
+        return len(self._changed)
+
     def get(self, name: bytes) -> Entry | None:
         index = self._places.get(name)
         return None if index is None else self._pages[index][name]
@@ -81,12 +85,12 @@ class Directory:
     def add(self, entry: Entry, space: FreeSpace) -> None:
         """Add an entry. This may allocate one page."""
         assert entry.name not in self._places
-        index = self._find_room(_entry_bytes(entry.name), space)
+        index = self._find_room(size := _entry_bytes(entry.name), space)
         self._pages[index][entry.name] = entry
         if index in self._encoded:
             self._encoded[index] += _encode_entries([entry])
         self._places[entry.name] = index
-        self._used[index] += _entry_bytes(entry.name)
+        self._used[index] += size
         self._changed.add(index)
 
     def remove(self, name: bytes) -> None:

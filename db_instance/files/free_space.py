@@ -34,6 +34,7 @@ from db_instance.files.pages import (
     Run,
     VolumeTooSmall,
     get_all,
+    joined,
     split,
 )
 from db_instance.files.stale_pages import StalePages
@@ -56,7 +57,7 @@ _LOAD_GROUPS: Final = 16
 """How many bitmap pages are read at once when free pages run out."""
 
 _SPARE: Final = 300
-"""Free pages in reserve, which commits need for the extents of changed directories."""
+"""Free pages in reserve, which commits need for the extents of changed directories and the entries of orphans."""
 
 _ROOM_TO_MOVE: Final = 4 * _SPARE
 """Files move to lower pages only while at least this many pages stay free."""
@@ -192,6 +193,11 @@ class FreeSpace:
         if not groups <= self._bits.keys():
             self._load(groups)
 
+    def load_page(self, page: int) -> None:
+        """Like `load`, for one page."""
+        if page // GROUP_PAGES not in self._bits:
+            self._load([page // GROUP_PAGES])
+
     def allocate(self, count: int, near: int = 0) -> list[Run]:
         """Take free pages. A growing file passes the page after its last one as `near`, and gets that page if it is free."""
         self._free -= count
@@ -280,9 +286,8 @@ class FreeSpace:
 
     def _changeable(self, group: int) -> bytearray:
         """Return the bitmap of a loaded group in mutable form."""
-        bits = _FULL if group in self._full else self._bits[group]
-        if not isinstance(bits, bytearray):
-            bits = self._bits[group] = bytearray(bits)
+        if not isinstance(bits := self._bits.get(group), bytearray):
+            bits = self._bits[group] = bytearray(_FULL if group in self._full else self._bits[group])
             self._full.mark(group, is_full=False)
         return bits
 
@@ -295,9 +300,9 @@ class FreeSpace:
     def _reclaim(self) -> None:
         while self._waiting and self._waiting[0][0] <= self._durable():
             runs = self._waiting.popleft()[1]
-            self._stale.add(run for run in runs if run not in self._unemptied)
+            self._stale.add(joined(run for run in runs if run not in self._unemptied))
             self._unemptied.difference_update(runs)
-            for run in runs:
+            for run in joined(runs):
                 self._free += run.length
                 self._runs.add(run)
 

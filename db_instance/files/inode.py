@@ -38,6 +38,7 @@ assert _INODE.size == PAGE - BODY_BYTES
 
 _MAGIC: Final = b"6INO"
 _TEMPORARY: Final = 1
+_SECTORS: Final = PAGE // 512
 
 Content = RegularFile | Directory | Body
 """The body of a symbolic link holds the link's target. The body of a fifo is empty."""
@@ -95,9 +96,8 @@ class Inode:
             size, blocks = content.body.size, content.body.extents.total
         else:
             size, blocks = len(content.target), 0
-        owner = (self.mode, self.links, self.uid, self.gid, self.rdev)
-        times = (self.atime_ns, self.mtime_ns, self.ctime_ns)
-        return Attributes(self.ino, *owner, size, blocks * (PAGE // 512), *times)
+        fields = (self.ino, self.mode, self.links, self.uid, self.gid, self.rdev, size, blocks * _SECTORS)
+        return tuple.__new__(Attributes, (*fields, self.atime_ns, self.mtime_ns, self.ctime_ns))
 
     def encode(self) -> bytes:
         return self.encode_short().ljust(PAGE, b"\0")

@@ -1,6 +1,6 @@
 """The file system's access to the pages of a volume, of which only some are in memory."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from volume.ids import PageNumber
@@ -41,15 +41,27 @@ class Run(NamedTuple):
         return self.page + self.length
 
 
-def split(run: Run) -> Iterator[tuple[int, int, int]]:
-    """Yield the part of a run in each group: the group, the first page within the group, and the number of pages."""
-    page, count = run
-    while count:
-        group, first = divmod(page, GROUP_PAGES)
-        here = min(count, GROUP_PAGES - first)
-        yield group, first, here
-        page = PageNumber(page + here)
-        count -= here
+def split(run: Run) -> list[tuple[int, int, int]]:
+    """Return the part of a run in each group: the group, the first page within the group, and the number of pages."""
+    group, first = divmod(run.page, GROUP_PAGES)
+    parts, end = [], first + run.length
+    while end > GROUP_PAGES:
+        parts.append((group, first, GROUP_PAGES - first))
+        group, first, end = group + 1, 0, end - GROUP_PAGES
+    return [*parts, (group, first, end - first)] if end > first else parts
+
+
+def joined(runs: Iterable[Run]) -> Iterator[Run]:
+    """Sort runs that do not overlap, and join those that follow each other."""
+    first = end = 0
+    for page, length in sorted(runs):
+        if page != end:
+            if end:
+                yield Run(PageNumber(first), end - first)
+            first = page
+        end = page + length
+    if end:
+        yield Run(PageNumber(first), end - first)
 
 
 class PagesMissing(Exception):

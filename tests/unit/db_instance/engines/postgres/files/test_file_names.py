@@ -21,3 +21,8 @@ from db_instance.files.file_names import Purpose
 )
 def test_the_path_determines_the_purpose(path, purpose) -> None:
     assert reduce(FILE_NAMES.purpose, path.split(b"/"), Purpose.OTHER) is purpose
+
+
+def test_only_files_that_every_start_deletes_are_temporary() -> None:
+    assert all(map(FILE_NAMES.is_temporary, [b"t3_16384", b"xid-741-lsn-0-1C00000.spill", b"pgsql_tmp97.0"]))
+    assert not any(map(FILE_NAMES.is_temporary, [b"16384", b"state", b"state.tmp", b"0-1C00000.snap"]))
