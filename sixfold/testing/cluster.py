@@ -26,7 +26,7 @@ class Cluster:
     """A running cluster or clone, controlled through `sixfold` commands."""
 
     def __init__(self, commands: Commands, name: str, url: str) -> None:
-        self._commands = commands
+        self.commands: Final = commands
         self.folder: Final = commands.folder
         self.name: Final = name
         self.url: Final = url
@@ -46,7 +46,7 @@ class Cluster:
 
     def run(self, command: str, *arguments: str, stdin: str = "") -> str:
         """Run a `sixfold` command for this cluster, and return its output. Raises CommandFailed."""
-        return self._commands.run(command, *arguments, cluster=self.name, stdin=stdin)
+        return self.commands.run(command, *arguments, cluster=self.name, stdin=stdin)
 
     def status(self) -> dict[str, Any]:
         """What `sixfold status --json` prints."""
@@ -58,7 +58,7 @@ class Cluster:
         name = f"test-{secrets.token_hex(4)}"
         url = url_in(self.run("clone", name))
         try:
-            yield Cluster(self._commands, name, url)
+            yield Cluster(self.commands, name, url)
         finally:
             self.run("delete", name)
 

@@ -4,7 +4,8 @@ import os
 import re
 import subprocess
 import sys
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
@@ -15,15 +16,45 @@ FIRST_CLUSTER: Final = "main"
 
 
 @dataclass(frozen=True, slots=True)
+class RunningCommand:
+    """A `sixfold` command that was started."""
+
+    name: str
+    process: "subprocess.Popen[str]"
+
+    def output(self, stdin: str | None = None) -> str:
+        """Wait for the command, and return what it has printed. Raises CommandFailed with its output if it fails."""
+        with self.process:
+            try:
+                printed, errors = self.process.communicate(stdin)
+            finally:
+                self.process.kill()
+        if self.process.returncode != 0:
+            why = errors.removeprefix("sixfold: ")
+            raise CommandFailed(f"`sixfold {self.name}` failed: {why}{printed}".strip())
+        return printed
+
+
+@dataclass(frozen=True, slots=True)
 class Commands:
     """A runner of `sixfold` commands for one data directory."""
 
     folder: Path
     in_use_fd: int
     """Each command inherits this pipe, so the directory is not removed while the command runs."""
+    observers: list[Callable[[str], None]] = field(default_factory=list, init=False, compare=False)
+    """`run` first calls each of these with the command's first word."""
 
     def run(self, *args: str, cluster: str = FIRST_CLUSTER, stdin: str = "") -> str:
         """Return what the command prints. Raises CommandFailed with its output if it fails."""
+        for observer in self.observers:
+            observer(args[0])
+        return self.start(*args, cluster=cluster, stdin=subprocess.PIPE).output(stdin)
+
+    def start(
+        self, *args: str, cluster: str = FIRST_CLUSTER, stdin: int = subprocess.DEVNULL
+    ) -> RunningCommand:
+        """Start a command without waiting for it."""
         # Variables such as PGHOSTADDR and MYSQL_PWD are meant for another server.
         inherited = {
             name: value for name, value in os.environ.items() if not name.startswith(("PG", "MYSQL_"))
@@ -34,18 +65,16 @@ class Commands:
             "SIXFOLD_CONTROL": "",
             "TTY_COMPATIBLE": "0",
         }
-        done = subprocess.run(
+        process = subprocess.Popen(
             [*SIXFOLD, *args],
             env=inherited | own,
-            input=stdin,
-            capture_output=True,
+            stdin=stdin,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
             text=True,
             pass_fds=[self.in_use_fd],
         )
-        if done.returncode != 0:
-            why = done.stderr.removeprefix("sixfold: ")
-            raise CommandFailed(f"`sixfold {args[0]}` failed: {why}{done.stdout}".strip())
-        return done.stdout
+        return RunningCommand(args[0], process)
 
 
 def url_in(output: str) -> str:

@@ -1,5 +1,6 @@
 """`sixfold.testing`, as the examples and other test suites use it."""
 
+import re
 import socket
 import tempfile
 from pathlib import Path
@@ -7,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from sixfold.testing import CommandFailed, temporary_cluster
+from sixfold.testing.clone_pool import ClonePool
 from sixfold.testing.temporary import reserved_ports
 
 pytestmark = pytest.mark.timeout(300)
@@ -56,6 +58,70 @@ def test_a_clone_goes_back_and_forward_and_its_reader_takes_over() -> None:
             clone.wait_for_writer()
             assert clone.writer()["pid"] != old
         assert clone.name not in cluster.run("clusters")
+
+
+_CHANGING_SOURCE = """
+import os
+import pytest
+
+pytest_plugins = ["sixfold.testing.fixtures"]
+
+@pytest.fixture(scope="session")
+def sixfold_options():
+    return {"mysql": ["--engine", "mysql"], "postgres": ["--set", "synchronous_commit=off"]}[os.environ["ENGINE"]]
+
+def sql(cluster, statement):
+    with cluster.connect() as db, db.cursor() as cursor:
+        cursor.execute(statement)
+        return cursor.description and cursor.fetchone()[0]
+
+def started_spares(cluster):
+    from sixfold.testing.fixtures import _POOLS
+    return {each.name for each in _POOLS[cluster]._spares if each.command.process.wait() == 0}
+
+@pytest.fixture(scope="module")
+def sixfold_cluster(sixfold_cluster):
+    sql(sixfold_cluster, "CREATE TABLE t AS SELECT 1 AS n")
+    return sixfold_cluster
+
+def test_the_source_changes_when_the_next_clone_is_running(sixfold_cluster, sixfold_clone):
+    assert sql(sixfold_clone, "TABLE t") == 1
+    assert started_spares(sixfold_cluster)
+    sql(sixfold_cluster, "UPDATE t SET n = 2")
+
+def test_the_next_test_sees_that(sixfold_clone):
+    assert sql(sixfold_clone, "TABLE t") == 2
+
+def test_no_clone_is_left(sixfold_cluster):
+    assert "test-" not in sixfold_cluster.commands.start("clusters").output()
+"""
+
+
+@pytest.mark.parametrize("engine", ["postgres", pytest.param("mysql", marks=pytest.mark.long)])
+def test_a_test_sees_a_change_of_its_source_and_no_clone_is_left(programs, tmp_path_factory, engine) -> None:
+    file = tmp_path_factory.mktemp("suite") / "test_mine.py"
+    file.write_text(_CHANGING_SOURCE)
+    run = programs.start("pytest", str(file), "--disable-plugin-autoload", ENGINE=engine)
+    output, _ = run.communicate()
+    assert run.returncode == 0 and "3 passed" in output, output
+    assert programs.leftovers() == []
+
+
+@pytest.mark.long
+def test_a_spare_clone_is_used_unless_it_has_failed_or_a_command_has_run() -> None:
+    quiet = ("--set", "autovacuum=off", "--set", "checkpoint_timeout=1h")
+    with temporary_cluster(*quiet) as cluster, ClonePool(cluster) as pool:
+        with cluster.clone():  # meanwhile, the new writer finishes its own changes
+            pass
+        with pool.clone():
+            first, second = pool._spares
+        with pool.clone(following=1) as clone:
+            assert clone.name == first.name
+            second.command.process.wait()
+            cluster.commands.start("delete", second.name).output()
+        with pool.clone(following=1) as clone:
+            assert clone.name != second.name and pool._spares
+            assert set(re.findall(r"test-\w+", clone.run("clusters", "--json"))) == {clone.name}
 
 
 _WITH_MYSQL = """
