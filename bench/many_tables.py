@@ -1,12 +1,15 @@
 """Compares the CPU time for many small tables with a plain PostgreSQL, and measures the memory that they leave behind.
+It also times a Django test suite against one plain server, and the fixture `sixfold_clone`, with both engines.
 
-make bench NAME=many-tables ARGS="--copies 100"
+make bench NAME=many-tables ARGS="--only tables --copies 100"
+make bench NAME=many-tables ARGS="--only 'django MySQL|fixture'"
 """
 
 import argparse
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -14,15 +17,15 @@ import psycopg
 from psycopg.conninfo import make_conninfo
 
 from bench.errors import BenchFailed
+from bench.many_tables_suites import BUFFERS, ENGINES, measure_django, measure_fixture
 from bench.postgres import PostgresSide, postgres_side
 from bench.processes import ProcessClass, cpu_seconds_by_class, memory_bytes_by_class, until_idle
 from bench.run import POSTGRES_PORT_STEP
-from bench.script import parser_of, positive, report, say
+from bench.script import matching, parser_of, positive, report, say
 from bench.sixfold_side import REPOSITORY, SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from bench.turns import order
 
-BUFFERS: Final = "512MB"
 TABLES: Final = 200
 NAMES: Final = [f"table_{number}" for number in range(TABLES)]
 CREATE: Final = [
@@ -141,8 +144,10 @@ def measure_memory(ours: SixfoldSide, copies: int, table: TextTable) -> None:
     table.add(f"{RELEASE_S:.0f} s after they were dropped", *memory_cells(ours))
 
 
-def measure(settings: argparse.Namespace, cpu: TextTable, memory: TextTable, folder: Path) -> None:
-    code, port = settings.before.resolve() if settings.before else REPOSITORY, settings.base_port
+def measure_tables(
+    settings: argparse.Namespace, code: Path, cpu: TextTable, memory: TextTable, folder: Path
+) -> None:
+    port = settings.base_port
     with (
         sixfold_side(folder / "sixfold", port, BUFFERS, code) as ours,
         postgres_side(folder / "postgres", port + POSTGRES_PORT_STEP, BUFFERS) as plain,
@@ -161,8 +166,24 @@ def measure(settings: argparse.Namespace, cpu: TextTable, memory: TextTable, fol
             measure_memory(ours, settings.copies, memory)
 
 
+def measure(settings: argparse.Namespace, tables: Sequence[TextTable], folder: Path) -> None:
+    cpu, memory, django, fixture = tables
+    code, rounds = settings.before.resolve() if settings.before else REPOSITORY, settings.rounds
+    parts = {"tables": partial(measure_tables, settings, code, cpu, memory, folder)}
+    for engine in ENGINES:
+        parts[f"django {engine}"] = partial(
+            measure_django, engine, folder, settings.base_port, code, rounds, django
+        )
+        if not settings.before:  # the fixture runs in this process
+            parts[f"fixture {engine}"] = partial(measure_fixture, engine, rounds, fixture)
+    for name in matching(settings.only, parts):
+        say(name)
+        parts[name]()
+
+
 def main() -> int:
     parser = parser_of("bench.many_tables", __doc__)
+    parser.add_argument("--only", metavar="REGEX", default="", help="run the parts whose name matches")
     parser.add_argument("--rounds", type=positive, default=4, help="of each workload (default %(default)s)")
     parser.add_argument("--readers", type=int, choices=(0, 1), default=1, help="default %(default)s")
     parser.add_argument(
@@ -178,8 +199,12 @@ def main() -> int:
     ratios = ("Times PostgreSQL's", "Without the reader")
     cpu = TextTable(("CPU, ms", "PostgreSQL", "Sixfold", *WRITER, "Reader", *ratios))
     memory = TextTable(("Memory without the engine, MB", "Writer", "Reader"))
-    tables = {"many-tables": [cpu, memory]}
-    return report(tables, settings, lambda folder: measure(settings, cpu, memory, folder))
+    django = TextTable(("Django's test runner, s", "Plain server", "Sixfold", "Ratio"))
+    fixture = TextTable(
+        ("Wait for `sixfold_clone`, s", "First test", "Later tests, median", "Mean", "Without spare clones")
+    )
+    tables = [cpu, memory, django, fixture]
+    return report({"many-tables": tables}, settings, partial(measure, settings, tables))
 
 
 if __name__ == "__main__":

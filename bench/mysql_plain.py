@@ -88,6 +88,8 @@ class PlainMySql:
         self.name = peer.name
         self._replicas = peer.standbys
         self._primary = [*_PRIMARY, f"--rpl_semi_sync_source_wait_for_replica_count={peer.quorum}"]
+        if not peer.standbys:
+            self._primary = []
         self.port = port
         self._folder = folder
         prefix = server.parents[1]
@@ -146,7 +148,7 @@ class PlainMySql:
             for port in range(self.port + 1, self.port + self._replicas + 1):
                 first_answer(f"CHANGE REPLICATION SOURCE TO {source}", port)
                 first_answer("START REPLICA", port)
-            until(self.waits_for_replicas)
+            until(lambda: not self._replicas or self.waits_for_replicas())
             yield
         finally:
             for server in self._servers:

@@ -18,15 +18,15 @@ urlpatterns: list[URLResolver] = []
 
 
 def main(backend: str, host: str, port: str, user: str, name: str) -> None:
-    if backend == "mysql" and find_spec("MySQLdb") is None:
-        import_module("pymysql").install_as_MySQLdb()
-    _configure(backend, host, port, user, name)
+    configure(backend, host, port, user, name)
     call_command("migrate", verbosity=0)
     call_command("check", databases=["default"])
-    _work_in_the_admin()
+    work_in_the_admin()
 
 
-def _configure(backend: str, host: str, port: str, user: str, name: str) -> None:
+def configure(backend: str, host: str, port: str, user: str, name: str) -> None:
+    if backend == "mysql" and find_spec("MySQLdb") is None:
+        import_module("pymysql").install_as_MySQLdb()
     where = {"HOST": host, "PORT": port, "USER": user, "NAME": name}
     settings.configure(
         SECRET_KEY="test",
@@ -62,7 +62,7 @@ def _configure(backend: str, host: str, port: str, user: str, name: str) -> None
     urlpatterns.append(path("admin/", admin.site.urls))
 
 
-def _work_in_the_admin() -> None:
+def work_in_the_admin() -> None:
     from django.contrib.admin.models import LogEntry
     from django.contrib.auth.models import Group, User
     from django.test import Client
