@@ -8,12 +8,13 @@ Invariant: a test gets a spare clone only if the source has not changed since be
 import secrets
 from collections import deque
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from typing import Final, NamedTuple, Self
 
 from operations.errors import CommandFailed
 from sixfold.testing.cluster import Cluster
-from sixfold.testing.commands import RunningCommand, url_in
+from sixfold.testing.command_server import CommandServer, RunningCommand
+from sixfold.testing.commands import output_of, url_in
 from sixfold.testing.drivers import DRIVERS
 from sixfold.testing.source_state import SourceState, present_state
 
@@ -39,6 +40,7 @@ class ClonePool:
     def __init__(self, source: Cluster) -> None:
         self._source = source
         self._commands = source.commands
+        self._server: CommandServer | None = None
         self._spares_max = SPARES_MAX
         self._state: SourceState | None = None
         self._spares: deque[_Creation] = deque()
@@ -52,7 +54,9 @@ class ClonePool:
 
     def __exit__(self, *_: object) -> None:
         self._commands.observers.remove(self._before_command)
-        self._empty()
+        if self._server is not None:
+            with closing(self._server):
+                self._empty()
 
     def disable(self) -> None:
         """Delete the spare clones, and do nothing in the background from now on."""
@@ -87,20 +91,28 @@ class ClonePool:
         self._discard_spares()
         self._finish_deletions(leaving=0)
 
+    def _start(self, *arguments: str) -> RunningCommand:
+        if self._server is None:
+            self._server = CommandServer(
+                self._commands.environment(self._source.name), [self._commands.in_use_fd]
+            )
+        return self._server.start(arguments, self._commands.folder)
+
     def _start_clone(self) -> _Creation:
         name = f"test-{secrets.token_hex(4)}"
-        return _Creation(name, self._commands.start("clone", name, cluster=self._source.name))
+        return _Creation(name, self._start("clone", name))
 
     def _finish(self, creation: _Creation) -> Cluster:
         try:
-            return Cluster(self._commands, creation.name, url_in(creation.command.output()))
+            return Cluster(
+                self._commands, creation.name, url_in(output_of("clone", creation.command.result()))
+            )
         except CommandFailed:
             self._delete_failed(creation.name)
             raise
 
     def _delete_failed(self, name: str) -> None:
-        with suppress(CommandFailed):  # it may not exist
-            self._commands.start("delete", name).output()
+        self._start("delete", name).result()  # this fails if the clone does not exist
 
     def _take_spare(self) -> Cluster | None:
         """Return the oldest spare clone, unless it has failed."""
@@ -123,8 +135,8 @@ class ClonePool:
                 self._start_deletion(self._finish(self._spares.popleft()).name)
 
     def _start_deletion(self, name: str) -> None:
-        self._deletions.append(self._commands.start("delete", name))
+        self._deletions.append(self._start("delete", name))
 
     def _finish_deletions(self, *, leaving: int) -> None:
         while len(self._deletions) > leaving:
-            self._deletions.popleft().output()
+            output_of("delete", self._deletions.popleft().result())

@@ -16,26 +16,6 @@ FIRST_CLUSTER: Final = "main"
 
 
 @dataclass(frozen=True, slots=True)
-class RunningCommand:
-    """A `sixfold` command that was started."""
-
-    name: str
-    process: "subprocess.Popen[str]"
-
-    def output(self, stdin: str | None = None) -> str:
-        """Wait for the command, and return what it has printed. Raises CommandFailed with its output if it fails."""
-        with self.process:
-            try:
-                printed, errors = self.process.communicate(stdin)
-            finally:
-                self.process.kill()
-        if self.process.returncode != 0:
-            why = errors.removeprefix("sixfold: ")
-            raise CommandFailed(f"`sixfold {self.name}` failed: {why}{printed}".strip())
-        return printed
-
-
-@dataclass(frozen=True, slots=True)
 class Commands:
     """A runner of `sixfold` commands for one data directory."""
 
@@ -49,12 +29,17 @@ class Commands:
         """Return what the command prints. Raises CommandFailed with its output if it fails."""
         for observer in self.observers:
             observer(args[0])
-        return self.start(*args, cluster=cluster, stdin=subprocess.PIPE).output(stdin)
+        done = subprocess.run(
+            [*SIXFOLD, *args],
+            env=self.environment(cluster),
+            input=stdin,
+            capture_output=True,
+            text=True,
+            pass_fds=[self.in_use_fd],
+        )
+        return output_of(args[0], done)
 
-    def start(
-        self, *args: str, cluster: str = FIRST_CLUSTER, stdin: int = subprocess.DEVNULL
-    ) -> RunningCommand:
-        """Start a command without waiting for it."""
+    def environment(self, cluster: str) -> dict[str, str]:
         # Variables such as PGHOSTADDR and MYSQL_PWD are meant for another server.
         inherited = {
             name: value for name, value in os.environ.items() if not name.startswith(("PG", "MYSQL_"))
@@ -65,16 +50,15 @@ class Commands:
             "SIXFOLD_CONTROL": "",
             "TTY_COMPATIBLE": "0",
         }
-        process = subprocess.Popen(
-            [*SIXFOLD, *args],
-            env=inherited | own,
-            stdin=stdin,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-            pass_fds=[self.in_use_fd],
-        )
-        return RunningCommand(args[0], process)
+        return inherited | own
+
+
+def output_of(command: str, done: subprocess.CompletedProcess[str]) -> str:
+    """Return what a command has printed. Raises CommandFailed if it has failed."""
+    if done.returncode != 0:
+        why = done.stderr.removeprefix("sixfold: ")
+        raise CommandFailed(f"`sixfold {command}` failed: {why}{done.stdout}".strip())
+    return done.stdout
 
 
 def url_in(output: str) -> str:

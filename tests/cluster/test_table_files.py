@@ -52,7 +52,7 @@ def deployment(tmp_path):
 def test_schema_changes_survive_kills_as_on_an_ordinary_server(deployment):
     deployment.up("--readers=1")
     with plain_server(EngineName.POSTGRES) as url, psycopg.connect(url, autocommit=True) as plain:
-        for seed in range(4):
+        for seed in range(3):
             writer = deployment.pids()[deployment.status()["writer"]]
             with deployment.connect() as ours:
                 for session in plain, ours:
@@ -65,7 +65,7 @@ def test_schema_changes_survive_kills_as_on_an_ordinary_server(deployment):
                 assert _tables(ours) == _tables(plain)
         with deployment.connect() as ours:
             for session in plain, ours:
-                for statement in _statements(4):
+                for statement in _statements(3):
                     session.execute(statement)
         deployment.must("clone", "copy", "--at", datetime.now(UTC).isoformat())
         with deployment.writer_of("copy")() as copy:

@@ -18,7 +18,7 @@ from operations.deployment.cluster_status import status_of
 from runtime.network.addresses import host_and_port
 from sixfold.display.status import status_object
 from sixfold.local.layout import cluster_spec
-from tests.harness.command_server import CommandServer
+from sixfold.testing.command_server import CommandServer
 from tests.harness.dialects import (
     DIALECTS,
     ERRORS,

@@ -1,5 +1,6 @@
 """`sixfold.testing`, as the examples and other test suites use it."""
 
+import dataclasses
 import re
 import socket
 import tempfile
@@ -10,6 +11,7 @@ import pytest
 from sixfold.testing import CommandFailed, temporary_cluster
 from sixfold.testing.clone_pool import ClonePool
 from sixfold.testing.temporary import reserved_ports
+from tests.harness.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -61,7 +63,7 @@ def test_a_clone_goes_back_and_forward_and_its_reader_takes_over() -> None:
 
 
 _CHANGING_SOURCE = """
-import os
+import dataclasses, os
 import pytest
 
 pytest_plugins = ["sixfold.testing.fixtures"]
@@ -77,7 +79,7 @@ def sql(cluster, statement):
 
 def started_spares(cluster):
     from sixfold.testing.fixtures import _POOLS
-    return {each.name for each in _POOLS[cluster]._spares if each.command.process.wait() == 0}
+    return {each.name for each in _POOLS[cluster]._spares if each.command.wait() == 0}
 
 @pytest.fixture(scope="module")
 def sixfold_cluster(sixfold_cluster):
@@ -93,7 +95,8 @@ def test_the_next_test_sees_that(sixfold_clone):
     assert sql(sixfold_clone, "TABLE t") == 2
 
 def test_no_clone_is_left(sixfold_cluster):
-    assert "test-" not in sixfold_cluster.commands.start("clusters").output()
+    unobserved = dataclasses.replace(sixfold_cluster.commands)
+    assert "test-" not in unobserved.run("clusters")
 """
 
 
@@ -109,18 +112,19 @@ def test_a_test_sees_a_change_of_its_source_and_no_clone_is_left(programs, tmp_p
 
 @pytest.mark.long
 def test_a_spare_clone_is_used_unless_it_has_failed_or_a_command_has_run() -> None:
-    quiet = ("--set", "autovacuum=off", "--set", "checkpoint_timeout=1h")
-    with temporary_cluster(*quiet) as cluster, ClonePool(cluster) as pool:
-        with cluster.clone():  # meanwhile, the new writer finishes its own changes
-            pass
-        with pool.clone():
-            first, second = pool._spares
+    with temporary_cluster() as cluster, ClonePool(cluster) as pool:
+
+        def gets_a_spare() -> bool:
+            spares = [each.name for each in pool._spares]
+            with pool.clone() as clone:
+                return clone.name in spares
+
+        wait_until(gets_a_spare, timeout_s=240)  # a new writer makes changes of its own
+        failed = pool._spares[0]
+        failed.command.wait()
+        dataclasses.replace(cluster.commands).run("delete", failed.name)  # the pool does not observe this
         with pool.clone(following=1) as clone:
-            assert clone.name == first.name
-            second.command.process.wait()
-            cluster.commands.start("delete", second.name).output()
-        with pool.clone(following=1) as clone:
-            assert clone.name != second.name and pool._spares
+            assert clone.name != failed.name and pool._spares
             assert set(re.findall(r"test-\w+", clone.run("clusters", "--json"))) == {clone.name}
 
 
