@@ -12,6 +12,7 @@ from typing import Final
 from google.protobuf.message import Message
 
 from clients.service import service_of
+from cluster.versions import BEFORE_FORMAT_11, OLDER
 from proto.machines_pb2 import GetOlderMachinesReply, GetOlderMachinesRequest
 from runtime.rpc.transport import Transport
 from volume.errors import InvalidRequest
@@ -57,9 +58,11 @@ _NEWEST: Final = {
     "clusters.ResetClusterRequest.prepare_script": "a prepared clone",
 }
 """The methods and fields that all PREVIOUS releases lack (cluster/versions.py). Only OLDER ones lack those above."""
+_OF_FORMAT_11: Final[dict[str, str]] = {}
+"""Those that the releases BEFORE_FORMAT_11 lack. A leader that has them checks the other machines itself."""
 
 
-def new_feature_in(request: Message, features: Mapping[str, str] = _NEWEST | _NEW) -> str:
+def new_feature_in(request: Message, features: Mapping[str, str] = _OF_FORMAT_11 | _NEWEST | _NEW) -> str:
     """Name a feature of the request that older releases lack; empty if there is none."""
     name = request.DESCRIPTOR.full_name.removeprefix("sixfold.")
     given = {field.name: value for field, value in request.ListFields()}
@@ -78,7 +81,9 @@ async def check_supported(transport: Transport, address: str, request: Message, 
     question, older = GetOlderMachinesRequest(), _LEADER
     with suppress(InvalidRequest):  # it lacks this method
         reply = await service_of(question).ask(transport, address, question, GetOlderMachinesReply, timeout_s)
-        if not new_feature_in(request, _NEWEST):
+        if new_feature_in(request, _OF_FORMAT_11):
+            older = _LEADER if (reply.version or OLDER) in BEFORE_FORMAT_11 else ""
+        elif not new_feature_in(request, _NEWEST):
             older = ", ".join(reply.machine)
         elif reply.version:
             older = ", ".join(reply.previous_machine)

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-VERSION: Final = "0.2.0.dev2"
+VERSION: Final = "0.2.0.dev3"
 
 OLDER: Final = "older"
 """Stands for the version of a machine whose release reports none."""
@@ -12,3 +12,6 @@ PREVIOUS: Final = (OLDER, "0.2.0.dev0")
 
 BEFORE_FORMAT_10: Final = (*PREVIOUS, "0.2.0.dev1")
 """The releases that cannot read format 10 of the metadata, which has stored operations."""
+
+BEFORE_FORMAT_11: Final = (*BEFORE_FORMAT_10, "0.2.0.dev2")
+"""The releases that cannot read format 11 of the metadata (control_plane/metadata/encoding.py)."""

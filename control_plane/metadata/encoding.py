@@ -38,6 +38,15 @@ _ONE_KEY_EACH: Final = {
 }
 """The mappings of a State: the prefix of their keys, the type of the rest of a key, and that of a value."""
 
+_SINCE_FORMAT_11: Final[list[tuple[type, str]]] = []
+"""The class and the name of each field that format 10 lacks. A rule that sets one calls `check_format_11` first."""
+
+_OPTIONAL: Final = {
+    kind: (*NEW_FIELDS.get(kind, ()), *(name for owner, name in _SINCE_FORMAT_11 if owner is kind))
+    for kind in (*NEW_FIELDS, *dict(_SINCE_FORMAT_11))
+}
+"""The fields that are not stored while they have their defaults, because older releases reject them."""
+
 
 def as_stored(state: State) -> State:
     """Return the state in the newest format that every machine can read."""
@@ -52,7 +61,7 @@ def encode_changes(old: State, new: State) -> dict[str, bytes | None]:
         if part in _ONE_KEY_EACH:
             changed |= _changes_of(_ONE_KEY_EACH[part][0], before, after)
         elif before != after:
-            changed[key] = None if after is None else as_json(after, NEW_FIELDS)
+            changed[key] = None if after is None else as_json(after, _OPTIONAL)
     return changed
 
 
@@ -60,14 +69,14 @@ def _changes_of(prefix: str, before: Mapping[Any, Any], after: Mapping[Any, Any]
     return {f"{prefix}{id}": None for id in before.keys() - after.keys()} | {
         f"{prefix}{id}": _encode_record(value)
         if isinstance(value, VolumeRecord)
-        else as_json(value, NEW_FIELDS)
+        else as_json(value, _OPTIONAL)
         for id, value in after.items()
         if value is not before.get(id) and value != before.get(id)
     }
 
 
 def _encode_record(record: VolumeRecord) -> bytes:
-    rest = as_json(replace(record, volume=replace(record.volume, groups=())), NEW_FIELDS)
+    rest = as_json(replace(record, volume=replace(record.volume, groups=())), _OPTIONAL)
     head, tail = rest.split(b'"groups":[]')  # the quotes within a string are escaped
     placement = record.volume.placement
     return b"".join(

@@ -5,8 +5,9 @@ The versions are stored, so that a new leader also knows those of unreachable ma
 
 from dataclasses import replace
 
-from cluster.versions import OLDER
+from cluster.versions import BEFORE_FORMAT_11, OLDER
 from control_plane.state.state import State
+from volume.errors import OlderRelease
 
 
 def record_version(state: State, machine: str, version: str) -> State:
@@ -17,3 +18,11 @@ def record_version(state: State, machine: str, version: str) -> State:
 def older_machines(state: State) -> list[str]:
     """Return the machines whose release reports no version, or may do so because their version is unknown."""
     return state.machines_running([OLDER])
+
+
+def check_format_11(state: State, feature: str) -> None:
+    """Raise OlderRelease unless every machine can read what this feature stores."""
+    if older := state.machines_running(BEFORE_FORMAT_11):
+        raise OlderRelease(
+            f"{feature} needs this release of Sixfold on every machine: upgrade {', '.join(older)} first"
+        )

@@ -514,6 +514,19 @@ async def test_the_migration_is_atomic(tmp_path: Path) -> None:
     await store.close()
 
 
+async def test_a_file_of_format_10_keeps_its_records_and_gets_the_current_number(tmp_path: Path) -> None:
+    store = Metadata(SqliteStore(path := tmp_path / "metadata.db"))
+    before = await store.change(rules.create_volume, "main", 1 << 20)
+    await store.close()
+    db = sqlite3.connect(path)
+    db.execute("PRAGMA user_version = 10")
+    store = Metadata(SqliteStore(path))
+    assert (await store.state()).records == before.records
+    await store.close()
+    assert db.execute("PRAGMA user_version").fetchone() == (FORMAT,)
+    db.close()
+
+
 async def test_a_file_of_a_later_release_is_refused(tmp_path: Path) -> None:
     db = sqlite3.connect(tmp_path / "metadata.db")
     db.execute(f"PRAGMA user_version = {FORMAT + 1}")
