@@ -13,6 +13,7 @@ from cluster.engine import Database, Login, LoginRules
 from cluster.engines.software import Software
 from cluster.imports import Import
 from cluster.regions import Progress
+from cluster.security.clone_login import CloneLogin
 from cluster.settings.parameters import Admin, ClusterParameters, Sibling
 from cluster.writer_group import GroupAssignment, GroupBootstrap, Peer
 from proto import instance_pb2 as pb
@@ -121,6 +122,7 @@ def assignment_message(instance: str, assignment: Assignment) -> pb.AttendReques
         capacity=capacity_message(assignment.capacity),
         importing=import_message(assignment.importing),
         is_staging=assignment.is_staging,
+        clone_login=clone_login_message(assignment.clone_login),
         allowed_networks=assignment.allowed_networks,
         machine_hosts=assignment.machine_hosts,
         upgrade=pb.UpgradeAssignment(**asdict(assignment.upgrade)) if assignment.upgrade else None,
@@ -153,6 +155,7 @@ def assignment_from(request: pb.AttendRequest) -> Assignment:
         capacity_from(request.capacity),
         importing=import_from(request.importing) if request.HasField("importing") else None,
         is_staging=request.is_staging,
+        clone_login=clone_login_from(request.clone_login),
         allowed_networks=tuple(request.allowed_networks),
         machine_hosts=tuple(request.machine_hosts),
         software=software_from(request.software),
@@ -160,6 +163,14 @@ def assignment_from(request: pb.AttendRequest) -> Assignment:
         aurora_defaults=request.aurora_defaults,
         native_verifier=request.native_verifier,
     )
+
+
+def clone_login_message(login: CloneLogin | None) -> pb.CloneLogin | None:
+    return pb.CloneLogin(**asdict(login)) if login else None
+
+
+def clone_login_from(message: pb.CloneLogin) -> CloneLogin | None:
+    return CloneLogin(message.user, message.verifier) if message.ListFields() else None
 
 
 def import_message(job: Import | None) -> pb.Import | None:

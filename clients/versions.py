@@ -58,7 +58,11 @@ _NEWEST: Final = {
     "clusters.ResetClusterRequest.prepare_script": "a prepared clone",
 }
 """The methods and fields that all PREVIOUS releases lack (cluster/versions.py). Only OLDER ones lack those above."""
-_OF_FORMAT_11: Final[dict[str, str]] = {}
+_OF_FORMAT_11: Final[dict[str, str]] = {
+    "clusters.MakeClusterRequest.login": "a clone's own password",
+    "clusters.RenewCloneRequest": "reusing a clone",
+    "rights.MakeTokenRequest.clones": "a clone token",
+}
 """Those that the releases BEFORE_FORMAT_11 lack. A leader that has them checks the other machines itself."""
 
 

@@ -6,6 +6,7 @@ from cluster.capacity import NO_CAPACITY, Capacity
 from cluster.engine import NO_DATABASE, Database
 from cluster.engines.software import DEFAULT_SOFTWARE, Software
 from cluster.imports import Import
+from cluster.security.clone_login import CloneLogin
 from cluster.settings.parameters import NO_PARAMETERS, ClusterParameters, Sibling
 from cluster.writer_group import GroupAssignment
 
@@ -54,6 +55,7 @@ class Assignment:
     importing: Import | None = None
     is_staging: bool = False
     """A script prepares a clone in this cluster, so its engine admits only administrators."""
+    clone_login: CloneLogin | None = None
     allowed_networks: tuple[str, ...] = ()
     """If there are any, the engine admits only these networks and `machine_hosts`."""
     machine_hosts: tuple[str, ...] = ()

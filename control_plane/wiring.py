@@ -32,6 +32,7 @@ from control_plane.backup.rpc import BackupHandlers
 from control_plane.capacity.pause_controller import AutoPauseController
 from control_plane.capacity.rpc import CapacityHandlers
 from control_plane.capacity.scaling_controller import Autoscaler
+from control_plane.clusters.clone_rpc import CloneHandlers
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.clusters.rebalance_controller import RebalanceController
@@ -187,7 +188,9 @@ class Components:
             self._metadata, self._poller, clusters, controller, self._machines, self._clock
         )
         software = SoftwareHandlers(self._metadata, clusters, self._rpc_clients)
-        self.handlers |= CLUSTERS.handlers_of(handlers, software)
+        clones = CloneHandlers(self._metadata, clusters, self._clock)
+        self.registry.register(clones)
+        self.handlers |= CLUSTERS.handlers_of(handlers, software, clones)
         self.loops.extend((clusters.run, controller.run, handlers.warning_collector.run))
 
     def _add_capacity(self) -> CapacityHandlers:

@@ -39,4 +39,5 @@ def desired_parameters(
         native_verifier=assignment.native_verifier,
         without_effect=without_effect,
         is_staging=assignment.is_staging,
+        clone_login=None if assignment.database.region_state.follows else assignment.clone_login,
     )

@@ -24,45 +24,47 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x12proto/rights.proto\x12\x0esixfold.rights\"_\n\x05Token\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\r\n\x05right\x18\x03 \x01(\t\x12\x0e\n\x06made_s\x18\x04 \x01(\x01\x12\x0e\n\x06\x65nds_s\x18\x05 \x01(\x01\x12\r\n\x05state\x18\x06 \x01(\t\"C\n\x10MakeTokenRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05right\x18\x02 \x01(\t\x12\x12\n\nlifetime_s\x18\x03 \x01(\x04\"D\n\x0eMakeTokenReply\x12#\n\x04made\x18\x01 \x01(\x0b\x32\x15.sixfold.rights.Token\x12\r\n\x05token\x18\x02 \x01(\t\"\x13\n\x11ListTokensRequest\"\"\n\x12RevokeTokenRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"3\n\x0bTokensReply\x12$\n\x05token\x18\x01 \x03(\x0b\x32\x15.sixfold.rights.Token\"\"\n\x0fGetAuditRequest\x12\x0f\n\x07since_s\x18\x01 \x01(\x01\"3\n\rGetAuditReply\x12\"\n\x04line\x18\x01 \x03(\x0b\x32\x14.sixfold.rights.Line\"\x8d\x01\n\x04Line\x12\x0e\n\x06time_s\x18\x01 \x01(\x01\x12\x0b\n\x03who\x18\x02 \x01(\t\x12\r\n\x05token\x18\x03 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x04 \x01(\t\x12\x0b\n\x03via\x18\x05 \x01(\t\x12\x0c\n\x04what\x18\x06 \x01(\t\x12\x0e\n\x06result\x18\x07 \x01(\t\x12\x0e\n\x06reason\x18\x08 \x01(\t\x12\r\n\x05\x63ount\x18\t \x01(\r\"\x1f\n\rGetKeyRequest\x12\x0e\n\x06key_id\x18\x01 \x01(\t\"K\n\x0bGetKeyReply\x12\x0e\n\x06secret\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\r\n\x05right\x18\x03 \x01(\t\x12\x0f\n\x07problem\x18\x04 \x01(\t\"H\n\x06\x42\x65half\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0b\n\x03via\x18\x03 \x01(\t\x12\x10\n\x08unproven\x18\x04 \x01(\x08\"X\n\rActForRequest\x12&\n\x06\x62\x65half\x18\x01 \x01(\x0b\x32\x16.sixfold.rights.Behalf\x12\x0e\n\x06method\x18\x02 \x01(\t\x12\x0f\n\x07request\x18\x03 \x01(\x0c\"\x1c\n\x0b\x41\x63tForReply\x12\r\n\x05reply\x18\x01 \x01(\x0c\"T\n\x0bNoteRequest\x12&\n\x06\x62\x65half\x18\x01 \x01(\x0b\x32\x16.sixfold.rights.Behalf\x12\x0c\n\x04what\x18\x02 \x01(\t\x12\x0f\n\x07refusal\x18\x03 \x01(\t\"\x0b\n\tNoteReply2\x8d\x04\n\x06Rights\x12M\n\tMakeToken\x12 .sixfold.rights.MakeTokenRequest\x1a\x1e.sixfold.rights.MakeTokenReply\x12L\n\nListTokens\x12!.sixfold.rights.ListTokensRequest\x1a\x1b.sixfold.rights.TokensReply\x12N\n\x0bRevokeToken\x12\".sixfold.rights.RevokeTokenRequest\x1a\x1b.sixfold.rights.TokensReply\x12J\n\x08GetAudit\x12\x1f.sixfold.rights.GetAuditRequest\x1a\x1d.sixfold.rights.GetAuditReply\x12\x44\n\x06GetKey\x12\x1d.sixfold.rights.GetKeyRequest\x1a\x1b.sixfold.rights.GetKeyReply\x12\x44\n\x06\x41\x63tFor\x12\x1d.sixfold.rights.ActForRequest\x1a\x1b.sixfold.rights.ActForReply\x12>\n\x04Note\x12\x1b.sixfold.rights.NoteRequest\x1a\x19.sixfold.rights.NoteReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x12proto/rights.proto\x12\x0esixfold.rights\"\x8b\x01\n\x05Token\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\r\n\x05right\x18\x03 \x01(\t\x12\x0e\n\x06made_s\x18\x04 \x01(\x01\x12\x0e\n\x06\x65nds_s\x18\x05 \x01(\x01\x12\r\n\x05state\x18\x06 \x01(\t\x12*\n\x06\x63lones\x18n \x01(\x0b\x32\x1a.sixfold.rights.CloneScope\"C\n\nCloneScope\x12\x0e\n\x06source\x18\x01 \x01(\t\x12\x12\n\nmax_clones\x18\x02 \x01(\r\x12\x11\n\tmax_ttl_s\x18\x03 \x01(\x04\"o\n\x10MakeTokenRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05right\x18\x02 \x01(\t\x12\x12\n\nlifetime_s\x18\x03 \x01(\x04\x12*\n\x06\x63lones\x18n \x01(\x0b\x32\x1a.sixfold.rights.CloneScope\"D\n\x0eMakeTokenReply\x12#\n\x04made\x18\x01 \x01(\x0b\x32\x15.sixfold.rights.Token\x12\r\n\x05token\x18\x02 \x01(\t\"\x13\n\x11ListTokensRequest\"\"\n\x12RevokeTokenRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"3\n\x0bTokensReply\x12$\n\x05token\x18\x01 \x03(\x0b\x32\x15.sixfold.rights.Token\"\"\n\x0fGetAuditRequest\x12\x0f\n\x07since_s\x18\x01 \x01(\x01\"3\n\rGetAuditReply\x12\"\n\x04line\x18\x01 \x03(\x0b\x32\x14.sixfold.rights.Line\"\x8d\x01\n\x04Line\x12\x0e\n\x06time_s\x18\x01 \x01(\x01\x12\x0b\n\x03who\x18\x02 \x01(\t\x12\r\n\x05token\x18\x03 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x04 \x01(\t\x12\x0b\n\x03via\x18\x05 \x01(\t\x12\x0c\n\x04what\x18\x06 \x01(\t\x12\x0e\n\x06result\x18\x07 \x01(\t\x12\x0e\n\x06reason\x18\x08 \x01(\t\x12\r\n\x05\x63ount\x18\t \x01(\r\"\x1f\n\rGetKeyRequest\x12\x0e\n\x06key_id\x18\x01 \x01(\t\"K\n\x0bGetKeyReply\x12\x0e\n\x06secret\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\r\n\x05right\x18\x03 \x01(\t\x12\x0f\n\x07problem\x18\x04 \x01(\t\"H\n\x06\x42\x65half\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0b\n\x03via\x18\x03 \x01(\t\x12\x10\n\x08unproven\x18\x04 \x01(\x08\"X\n\rActForRequest\x12&\n\x06\x62\x65half\x18\x01 \x01(\x0b\x32\x16.sixfold.rights.Behalf\x12\x0e\n\x06method\x18\x02 \x01(\t\x12\x0f\n\x07request\x18\x03 \x01(\x0c\"\x1c\n\x0b\x41\x63tForReply\x12\r\n\x05reply\x18\x01 \x01(\x0c\"T\n\x0bNoteRequest\x12&\n\x06\x62\x65half\x18\x01 \x01(\x0b\x32\x16.sixfold.rights.Behalf\x12\x0c\n\x04what\x18\x02 \x01(\t\x12\x0f\n\x07refusal\x18\x03 \x01(\t\"\x0b\n\tNoteReply2\x8d\x04\n\x06Rights\x12M\n\tMakeToken\x12 .sixfold.rights.MakeTokenRequest\x1a\x1e.sixfold.rights.MakeTokenReply\x12L\n\nListTokens\x12!.sixfold.rights.ListTokensRequest\x1a\x1b.sixfold.rights.TokensReply\x12N\n\x0bRevokeToken\x12\".sixfold.rights.RevokeTokenRequest\x1a\x1b.sixfold.rights.TokensReply\x12J\n\x08GetAudit\x12\x1f.sixfold.rights.GetAuditRequest\x1a\x1d.sixfold.rights.GetAuditReply\x12\x44\n\x06GetKey\x12\x1d.sixfold.rights.GetKeyRequest\x1a\x1b.sixfold.rights.GetKeyReply\x12\x44\n\x06\x41\x63tFor\x12\x1d.sixfold.rights.ActForRequest\x1a\x1b.sixfold.rights.ActForReply\x12>\n\x04Note\x12\x1b.sixfold.rights.NoteRequest\x1a\x19.sixfold.rights.NoteReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.rights_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_TOKEN']._serialized_start=38
-  _globals['_TOKEN']._serialized_end=133
-  _globals['_MAKETOKENREQUEST']._serialized_start=135
-  _globals['_MAKETOKENREQUEST']._serialized_end=202
-  _globals['_MAKETOKENREPLY']._serialized_start=204
-  _globals['_MAKETOKENREPLY']._serialized_end=272
-  _globals['_LISTTOKENSREQUEST']._serialized_start=274
-  _globals['_LISTTOKENSREQUEST']._serialized_end=293
-  _globals['_REVOKETOKENREQUEST']._serialized_start=295
-  _globals['_REVOKETOKENREQUEST']._serialized_end=329
-  _globals['_TOKENSREPLY']._serialized_start=331
-  _globals['_TOKENSREPLY']._serialized_end=382
-  _globals['_GETAUDITREQUEST']._serialized_start=384
-  _globals['_GETAUDITREQUEST']._serialized_end=418
-  _globals['_GETAUDITREPLY']._serialized_start=420
-  _globals['_GETAUDITREPLY']._serialized_end=471
-  _globals['_LINE']._serialized_start=474
-  _globals['_LINE']._serialized_end=615
-  _globals['_GETKEYREQUEST']._serialized_start=617
-  _globals['_GETKEYREQUEST']._serialized_end=648
-  _globals['_GETKEYREPLY']._serialized_start=650
-  _globals['_GETKEYREPLY']._serialized_end=725
-  _globals['_BEHALF']._serialized_start=727
-  _globals['_BEHALF']._serialized_end=799
-  _globals['_ACTFORREQUEST']._serialized_start=801
-  _globals['_ACTFORREQUEST']._serialized_end=889
-  _globals['_ACTFORREPLY']._serialized_start=891
-  _globals['_ACTFORREPLY']._serialized_end=919
-  _globals['_NOTEREQUEST']._serialized_start=921
-  _globals['_NOTEREQUEST']._serialized_end=1005
-  _globals['_NOTEREPLY']._serialized_start=1007
-  _globals['_NOTEREPLY']._serialized_end=1018
-  _globals['_RIGHTS']._serialized_start=1021
-  _globals['_RIGHTS']._serialized_end=1546
+  _globals['_TOKEN']._serialized_start=39
+  _globals['_TOKEN']._serialized_end=178
+  _globals['_CLONESCOPE']._serialized_start=180
+  _globals['_CLONESCOPE']._serialized_end=247
+  _globals['_MAKETOKENREQUEST']._serialized_start=249
+  _globals['_MAKETOKENREQUEST']._serialized_end=360
+  _globals['_MAKETOKENREPLY']._serialized_start=362
+  _globals['_MAKETOKENREPLY']._serialized_end=430
+  _globals['_LISTTOKENSREQUEST']._serialized_start=432
+  _globals['_LISTTOKENSREQUEST']._serialized_end=451
+  _globals['_REVOKETOKENREQUEST']._serialized_start=453
+  _globals['_REVOKETOKENREQUEST']._serialized_end=487
+  _globals['_TOKENSREPLY']._serialized_start=489
+  _globals['_TOKENSREPLY']._serialized_end=540
+  _globals['_GETAUDITREQUEST']._serialized_start=542
+  _globals['_GETAUDITREQUEST']._serialized_end=576
+  _globals['_GETAUDITREPLY']._serialized_start=578
+  _globals['_GETAUDITREPLY']._serialized_end=629
+  _globals['_LINE']._serialized_start=632
+  _globals['_LINE']._serialized_end=773
+  _globals['_GETKEYREQUEST']._serialized_start=775
+  _globals['_GETKEYREQUEST']._serialized_end=806
+  _globals['_GETKEYREPLY']._serialized_start=808
+  _globals['_GETKEYREPLY']._serialized_end=883
+  _globals['_BEHALF']._serialized_start=885
+  _globals['_BEHALF']._serialized_end=957
+  _globals['_ACTFORREQUEST']._serialized_start=959
+  _globals['_ACTFORREQUEST']._serialized_end=1047
+  _globals['_ACTFORREPLY']._serialized_start=1049
+  _globals['_ACTFORREPLY']._serialized_end=1077
+  _globals['_NOTEREQUEST']._serialized_start=1079
+  _globals['_NOTEREQUEST']._serialized_end=1163
+  _globals['_NOTEREPLY']._serialized_start=1165
+  _globals['_NOTEREPLY']._serialized_end=1176
+  _globals['_RIGHTS']._serialized_start=1179
+  _globals['_RIGHTS']._serialized_end=1704
 # @@protoc_insertion_point(module_scope)

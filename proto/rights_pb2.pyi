@@ -28,16 +28,21 @@ class Token(_message.Message):
     MADE_S_FIELD_NUMBER: _builtins.int
     ENDS_S_FIELD_NUMBER: _builtins.int
     STATE_FIELD_NUMBER: _builtins.int
+    CLONES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """also its AWS access key ID"""
     name: _builtins.str
     right: _builtins.str
-    """the role: look, operate, administer"""
+    """the role: clone, look, operate, administer"""
     made_s: _builtins.float
     """all times are in seconds since 1970"""
     ends_s: _builtins.float
     state: _builtins.str
     """valid, ended, revoked"""
+    @_builtins.property
+    def clones(self) -> Global___CloneScope:
+        """only with the role clone"""
+
     def __init__(
         self,
         *,
@@ -47,14 +52,43 @@ class Token(_message.Message):
         made_s: _builtins.float = ...,
         ends_s: _builtins.float = ...,
         state: _builtins.str = ...,
+        clones: Global___CloneScope | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["clones", b"clones"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ends_s", b"ends_s", "id", b"id", "made_s", b"made_s", "name", b"name", "right", b"right", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clones", b"clones", "ends_s", b"ends_s", "id", b"id", "made_s", b"made_s", "name", b"name", "right", b"right", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Token: _TypeAlias = Token  # noqa: Y015
+
+@_typing.final
+class CloneScope(_message.Message):
+    """What a clone token may create."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SOURCE_FIELD_NUMBER: _builtins.int
+    MAX_CLONES_FIELD_NUMBER: _builtins.int
+    MAX_TTL_S_FIELD_NUMBER: _builtins.int
+    source: _builtins.str
+    """in a reply, empty if it was deleted"""
+    max_clones: _builtins.int
+    max_ttl_s: _builtins.int
+    def __init__(
+        self,
+        *,
+        source: _builtins.str = ...,
+        max_clones: _builtins.int = ...,
+        max_ttl_s: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["max_clones", b"max_clones", "max_ttl_s", b"max_ttl_s", "source", b"source"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CloneScope: _TypeAlias = CloneScope  # noqa: Y015
 
 @_typing.final
 class MakeTokenRequest(_message.Message):
@@ -63,19 +97,25 @@ class MakeTokenRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     RIGHT_FIELD_NUMBER: _builtins.int
     LIFETIME_S_FIELD_NUMBER: _builtins.int
+    CLONES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     right: _builtins.str
     lifetime_s: _builtins.int
+    @_builtins.property
+    def clones(self) -> Global___CloneScope:
+        """goes with the role clone, which an older control plane refuses"""
+
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         right: _builtins.str = ...,
         lifetime_s: _builtins.int = ...,
+        clones: Global___CloneScope | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["clones", b"clones"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["lifetime_s", b"lifetime_s", "name", b"name", "right", b"right"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clones", b"clones", "lifetime_s", b"lifetime_s", "name", b"name", "right", b"right"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

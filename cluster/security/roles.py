@@ -13,12 +13,14 @@ from volume.errors import InvalidRequest
 class AccessRole(StrEnum):
     """The role of an access token. Each role includes those before it."""
 
+    CLONE = "clone"
+    """Allows no action, but only the requests that control_plane/auth/clone_requests.py lists."""
     LOOK = "look"
     OPERATE = "operate"
     ADMINISTER = "administer"
 
 
-_LABELS: Final = {"look": "viewer", "operate": "operator", "administer": "admin"}
+_LABELS: Final = {"clone": "clone", "look": "viewer", "operate": "operator", "administer": "admin"}
 
 
 class Action(Enum):
@@ -54,6 +56,16 @@ _NEEDS: Final = {
 
 
 @dataclass(frozen=True, slots=True)
+class CloneScope:
+    """What a token with the role CLONE may create."""
+
+    source_number: int
+    """Identifies the source. A later cluster with the same name has another number."""
+    max_clones: int
+    max_ttl_s: int
+
+
+@dataclass(frozen=True, slots=True)
 class Principal:
     """The caller of a request, and its role."""
 
@@ -65,6 +77,7 @@ class Principal:
     """The id of the user's access token."""
     problem: str = ""
     """Why the caller has no role, and what to do about it."""
+    scope: CloneScope | None = None
 
 
 ROOT_KEY_PRINCIPAL: Final = Principal("the cluster's key pair", AccessRole.ADMINISTER)
@@ -115,7 +128,7 @@ _BY_ACTION: Final = {
         "Control": "ForkVolume SetWindow CreateCluster DeleteCluster Backtrack AddInstance RemoveInstance Failover"
         " SetEndpoint Drain RemoveNode Scrub SetWanted",
         "Clusters": "MakeCluster MakeSnapshot ChangeCluster MakeInstance ChangeInstance DropInstance PutEndpoint"
-        " DropEndpoint ResetCluster PutRecords FetchSoftware MakeSnapshotAt AddReader DropReader PutEndpointAt",
+        " DropEndpoint ResetCluster RenewClone PutRecords FetchSoftware MakeSnapshotAt AddReader DropReader PutEndpointAt",
         "Capacities": "SetCapacity SetScaling",
         "Operations": "ClaimOperation CancelOperation",
         "Regions": "Switchover LimitLag Promote Leave",
@@ -186,6 +199,11 @@ def digest_of(token: str) -> str:
 
 def aws_secret_of(token: str) -> str:
     return _hash("aws", token).hex()[:40]
+
+
+def clone_password_of(token: str, clone: str) -> str:
+    """Derive a clone's password. It reveals neither the token nor the password of another clone."""
+    return _hash(f"password of {clone}", token).hex()[:32]
 
 
 def _hash(purpose: str, token: str) -> bytes:

@@ -1,6 +1,7 @@
 """Authenticates callers of the control port: by token, else by certificate, else by user id on loopback."""
 
 import pwd
+from contextvars import ContextVar
 from functools import cache
 from typing import Final
 
@@ -12,6 +13,10 @@ from runtime.rpc.callers import Caller
 _SHOW_TOKEN: Final = (
     "set SIXFOLD_TOKEN to an access token, which an administrator creates with `sixfold tokens create`"
 )
+
+_NOBODY: Final = Principal("")
+current_principal: Final = ContextVar("principal", default=_NOBODY)
+"""The caller whose request a handler is serving. The interceptor sets it."""
 
 
 def authenticate(caller: Caller, state: State, owners: frozenset[int] | None, now_s: float) -> Principal:

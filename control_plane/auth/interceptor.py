@@ -8,14 +8,16 @@ from cluster.security.roles import (
     CHANGES,
     REPEATED,
     ROOT_KEY_PRINCIPAL,
+    AccessRole,
     Action,
     Principal,
     denial_reason,
     is_allowed,
 )
+from control_plane.auth import clone_requests
 from control_plane.auth.actions import action_of, describe_request, short_name
 from control_plane.auth.audit import AuditedRequest, AuditLog
-from control_plane.auth.authentication import authenticate
+from control_plane.auth.authentication import authenticate, current_principal
 from control_plane.auth.redaction import redacted
 from control_plane.auth.rpc import AccessHandlers
 from control_plane.machines.join_rules import token_of
@@ -105,14 +107,29 @@ class AuthInterceptor(AdmissionPolicy):
             raise
 
     async def _execute(self, attempt: AuditedRequest, method: str, request: bytes) -> bytes:
-        action, name = action_of(method, request), short_name(method)
-        if not is_allowed(attempt.who, action):
-            reason = denial_reason(attempt.who, action, name)
+        who, action = attempt.who, action_of(method, request)
+        self._authorize(attempt, action, method, request)
+        current_principal.set(who)
+        reply = await self._call(attempt, action, method, request)
+        if who.right is AccessRole.CLONE:
+            return clone_requests.visible_reply(self._metadata.known, who, short_name(method), reply)
+        return reply
+
+    def _authorize(self, attempt: AuditedRequest, action: Action, method: str, request: bytes) -> None:
+        name = short_name(method)
+        try:
+            if attempt.who.right is AccessRole.CLONE:
+                clone_requests.check_request(self._metadata.known, attempt.who, name, request)
+            elif not is_allowed(attempt.who, action):
+                raise NotAllowed(denial_reason(attempt.who, action, name))
+        except NotAllowed as error:
             # An unauthenticated client must not choose the log's text, so only its method is logged.
             what = describe_request(method, request) if attempt.who.right else name
-            self._audit.refuse(attempt._replace(what=what), reason)
-            raise NotAllowed(reason)
-        handler = self._handlers[method]
+            self._audit.refuse(attempt._replace(what=what), str(error))
+            raise
+
+    async def _call(self, attempt: AuditedRequest, action: Action, method: str, request: bytes) -> bytes:
+        handler, name = self._handlers[method], short_name(method)
         if action in CHANGES:
             change = self._repeated_change if name in REPEATED else self._change
             reply = await change(attempt._replace(what=describe_request(method, request)), handler, request)

@@ -4,14 +4,16 @@ import secrets
 from collections.abc import Callable
 from dataclasses import asdict, replace
 
-from cluster.security.roles import parse_role
+from cluster.security.roles import AccessRole, parse_role
 from control_plane.auth.audit import AuditLog
 from control_plane.metadata.metadata import Metadata
 from control_plane.state import access_tokens
+from control_plane.state.clusters.clone_tokens import new_scope, source_name
 from control_plane.state.state import State
 from proto import rights_pb2 as pb
 from runtime.clock import Clock
 from runtime.tls.directory import ca_hash
+from volume.errors import InvalidRequest
 
 
 class AccessHandlers:
@@ -25,6 +27,11 @@ class AccessHandlers:
     async def make_token(self, request: pb.MakeTokenRequest) -> pb.MakeTokenReply:
         secret, role = secrets.token_hex(20), parse_role(request.right)
         new = access_tokens.new_token(secret, request.name, role, request.lifetime_s, self._clock.now())
+        if (role is AccessRole.CLONE) != request.HasField("clones"):
+            raise InvalidRequest("a token has the role clone if and only if it has a source (--clones-of)")
+        if role is AccessRole.CLONE:
+            state, given = await self._metadata.state(), request.clones
+            new = replace(new, scope=new_scope(state, given.source, given.max_clones, given.max_ttl_s))
         state = await self._change(lambda known: access_tokens.with_token(known, new))
         return pb.MakeTokenReply(made=self._token_message(new), token=_with_ca_hash(secret, state))
 
@@ -59,6 +66,11 @@ class AccessHandlers:
 
     def _token_message(self, token: access_tokens.AccessToken) -> pb.Token:
         fields = {name: getattr(token, name) for name in ("id", "name", "right", "made_s", "ends_s")}
+        if scope := token.scope:
+            source = source_name(self._metadata.known, scope)
+            fields["clones"] = pb.CloneScope(
+                source=source, max_clones=scope.max_clones, max_ttl_s=scope.max_ttl_s
+            )
         return pb.Token(**fields, state=token.state(self._clock.now()))
 
 

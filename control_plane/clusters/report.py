@@ -58,6 +58,8 @@ def _cluster(state: State, record: VolumeRecord, nodes: Reports) -> pb.Cluster:
         created_s=record.created_s,
         moment_s=spec.moment_s,
         expires_s=spec.expires_s,
+        creator=spec.creator[0] if spec.creator else "",
+        login=spec.login.user if spec.login else "",
         stopped=spec.stopped,
         stopping=spec.stopping,
         deleting=spec.deleting,
@@ -113,6 +115,7 @@ def _instance(state: State, instance: Instance, report: InstanceReport, *, serve
         applying=runs and report.options_version < record.spec.options.version,
         needs_restart=report.needs_restart if runs else (),
         failure=report.failure or report.options_problem,
+        login_refusal=report.login_refusal if report.HasField("login_refusal") else None,
         leaving=instance.leaving,
         scaled=instance.scaled,
     )

@@ -5,13 +5,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 
 from clients.capacity import capacity_from
-from clients.instance import import_from, import_message, software_from
+from clients.instance import clone_login_from, import_from, import_message, software_from
 from cluster.capacity import check_capacity
 from cluster.engine import EngineName, parse_engine_name
 from cluster.engines.software import Software, check_software, parse_version
 from cluster.routing.endpoint import WRITER_ENDPOINT, Endpoint, parse_balancing_policy
 from cluster.security.passwords import SALT_BYTES
 from cluster.settings.parameters import NO_PARAMETERS, ClusterParameters, new_admin, validate_settings
+from control_plane.auth.authentication import current_principal
 from control_plane.clusters import capacity_rules
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
@@ -28,7 +29,7 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.custom_endpoints import check_custom, check_not_cluster_endpoint, put_custom
 from control_plane.state import rules
-from control_plane.state.clusters import aurora, clones, cluster_specs, operations
+from control_plane.state.clusters import aurora, clone_tokens, clones, cluster_specs, operations
 from control_plane.state.clusters.imports import set_import
 from control_plane.state.clusters.software import request_software
 from control_plane.state.clusters.upgrades import is_upgrading
@@ -78,7 +79,8 @@ class ClusterHandlers:
 
     async def make_cluster(self, request: pb.MakeClusterRequest) -> pb.MakeClusterReply:
         name, source, state = request.name, request.source, await self._metadata.state()
-        cluster_specs.check_ttl(request.ttl_s)
+        who = current_principal.get()
+        cluster_specs.check_ttl(ttl_s := clone_tokens.allowed_ttl_s(who, request.ttl_s))
         check_capacity(capacity := capacity_from(request.capacity))
         engine = _engine_for(state, request)
         inherited = state.spec(rules.cluster_of(state.record(source))).options if source else NO_PARAMETERS
@@ -90,11 +92,13 @@ class ClusterHandlers:
         def finish(state: State) -> State:
             state = operations.commit(state, request.claim.id, request.claim.secret, name)
             state = clones.finish_clone(state, name, source)
+            state = clone_tokens.record_creator(state, who, name)
             state = _with_initial_spec(state, request)
             state = cluster_specs.set_parameters(state, name, options)
+            state = clones.set_login(state, name, clone_login_from(request.login))
             state = request_software(state, name, software)
             state = aurora.note_password(state, name, request.options.admin.password)
-            state = cluster_specs.set_ttl(state, name, request.ttl_s, self._clock.now())
+            state = cluster_specs.set_ttl(state, name, ttl_s, self._clock.now())
             state = rules.set_window(state, name, request.window_s) if request.window_s else state
             state = capacity_rules.set_capacity(state, name, capacity, self._clock.now())
             # Inherited IAM tokens must not prevent a copy in a deployment that has no gateway.
@@ -138,16 +142,18 @@ class ClusterHandlers:
         return BacktrackReply(landed=moment_of(restore_point), term=writer_term.term, left_s=left_s)
 
     async def _reset(self, request: pb.ResetClusterRequest) -> tuple[RestorePoint, WriterTerm, int]:
-        name = request.name
+        name, who = request.name, current_principal.get()
 
         def finish(state: State) -> State:
             state = operations.commit(state, request.claim.id, request.claim.secret, name)
+            clone_tokens.check_origin(state, who, name)
             if request.HasField("prepare_script"):
                 state = clones.set_script(state, name, request.prepare_script)
             return with_records(clones.finish_reset(state, name, request.staging), request.record)
 
         async with self._clusters.awake(name, "a reset"), self._clusters.lock(name):
             state = await self._metadata.state()
+            clone_tokens.check_may_reset(state, who, name)
             source = clones.reset_origin(state, name, request.staging)
             # Earlier volumes are named by the second in which the cluster left them.
             left_s = max(

@@ -3,11 +3,13 @@
 import math
 from collections.abc import Iterable
 
+from control_plane.auth.authentication import current_principal
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.reports import without_ages
 from control_plane.state import rules
+from control_plane.state.clusters.clone_tokens import check_owner
 from control_plane.state.clusters.cluster_specs import check_not_idle
 from control_plane.state.clusters.imports import check_no_import
 from control_plane.state.clusters.regions import check_backtrack_allowed
@@ -61,7 +63,13 @@ class VolumeHandlers:
         return reply
 
     async def delete_cluster(self, request: pb.DeleteClusterRequest) -> None:
-        await uninterrupted(self._clusters.delete(request.name))
+        delete = self._delete_own_clone if current_principal.get().scope else self._clusters.delete
+        await uninterrupted(delete(request.name))
+
+    async def _delete_own_clone(self, name: str) -> None:
+        async with self._clusters.lock(name):
+            check_owner(await self._metadata.state(), current_principal.get(), name)
+            await self._clusters.delete_locked(name)
 
     async def backtrack(self, request: pb.BacktrackRequest) -> pb.BacktrackReply:
         """Backtrack a cluster. This completes even if the caller disconnects."""

@@ -12,10 +12,12 @@ from functools import lru_cache
 from typing import Any, Final
 
 from cluster.versions import PREVIOUS
+from control_plane.state.access_tokens import AccessToken
 from control_plane.state.audit_entries import AuditEntry
 from control_plane.state.legacy_records import NEW_FIELDS, to_format_8
 from control_plane.state.models.core import (
     ApiRecord,
+    ClusterSpec,
     Event,
     Group,
     Members,
@@ -38,7 +40,11 @@ _ONE_KEY_EACH: Final = {
 }
 """The mappings of a State: the prefix of their keys, the type of the rest of a key, and that of a value."""
 
-_SINCE_FORMAT_11: Final[list[tuple[type, str]]] = []
+_SINCE_FORMAT_11: Final[list[tuple[type, str]]] = [
+    (AccessToken, "scope"),
+    (ClusterSpec, "creator"),
+    (ClusterSpec, "login"),
+]
 """The class and the name of each field that format 10 lacks. A rule that sets one calls `check_format_11` first."""
 
 _OPTIONAL: Final = {

@@ -6,7 +6,15 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Final
 
-from cluster.security.roles import TOKEN, AccessRole, Principal, aws_secret_of, digest_of, key_id_of
+from cluster.security.roles import (
+    TOKEN,
+    AccessRole,
+    CloneScope,
+    Principal,
+    aws_secret_of,
+    digest_of,
+    key_id_of,
+)
 from volume.errors import InvalidRequest
 
 TOKENS_MAX: Final = 500
@@ -36,6 +44,8 @@ class AccessToken:
     aws_secret: str = field(repr=False)
     """Another hash of the token. An AWS signature can be verified only with the secret that created it."""
     revoked: bool = False
+    scope: CloneScope | None = None
+    """Set if and only if the role is CLONE."""
 
     def state(self, now_s: float) -> TokenState:
         if self.revoked:
@@ -85,9 +95,13 @@ def principal_of(tokens: AccessTokens, token: str, now_s: float) -> Principal:
 def principal_of_key(tokens: AccessTokens, key_id: str, now_s: float) -> Principal:
     """Look up a user by key id.
 
-    The id is no secret, so call this only for a process that verifies the signature.
+    The id is no secret, so call this only for a process that verifies the signature. The API, the console and
+    IAM logins all depend on this, so none of them admits a clone token.
     """
-    return _principal(next((each for each in tokens if each.id == key_id), None), now_s)
+    who = _principal(next((each for each in tokens if each.id == key_id), None), now_s)
+    if who.right is AccessRole.CLONE:
+        return Principal(who.name, key_id=key_id, problem="a clone token works only with the command line")
+    return who
 
 
 def _principal(token: AccessToken | None, now_s: float) -> Principal:
@@ -96,4 +110,4 @@ def _principal(token: AccessToken | None, now_s: float) -> Principal:
     if (state := token.state(now_s)) is not TokenState.VALID:
         status = "was revoked" if state is TokenState.REVOKED else "has expired"
         return Principal(token.name, key_id=token.id, problem=f"the token of {token.name} {status}: {_ASK}")
-    return Principal(token.name, token.right, key_id=token.id)
+    return Principal(token.name, token.right, key_id=token.id, scope=token.scope)

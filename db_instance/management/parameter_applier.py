@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Final
 
+from cluster.security.clone_login import refusal_text
 from cluster.settings.aurora_parameters import Settings
 from db_instance.engines.engine import (
     AppliedParameters,
@@ -98,6 +99,11 @@ class ParameterApplier:
         self._last_good, self._kills, self.restarts = self._starting, 0, self._starting_restarts
         self._starting = ()
 
+    async def apply_login(self, engine: Engine) -> None:
+        """Apply a clone's login before the instance reports that it serves. `keep_applied` repeats a failed attempt."""
+        if self.desired.clone_login:
+            await self._apply(engine, self.desired)
+
     async def until_restart(self) -> None:
         await self._restart.wait()
 
@@ -124,7 +130,9 @@ class ParameterApplier:
             if desired.parameters.version != self.applied.version:
                 self._report(self.applied._replace(problem=str(error) or "the engine does not answer"))
             return False
-        problems = (*refusals, self._failed.get(good, ""), applied.problem)
+        problems = [*refusals, self._failed.get(good, ""), applied.problem]
+        if desired.clone_login and applied.login_refusal:
+            problems.append(refusal_text(desired.clone_login.user, applied.login_refusal))
         applied = applied._replace(
             problem="; ".join(filter(None, problems)),
             without_effect=desired.without_effect + applied.without_effect,

@@ -17,7 +17,8 @@ from volume.errors import LsnCollected
 
 def make_cluster(client: ControlClient, request: MakeClusterRequest) -> MakeClusterReply:
     """Create a cluster with a writer: a clone, or an empty one if the request has no source."""
-    client.status()  # raises if the control plane is too old for this
+    if not client.token:  # a clone token may not ask about `main`
+        client.status()  # raises if the control plane is too old for this
     request.with_writer = True
     with explaining_early_times(client, request.source):
         return client.ask(request, MakeClusterReply, SLOW_S_MAX)

@@ -28,7 +28,11 @@ def status_of(
     """
     if address is not None:
         with connect(data_dir.path, address) as control:
-            return complete_machines(control, control.status(cluster, brief=brief))
+            if (status := control.status(cluster, brief=brief)).is_partial:
+                raise CommandFailed(
+                    f"a clone token may not use this command: see `sixfold clusters show {cluster}`"
+                )
+            return complete_machines(control, status)
     spec = data_dir.load()
     foreign_hosts = ConflictFiles(data_dir).foreign_hosts() if spec.machine else []
     if spec.machine or _is_running(data_dir, spec.control):

@@ -83,6 +83,11 @@ class ControlClient:
         self._version = 0
         """The last known version of the directory of endpoints and instances."""
 
+    @property
+    def token(self) -> str:
+        """The access token that this client sends; empty if it sends none."""
+        return self._target.token
+
     def twin(self) -> "ControlClient":
         """Return a client of the same control plane, for another thread."""
         return ControlClient(self._target)

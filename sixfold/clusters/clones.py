@@ -4,79 +4,161 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass, replace
 from pathlib import Path
 
-from cluster.engine import parse_engine_name
+from clients.instance import clone_login_message
+from cluster.engine import EngineName, parse_engine_name
 from cluster.engines.software import parse_version
+from cluster.security.clone_login import new_login
 from launcher.data_directory import DataDirectory
 from operations.clusters.catch_up import catch_up
 from operations.clusters.creation import make_cluster, wait_for_new_cluster
 from operations.clusters.software import described
 from operations.clusters.temporary_clone import temporary_clone
 from operations.deployment.access import connect
+from operations.deployment.control_client import SLOW_S_MAX, ControlClient
+from operations.errors import CommandFailed
 from operations.times import format_time, format_time_us, parse_time_us
 from proto.capacity_pb2 import Capacity
-from proto.clusters_pb2 import MakeClusterRequest
-from proto.control_pb2 import Moment
+from proto.clusters_pb2 import MakeClusterRequest, RenewCloneReply, RenewCloneRequest
+from proto.control_pb2 import DeleteClusterRequest
+from proto.status_pb2 import ClusterStatus
+from sixfold.clusters.clone_logins import LoginRefused, login_object, password_for, wait_for_login
 from sixfold.clusters.upgrades import upgrade_clone
 from sixfold.display.disabled import copy_object, print_disabled
 from sixfold.display.output import console, json_result, print_lines
 from sixfold.engines import writer_connection_lines
+from volume.errors import InvalidRequest, NotAllowed
 from volume.ids import MAIN_VOLUME
 
 
-def clone_and_report(
-    source: str,
-    new: str,
-    dir: Path,
-    control: str | None,
-    *,
-    at: str | None = None,
-    ttl_s: int = 0,
-    capacity: Capacity | None = None,
-    upgrade: str | None = None,
-    script: str | None = None,
-    no_wait: bool = False,
-    as_json: bool,
-) -> None:
-    """Clone a cluster or a snapshot, wait until the clone serves, and print how to connect."""
-    started_s, source = time.monotonic(), source or MAIN_VOLUME
-    with json_result(as_json) as result, connect(dir, control) as client:
-        if upgrade is not None:
-            parse_version(parse_engine_name(described(client, source).engine), upgrade)
-        catch_up(client, source, at)
-        request = MakeClusterRequest(
-            name=new,
-            source=source,
-            at=Moment(time_us=parse_time_us(at)),
-            ttl_s=ttl_s,
-            capacity=capacity,
-            prepare_script=script,
-        )
-        if script is None:
-            created = make_cluster(client, request)
-            instance, time_us = created.instance, created.landed.time_us
-        else:
-            from sixfold.clusters.prepared_clones import prepare_clone  # other clones start sooner
+@dataclass(frozen=True, slots=True)
+class CloneOptions:
+    """The arguments of `sixfold clone`."""
 
-            prepared = prepare_clone(client, request, dir, control, no_wait=no_wait)
-            if no_wait:
-                result |= prepared
-                return
-            instance, time_us = described(client, new).instance[0].name, prepared["time_us"]
-        expiry_times = (
-            [each.expires_s for each in client.clusters() if each.volume.name == new] if ttl_s else []
+    source: str
+    name: str
+    at: str | None = None
+    ttl_s: int = 0
+    capacity: Capacity | None = None
+    upgrade: str | None = None
+    script: str | None = None
+    login: str | None = None
+    database: str | None = None
+    reuse: bool = False
+    no_wait: bool = False
+
+
+def clone_and_report(options: CloneOptions, dir: Path, control: str | None, *, as_json: bool) -> None:
+    """Clone a cluster or a snapshot, wait until the clone serves, and print how to connect."""
+    with json_result(as_json) as result, connect(dir, control) as client:
+        result |= _Cloning(options, client, dir, control).run()
+        if "url" in result and not as_json:  # with --json, this text usually goes to a log
+            console.out(f"  {result['url']}")
+
+
+class _Cloning:
+    """One run of `sixfold clone`."""
+
+    def __init__(self, options: CloneOptions, client: ControlClient, dir: Path, control: str | None) -> None:
+        self._options = replace(options, source=options.source or MAIN_VOLUME)
+        self._client = client
+        self._dir = dir
+        self._control = control
+        self._password = password_for(client, options.name)
+        self._started_s = time.monotonic()
+
+    def run(self) -> dict[str, object]:
+        """Return the fields of --json."""
+        options, request = self._options, self._request()
+        if self._renew(request):
+            return self._finish(None)
+        catch_up(self._client, options.source, options.at)
+        if time_us := parse_time_us(options.at):
+            request.at.time_us = time_us
+        if options.script is None:
+            return self._finish(self._create(request))
+        from sixfold.clusters.prepared_clones import prepare_clone  # other clones start sooner
+
+        prepared = prepare_clone(self._client, request, self._dir, self._control, no_wait=options.no_wait)
+        return prepared if options.no_wait else self._finish(prepared["time_us"])
+
+    def _request(self) -> MakeClusterRequest:
+        options, login = self._options, None
+        if options.upgrade is not None:
+            parse_version(self._engine(), options.upgrade)
+        if options.login is not None:
+            login = new_login(self._engine(), options.login, self._password)
+        return MakeClusterRequest(
+            name=options.name,
+            source=options.source,
+            ttl_s=options.ttl_s,
+            capacity=options.capacity,
+            prepare_script=options.script,
+            login=clone_login_message(login),
         )
-        status = wait_for_new_cluster(client, instance, new, dir, control)
-        if upgrade is not None:
-            status = upgrade_clone(client, status, new, upgrade)
-        restore_point, elapsed_s = format_time_us(time_us), time.monotonic() - started_s
-        console.out(f"Created {new}, a clone of {source} as of {restore_point}, in {elapsed_s:.1f} s.")
-        for expires_s in expiry_times:
-            console.out(f"It will be deleted at {format_time(expires_s)}.")
+
+    def _engine(self) -> EngineName:
+        return parse_engine_name(described(self._client, self._options.source).engine)
+
+    def _renew(self, request: MakeClusterRequest) -> bool:
+        """Return True if --reuse has found and renewed the clone."""
+        login = request.login if request.HasField("login") else None
+        renewal = RenewCloneRequest(
+            name=request.name, source=request.source, ttl_s=request.ttl_s, login=login
+        )
+        return self._options.reuse and self._client.ask(renewal, RenewCloneReply, SLOW_S_MAX).exists
+
+    def _create(self, request: MakeClusterRequest) -> int | None:
+        """Return the restore point, or None if a concurrent run has created the clone first."""
+        try:
+            return make_cluster(self._client, request).landed.time_us
+        except (InvalidRequest, NotAllowed):
+            if self._renew(request):
+                return None
+            raise
+
+    def _finish(self, time_us: int | None) -> dict[str, object]:
+        """Wait for the clone, and report it. `time_us` is None if it was reused."""
+        client, name = self._client, self._options.name
+        found = described(client, name)
+        if (writer := max(found.instance, key=lambda each: each.writes, default=None)) is None:
+            raise CommandFailed(f"{name} is being deleted, or has lost its instance")
+        status = wait_for_new_cluster(client, writer.name, name, self._dir, self._control)
+        if found.login:
+            self._confirm_login(is_new=time_us is not None)
+        if self._options.upgrade is not None:
+            status = upgrade_clone(client, status, name, self._options.upgrade)
+        self._print_summary(time_us, found.expires_s)
         print_disabled(status)
-        print_lines(writer_connection_lines(status, DataDirectory(dir)))
-        result |= copy_object(new, time_us, status)
+        fields = {"reused": time_us is None, "expires_s": found.expires_s or None}
+        return copy_object(name, time_us, status) | fields | self._report_connection(status)
+
+    def _confirm_login(self, *, is_new: bool) -> None:
+        try:
+            wait_for_login(self._client, self._options.name)
+        except LoginRefused as error:
+            if not is_new:
+                raise
+            self._client.change(DeleteClusterRequest(name=self._options.name))
+            raise CommandFailed(f"{error}. The clone was deleted: choose another role") from error
+
+    def _print_summary(self, time_us: int | None, expires_s: float) -> None:
+        clone = f"{self._options.name}, a clone of {self._options.source}"
+        if time_us is None:
+            console.out(f"Reused {clone}. Its data is unchanged.")
+        else:
+            elapsed_s = time.monotonic() - self._started_s
+            console.out(f"Created {clone} as of {format_time_us(time_us)}, in {elapsed_s:.1f} s.")
+        if expires_s:
+            console.out(f"It will be deleted at {format_time(expires_s)}.")
+
+    def _report_connection(self, status: ClusterStatus) -> dict[str, object]:
+        if self._options.login is not None:
+            return login_object(status, self._options.login, self._password, self._options.database)
+        print_lines(writer_connection_lines(status, DataDirectory(self._dir)))
+        return {}
 
 
 @contextmanager

@@ -19,6 +19,7 @@ from proto.clusters_pb2 import MakeClusterRequest, ResetClusterRequest
 from proto.control_pb2 import BacktrackReply
 from proto.operations_pb2 import ScheduleRefreshRequest
 from sixfold.backups.schedules import parse_interval, parse_time_of_day
+from sixfold.clusters.clone_logins import wait_for_login
 from sixfold.clusters.scripts import read_script, run_with_client, why_script_runs_here
 from sixfold.connections.operations import OperationCall
 from sixfold.display.cluster_settings import refresh_text
@@ -71,6 +72,7 @@ def reset_clone(
     prepared = "" if script is None else ", and ran its script,"
     console.out(f"Reset {name} to {source} as of {format_time_us(time_us)}{prepared} in {elapsed_s:.1f} s.")
     print_disabled(status)
+    wait_for_login(client, name)
     return copy_object(name, time_us, status)
 
 

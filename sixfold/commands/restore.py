@@ -24,7 +24,7 @@ from sixfold.clusters.capacity import (
     capacity_request,
     check_new_capacity,
 )
-from sixfold.clusters.clones import clone_and_report
+from sixfold.clusters.clones import CloneOptions, clone_and_report
 from sixfold.display.disabled import print_copy_json, print_disabled
 from sixfold.display.output import console, print_json, text_output
 from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
@@ -43,26 +43,44 @@ from sixfold.options import (
 )
 from volume.ids import MAIN_VOLUME
 
+Ttl = Annotated[
+    str | None,
+    typer.Option(metavar="LENGTH", help="Delete the clone after this time, such as '2 hours' or '7 days'."),
+]
+Prepare = Annotated[
+    Path | None,
+    typer.Option(metavar="FILE", help="Run this SQL script, such as masking, before anyone can connect."),
+]
+Upgrade = Annotated[
+    str | None,
+    typer.Option(
+        metavar="VERSION", help="Upgrade the clone's engine, such as to 18. The source is unchanged."
+    ),
+]
+LoginRole = Annotated[
+    str | None,
+    typer.Option(
+        metavar="ROLE", help="Give this existing role a password for this clone only, and print its URL."
+    ),
+]
+UrlDatabase = Annotated[str | None, typer.Option(metavar="NAME", help="The database in the URL of --login.")]
+Reuse = Annotated[
+    bool,
+    typer.Option(
+        "--reuse", help="If the clone exists, keep its data and capacity, and renew --ttl and --login."
+    ),
+]
+
 
 def clone(
     new: NewCluster,
     at: At = None,
-    ttl: Annotated[
-        str | None,
-        typer.Option(
-            metavar="LENGTH", help="Delete the clone after this time, such as '2 hours' or '7 days'."
-        ),
-    ] = None,
-    prepare: Annotated[
-        Path | None,
-        typer.Option(metavar="FILE", help="Run this SQL script, such as masking, before anyone can connect."),
-    ] = None,
-    upgrade: Annotated[
-        str | None,
-        typer.Option(
-            metavar="VERSION", help="Upgrade the clone's engine, such as to 18. The source is unchanged."
-        ),
-    ] = None,
+    ttl: Ttl = None,
+    prepare: Prepare = None,
+    upgrade: Upgrade = None,
+    login: LoginRole = None,
+    database: UrlDatabase = None,
+    reuse: Reuse = False,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
@@ -85,30 +103,46 @@ def clone(
         sixfold clone dev --ttl '7 days'
         sixfold clone last-night --at 'yesterday 23:00'
     """
+    check_new_capacity(capacity := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
+    options = CloneOptions(
+        cluster,
+        new,
+        at,
+        _parse_ttl(ttl),
+        capacity,
+        upgrade,
+        _read_script(prepare),
+        login,
+        database,
+        reuse,
+        no_wait,
+    )
+    _check_clone(options)
+    clone_and_report(options, dir, control, as_json=as_json)
+
+
+def _parse_ttl(ttl: str | None) -> int:
     ttl_s = 0 if ttl is None else math.ceil(parse_duration(ttl).total_seconds())
     if ttl is not None and not ttl_s:
         raise CommandFailed("--ttl must be above zero; omit it to keep the clone indefinitely")
-    check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
-    if no_wait and (prepare is None or upgrade):
-        raise typer.BadParameter("--no-wait needs --prepare, and excludes --upgrade")
-    script = None
-    if prepare is not None:
-        from sixfold.clusters.scripts import read_script  # other clones start sooner
+    return ttl_s
 
-        script = read_script(prepare)
-    clone_and_report(
-        cluster,
-        new,
-        dir,
-        control,
-        at=at,
-        ttl_s=ttl_s,
-        capacity=spec,
-        script=script,
-        no_wait=no_wait,
-        upgrade=upgrade,
-        as_json=as_json,
-    )
+
+def _read_script(file: Path | None) -> str | None:
+    if file is None:
+        return None
+    from sixfold.clusters.scripts import read_script  # other clones start sooner
+
+    return read_script(file)
+
+
+def _check_clone(options: CloneOptions) -> None:
+    if options.no_wait and (options.script is None or options.upgrade or options.login):
+        raise typer.BadParameter("--no-wait needs --prepare, and excludes --upgrade and --login")
+    if options.reuse and (options.at or options.script or options.upgrade):
+        raise typer.BadParameter("--reuse keeps a clone's data, so it excludes --at, --prepare and --upgrade")
+    if options.database is not None and options.login is None:
+        raise typer.BadParameter("--database needs --login")
 
 
 def backtrack(
@@ -210,7 +244,7 @@ def restore(
     settings = replace(engine_options(set, postgres, mysql), base_port=base_port)
     _check_restore(names, url, at, take_over=take_over, starts=bool(key) or settings != Settings())
     if url is None:
-        clone_and_report(names[0], names[1], dir, control, as_json=as_json)
+        clone_and_report(CloneOptions(names[0], names[1]), dir, control, as_json=as_json)
         return
     # Imported only here, so that a clone starts sooner.
     from sixfold.backups.restore_report import describe_backup, restore_and_report

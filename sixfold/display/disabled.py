@@ -37,7 +37,8 @@ def print_copy_json(cluster: str, time_us: int, status: ClusterStatus, **more: o
     print_json(copy_object(cluster, time_us, status) | more)
 
 
-def copy_object(cluster: str, time_us: int, status: ClusterStatus) -> dict[str, object]:
-    """Return the JSON result. `time_us` is the restore point."""
+def copy_object(cluster: str, time_us: int | None, status: ClusterStatus) -> dict[str, object]:
+    """Return the JSON result. `time_us` is the restore point, or None if nothing was copied."""
     disabled = [json_object(each) for each in disabled_in(status)]
-    return {"cluster": cluster, "time_s": time_us / 1e6, "endpoint": status.endpoint, "disabled": disabled}
+    time_s = None if time_us is None else time_us / 1e6
+    return {"cluster": cluster, "time_s": time_s, "endpoint": status.endpoint, "disabled": disabled}

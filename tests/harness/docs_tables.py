@@ -58,6 +58,7 @@ METRICS_FILES: Final = {
     "control plane, by cluster": "control_plane/capacity/rpc.py",
     "control plane, by schedule": "control_plane/schedules/scheduler.py",
     "control plane, by upgraded cluster": "control_plane/upgrades/rpc.py",
+    "control plane, by clone token": "control_plane/clusters/clone_rpc.py",
     "control plane, operations": "control_plane/operations/rpc.py",
     "control plane, clocks": "control_plane/probes/deployment_clock.py",
     "gateway, by cluster": "endpoints/gateway/metrics.py",

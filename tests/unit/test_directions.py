@@ -92,6 +92,8 @@ PROTO_EDGES: Final = {
     "control_plane/probes/segment_batches.py",
     "control_plane/auth/interceptor.py",
     "control_plane/auth/actions.py",
+    "control_plane/auth/clone_requests.py",
+    "control_plane/clusters/clone_rpc.py",
     "control_plane/auth/redaction.py",
     "control_plane/auth/rpc.py",
     "control_plane/election/controller.py",

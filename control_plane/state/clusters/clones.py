@@ -1,4 +1,4 @@
-"""Rules for prepared clones and for resets. Pure.
+"""Rules for prepared clones, resets, logins and renewals. Pure.
 
 A script never runs in the clone that users connect to. It runs in a staging clone, and the clone's volume is a
 fork of the result. So a script that fails or is interrupted changes nothing.
@@ -8,6 +8,11 @@ import json
 from dataclasses import replace
 from typing import Final
 
+from cluster.security.clone_login import CloneLogin, check_login
+from cluster.security.roles import Principal
+from control_plane.state.clusters import clone_tokens
+from control_plane.state.clusters.cluster_specs import check_not_idle, set_ttl
+from control_plane.state.machine_versions import check_format_11
 from control_plane.state.rules import change_spec, check_no_regions
 from control_plane.state.state import State
 from control_plane.state.volumes.backups import backup_of
@@ -47,6 +52,40 @@ def finish_clone(state: State, name: str, source: str) -> State:
     if original := state.source_of(source):
         state = change_spec(state, name, source_number=state.record(original).number)
     return _hide_unprepared_history(state, name)
+
+
+def set_login(state: State, name: str, login: CloneLogin | None) -> State:
+    """Store the login, if there is one. A new version of the parameters makes the instances apply and confirm it."""
+    if login is None:
+        return state
+    check_format_11(state, "a clone's own password")
+    if state.volume(name).origin is None or state.spec(name).is_staging:
+        raise InvalidRequest(f"cannot set a login for {name}: it is not a clone that admits users")
+    check_login(state.engine_of(name), login)
+    options = state.spec(name).options
+    return change_spec(state, name, login=login, options=replace(options, version=options.version + 1))
+
+
+def renew(
+    state: State, who: Principal, name: str, source: str, ttl_s: int, login: CloneLogin | None, now_s: float
+) -> State:
+    """Renew a clone's time to live and password. A cluster that merely has the same name is refused."""
+    clone_tokens.check_owner(state, who, name)
+    spec, refusal = state.spec(name), f"cannot reuse {name}"
+    if not (source and state.is_cluster(name) and state.source_of(name) == source) or spec.is_staging:
+        raise InvalidRequest(f"{refusal}: it is not a clone of {source}")
+    if spec.creator and not who.scope:
+        raise InvalidRequest(f"{refusal}: it belongs to the token {spec.creator[0]}")
+    if ttl_s and not spec.expires_s:
+        raise InvalidRequest(f"{refusal} with a time to live: it is meant to be kept")
+    if login and (spec.login is None or spec.login.user != login.user):
+        raise InvalidRequest(f"{refusal}: it was not created with that --login; delete it first")
+    check_not_idle(state, name)
+    if (
+        ttl_s and now_s + ttl_s > spec.expires_s
+    ):  # an earlier time would also apply to other users' copies of it
+        state = set_ttl(state, name, ttl_s, now_s)
+    return set_login(state, name, login)
 
 
 def check_resettable(state: State, name: str) -> None:

@@ -14,6 +14,7 @@ from cluster.engines.software import DEFAULT_SOFTWARE, Software
 from cluster.imports import Import
 from cluster.phase import Flags, Phase, phase_of
 from cluster.scheduling.schedules import Schedule
+from cluster.security.clone_login import CloneLogin
 from cluster.settings.parameters import NO_PARAMETERS, ClusterParameters
 from cluster.writer_group import GroupBootstrap
 from control_plane.state.models.machines import LOOPBACK
@@ -126,6 +127,9 @@ class ClusterSpec:
     """The script of a prepared clone. Every reset must run it again."""
     source_number: int = 0
     """The number of a prepared clone's source. The origin of its volume is only the staging clone."""
+    creator: tuple[str, int] | None = None
+    """The name of the clone token that has created it, and the number of that token's source."""
+    login: CloneLogin | None = None
     importing: Import | None = None
     import_version: int = 0
     """Increases with each change of `importing`, and is 0 without one."""

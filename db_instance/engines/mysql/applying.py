@@ -10,7 +10,7 @@ from cluster.settings.mysql_settings import why_ignored
 from cluster.settings.parameters import Admin
 from db_instance.engines.engine import AppliedParameters, DesiredParameters, NotYet
 from db_instance.engines.local_directory import LocalDirectory
-from db_instance.engines.mysql.configuration import aurora
+from db_instance.engines.mysql.configuration import aurora, clone_login
 from db_instance.engines.mysql.configuration.accounts import (
     ADMIN_MARK,
     HAS_NATIVE_PASSWORDS,
@@ -57,7 +57,7 @@ class MysqlParameters:
         """Apply the changes. `defaults` has the values for settings that the parameters no longer name."""
         parameters, wanted = desired.parameters, dict(desired.parameters.settings)
         problems = [f"--set overrides {name}" for name in wanted if name in self._chosen]
-        waiting = []
+        waiting, refusal = [], None
         with closing(root_session(self._folder)) as session:
             for name in sorted({*wanted, *self.in_effect} - {*self._chosen, *self._server.of_role}):
                 try:
@@ -73,8 +73,10 @@ class MysqlParameters:
                 await _ensure_admin(
                     session, parameters.admin, self._series, desired, aurora_defaults=aurora_defaults
                 )
+            if login := desired.clone_login:
+                refusal = await clone_login.apply_login(session, login, is_writer=desired.makes_accounts)
         return AppliedParameters(
-            parameters.version, tuple(waiting), "; ".join(problems), self._without_effect
+            parameters.version, tuple(waiting), "; ".join(problems), self._without_effect, refusal
         )
 
     async def _change(self, session: SqlSession, name: str, value: str | None, default: str | None) -> None:

@@ -144,7 +144,7 @@ class Mysql:
             root_session(self._sandbox.folder), self._data, TokenCheck(env.key_file, env.access_client)
         )
         self.follower: Final = MysqlFollower(self._sandbox.folder, binaries.version.series, clock)
-        self._of_staging: Mapping[str, str] = {}
+        self._offline: Mapping[str, str] = {}
         self._replication: Replication | None = None
         self._applier: ApplierWatch | None = None
         self._gate = StatementGate(root_session(self._sandbox.folder))
@@ -186,7 +186,7 @@ class Mysql:
             **self._of_user,
             **overrides,
             **self._name_case.settings,
-            **self._of_staging,
+            **self._offline,
         }
 
     @property
@@ -204,7 +204,7 @@ class Mysql:
         await self._name_case.load()
         is_empty = not await self._data.replica_password()
         await self._aurora_defaults.load(is_empty=is_empty, requested=desired.aurora_defaults)
-        self._of_staging = {"offline_mode": "ON"} if desired.is_staging else {}
+        self._offline = {"offline_mode": "ON"} if desired.is_staging or desired.clone_login else {}
         self._parameters.prepare(desired)
         self.gateway_support.take(desired)
 

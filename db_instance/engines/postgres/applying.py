@@ -19,7 +19,7 @@ from db_instance.engines.engine import (
 )
 from db_instance.engines.postgres.clients.tokens import TokenServer
 from db_instance.engines.postgres.clients.topology import as_next_writer, topology_settings
-from db_instance.engines.postgres.configuration import admin, aurora
+from db_instance.engines.postgres.configuration import admin, aurora, clone_login
 from db_instance.engines.postgres.configuration.access import TOKEN_ROLE, HbaRules
 from db_instance.engines.postgres.configuration.extensions import files_for_admin, without_missing_libraries
 from db_instance.engines.postgres.configuration.settings import (
@@ -82,6 +82,7 @@ class PostgresParameters:
         """The defaults and the parameters, without the libraries that `_without_effect` reports as missing."""
         self._without_effect: tuple[str, ...] = ()
         self._access = HbaRules()
+        self._login_refusal: str | None = None
         self._stamp = self._read_stamp = ""
         """The stamps of the files that were written last, and of those that the server is known to have loaded."""
 
@@ -104,9 +105,10 @@ class PostgresParameters:
         try:
             async with self._lock:
                 await self._read_roles()
+                await self._apply_login()
                 await self._reload()
             if not (parameters.admin or parameters.tokens or parameters.settings or self.at_start):
-                return AppliedParameters(parameters.version)
+                return AppliedParameters(parameters.version, login_refusal=self._login_refusal)
             async with await self._sessions.connect() as session:
                 if desired.awaits_accounts and not await admin.has_accounts(session, parameters):
                     if not desired.makes_accounts:
@@ -117,6 +119,12 @@ class PostgresParameters:
                 return await self._outcome(session)
         except psycopg.Error as error:
             raise EngineError(error.diag.message_primary or str(error)) from error
+
+    async def _apply_login(self) -> None:
+        if login := self._desired.clone_login:
+            is_writer = self._desired.makes_accounts
+            self._login_refusal = await clone_login.apply_login(self._sessions, login, is_writer=is_writer)
+            self._access = self._access._replace(admits_clone_user=not self._login_refusal)
 
     def name_as_writer(self) -> None:
         """Name this instance as the writer in the topology settings. The server loads them at its next SIGHUP."""
@@ -158,6 +166,7 @@ class PostgresParameters:
             has_ldap=self._sandbox.binaries.has_ldap,
             needs_tls=is_on(parameters, "rds.force_ssl"),
             only_superusers=desired.is_staging,
+            clone_user=desired.clone_login.user if desired.clone_login else "",
             needs_passwords=requires_passwords(parameters, self._chosen),
         )
         binaries = self._sandbox.binaries
@@ -205,7 +214,9 @@ class PostgresParameters:
                 "this PostgreSQL was built without LDAP, so it refuses IAM tokens: upgrade to 17 or later"
             )
         waiting = tuple(name for name, pending, _ in rows if pending and name not in overridden)
-        return AppliedParameters(parameters.version, waiting, "; ".join(problems), self._without_effect)
+        return AppliedParameters(
+            parameters.version, waiting, "; ".join(problems), self._without_effect, self._login_refusal
+        )
 
     def close(self) -> None:
         self._monitor.close()

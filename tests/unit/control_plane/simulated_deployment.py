@@ -51,6 +51,8 @@ from volume.errors import VolumeError
 _BASE_PORT: Final = 5440
 _IN_MEMORY: Final = "/dev/shm" if Path("/dev/shm").is_dir() else None
 _REPORT: Final = MACHINES.method(machines_pb2.ReportRequest)
+_WITH_TOKEN: Final = "/simulation/WithToken"
+"""The simulated network carries no credentials, so this method takes a token, a method and its request."""
 
 
 eventually: Final = partial(wait_until_async, timeout_s=10.0, interval_s=0.1)
@@ -74,7 +76,13 @@ class _ControlProcess(Process):
             set_caller(Caller(name=machines_pb2.ReportRequest.FromString(request).machine))
             return await handlers.unary[_REPORT](request)
 
-        return await self.host.serve(address, Handlers({**handlers.unary, _REPORT: report_with_certificate}))
+        async def with_token(wrapped: bytes) -> bytes:
+            token, method, request = wrapped.split(b" ", 2)
+            set_caller(Caller(token=token.decode()))
+            return await handlers.unary[method.decode()](request)
+
+        added = {_REPORT: report_with_certificate, _WITH_TOKEN: with_token}
+        return await self.host.serve(address, Handlers({**handlers.unary, **added}))
 
     def crash(self) -> None:
         self.alive = False
@@ -198,12 +206,15 @@ class Deployment:
         await self.restart_control_plane()
         return True
 
-    async def ask(self, request: Message) -> Message:
+    async def ask(self, request: Message, token: str = "") -> Message:
         """Call the RPC that takes this request."""
         (rpc_service,) = request.DESCRIPTOR.file.services_by_name.values()
         (method,) = (each for each in rpc_service.methods if each.input_type is request.DESCRIPTOR)
         path = f"/{rpc_service.full_name}/{method.name}"
-        reply = await self._operator.call(self.control, path, request.SerializeToString(), timeout_s=60.0)
+        sent = request.SerializeToString()
+        if token:
+            path, sent = _WITH_TOKEN, f"{token} {path} ".encode() + sent
+        reply = await self._operator.call(self.control, path, sent, timeout_s=60.0)
         return GetMessageClass(method.output_type).FromString(reply)
 
     async def clusters(self) -> dict[str, clusters_pb2.Cluster]:

@@ -46,11 +46,19 @@ class HbaRules(NamedTuple):
     """Without LDAP, the server cannot check IAM tokens, and refuses the roles that need one."""
     needs_passwords: bool = False
     only_superusers: bool = False
+    clone_user: str = ""
+    """The role of a clone's login. It always needs its password, and is rejected while that may be the source's."""
+    admits_clone_user: bool = False
 
     @property
     def tightens(self) -> bool:
         return bool(
-            self.admin or self.bind_port or self.needs_tls or self.needs_passwords or self.only_superusers
+            self.admin
+            or self.bind_port
+            or self.needs_tls
+            or self.needs_passwords
+            or self.only_superusers
+            or self.clone_user
         )
 
 
@@ -72,6 +80,11 @@ def _lines_before(access: HbaRules, kind: str, databases: str, address: str, met
         lines.append((kind, "all", "reject"))
     if access.needs_tls:
         lines.append(("hostnossl", "all", "reject"))
+    if access.clone_user:
+        with_password = "scram-sha-256" if method.startswith("trust") else method
+        lines.append(
+            (kind, _quoted(access.clone_user), with_password if access.admits_clone_user else "reject")
+        )
     if access.admin and not (access.bind_port and access.admin_uses_tokens):
         lines.append((kind, _quoted(access.admin), "scram-sha-256" if method.startswith("trust") else method))
     if access.bind_port:

@@ -102,6 +102,11 @@ async def set_own_password(session: AsyncConnection, password: str) -> None:
     )
 
 
+async def set_verifier(session: AsyncConnection, user: str, verifier: str) -> None:
+    await session.execute(_UNLOGGED)
+    await session.execute(SQL("ALTER ROLE {} PASSWORD {}").format(Identifier(user), Literal(verifier)))
+
+
 async def _make_admin(session: AsyncConnection, admin: Admin) -> None:
     user, role = Identifier(admin.user), Identifier(ADMIN_ROLE)
     await _make_role(session, admin.user)

@@ -61,6 +61,16 @@ async def test_a_request_is_refused_only_while_a_machine_would_misread_it(world)
                 await check_supported(host, deployment.control, request, 5)
 
 
+@simulated
+async def test_a_leader_that_would_ignore_a_clones_login_gets_no_such_request(world, monkeypatch):
+    deployment, host = await world.deploy(), world.network.host("client", Process("client"))
+    request = clusters_pb2.MakeClusterRequest(login={"user": "app"})
+    await check_supported(host, deployment.control, request, 5)
+    monkeypatch.setattr("control_plane.machines.rpc.VERSION", "0.2.0.dev2")
+    with pytest.raises(InvalidRequest, match="upgrade the control plane first"):
+        await check_supported(host, deployment.control, request, 5)
+
+
 async def test_an_older_machine_cannot_join(tmp_path):
     metadata, clock = Metadata(SqliteStore(tmp_path / "metadata.db")), RealClock()
     handlers = MachineHandlers(metadata, MachineRegistry(metadata, clock), tmp_path, clock)
