@@ -56,6 +56,8 @@ class ClusterModel:
     paused: bool = False
     source: str = ""
     """The cluster or snapshot that `reset` copies; empty if the model does not know one."""
+    url: str = ""
+    """What `clone --login` has printed, if a clone token has created it."""
     proxy: str = ""
     """The host of its RDS Proxy."""
     secret: str = ""

@@ -64,12 +64,17 @@ def _maybe_load(world: World, region: Deployment, name: str):
     return world.under_load(region, name) if world.rng.random() < 0.7 else nullcontext()
 
 
-def _create(world: World, region: Deployment, rows: Rows, *arguments: str) -> str:
-    """Run a command that takes the name of a new cluster."""
+def make_room(region: Deployment) -> None:
+    """Delete the oldest copy if the deployment may have no further cluster."""
     if len(region.ledger.clusters) >= _CLUSTERS_MAX:
         oldest = list(region.ledger.clusters)[1]
         region.succeed("clusters", "delete", oldest)
         del region.ledger.clusters[oldest]
+
+
+def _create(world: World, region: Deployment, rows: Rows, *arguments: str) -> str:
+    """Run a command that takes the name of a new cluster."""
+    make_room(region)
     new = world.new_name("copy")
     world.command(region, *arguments, new, done=lambda: region.listed().get(new) == "cluster")
     region.ledger.clusters[new] = ClusterModel(rows)

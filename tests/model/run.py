@@ -15,6 +15,7 @@ from tests.model.dns_operations import check_names
 from tests.model.ledger import Rows, Violation, compare
 from tests.model.operations import LONG_WEIGHTS, OPERATIONS, WEIGHTS, back_up, key_option
 from tests.model.plan import Plan, Step, draw
+from tests.model.token_operations import check_logins
 from tests.model.upgrade_operations import UPGRADE_WEIGHTS
 from tests.model.world import World
 
@@ -44,6 +45,7 @@ def run(plan: Plan, folder: Path, log: Callable[[str], None]) -> Failure | None:
             world.check()
             check_proxies_and_secrets(world)
             check_names(world)
+            check_logins(world)
             if step.interrupt:
                 world.check_inventory()
         log("final check")
