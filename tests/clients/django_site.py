@@ -1,6 +1,6 @@
 """A Django site with its admin pages, in a process of its own: `migrate`, then somebody works in the admin.
 
-Run as `python -m tests.clients.django_site BACKEND HOST PORT USER DATABASE`.
+Run as `python -m tests.clients.django_site BACKEND HOST PORT USER DATABASE [PASSWORD]`.
 """
 
 import sys
@@ -19,6 +19,10 @@ urlpatterns: list[URLResolver] = []
 
 def main(backend: str, host: str, port: str, user: str, name: str) -> None:
     configure(backend, host, port, user, name)
+def main(backend: str, host: str, port: str, user: str, name: str, password: str = "") -> None:
+    if backend == "mysql" and find_spec("MySQLdb") is None:
+        import_module("pymysql").install_as_MySQLdb()
+    _configure(backend, host, port, user, name, password)
     call_command("migrate", verbosity=0)
     call_command("check", databases=["default"])
     work_in_the_admin()
@@ -28,6 +32,8 @@ def configure(backend: str, host: str, port: str, user: str, name: str) -> None:
     if backend == "mysql" and find_spec("MySQLdb") is None:
         import_module("pymysql").install_as_MySQLdb()
     where = {"HOST": host, "PORT": port, "USER": user, "NAME": name}
+def _configure(backend: str, host: str, port: str, user: str, name: str, password: str) -> None:
+    where = {"HOST": host, "PORT": port, "USER": user, "NAME": name, "PASSWORD": password}
     settings.configure(
         SECRET_KEY="test",
         ALLOWED_HOSTS=["testserver"],

@@ -66,6 +66,9 @@ VARIABLES: Final = {
         "SIXFOLD_COMPOSE": "The [Compose layout](../operate/compose.md): `machines` or `processes`. By default, existing volumes decide.",
         "COMPOSE_PROJECT_NAME": "The Compose project in which `deploy/compose.sh` looks for existing volumes. The default is `deploy`.",
     },
+    "GitHub Actions": {
+        "GITHUB_OUTPUT": "The file to which [the action](../guides/pull-requests.md) writes its outputs. The runner sets it.",
+    },
     "Build": {
         "PYTHON": "The Python interpreter with which `make` creates `.venv`.",
         "BASE": "The base image for `make image` and Compose.",
