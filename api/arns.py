@@ -1,6 +1,7 @@
 """Names and ARNs. There is one account, and one store for all regions.
 
-The key of an API record is an ARN with the region REGION. Clients see the region that the resource was created in.
+The key of an API record is an ARN with the region REGION and the stored name. Clients see the region that the
+resource was created in, and its name there (cluster/regional_names.py).
 """
 
 import re
@@ -42,6 +43,12 @@ def kind_and_name(text: str) -> tuple[str, str]:
     if len(parts) != 7 or parts[0] != "arn":
         raise invalid(f"{text!r} is not an ARN such as {arn('cluster', 'main')}")
     return parts[5], _own_name(parts[6])
+
+
+def region_in(identifier: str) -> str:
+    """Return the region of an ARN. A name belongs to the request's region."""
+    found = re.match(r"arn:[^:]*:[^:]*:([^:]+):", identifier)
+    return found[1].lower() if found else REQUEST_REGION.get()
 
 
 def name_in(identifier: str) -> str:

@@ -13,11 +13,12 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from api.arns import ACCOUNT, name_among
+from api.arns import ACCOUNT
 from api.control_client import ControlClient
 from api.current_request import REQUEST_REGION
 from api.errors import ApiError
 from api.protocols.json_protocol import read_json
+from api.rds.inventory import Inventory, read_inventory
 from api.rds.tags import TAGS_MAX
 from api.records import ApiRecord, Fields, despite_conflicts, get_records, pick, put_records
 from cluster.capacity import COOLDOWN_S_MAX, READERS_MAX, Load
@@ -66,8 +67,8 @@ def _invalid(message: str) -> ApiError:
 
 
 async def _register_target(control: ControlClient, given: Fields) -> Fields:
-    clusters = {f"cluster:{each.name}": each for each in await control.describe() if not each.is_snapshot}
-    if (cluster := clusters.get(name_among(clusters, given["ResourceId"]))) is None:
+    inventory = await read_inventory(control)
+    if (cluster := inventory.clusters.get(_cluster_in(inventory, given["ResourceId"]))) is None:
         raise _invalid(f"{given['ResourceId']} does not exist: a ResourceId is cluster:NAME")
     key, region = f"{_PREFIX}{cluster.number}", REQUEST_REGION.get()
     new = {
@@ -180,18 +181,26 @@ def _page(given: Fields, name: str, items: list[Fields]) -> Fields:
 def _resource(target: ApiRecord) -> Fields:
     return {
         "ServiceNamespace": "rds",
-        "ResourceId": f"cluster:{target.cluster}",
+        "ResourceId": target.fields["ResourceId"],
         "ScalableDimension": _DIMENSION,
     }
 
 
 async def _targets(control: ControlClient, resource_ids: list[str]) -> list[ApiRecord]:
-    """Return the targets with these IDs; without IDs, all of them."""
-    found = (await get_records(control, _PREFIX)).values()
-    wanted = {name_among((f"cluster:{it.cluster}" for it in found), each) for each in resource_ids}
-    return sorted(
-        (it for it in found if not wanted or f"cluster:{it.cluster}" in wanted), key=lambda it: it.cluster
-    )
+    """Return the region's targets with these IDs; without IDs, all of them. Each has its present ResourceId."""
+    inventory = await read_inventory(control)
+    wanted = {_cluster_in(inventory, each) for each in resource_ids}
+    targets = {each.cluster: each for each in (await get_records(control, _PREFIX)).values()}
+    return [
+        targets[name].with_fields({"ResourceId": f"cluster:{identifier}"})
+        for identifier, name in sorted(inventory.listed("cluster").items())
+        if name in targets and (not wanted or name in wanted)
+    ]
+
+
+def _cluster_in(inventory: Inventory, resource_id: str) -> str:
+    kind, _, identifier = resource_id.partition(":")
+    return inventory.find("cluster", identifier) if kind.lower() == "cluster" else ""
 
 
 async def _target(control: ControlClient, given: Fields) -> ApiRecord:

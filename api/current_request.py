@@ -9,4 +9,4 @@ REQUEST_ID: Final = ContextVar("request_id", default="")
 """The ID that the response carries in its header and in its body."""
 
 REQUEST_REGION: Final = ContextVar("region", default=REGION)
-"""The region in the request's signature. The resources that the request creates belong to it."""
+"""The region in the request's signature. The request's names, and the resources that it creates, belong to it."""

@@ -13,6 +13,7 @@ from typing import Any, Final
 from api.arns import in_region
 from api.control_client import ControlClient
 from api.current_request import REQUEST_REGION
+from cluster.regional_names import HOME_REGION, identifier_of, scope_of
 from cluster.security.protection import cluster_in_key, cluster_record
 from proto import clusters_pb2 as pb
 from volume.errors import RecordChanged
@@ -25,10 +26,6 @@ INVOCATION_ID: Final = ContextVar("call", default="")
 
 CREATED_BY: Final = "madeBy"
 """The field in which a record stores the invocation ID of the call that created it."""
-
-HOME_REGION: Final = "region"
-"""The field in which a record stores the region of that call. It is missing or empty for the resources of the
-command line and of earlier releases, which have the default region and Sixfold's own zone names."""
 
 _CONFLICTS_MAX: Final = 8
 
@@ -49,9 +46,26 @@ class ApiRecord:
         return str(self.fields.get(HOME_REGION, "" if self.version else REQUEST_REGION.get()))
 
     @property
+    def scope(self) -> str:
+        """The only region that shows the resource; empty if all regions do."""
+        return scope_of(self.fields)
+
+    @property
+    def name(self) -> str:
+        """The stored name, if the key is an ARN."""
+        return self.key.split(":", 6)[-1]
+
+    @property
+    def identifier(self) -> str:
+        return identifier_of(self.fields, self.name)
+
+    @property
     def arn(self) -> str:
         """The ARN that clients see."""
-        return in_region(self.key, self.region)
+        return in_region(self.key.removesuffix(self.name), self.region) + self.identifier
+
+    def is_in(self, region: str) -> bool:
+        return self.scope in ("", region)
 
     def with_fields(self, changes: Fields) -> "ApiRecord":
         return replace(self, fields=self.fields | changes)

@@ -25,9 +25,10 @@ from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_combination
 from api.protocols.json_protocol import read_json
 from api.protocols.query import QueryCodec
+from api.rds.inventory import Inventory, read_inventory
 from api.records import Fields
 from cluster.security.roles import Action
-from proto.meter_pb2 import GetSeriesReply, GetSeriesRequest
+from proto.meter_pb2 import GetSeriesReply, GetSeriesRequest, Series
 from runtime.aws.signature import SignatureScope
 
 _CODEC: Final = QueryCodec("cloudwatch")
@@ -77,11 +78,12 @@ def _supported(action: str) -> str:
 async def list_metrics(control: ControlClient, given: Fields) -> Fields:
     since_s = time.time() - _RECENT_S if "RecentlyActive" in given else 0
     reply = await control.ask(GetSeriesRequest(since_s=since_s, newest=True), GetSeriesReply)
+    regional = _in_region(await read_inventory(control), reply.series)
     found = {
         json.dumps([name, dimensions]): (name, dimensions)
         for name, metric in METRICS.items()
         if given.get("Namespace", NAMESPACE) == NAMESPACE and given.get("MetricName", name) == name
-        for series in reply.series
+        for series in regional
         for dimensions in dimensions_of(metric, series, 0)
         if _has_all(dimensions, given.get("Dimensions", []))
     }
@@ -97,6 +99,16 @@ async def list_metrics(control: ControlClient, given: Fields) -> Fields:
         for name, dimensions in (found[key] for key in keys[:_METRICS_PER_PAGE])
     ]
     return {"Metrics": metrics} | ({"NextToken": keys[len(metrics)]} if keys[len(metrics) :] else {})
+
+
+def _in_region(inventory: Inventory, found: Sequence[Series]) -> list[Series]:
+    """Return the series of the request's region, and give them the names that they have there."""
+    clusters = inventory.visible("cluster", (each.cluster for each in found))
+    regional = [each for each in found if each.cluster in clusters]
+    for each in regional:
+        each.cluster = inventory.identifier(each.cluster, "cluster")
+        each.instance = inventory.identifier(each.instance, "db")
+    return regional
 
 
 def _has_all(dimensions: Dimensions, filters: Iterable[Fields]) -> bool:
@@ -119,9 +131,13 @@ async def get_metric_data(control: ControlClient, given: Fields) -> Fields:
     sign = 1 if order == "TimestampAscending" else -1
     first, from_s = _position(given.get("NextToken"), len(queries))
     results: list[Fields] = []
+    inventory = await read_inventory(control)
     for number, query in list(enumerate(queries))[first:]:
         stat = query["MetricStat"]
-        value_of, values = statistic(stat["Stat"]), await _values(control, given | stat | stat["Metric"])
+        value_of, values = (
+            statistic(stat["Stat"]),
+            await _values(control, inventory, given | stat | stat["Metric"]),
+        )
         times = sorted(values, reverse=sign < 0)
         if number == first and from_s is not None:
             times = [each for each in times if sign * each >= sign * from_s]
@@ -168,7 +184,7 @@ async def get_metric_statistics(control: ControlClient, given: Fields) -> Fields
     if not plain and not extended:
         raise invalid_combination("specify Statistics or ExtendedStatistics")
     points = []
-    for time_s, values in (await _values(control, given)).items():
+    for time_s, values in (await _values(control, await read_inventory(control), given)).items():
         point: Fields = {name: float(value_of(values)) for name, value_of in plain.items()}
         if extended:
             point["ExtendedStatistics"] = {name: value_of(values) for name, value_of in extended.items()}
@@ -176,7 +192,7 @@ async def get_metric_statistics(control: ControlClient, given: Fields) -> Fields
     return {"Label": given["MetricName"], "Datapoints": points}
 
 
-async def _values(control: ControlClient, given: Fields) -> dict[int, list[float]]:
+async def _values(control: ControlClient, inventory: Inventory, given: Fields) -> dict[int, list[float]]:
     """Return one metric's values by period. As in CloudWatch, an unknown instance or another unit yields
     none.
     """
@@ -190,11 +206,14 @@ async def _values(control: ControlClient, given: Fields) -> dict[int, list[float
         raise invalid(f"the dimensions of {given['MetricName']} are {choices}")
     if given.get("Unit", metric.unit) != metric.unit:
         return {}
+    cluster, instance = dimensions.get(CLUSTER, ""), dimensions.get(INSTANCE, "")
     request = GetSeriesRequest(
-        cluster=dimensions.get(CLUSTER, ""), instance=dimensions.get(INSTANCE, ""), since_s=span.start
+        cluster=inventory.listed("cluster").get(cluster, cluster),
+        instance=inventory.listed("db").get(instance, instance),
+        since_s=span.start,
     )
     reply = await control.ask(request, GetSeriesReply)
-    return await asyncio.to_thread(periods, metric, dimensions, reply.series, span)
+    return await asyncio.to_thread(periods, metric, dimensions, _in_region(inventory, reply.series), span)
 
 
 def _span(given: Fields) -> range:

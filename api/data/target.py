@@ -4,13 +4,14 @@ import json
 import re
 from typing import NamedTuple
 
-from api.arns import arn, name_among
+from api.arns import arn, in_region
 from api.client_networks import check_network
 from api.control_client import ControlClient
 from api.data import mysql, postgres
 from api.data.session import Account, DataSession, unavailable
 from api.errors import ApiError, bad_request
-from api.records import ApiRecord, Fields, get_records
+from api.rds.inventory import Inventory, read_inventory
+from api.records import ApiRecord, Fields
 from api.resume import is_resuming, resume
 from api.secretsmanager.store import find_secret
 from cluster.engine import Login
@@ -59,14 +60,14 @@ async def find_target(control: ControlClient, given: Fields) -> CallTarget:
         raise bad_request("The name of a database cannot hold U+0000.")
     # The secret is read first, so that the cluster's state includes any rotation that the secret shows.
     secret = await find_secret(control, given["secretArn"])
-    cluster = await _cluster(control, given["resourceArn"])
+    inventory = await read_inventory(control, arn("cluster", ""))
+    cluster = _cluster(inventory, given["resourceArn"])
     if control.caller:
         await check_network(control, control.caller.address, cluster.name)
-    key = arn("cluster", cluster.name)
-    if not (await get_records(control, key)).get(key, ApiRecord(key)).fields.get("HttpEndpointEnabled"):
+    if not (record := inventory.record("cluster", cluster.name)).fields.get("HttpEndpointEnabled"):
         raise ApiError(
             "HttpEndpointNotEnabledException",
-            f"HttpEndpoint is not enabled for resource {key}. Call EnableHttpEndpoint.",
+            f"HttpEndpoint is not enabled for resource {record.arn}. Call EnableHttpEndpoint.",
         )
     if not secret or "DeletedDate" in secret.fields:
         raise ApiError(
@@ -79,11 +80,10 @@ async def find_target(control: ControlClient, given: Fields) -> CallTarget:
     )
 
 
-async def _cluster(control: ControlClient, resource: str) -> pb.Cluster:
-    named = re.fullmatch(r"arn:[^:]*:rds:[^:]*:[^:]*:cluster:([^:]+)", resource, re.IGNORECASE)
-    clusters = {each.name: each for each in await control.describe() if not each.is_snapshot}
-    if named and (name := name_among(clusters, named[1])) in clusters:
-        return clusters[name]
+def _cluster(inventory: Inventory, resource: str) -> pb.Cluster:
+    named = re.fullmatch(r"arn:[^:]*:rds:([^:]*):[^:]*:cluster:([^:]+)", resource, re.IGNORECASE)
+    if named and (name := inventory.find("cluster", in_region(arn("cluster", named[2]), named[1]))):
+        return inventory.clusters[name]
     raise bad_request(f"No cluster has the ARN {resource}. DescribeDBClusters shows DBClusterArn.")
 
 

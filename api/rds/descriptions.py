@@ -9,6 +9,7 @@ from base64 import b32encode
 from typing import Final
 
 from api.control_client import ControlClient
+from api.errors import ApiError
 from api.rds.engine.engines import ENGINES, family_of
 from api.rds.engine.upgrades import is_upgrading
 from api.rds.engine.versions import running_series, version_of
@@ -76,6 +77,9 @@ _INSTANCE_DEFAULTS: Final[Fields] = {
     "ReadReplicaDBInstanceIdentifiers": [],
     "StorageThroughput": 0,
 }
+_GROUPS: Final = {"DBClusterParameterGroup": "cluster-pg", "DBSubnetGroup": "subgrp"}
+"""The fields in which a cluster's record has the stored name of a group, and that group's resource type."""
+
 _FROM_CLUSTER: Final = (
     "ActivityStreamKinesisStreamName",
     "ActivityStreamKmsKeyId",
@@ -98,12 +102,16 @@ _FROM_CLUSTER: Final = (
 
 async def cluster_answer(control: ControlClient, name: str) -> Fields:
     inventory = await read_inventory(control)
-    return {"DBCluster": cluster_fields(inventory, inventory.cluster(name))}
+    if name not in inventory.clusters:
+        raise ApiError("DBClusterNotFoundFault", f"DBCluster {name} not found.")
+    return {"DBCluster": cluster_fields(inventory, inventory.clusters[name])}
 
 
 async def instance_answer(control: ControlClient, name: str) -> Fields:
     inventory = await read_inventory(control)
-    return {"DBInstance": instance_fields(inventory, *inventory.instance(name))}
+    if name not in inventory.instances:
+        raise ApiError("DBInstanceNotFound", f"DBInstance {name} not found.")
+    return {"DBInstance": instance_fields(inventory, *inventory.instances[name])}
 
 
 def cluster_fields(inventory: Inventory, cluster: pb.Cluster) -> Fields:
@@ -115,7 +123,8 @@ def cluster_fields(inventory: Inventory, cluster: pb.Cluster) -> Fields:
         "DBClusterParameterGroup": default_group(cluster.engine, running_series(cluster)),
     }
     real = {
-        "DBClusterIdentifier": cluster.name,
+        **{key: inventory.identifier(kept[key], kind) for key, kind in _GROUPS.items() if kept.get(key)},
+        "DBClusterIdentifier": inventory.identifier(cluster.name, "cluster"),
         "DBClusterArn": inventory.arn("cluster", cluster.name),
         "DbClusterResourceId": resource_id("cluster", cluster.number),
         "CloneGroupId": _clone_group(inventory, cluster),
@@ -136,7 +145,7 @@ def cluster_fields(inventory: Inventory, cluster: pb.Cluster) -> Fields:
         "EarliestRestorableTime": cluster.readable_since_s or None,
         "EarliestBacktrackTime": cluster.readable_since_s or None,
         "LatestRestorableTime": time.time() if cluster.readable_since_s else None,
-        "DBClusterMembers": [_member(each) for each in cluster.instance],
+        "DBClusterMembers": [_member(inventory, each) for each in cluster.instance],
         SCALING: scaling_of(cluster.capacity, kept),
         PROTECTION: is_protected(cluster, kept),
         "Domain": _domain(kept),
@@ -185,21 +194,24 @@ def instance_fields(inventory: Inventory, cluster: pb.Cluster, instance: pb.Inst
         "PubliclyAccessible": False,
     }
     group = kept.get("DBParameterGroupName", default_group(cluster.engine, running_series(cluster)))
-    subnets = of_cluster["DBSubnetGroup"]
+    subnets = inventory.record("cluster", cluster.name).fields.get("DBSubnetGroup", "default")
     problem = {"StatusType": "engine", "Normal": False, "Status": "error", "Message": instance.failure}
     real = {
         **{name: of_cluster.get(name) for name in _FROM_CLUSTER},
-        "DBInstanceIdentifier": instance.name,
+        "DBInstanceIdentifier": inventory.identifier(instance.name, "db"),
         "DBInstanceArn": inventory.arn("db", instance.name),
         "DBInstanceStatus": instance_status(cluster, instance),
         "StatusInfos": [problem] if instance.failure else None,
         "Endpoint": {"Address": host, "Port": port},
         "PromotionTier": instance.tier,
         "DBName": of_cluster["DatabaseName"],
-        "DBSubnetGroup": subnet_group_fields(subnets, inventory.record("subgrp", subnets)),
+        "DBSubnetGroup": subnet_group_fields(inventory.record("subgrp", subnets)),
         "Domain": _domain(kept) or of_cluster["Domain"],
         "DBParameterGroups": [
-            {"DBParameterGroupName": group, "ParameterApplyStatus": _apply_status(instance)}
+            {
+                "DBParameterGroupName": inventory.identifier(group, "pg"),
+                "ParameterApplyStatus": _apply_status(instance),
+            }
         ],
         "CertificateDetails": CERTIFICATE,
         "StorageType": of_cluster.get("StorageType") or "aurora",
@@ -208,9 +220,9 @@ def instance_fields(inventory: Inventory, cluster: pb.Cluster, instance: pb.Inst
     return _DEFAULTS | _INSTANCE_DEFAULTS | defaults | kept | real
 
 
-def subnet_group_fields(name: str, record: ApiRecord) -> Fields:
+def subnet_group_fields(record: ApiRecord) -> Fields:
     return {
-        "DBSubnetGroupName": name,
+        "DBSubnetGroupName": record.identifier,
         "DBSubnetGroupArn": record.arn,
         "DBSubnetGroupDescription": "default",
         "SubnetGroupStatus": "Complete",
@@ -272,9 +284,9 @@ def _apply_status(instance: pb.Instance) -> str:
     return "applying" if instance.applying else "pending-reboot" if instance.needs_restart else "in-sync"
 
 
-def _member(instance: pb.Instance) -> Fields:
+def _member(inventory: Inventory, instance: pb.Instance) -> Fields:
     return {
-        "DBInstanceIdentifier": instance.name,
+        "DBInstanceIdentifier": inventory.identifier(instance.name, "db"),
         "IsClusterWriter": instance.writes,
         "PromotionTier": instance.tier,
         "DBClusterParameterGroupStatus": _apply_status(instance),

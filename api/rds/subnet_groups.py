@@ -13,15 +13,16 @@ from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, pick, put_records
 
 _KIND: Final = "subgrp"
+_EXISTS: Final = "DBSubnetGroupAlreadyExists"
 _DEFAULT: Final = "default"
 
 
-def subnet_group(inventory: Inventory, identifier: str) -> Fields:
-    """Describe a subnet group. Raises ApiError if it does not exist."""
-    name = name_in(identifier)
-    if name != _DEFAULT and not inventory.record(_KIND, name).version:
-        raise ApiError("DBSubnetGroupNotFoundFault", f"DBSubnetGroup {name} not found.")
-    return subnet_group_fields(name, inventory.record(_KIND, name))
+def subnet_group(inventory: Inventory, identifier: str) -> ApiRecord:
+    """Return a subnet group's record. Raises ApiError if it does not exist."""
+    name = _DEFAULT if name_in(identifier) == _DEFAULT else inventory.find(_KIND, identifier)
+    if not name:
+        raise ApiError("DBSubnetGroupNotFoundFault", f"DBSubnetGroup {name_in(identifier)} not found.")
+    return inventory.record(_KIND, name)
 
 
 async def create_db_subnet_group(control: ControlClient, given: Fields) -> Fields:
@@ -30,19 +31,17 @@ async def create_db_subnet_group(control: ControlClient, given: Fields) -> Field
         raise invalid(
             "DBSubnetGroupName has up to 255 letters, digits, spaces, dots, hyphens and underscores"
         )
-    record = (await read_inventory(control)).record(_KIND, name)
-    if record.version or name == _DEFAULT:
-        raise ApiError("DBSubnetGroupAlreadyExists", f"a subnet group named {name} already exists")
-    return await _save(control, name, record.with_fields({"TagList": tags_in(given)}), given)
+    if name == _DEFAULT:
+        raise ApiError(_EXISTS, f"a subnet group named {name} already exists")
+    record = (await read_inventory(control)).new_record(_KIND, name, _EXISTS)
+    return await _save(control, record.with_fields({"TagList": tags_in(given)}), given)
 
 
 async def modify_db_subnet_group(control: ControlClient, given: Fields) -> Fields:
-    inventory = await read_inventory(control)
-    name = _own(inventory, given)
-    return await _save(control, name, inventory.record(_KIND, name), given)
+    return await _save(control, _own(await read_inventory(control), given), given)
 
 
-async def _save(control: ControlClient, name: str, record: ApiRecord, given: Fields) -> Fields:
+async def _save(control: ControlClient, record: ApiRecord, given: Fields) -> Fields:
     zones = zones_of(record.region)
     subnets = [
         {
@@ -54,29 +53,31 @@ async def _save(control: ControlClient, name: str, record: ApiRecord, given: Fie
     ]
     record = record.with_fields({"Subnets": subnets} | pick(given, "DBSubnetGroupDescription"))
     await put_records(control, record.saved())
-    return {"DBSubnetGroup": subnet_group_fields(name, record)}
+    return {"DBSubnetGroup": subnet_group_fields(record)}
 
 
 async def describe_db_subnet_groups(control: ControlClient, given: Fields) -> Fields:
     inventory, name = await read_inventory(control), given.get("DBSubnetGroupName")
-    names = [name] if name else [_DEFAULT, *inventory.records_of(_KIND)]
-    found = (subnet_group(inventory, each) for each in names)
+    names = [subnet_group(inventory, name).name] if name else [_DEFAULT, *inventory.listed(_KIND).values()]
+    found = (subnet_group_fields(inventory.record(_KIND, each)) for each in names)
     return paged(given, "DBSubnetGroups", found, "DBSubnetGroupName")
 
 
 async def delete_db_subnet_group(control: ControlClient, given: Fields) -> Fields:
     inventory = await read_inventory(control)
-    name = _own(inventory, given)
-    for cluster, record in inventory.records_of("cluster").items():
-        if record.fields.get("DBSubnetGroup") == name:
-            raise ApiError("InvalidDBSubnetGroupStateFault", f"the cluster {cluster} still uses {name}")
-    await put_records(control, inventory.record(_KIND, name).removed())
+    group = _own(inventory, given)
+    for each in inventory.records_of("cluster").values():
+        if each.fields.get("DBSubnetGroup") == group.name:
+            raise ApiError(
+                "InvalidDBSubnetGroupStateFault",
+                f"the cluster {each.identifier} still uses {group.identifier}",
+            )
+    await put_records(control, group.removed())
     return {}
 
 
-def _own(inventory: Inventory, given: Fields) -> str:
-    """Return the name of a user-created group, and reject the default group."""
-    name: str = subnet_group(inventory, given["DBSubnetGroupName"])["DBSubnetGroupName"]
-    if name == _DEFAULT:
+def _own(inventory: Inventory, given: Fields) -> ApiRecord:
+    """Return a user-created group, and reject the default group."""
+    if (group := subnet_group(inventory, given["DBSubnetGroupName"])).name == _DEFAULT:
         raise invalid("the default subnet group cannot be modified: create your own")
-    return name
+    return group

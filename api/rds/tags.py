@@ -2,11 +2,11 @@
 
 from typing import Final
 
-from api.arns import kind_and_name, name_among
+from api.arns import kind_and_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid
 from api.rds.inventory import read_inventory
-from api.records import HOME_REGION, ApiRecord, Fields, put_records
+from api.records import ApiRecord, Fields, put_records
 
 TAGS_MAX: Final = 50
 _KEY_LENGTH_MAX: Final = 128
@@ -74,16 +74,7 @@ async def _record(control: ControlClient, given: Fields) -> ApiRecord:
         return inventory.record(kind, inventory.instance(resource)[1].name)
     if kind in (finders := {"cluster": inventory.cluster, "cluster-snapshot": inventory.snapshot}):
         return inventory.record(kind, finders[kind](resource).name)
-    if kind == "branch":
-        name = name_among(inventory.clusters, resource)
-    record = inventory.record(kind, name)
-    if kind == "cluster-endpoint" and not record.version:
-        owners = {
-            it.name.lower(): each.name for each in inventory.clusters.values() for it in each.custom_endpoint
-        }
-        owner = owners.get(name, "")
-        record = ApiRecord(record.key, {HOME_REGION: inventory.region_of(owner)}, owner)
     is_default = kind in _NOT_FOUND and name.partition(".")[0] == "default"
-    if not (record.version or record.cluster or is_default):
+    if not ((found := inventory.find(kind, resource)) or is_default):
         raise ApiError(_NOT_FOUND.get(kind, "InvalidParameterValue"), f"{resource} not found.")
-    return record
+    return inventory.record(kind, found or name)

@@ -49,7 +49,7 @@ async def rotate_secret(control: ControlClient, given: Fields) -> Fields:
     }
     request = pb.ChangeClusterRequest(name=secret.cluster)
     if given.get("RotateImmediately", True):
-        cluster = (await read_inventory(control)).cluster(secret.cluster)
+        cluster = (await read_inventory(control)).clusters[secret.cluster]
         if await is_secondary(control, cluster):
             raise invalid_request(f"{cluster.name} {HAS_PRIMARYS_PASSWORDS}.")
         request.password = secrets.token_urlsafe(PASSWORD_BYTES)

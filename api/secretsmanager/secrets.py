@@ -18,6 +18,7 @@ from api.secretsmanager.store import (
     live_secret,
     new_secret,
     save_secret,
+    with_free_key,
 )
 from api.secretsmanager.versions import added_version, has_value, version_id_in
 from cluster.security.secret_versions import CURRENT, VALUES
@@ -39,7 +40,7 @@ async def create_secret(control: ControlClient, given: Fields) -> Fields:
     if secret := await find_secret(control, given["Name"]):
         _check_retry(secret.fields, fields | pick(given, *VALUES))
     else:
-        secret = new_secret(given["Name"], fields)
+        secret = await with_free_key(control, new_secret(given["Name"], fields))
         fields = added_version(secret.fields, id, given, [CURRENT]) if has_value(given) else secret.fields
         await save_secret(control, secret, fields)
     return pick(secret.fields, "ARN", "Name") | ({"VersionId": id} if has_value(given) else {})

@@ -6,14 +6,17 @@ import uuid
 from dataclasses import replace
 from typing import Final
 
-from api.arns import arn, new_arn
+from api.arns import arn, new_arn, region_in
 from api.control_client import ControlClient
+from api.current_request import REQUEST_REGION
 from api.errors import ApiError
 from api.records import ApiRecord, Fields, get_records, pick, put_records
+from cluster.regional_names import REGIONAL_NAME
 from volume.errors import InvalidRequest
 
 _PREFIX: Final = arn("secret", "", "secretsmanager")
-"""A record's key is this prefix and the name. The secret's ARN also has a random suffix."""
+"""A record's key is this prefix and the name, and then a colon and the region if another region had the name first.
+The secret's ARN also has a random suffix."""
 
 _ARN_START: Final = re.compile(r"^arn:[\w-]+:secretsmanager:[\w-]*:\d*:secret:")
 _SUFFIX_LENGTH: Final = len("-a1b2c3")
@@ -30,9 +33,15 @@ def invalid_request(message: str) -> ApiError:
 def new_secret(name: str, fields: Fields, cluster: str = "") -> ApiRecord:
     """Build the record of a secret without a value. With `cluster`, it is deleted with that cluster."""
     own_arn = new_arn("secret", f"{name}-{uuid.uuid4().hex[:6]}", "secretsmanager")
-    return ApiRecord(
-        _PREFIX + name, fields | {"Name": name, "ARN": own_arn, "CreatedDate": time.time()}, cluster
-    )
+    own = {"Name": name, REGIONAL_NAME: name, "ARN": own_arn, "CreatedDate": time.time()}
+    return ApiRecord(_PREFIX + name, fields | own, cluster)
+
+
+async def with_free_key(control: ControlClient, secret: ApiRecord) -> ApiRecord:
+    """Give a new secret another key if it has a namesake in another region."""
+    namesake = (await get_records(control, secret.key)).get(secret.key)
+    is_taken = namesake and not namesake.is_in(secret.region)
+    return replace(secret, key=f"{secret.key}:{secret.region}") if is_taken else secret
 
 
 async def find_secret(control: ControlClient, secret_id: str) -> ApiRecord | None:
@@ -42,9 +51,13 @@ async def find_secret(control: ControlClient, secret_id: str) -> ApiRecord | Non
     """
     name = _ARN_START.sub("", secret_id)
     keys = [_PREFIX + name] if name == secret_id else [_PREFIX + name[:-_SUFFIX_LENGTH], _PREFIX + name]
+    region = region_in(secret_id)
     for key in keys:
-        secret = (await get_records(control, key)).get(key) if key != _PREFIX else None
-        if not secret or name not in (secret.fields["Name"], _ARN_START.sub("", secret.fields["ARN"])):
+        records = await get_records(control, key) if key != _PREFIX else {}
+        secret = records.get(f"{key}:{region}") or records.get(key)
+        if not secret or not secret.is_in(region):
+            continue
+        if name not in (secret.fields["Name"], _ARN_START.sub("", secret.fields["ARN"])):
             continue
         if not _is_expired(secret):
             return secret
@@ -53,7 +66,8 @@ async def find_secret(control: ControlClient, secret_id: str) -> ApiRecord | Non
 
 
 async def all_secrets(control: ControlClient) -> list[ApiRecord]:
-    return [each for each in (await get_records(control, _PREFIX)).values() if not _is_expired(each)]
+    found = (await get_records(control, _PREFIX)).values()
+    return [each for each in found if each.is_in(REQUEST_REGION.get()) and not _is_expired(each)]
 
 
 def _is_expired(secret: ApiRecord) -> bool:

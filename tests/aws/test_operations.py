@@ -392,18 +392,16 @@ def who_answers(found):
         return None
 
 
-def test_a_restored_cluster_gets_an_automated_snapshot_and_new_names(aws, rds, shop):
+def test_a_restored_cluster_gets_an_automated_snapshot_and_new_names(aws, shop):
     sql(shop, "CREATE TABLE renamed AS SELECT 1 AS n")
-    ireland = aws("rds", region_name="eu-west-1")
-    clone = {"SourceDBClusterIdentifier": NAME, "UseLatestRestorableTime": True}
-    before = opened(
-        ireland, ireland.restore_db_cluster_to_point_in_time(DBClusterIdentifier="ops-new", **clone)
-    )
+    rds = aws("rds", region_name="eu-west-1")
+    clone = {"SourceDBClusterIdentifier": shop["DBClusterArn"], "UseLatestRestorableTime": True}
+    before = opened(rds, rds.restore_db_cluster_to_point_in_time(DBClusterIdentifier="ops-new", **clone))
     instance = rds.describe_db_instances(DBInstanceIdentifier="ops-new-one")["DBInstances"][0]
     assert instance["AvailabilityZone"] in before["AvailabilityZones"] == [f"eu-west-1{it}" for it in "abc"]
 
     with refused("DBClusterAlreadyExistsFault"):
-        rds.modify_db_cluster(DBClusterIdentifier="ops-new", NewDBClusterIdentifier=NAME)
+        rds.modify_db_cluster(DBClusterIdentifier="ops-new", NewDBClusterIdentifier="main")
     now = datetime.now(UTC)
     window = f"{now - timedelta(hours=1):%H:%M}-{now + timedelta(hours=1):%H:%M}"
     rds.modify_db_cluster(DBClusterIdentifier="ops-new", NewDBClusterIdentifier="ops-live")

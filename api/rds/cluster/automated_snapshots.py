@@ -35,14 +35,16 @@ def first_schedule(cluster: ApiRecord) -> pb.Record:
     return with_schedule(new_schedule_record(cluster.cluster, AUTOMATED), schedule).saved()
 
 
-async def changed_schedule(control: ControlClient, cluster: Fields, given: Fields) -> list[pb.Record]:
+async def changed_schedule(
+    control: ControlClient, name: str, cluster: Fields, given: Fields
+) -> list[pb.Record]:
     """Return the records that a ModifyDBCluster request changes. `cluster` is the description before it.
 
     A cluster of the command line or of an earlier release gets its schedule here.
     """
     if not given.keys() & {_WINDOW, "BackupRetentionPeriod"}:
         return []
-    record = await schedule_record(control, cluster["DBClusterIdentifier"], AUTOMATED)
+    record = await schedule_record(control, name, AUTOMATED)
     wanted = cluster | given
     window, days = wanted[_WINDOW], wanted["BackupRetentionPeriod"]
     if record.version and window == cluster[_WINDOW]:

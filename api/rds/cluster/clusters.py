@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from api.arns import kind_and_name, name_among, name_in, new_name
+from api.arns import kind_and_name, new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
 from api.operations import delete_cluster
@@ -11,14 +11,14 @@ from api.rds.cluster.global_clusters import HOW_TO_ADD_REGIONS, joining
 from api.rds.cluster.instances import modify_db_instance
 from api.rds.cluster.master_secret import password_change, secret_of
 from api.rds.cluster.regions import HAS_PRIMARYS_PASSWORDS, is_secondary
-from api.rds.cluster.renaming import new_cluster_name, rename_cluster
+from api.rds.cluster.renaming import rename_cluster, renamed_cluster
 from api.rds.cluster.snapshots import make_final_snapshot, snapshot_record
 from api.rds.descriptions import cluster_answer, cluster_fields, is_protected, window_s_of
 from api.rds.engine.engines import ENGINES, check_takes_tokens, engine_named, version_for_new_cluster
 from api.rds.engine.parameter_groups import CLUSTER_GROUPS, INSTANCE_GROUPS
 from api.rds.engine.upgrades import start_upgrade, upgrade_target
 from api.rds.engine.versions import checked_series, label_fields, running_series
-from api.rds.inventory import Inventory, read_inventory
+from api.rds.inventory import CLUSTER_EXISTS, Inventory, create, read_inventory
 from api.rds.protocol.listing import filtered, paged
 from api.rds.protocol.model import fields_to_store
 from api.rds.protocol.published import default_port
@@ -61,7 +61,7 @@ async def create_db_cluster(control: ControlClient, given: Fields) -> Fields:
     )
     request = new_cluster(inventory, given, None, version=version)
     request.record.extend(of_global_cluster)
-    await control.change(request)
+    await create(control, request)
     return await cluster_answer(control, request.name)
 
 
@@ -71,19 +71,21 @@ def new_cluster(
     """Build the request for an empty cluster, or for a clone of a cluster or snapshot. A clone keeps the
     master user. `version` is the series of an empty cluster, unless that is the default.
     """
-    is_branch, name = bool(name), name or new_name(given["DBClusterIdentifier"])
-    inventory.check_free(name)
+    is_branch, identifier = bool(name), name or new_name(given["DBClusterIdentifier"])
+    record = inventory.new_record(
+        "cluster", identifier, "BranchAlreadyExists" if is_branch else CLUSTER_EXISTS
+    )
     engine = engine_named(given.get("Engine") or ENGINES[source.engine if source else ""])
     if source is not None and engine != source.engine:
         raise invalid(f"{source.name} has the engine {ENGINES[source.engine]}, and so has each copy")
     inherited = _inherited(inventory, source) if source else {RUNS_AS: version} if version else {}
     if source is not None:
         inherited |= label_fields(source, given)
-    record = _changed(inventory, inventory.record("cluster", name).with_fields(inherited), given)
+    record = _changed(inventory, record.with_fields(inherited), given)
     user = source.options.admin.user or _FIRST_ADMIN if source else given.get("MasterUsername", "")
     password, records = password_change(record, None, user, given)
     request = pb.MakeClusterRequest(
-        name=name,
+        name=record.name,
         port=given.get("Port", default_port(engine)),
         window_s=window_s_of(record.fields),
         record=records,
@@ -140,9 +142,11 @@ def _changed(inventory: Inventory, record: ApiRecord, given: Fields) -> ApiRecor
     if "Tags" in given:
         fields["TagList"] = tags_in(given)
     if "DBSubnetGroupName" in given:
-        fields["DBSubnetGroup"] = subnet_group(inventory, given["DBSubnetGroupName"])["DBSubnetGroupName"]
+        fields["DBSubnetGroup"] = subnet_group(inventory, given["DBSubnetGroupName"]).name
     if "DBClusterParameterGroupName" in given:
-        fields["DBClusterParameterGroup"] = name_in(given["DBClusterParameterGroupName"])
+        fields["DBClusterParameterGroup"] = CLUSTER_GROUPS.stored_name(
+            inventory, given["DBClusterParameterGroupName"]
+        )
     if fields.get("StorageType") == "aurora":
         fields["StorageType"] = None  # RDS reports only the other storage type
     return record.with_fields(fields)
@@ -150,8 +154,8 @@ def _changed(inventory: Inventory, record: ApiRecord, given: Fields) -> ApiRecor
 
 async def describe_db_clusters(control: ControlClient, given: Fields) -> Fields:
     inventory, name = await read_inventory(control), given.get("DBClusterIdentifier")
-    clusters = [inventory.cluster(name)] if name else inventory.clusters.values()
-    found = filtered(given, (cluster_fields(inventory, each) for each in clusters), _FILTERS)
+    names = [inventory.cluster(name).name] if name else inventory.listed("cluster").values()
+    found = filtered(given, (cluster_fields(inventory, inventory.clusters[each]) for each in names), _FILTERS)
     return paged(given, "DBClusters", found, "DBClusterIdentifier")
 
 
@@ -159,7 +163,7 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
     """Apply every change immediately, because there is no maintenance window."""
     inventory = await read_inventory(control)
     cluster = inventory.cluster(given["DBClusterIdentifier"])
-    name = new_cluster_name(inventory, cluster, given)
+    renamed = renamed_cluster(inventory, cluster, given)
     record = inventory.record("cluster", cluster.name)
     if given.get("EnableIAMDatabaseAuthentication") and not cluster.options.tokens:
         check_takes_tokens(control, engine_named(ENGINES[cluster.engine]), running_series(cluster))
@@ -192,14 +196,19 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
         request.settings.all.update(
             CLUSTER_GROUPS.attach(inventory, given["DBClusterParameterGroupName"], cluster.engine, request)
         )
-    request.record.extend(await changed_schedule(control, cluster_fields(inventory, cluster), given))
+    request.record.extend(
+        await changed_schedule(control, cluster.name, cluster_fields(inventory, cluster), given)
+    )
     if group := given.get("DBInstanceParameterGroupName"):
         INSTANCE_GROUPS.for_engine(inventory, group, cluster.engine)
     await control.change(request)
     for each in cluster.instance if group else ():
-        await modify_db_instance(control, {"DBInstanceIdentifier": each.name, "DBParameterGroupName": group})
-    if name != cluster.name:
-        await rename_cluster(control, cluster.name, name)
+        await modify_db_instance(
+            control, {"DBInstanceIdentifier": inventory.arn("db", each.name), "DBParameterGroupName": group}
+        )
+    if renamed:
+        await rename_cluster(control, cluster.name, renamed)
+    name = renamed.name if renamed else cluster.name
     if series:
         await start_upgrade(control, name, series, label)
     return await cluster_answer(control, name)
@@ -215,7 +224,8 @@ async def delete_db_cluster(control: ControlClient, given: Fields) -> Fields:
         raise invalid("cannot delete main; stop it with `sixfold down`")
     if cluster.has_regions:
         raise invalid_cluster_state(f"{cluster.name} has other regions: use RemoveFromGlobalCluster first")
-    names = ", ".join(each.name for each in cluster.instance if not each.scaled)  # Terraform knows no others
+    created = (each.name for each in cluster.instance if not each.scaled)  # Terraform knows no others
+    names = ", ".join(inventory.identifier(each, "db") for each in created)
     if names and not given.get("DeleteDBInstances"):
         raise invalid_cluster_state(f"{cluster.name} still has instances: delete {names} first")
     if bool(given.get("SkipFinalSnapshot")) == bool(given.get("FinalDBSnapshotIdentifier")):
@@ -267,8 +277,8 @@ async def _set_http_endpoint(control: ControlClient, resource: str, enabled: boo
     """Enable or disable the Data API for a cluster."""
     kind, _ = kind_and_name(resource)
     inventory = await read_inventory(control)
-    name = name_among(inventory.clusters, resource)
-    if kind != "cluster" or name not in inventory.clusters:
+    name = inventory.find("cluster", resource)
+    if kind != "cluster" or not name:
         raise ApiError("ResourceNotFoundFault", f"No cluster has the ARN {resource}.")
     change = {"HttpEndpointEnabled": enabled}
     await put_records(control, inventory.record("cluster", name).with_fields(change).saved())

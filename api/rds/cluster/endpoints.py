@@ -1,20 +1,23 @@
 """The cluster endpoint operations. A custom endpoint has its own host, and the port of its cluster."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
-from api.arns import arn, in_region, name_in, new_name
+from api.arns import name_in, new_name, region_in
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_combination
 from api.rds.inventory import Inventory, read_inventory
-from api.rds.protocol.listing import filtered, paged
+from api.rds.protocol.listing import filtered, matches, paged
 from api.rds.tags import tags_in
-from api.records import ApiRecord, Fields
+from api.records import Fields
+from cluster.regional_names import in_regions_of
 from cluster.routing.endpoint import CUSTOM_ENDPOINTS_MAX, READER_ENDPOINT, BalancingPolicy
 from proto import clusters_pb2 as pb
 from runtime.network.addresses import host_and_port
 
 _KIND: Final = "cluster-endpoint"
+_EXISTS: Final = "DBClusterEndpointAlreadyExistsFault"
 _POLICIES: Final = {"READER": BalancingPolicy.READERS, "ANY": BalancingPolicy.ALL}
 _FILTERS: Final = {
     "db-cluster-endpoint-type": "EndpointType",
@@ -27,16 +30,18 @@ _FILTERS: Final = {
 async def create_db_cluster_endpoint(control: ControlClient, given: Fields) -> Fields:
     inventory, name = await read_inventory(control), new_name(given["DBClusterEndpointIdentifier"])
     cluster = inventory.cluster(given["DBClusterIdentifier"])
-    if name == READER_ENDPOINT or any(each.name.lower() == name for _, each in _custom(inventory)):
-        raise ApiError("DBClusterEndpointAlreadyExistsFault", f"an endpoint named {name} already exists")
+    if name == READER_ENDPOINT:
+        raise ApiError(_EXISTS, f"an endpoint named {name} already exists")
+    record = inventory.new_record(_KIND, name, _EXISTS, like=inventory.record("cluster", cluster.name))
     if len(cluster.custom_endpoint) >= CUSTOM_ENDPOINTS_MAX:
         raise ApiError(
             "DBClusterEndpointQuotaExceededFault",
             f"a cluster can have at most {CUSTOM_ENDPOINTS_MAX} custom endpoints",
         )
-    record = ApiRecord(arn(_KIND, name), {"TagList": tags_in(given)}, cluster.name)
-    stale = inventory.record(_KIND, name).removed()  # the command line removes an endpoint without its record
-    endpoint = _changed(inventory, cluster, pb.CustomEndpoint(name=name), given)
+    record = replace(record, cluster=cluster.name).with_fields({"TagList": tags_in(given)})
+    # The command line removes an endpoint without its record.
+    stale = inventory.record(_KIND, record.name).removed()
+    endpoint = _changed(inventory, cluster, pb.CustomEndpoint(name=record.name), given)
     return await _put(control, cluster, endpoint, stale, record.saved())
 
 
@@ -58,12 +63,12 @@ async def describe_db_cluster_endpoints(control: ControlClient, given: Fields) -
     """List endpoints. As in AWS, a name without a match yields an empty list."""
     inventory = await read_inventory(control)
     found = [
-        *(fields for each in inventory.clusters.values() for fields in _built_in(each)),
+        *(fields for each in _clusters(inventory) for fields in _built_in(inventory, each)),
         *(_fields(inventory, cluster, each) for cluster, each in _custom(inventory)),
     ]
     for key in ("DBClusterIdentifier", "DBClusterEndpointIdentifier"):
         if given.get(key):
-            found = [each for each in found if each.get(key, "").lower() == name_in(given[key])]
+            found = [each for each in found if matches(each, key, given[key])]
     return paged(given, "DBClusterEndpoints", filtered(given, found, _FILTERS), _order)
 
 
@@ -98,16 +103,20 @@ async def _put(
 ) -> Fields:
     await control.change(pb.PutEndpointRequest(cluster=cluster.name, endpoint=endpoint, record=records))
     inventory = await read_inventory(control)
-    return _fields(inventory, *_find(inventory, endpoint.name))
+    return _fields(inventory, *_find(inventory, inventory.arn(_KIND, endpoint.name)))
 
 
-def _custom(inventory: Inventory) -> list[tuple[pb.Cluster, pb.CustomEndpoint]]:
-    return [(cluster, each) for cluster in inventory.clusters.values() for each in cluster.custom_endpoint]
+def _clusters(inventory: Inventory, region: str = "") -> list[pb.Cluster]:
+    return [inventory.clusters[name] for name in inventory.listed("cluster", region).values()]
+
+
+def _custom(inventory: Inventory, region: str = "") -> list[tuple[pb.Cluster, pb.CustomEndpoint]]:
+    return [(cluster, each) for cluster in _clusters(inventory, region) for each in cluster.custom_endpoint]
 
 
 def _find(inventory: Inventory, identifier: str) -> tuple[pb.Cluster, pb.CustomEndpoint]:
-    for cluster, each in _custom(inventory):
-        if each.name.lower() == name_in(identifier):
+    for cluster, each in _custom(inventory, region_in(identifier)):
+        if inventory.identifier(each.name, _KIND).lower() == name_in(identifier):
             return cluster, each
     raise ApiError("DBClusterEndpointNotFoundFault", f"DBClusterEndpoint {identifier} not found.")
 
@@ -118,14 +127,15 @@ def _order(fields: Fields) -> str:
     return " ".join(fields.get(key, "") for key in keys)
 
 
-def _built_in(cluster: pb.Cluster) -> list[Fields]:
+def _built_in(inventory: Inventory, cluster: pb.Cluster) -> list[Fields]:
     addresses = {"WRITER": cluster.endpoint, "READER": cluster.reader_endpoint}
-    return [_common(cluster, kind, address) for kind, address in addresses.items() if address]
+    return [_common(inventory, cluster, kind, address) for kind, address in addresses.items() if address]
 
 
-def _common(cluster: pb.Cluster, kind: str, address: str) -> Fields:
-    return {
-        "DBClusterIdentifier": cluster.name,
+def _common(inventory: Inventory, cluster: pb.Cluster, kind: str, address: str) -> Fields:
+    record = inventory.record("cluster", cluster.name)
+    return in_regions_of(record.fields, record.identifier) | {
+        "DBClusterIdentifier": record.identifier,
         "Endpoint": host_and_port(address)[0],
         "EndpointType": kind,
         "Status": "available",
@@ -134,12 +144,11 @@ def _common(cluster: pb.Cluster, kind: str, address: str) -> Fields:
 
 def _fields(inventory: Inventory, cluster: pb.Cluster, endpoint: pb.CustomEndpoint) -> Fields:
     record = inventory.record(_KIND, endpoint.name)
-    region = record.region if record.version else inventory.region_of(cluster.name)
-    return _common(cluster, "CUSTOM", endpoint.address) | {
-        "DBClusterEndpointIdentifier": endpoint.name,
+    return _common(inventory, cluster, "CUSTOM", endpoint.address) | {
+        "DBClusterEndpointIdentifier": record.identifier,
         "DBClusterEndpointResourceIdentifier": f"cluster-endpoint-{cluster.number}-{endpoint.name}",
-        "DBClusterEndpointArn": in_region(record.key, region),
+        "DBClusterEndpointArn": record.arn,
         "CustomEndpointType": "READER" if endpoint.spread == BalancingPolicy.READERS else "ANY",
-        "StaticMembers": list(endpoint.only),
-        "ExcludedMembers": list(endpoint.besides),
+        "StaticMembers": [inventory.identifier(each, "db") for each in endpoint.only],
+        "ExcludedMembers": [inventory.identifier(each, "db") for each in endpoint.besides],
     }

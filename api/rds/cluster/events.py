@@ -27,10 +27,13 @@ async def describe_events(control: ControlClient, given: Fields) -> Fields:
         raise invalid_combination("SourceIdentifier needs a SourceType, such as db-cluster")
     since_s, until_s = _span(given)
     inventory, found, seen = await read_inventory(control), [], Counter[float]()
-    for each in (await control.ask(pb.GetEventsRequest(since_s=since_s), pb.GetEventsReply)).event:
+    events = (await control.ask(pb.GetEventsRequest(since_s=since_s), pb.GetEventsReply)).event
+    subjects = {each.subject for each in events}
+    visible = {source: inventory.visible(kind, subjects) for source, (_, kind) in _SOURCES.items()}
+    for each in events:
         seen[each.time_s] += 1
         fields = _fields(inventory, each) | {"Order": f"{each.time_s:018.6f}-{seen[each.time_s]:04}"}
-        if each.time_s <= until_s and _is_wanted(given, fields):
+        if each.time_s <= until_s and each.subject in visible[each.kind] and _is_wanted(given, fields):
             found.append(fields)
     return paged(given, "Events", found, "Order")
 
@@ -58,7 +61,7 @@ def _is_wanted(given: Fields, event: Fields) -> bool:
 def _fields(inventory: Inventory, event: pb.Event) -> Fields:
     source_type, kind = _SOURCES[event.kind]
     return {
-        "SourceIdentifier": inventory.identifier(event.subject),
+        "SourceIdentifier": inventory.identifier(event.subject, kind),
         "SourceType": source_type,
         "SourceArn": inventory.arn(kind, event.subject),
         "EventCategories": [event.category],

@@ -63,7 +63,8 @@ async def _set_stopped(control: ControlClient, given: Fields, *, stopped: bool) 
 
 
 async def _writer_serves(control: ControlClient, name: str) -> bool:
-    return any(each.writes and each.serves for each in (await read_inventory(control)).cluster(name).instance)
+    instances = (each for it in await control.describe() if it.name == name for each in it.instance)
+    return any(each.writes and each.serves for each in instances)
 
 
 def check_runs(cluster: pb.Cluster) -> None:

@@ -256,7 +256,7 @@ def _unnamed_record(inventory: Inventory, cluster: str) -> ApiRecord:
     """Return the record, which is not stored, for regions that only the command line has set up."""
     if cluster == MAIN_VOLUME:
         return ApiRecord(arn(_KIND, cluster), {_HAS_MAIN: True})
-    described = cluster_fields(inventory, inventory.cluster(cluster))
+    described = cluster_fields(inventory, inventory.clusters[cluster])
     id = {"GlobalClusterResourceId": f"global-{described['DbClusterResourceId']}"}
     return ApiRecord(arn(_KIND, cluster), pick(described, *_OF_THE_CLUSTER) | id)
 
@@ -288,7 +288,11 @@ async def _save(control: ControlClient, old: _Global, record: ApiRecord, source:
 
 def _fields(found: _Global) -> Fields:
     name = MAIN_VOLUME if found.is_of_main else found.source
-    source = cluster_fields(found.inventory, found.inventory.cluster(name)) if name else {}
+    source = (
+        cluster_fields(found.inventory, found.inventory.clusters[name])
+        if name in found.inventory.clusters
+        else {}
+    )
     members = found.members
     primary_term = (
         found.regions.primary_terms[-1] if found.regions.primary_terms else pb.PrimaryTerm(begun=True)

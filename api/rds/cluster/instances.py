@@ -2,17 +2,16 @@
 
 import re
 import time
-from dataclasses import replace
 from typing import Final
 
-from api.arns import name_among, name_in, new_name
+from api.arns import name_in, new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
-from api.rds.cluster.renaming import new_instance_name, rename_instance
+from api.rds.cluster.renaming import new_instance_record, rename_instance, renamed_instance
 from api.rds.descriptions import ZONES, cluster_fields, instance_answer, instance_fields
 from api.rds.engine.engines import ENGINES, engine_named
 from api.rds.engine.parameter_groups import INSTANCE_GROUPS
-from api.rds.inventory import read_inventory
+from api.rds.inventory import Inventory, create, read_inventory
 from api.rds.protocol.listing import filtered, paged
 from api.rds.protocol.model import fields_to_store
 from api.rds.tags import tags_in
@@ -51,8 +50,7 @@ async def create_db_instance(control: ControlClient, given: Fields) -> Fields:
             "every instance belongs to a cluster: call CreateDBCluster, then give DBClusterIdentifier"
         )
     cluster = inventory.cluster(given["DBClusterIdentifier"])
-    if name_among(inventory.instances, name) in inventory.instances:
-        raise ApiError("DBInstanceAlreadyExists", f"an instance named {name} already exists")
+    record = new_instance_record(inventory, cluster, name)
     if engine_named(given["Engine"]) != cluster.engine:
         raise invalid_combination(f"{cluster.name} has the engine {ENGINES[cluster.engine]}")
     if cluster.stopped or not cluster.ready:
@@ -60,21 +58,20 @@ async def create_db_instance(control: ControlClient, given: Fields) -> Fields:
     if len(cluster.instance) >= INSTANCES_MAX:
         raise ApiError("InstanceQuotaExceeded", f"a cluster can have at most {INSTANCES_MAX} instances")
     _check_shared(cluster_fields(inventory, cluster), given)
-    record = replace(inventory.record("db", name), cluster=cluster.name, instance=name)
-    record = _changed(record, given).with_fields(
+    record = _changed(inventory, record, given).with_fields(
         {"InstanceCreateTime": time.time(), "TagList": tags_in(given)}
     )
     request = pb.MakeInstanceRequest(
         cluster=cluster.name,
-        name=name,
+        name=record.name,
         az=_zone(given.get("AvailabilityZone", "")),
         tier=given.get("PromotionTier"),
         record=[record.saved()],
     )
     if group := given.get("DBParameterGroupName"):
         request.settings.update(INSTANCE_GROUPS.attach(inventory, group, cluster.engine, request))
-    await control.change(request)
-    return await instance_answer(control, name)
+    await create(control, request)
+    return await instance_answer(control, record.name)
 
 
 def _check_shared(cluster: Fields, given: Fields) -> None:
@@ -102,7 +99,7 @@ def _zone(name: str) -> str:
     return ZONES[(ord(found[1]) - ord("a")) % len(ZONES)] if found else name
 
 
-def _changed(record: ApiRecord, given: Fields) -> ApiRecord:
+def _changed(inventory: Inventory, record: ApiRecord, given: Fields) -> ApiRecord:
     """Validate the request's parameters, and return the instance's record with them applied."""
     for name in _OF_THE_CLUSTER:
         if given.get(name):
@@ -113,23 +110,25 @@ def _changed(record: ApiRecord, given: Fields) -> ApiRecord:
         raise invalid("DBInstanceClass is a name such as db.r6g.large or db.serverless")
     fields = fields_to_store(given, "DBInstance", record.fields)
     if group := given.get("DBParameterGroupName"):
-        fields["DBParameterGroupName"] = name_in(group)
+        fields["DBParameterGroupName"] = INSTANCE_GROUPS.stored_name(inventory, group)
     return record.with_fields(fields)
 
 
 async def describe_db_instances(control: ControlClient, given: Fields) -> Fields:
     inventory, name = await read_inventory(control), given.get("DBInstanceIdentifier")
-    instances = [inventory.instance(name)] if name else inventory.instances.values()
-    found = filtered(given, (instance_fields(inventory, *each) for each in instances), _FILTERS)
+    names = [inventory.instance(name)[1].name] if name else inventory.listed("db").values()
+    found = filtered(
+        given, (instance_fields(inventory, *inventory.instances[each]) for each in names), _FILTERS
+    )
     return paged(given, "DBInstances", found, "DBInstanceIdentifier")
 
 
 async def modify_db_instance(control: ControlClient, given: Fields) -> Fields:
     inventory = await read_inventory(control)
     cluster, instance = inventory.instance(given["DBInstanceIdentifier"])
-    name = new_instance_name(inventory, instance, given)
+    renamed = renamed_instance(inventory, cluster, instance, given)
     _check_shared(cluster_fields(inventory, cluster), given)
-    record = _changed(inventory.record("db", instance.name), given)
+    record = _changed(inventory, inventory.record("db", instance.name), given)
     request = pb.ChangeInstanceRequest(
         name=instance.name, tier=given.get("PromotionTier"), record=[record.saved()]
     )
@@ -137,9 +136,9 @@ async def modify_db_instance(control: ControlClient, given: Fields) -> Fields:
         request.settings.SetInParent()
         request.settings.all.update(INSTANCE_GROUPS.attach(inventory, group, cluster.engine, request))
     await control.change(request)
-    if name != instance.name:
-        await rename_instance(control, instance.name, name)
-    return await instance_answer(control, name)
+    if renamed:
+        await rename_instance(control, instance.name, renamed)
+    return await instance_answer(control, renamed.name if renamed else instance.name)
 
 
 async def reboot_db_instance(control: ControlClient, given: Fields) -> Fields:

@@ -2,14 +2,14 @@
 
 from typing import Final
 
-from api.arns import arn, name_in, new_name
+from api.arns import new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid
 from api.rds.descriptions import VPC_ID, cluster_fields, license_of, with_encryption
 from api.rds.engine.engines import ENGINES
 from api.rds.engine.versions import version_of
-from api.rds.inventory import Inventory, is_automated, read_inventory
-from api.rds.protocol.listing import filtered, paged
+from api.rds.inventory import Inventory, create, is_automated, read_inventory
+from api.rds.protocol.listing import filtered, matches, paged
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, pick, put_records
 from cluster.engines.aurora_versions import RUNS_AS
@@ -51,10 +51,9 @@ _FILTERS: Final = {
 async def create_db_cluster_snapshot(control: ControlClient, given: Fields) -> Fields:
     inventory = await read_inventory(control)
     cluster = inventory.cluster(given["DBClusterIdentifier"])
-    name = new_name(given["DBClusterSnapshotIdentifier"])
-    inventory.check_free(name, _EXISTS)
-    await _make(control, name, cluster, _fields_from_cluster(inventory, cluster, tags_in(given)))
-    return await _answer(control, name)
+    record = inventory.new_record(_KIND, new_name(given["DBClusterSnapshotIdentifier"]), _EXISTS)
+    await _make(control, record, cluster, _fields_from_cluster(inventory, cluster, tags_in(given)))
+    return await _answer(control, record)
 
 
 async def make_final_snapshot(
@@ -63,39 +62,38 @@ async def make_final_snapshot(
     """Create the final snapshot. One left by an interrupted deletion is recreated, because the cluster may
     have changed since.
     """
-    name = new_name(identifier)
+    name = inventory.find(_KIND, identifier := new_name(identifier))
     if inventory.record(_KIND, name).fields.get("FinalOf") == cluster.number:
         await control.change(DeleteClusterRequest(name=name))
-    else:
-        inventory.check_free(name, _EXISTS)
+        inventory = await read_inventory(control)
+    record = inventory.new_record(_KIND, identifier, _EXISTS)
     await _make(
-        control, name, cluster, _fields_from_cluster(inventory, cluster, []) | {"FinalOf": cluster.number}
+        control, record, cluster, _fields_from_cluster(inventory, cluster, []) | {"FinalOf": cluster.number}
     )
 
 
 async def copy_db_cluster_snapshot(control: ControlClient, given: Fields) -> Fields:
     inventory = await read_inventory(control)
     source = inventory.snapshot(given["SourceDBClusterSnapshotIdentifier"])
-    name = new_name(given["TargetDBClusterSnapshotIdentifier"])
-    inventory.check_free(name, _EXISTS)
+    record = inventory.new_record(_KIND, new_name(given["TargetDBClusterSnapshotIdentifier"]), _EXISTS)
     old = _fields(inventory, source)
     fields = pick(old, *_OF_THE_CLUSTER) | {
         "SourceDBClusterSnapshotArn": inventory.arn(_KIND, source.name),
         "TagList": tags_in(given) or (old["TagList"] if given.get("CopyTags") else []),
     }
-    await _make(control, name, source, fields | pick(given, "KmsKeyId"))
-    return await _answer(control, name)
+    await _make(control, record, source, fields | pick(given, "KmsKeyId"))
+    return await _answer(control, record)
 
 
 async def describe_db_cluster_snapshots(control: ControlClient, given: Fields) -> Fields:
     inventory, name = await read_inventory(control), given.get("DBClusterSnapshotIdentifier")
     if given.get("SnapshotType", "manual") not in _TYPES:
         raise invalid(f"SnapshotType must be one of: {', '.join(_TYPES)}")
-    snapshots = [inventory.snapshot(name)] if name else inventory.snapshots.values()
-    found = [_fields(inventory, each) for each in snapshots]
+    names = [inventory.snapshot(name).name] if name else inventory.listed(_KIND).values()
+    found = [_fields(inventory, inventory.snapshots[each]) for each in names]
     for key in ("DBClusterIdentifier", "SnapshotType", "DbClusterResourceId"):
         if given.get(key):
-            found = [each for each in found if each.get(key, "").lower() == name_in(given[key])]
+            found = [each for each in found if matches(each, key, given[key])]
     return paged(given, "DBClusterSnapshots", filtered(given, found, _FILTERS), "DBClusterSnapshotIdentifier")
 
 
@@ -136,17 +134,17 @@ def _fields_from_cluster(inventory: Inventory, cluster: pb.Cluster, tags: list[F
     return stored | {"TagList": tags or inherited}
 
 
-async def _make(control: ControlClient, name: str, source: pb.Cluster, fields: Fields) -> None:
+async def _make(control: ControlClient, record: ApiRecord, source: pb.Cluster, fields: Fields) -> None:
     if not source.ready:
         code = "InvalidDBClusterSnapshotStateFault" if source.is_snapshot else "InvalidDBClusterStateFault"
         raise ApiError(code, f"{source.name} is still being created; try again")
-    record = ApiRecord(arn(_KIND, name), fields, cluster=name).saved()
-    await control.change(pb.MakeSnapshotRequest(name=name, source=source.name, record=[record]))
+    saved = record.with_fields(fields).saved()
+    await create(control, pb.MakeSnapshotRequest(name=record.name, source=source.name, record=[saved]))
 
 
-async def _answer(control: ControlClient, name: str) -> Fields:
+async def _answer(control: ControlClient, record: ApiRecord) -> Fields:
     inventory = await read_inventory(control)
-    return {"DBClusterSnapshot": _fields(inventory, inventory.snapshot(name))}
+    return {"DBClusterSnapshot": _fields(inventory, inventory.snapshot(record.arn))}
 
 
 def snapshot_record(inventory: Inventory, snapshot: pb.Cluster) -> ApiRecord:

@@ -36,7 +36,7 @@ class _Groups:
     shape: str
     user_kind: str
     user_field: str
-    """The field in which a cluster's or an instance's record names its group."""
+    """The field in which a cluster's or an instance's record has the stored name of its group."""
 
     def find(
         self, inventory: Inventory, identifier: str, missing: str = "DBParameterGroupNotFound"
@@ -45,13 +45,17 @@ class _Groups:
         record. `missing` is the error code.
         """
         name = name_in(identifier)
-        record = inventory.record(self.kind, name)
         if re.fullmatch(rf"default\.({'|'.join(ENGINES.values())})[\d.]+", name):
             family = name.removeprefix("default.")
-            return record.with_fields(self._fields(name, family, f"The defaults of {family}"))
-        if not record.version:
+            return inventory.record(self.kind, name).with_fields(
+                self._fields(name, family, f"The defaults of {family}")
+            )
+        if not (stored := inventory.find(self.kind, identifier)):
             raise ApiError(missing, f"{self.shape} {name} not found.")
-        return record
+        return inventory.record(self.kind, stored)
+
+    def stored_name(self, inventory: Inventory, identifier: str) -> str:
+        return self.find(inventory, identifier, f"{self.shape}NotFound").name
 
     def for_engine(self, inventory: Inventory, identifier: str, engine: str) -> ApiRecord:
         group = self.find(inventory, identifier, f"{self.shape}NotFound")
@@ -73,9 +77,7 @@ class _Groups:
                 "a group's name begins with a letter, and has up to 255 letters, digits, dots and hyphens"
             )
         engine_named(family)
-        record = (await read_inventory(control)).record(self.kind, name)
-        if record.version:
-            raise ApiError("DBParameterGroupAlreadyExists", f"a parameter group named {name} already exists")
+        record = (await read_inventory(control)).new_record(self.kind, name, "DBParameterGroupAlreadyExists")
         own = {"TagList": tags_in(given), "Parameters": parameters or {}}
         record = record.with_fields(self._fields(name, family, given["Description"]) | own)
         await put_records(control, record.saved())
@@ -95,8 +97,10 @@ class _Groups:
         defaults = (
             default_group(engine, series) for engine, offered in OFFERED.items() for series in offered
         )
-        names = [name] if name else [*defaults, *inventory.records_of(self.kind)]
-        found = (self.find(inventory, each).fields for each in names)
+        groups = [self.find(inventory, each) for each in ([name] if name else defaults)]
+        if not name:
+            groups += (inventory.record(self.kind, each) for each in inventory.listed(self.kind).values())
+        found = (each.fields for each in groups)
         return paged(given, f"{self.shape}s", found, f"{self.shape}Name")
 
     async def parameters(self, control: ControlClient, given: Fields) -> Fields:
@@ -164,8 +168,8 @@ class _Groups:
         return group
 
     def _users(self, inventory: Inventory, group: ApiRecord) -> list[str]:
-        records, own_name = inventory.records_of(self.user_kind), group.fields[f"{self.shape}Name"]
-        return [name for name, each in records.items() if each.fields.get(self.user_field) == own_name]
+        records = inventory.records_of(self.user_kind)
+        return [name for name, each in records.items() if each.fields.get(self.user_field) == group.name]
 
     def _fields(self, name: str, family: str, description: str) -> Fields:
         return {

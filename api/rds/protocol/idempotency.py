@@ -38,9 +38,9 @@ async def created_earlier(control: ControlClient, call: str, operations: Mapping
     for key, record in (await get_records(control, "arn:aws:rds:")).items():
         if record.fields.get(CREATED_BY) != call:
             continue
-        kind, name = kind_and_name(key)
+        kind, _ = kind_and_name(key)
         if kind == "branch":
-            described = await operations["DescribeBranches"](control, {"BranchName": key})
+            described = await operations["DescribeBranches"](control, {"BranchName": record.arn})
             answer["Branch"] = described["Branches"][0]
         elif kind in _NAMED_IN_RECORD:
             shape, plural = _NAMED_IN_RECORD[kind]
@@ -48,7 +48,7 @@ async def created_earlier(control: ControlClient, call: str, operations: Mapping
             answer[shape] = described[plural][0]
         elif kind in _SHAPES:
             shape, ending = _SHAPES[kind]
-            described = await operations[f"Describe{shape}s"](control, {shape + ending: name})
+            described = await operations[f"Describe{shape}s"](control, {shape + ending: record.identifier})
             for each in described[f"{shape}s"]:
                 answer |= each if shape == "DBClusterEndpoint" else {shape: each}
     return answer

@@ -3,9 +3,10 @@
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from api.arns import name_in
+from api.arns import name_in, region_in
 from api.errors import invalid
 from api.records import Fields
+from cluster.regional_names import scope_of
 
 RECORDS_MIN: Final = 20
 RECORDS_MAX: Final = 100
@@ -19,9 +20,15 @@ def filtered(given: Fields, items: Iterable[Fields], fields: Mapping[str, str]) 
     for each in given.get("Filters", []):
         if each["Name"] not in fields:
             raise invalid(f"there is no filter {each['Name']!r}; there are: {', '.join(fields) or 'none'}")
-        wanted = {name_in(value) for value in each["Values"]}
-        found = [item for item in found if name_in(str(item.get(fields[each["Name"]], ""))) in wanted]
+        field = fields[each["Name"]]
+        found = [item for item in found if any(matches(item, field, value) for value in each["Values"])]
     return found
+
+
+def matches(item: Fields, field: str, identifier: str) -> bool:
+    """Return whether the item's field has this name, or that of this ARN in the item's region."""
+    is_in_region = scope_of(item) in ("", region_in(identifier))
+    return is_in_region and name_in(str(item.get(field, ""))) == name_in(identifier)
 
 
 def paged(

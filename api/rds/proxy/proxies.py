@@ -22,6 +22,7 @@ from api.rds.proxy.records import (
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, pick, put_records
 from cluster.engine import EngineName
+from cluster.regional_names import REGIONAL_NAME
 from cluster.routing.proxy_routes import PROXY_HOSTS
 from proto import control_pb2
 
@@ -57,7 +58,7 @@ async def create_db_proxy(control: ControlClient, given: Fields) -> Fields:
     await _check_one_machine(control)
     record = new_record(inventory, PROXY, PROXY_HOSTS, "DBProxyQuotaExceededFault")
     own = {"DBProxyName": name, "CreatedDate": time.time(), "TagList": tags_in(given)}
-    record = _changed(record.with_fields(own), given)
+    record = _changed(record.with_fields(own | {REGIONAL_NAME: record.name}), given)
     group = Proxy(inventory, record, ApiRecord("")).target_group
     group = group.with_fields(pick(record.fields, "CreatedDate", "UpdatedDate"))
     await put_records(control, record.saved(), group.saved())

@@ -78,8 +78,8 @@ def new_record(inventory: Inventory, kind: str, hosts: Sequence[str], quota_erro
 async def read_proxies(control: ControlClient) -> tuple[Inventory, dict[str, Proxy]]:
     inventory, routes = await read_inventory(control), await get_records(control, PROXY_ROUTE_PREFIX)
     proxies = {}
-    for id, record in inventory.records_of(PROXY).items():
-        key = PROXY_ROUTE_PREFIX + id
+    for id in inventory.listed(PROXY).values():
+        record, key = inventory.record(PROXY, id), PROXY_ROUTE_PREFIX + id
         proxies[record.fields["DBProxyName"]] = Proxy(inventory, record, routes.get(key, ApiRecord(key)))
     return inventory, proxies
 

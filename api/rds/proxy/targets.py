@@ -1,6 +1,5 @@
 """The target of a proxy: one cluster, with all its instances."""
 
-from api.arns import name_in
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
 from api.rds.cluster.regions import is_secondary
@@ -36,7 +35,7 @@ async def register_db_proxy_targets(control: ControlClient, given: Fields) -> Fi
 
 async def deregister_db_proxy_targets(control: ControlClient, given: Fields) -> Fields:
     proxy, name = await read_proxy(control, given), _cluster_in(given)
-    if proxy.route.cluster.lower() != name:
+    if not proxy.route.cluster or proxy.route.cluster != proxy.inventory.find("cluster", name):
         raise ApiError("DBProxyTargetNotFoundFault", f"{name} is not a target of {proxy.name}")
     await save(control, proxy.route.cluster, proxy.route.removed())
     return {}
@@ -55,13 +54,13 @@ def _cluster_in(given: Fields) -> str:
         raise invalid_combination(
             "the target of a proxy is a cluster: give exactly one in DBClusterIdentifiers"
         )
-    return name_in(given["DBClusterIdentifiers"][0])
+    return str(given["DBClusterIdentifiers"][0])
 
 
 def _targets(inventory: Inventory, cluster: pb.Cluster) -> list[Fields]:
     """Describe the cluster and then its instances. Terraform takes the first target as the registered one."""
     found = cluster_fields(inventory, cluster)
-    own = {"Type": "TRACKED_CLUSTER", "RdsResourceId": cluster.name, "Port": found["Port"]}
+    own = {"Type": "TRACKED_CLUSTER", "RdsResourceId": found["DBClusterIdentifier"], "Port": found["Port"]}
     return [own, *(_instance_target(inventory, cluster, each) for each in cluster.instance)]
 
 
@@ -71,9 +70,9 @@ def _instance_target(inventory: Inventory, cluster: pb.Cluster, instance: pb.Ins
     failed = {"State": "UNAVAILABLE", "Reason": "CONNECTION_FAILED", "Description": found["DBInstanceStatus"]}
     return {
         "Type": "RDS_INSTANCE",
-        "RdsResourceId": instance.name,
+        "RdsResourceId": found["DBInstanceIdentifier"],
         "TargetArn": found["DBInstanceArn"],
-        "TrackedClusterId": cluster.name,
+        "TrackedClusterId": found["DBClusterIdentifier"],
         "Endpoint": found["Endpoint"]["Address"],
         "Port": found["Endpoint"]["Port"],
         "Role": "READ_WRITE" if instance.writes else "READ_ONLY",

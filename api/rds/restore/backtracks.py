@@ -21,7 +21,7 @@ _FILTERS: Final = {"db-cluster-backtrack-id": "BacktrackIdentifier", "db-cluster
 
 
 async def backtrack_db_cluster(control: ControlClient, given: Fields) -> Fields:
-    cluster = (await read_inventory(control)).cluster(given["DBClusterIdentifier"])
+    cluster, named = await _cluster_of(control, given)
     check_runs(cluster)
     if given["BacktrackTo"] > time.time():
         raise invalid(f"BacktrackTo is in the future: it is now {format_time(time.time())}")
@@ -38,16 +38,24 @@ async def backtrack_db_cluster(control: ControlClient, given: Fields) -> Fields:
     with suppress(RecordChanged):  # an error here would repeat the backtrack
         await put_records(control, new.saved(), *(each.removed() for each in old))
     status = found[-1]["Status"] if found else "completed"
-    return _fields(cluster, done.left_s, status) | landed
+    return named | _fields(done.left_s, status) | landed
 
 
 async def describe_db_cluster_backtracks(control: ControlClient, given: Fields) -> Fields:
-    found = await _backtracks(control, (await read_inventory(control)).cluster(given["DBClusterIdentifier"]))
+    cluster, named = await _cluster_of(control, given)
+    found = [named | each for each in await _backtracks(control, cluster)]
     if id := given.get("BacktrackIdentifier"):
         found = [each for each in found if each["BacktrackIdentifier"] == id.lower()]
         if not found:
             raise ApiError("DBClusterBacktrackNotFoundFault", f"Backtrack {id} not found.")
     return paged(given, "DBClusterBacktracks", filtered(given, found, _FILTERS), "BacktrackIdentifier")
+
+
+async def _cluster_of(control: ControlClient, given: Fields) -> tuple[pb.Cluster, Fields]:
+    """Return the request's cluster, and the field that names it in a response."""
+    inventory = await read_inventory(control)
+    cluster = inventory.cluster(given["DBClusterIdentifier"])
+    return cluster, {"DBClusterIdentifier": inventory.identifier(cluster.name, "cluster")}
 
 
 async def _backtrack(
@@ -74,7 +82,7 @@ async def _backtracks(control: ControlClient, cluster: pb.Cluster) -> list[Field
     times_s = sorted(each.past_until_s for each in volumes if each.past_of == cluster.name)
     serves = any(each.served_at_s for each in writers[:1])
     return [
-        _fields(cluster, left_s, "completed" if serves or left_s < times_s[-1] else "applying")
+        _fields(left_s, "completed" if serves or left_s < times_s[-1] else "applying")
         | records.get(_key(cluster, left_s), ApiRecord("")).fields
         for left_s in times_s
     ]
@@ -87,9 +95,8 @@ def _key(cluster: pb.Cluster, left_s: int | None = None) -> str:
     return f"backtrack:{cluster.name}:{left_s or ''}"
 
 
-def _fields(cluster: pb.Cluster, left_s: int, status: str) -> Fields:
+def _fields(left_s: int, status: str) -> Fields:
     return {
-        "DBClusterIdentifier": cluster.name,
         "BacktrackIdentifier": f"backtrack-{left_s}",
         "BacktrackedFrom": left_s,
         "BacktrackRequestCreationTime": left_s,

@@ -10,16 +10,17 @@ import re
 import time
 from typing import Final
 
-from api.arns import arn, name_in
+from api.arns import arn, name_in, new_arn
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_combination
 from api.rds.cluster.clusters import new_cluster
 from api.rds.descriptions import cluster_fields
-from api.rds.inventory import Inventory, read_inventory
-from api.rds.protocol.listing import filtered, paged
+from api.rds.inventory import Inventory, create, read_inventory
+from api.rds.protocol.listing import filtered, matches, paged
 from api.rds.serverless import capacity_change
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields
+from cluster.regional_names import REGIONAL_NAME
 from proto import clusters_pb2 as pb
 from proto import control_pb2
 from volume.errors import Protected
@@ -44,15 +45,20 @@ _OF_THE_CLUSTER: Final = (
 async def create_branch(control: ControlClient, given: Fields) -> Fields:
     inventory, name = await read_inventory(control), given["BranchName"]
     root = inventory.cluster(given["SourceDBClusterIdentifier"])
-    _check_new(inventory, root, name)
+    root_name = inventory.identifier(root.name, "cluster")
+    if inventory.find("cluster", root_name) != root.name:
+        raise ApiError("InvalidBranchSource", f"{root_name} is in another region: create its branch there")
+    _check_new(inventory, root_name, name)
     source, ttl_s = _source_and_ttl(inventory, root, given)
-    request = new_cluster(inventory, _inherited(inventory, source), source, _cluster_name(root.name, name))
+    identifier = _cluster_name(root_name, name)
+    request = new_cluster(inventory, _inherited(inventory, source), source, identifier)
     request.own_options = False  # also inherit settings that belong to no parameter group
     if scaling := given.get("ScalingConfiguration"):
         request.capacity.CopyFrom(capacity_change(scaling | {"MinCapacity": 0}))
     fields = {
         "BranchName": name,
-        "Root": root.name,
+        REGIONAL_NAME: identifier,
+        "Root": root_name,
         "SourceArn": inventory.arn("cluster" if source is root else "branch", source.name),
         "TtlSeconds": ttl_s,
         "ScalingConfiguration": given.get("ScalingConfiguration"),
@@ -60,21 +66,21 @@ async def create_branch(control: ControlClient, given: Fields) -> Fields:
     }
     request.record.append(ApiRecord(arn("branch", request.name), fields, request.name).saved())
     request.ttl_s, request.with_writer = ttl_s, True
-    await control.change(request)
-    return {"Branch": _find(await read_inventory(control), root.name, name)}
+    await create(control, request)
+    return {"Branch": _find(await read_inventory(control), root_name, name)}
 
 
 async def describe_branches(control: ControlClient, given: Fields) -> Fields:
     """List branches. A missing one yields an empty list, because botocore's waiter `branch_deleted` does not
     know BranchNotFound.
     """
-    inventory, root = await read_inventory(control), name_in(given.get("DBClusterIdentifier", ""))
+    inventory, root = await read_inventory(control), given.get("DBClusterIdentifier", "")
     if name := given.get("BranchName"):
         if not root and not name.startswith("arn:"):
             raise invalid_combination("give the branch's ARN, or also DBClusterIdentifier")
         found = _matching(inventory, root, name)
     else:
-        found = [each for each in _branches(inventory) if root in ("", each["Root"].lower())]
+        found = [each for each in _branches(inventory) if not root or matches(each, "Root", root)]
     if root and not name and not found:
         inventory.cluster(root)
     names = {name_in(each["BranchArn"]): each["BranchName"] for each in _branches(inventory)}
@@ -87,7 +93,7 @@ async def describe_branches(control: ControlClient, given: Fields) -> Fields:
 
 async def delete_branch(control: ControlClient, given: Fields) -> Fields:
     inventory = await read_inventory(control)
-    branch = _find(inventory, name_in(given["DBClusterIdentifier"]), given["BranchName"])
+    branch = _find(inventory, given["DBClusterIdentifier"], given["BranchName"])
     if children := [
         each["BranchName"] for each in _branches(inventory) if each["SourceArn"] == branch["BranchArn"]
     ]:
@@ -102,20 +108,19 @@ async def delete_branch(control: ControlClient, given: Fields) -> Fields:
     return {"Branch": branch | {"Status": "deleting"}}
 
 
-def _check_new(inventory: Inventory, root: pb.Cluster, name: str) -> None:
+def _check_new(inventory: Inventory, root: str, name: str) -> None:
     if not re.fullmatch(r"[A-Za-z][A-Za-z0-9-]{0,62}", name):
         raise invalid(
             f"invalid branch name {name!r}: use up to 63 letters, digits and hyphens, beginning with a letter"
         )
     for each in _branches(inventory):
-        if name_in(each["BranchArn"]) == root.name.lower():
+        if name_in(each["BranchArn"]) == root.lower():
             raise ApiError(
                 "InvalidBranchSource",
-                f"{root.name} is a branch: give it as SourceBranchName of {each['Root']}",
+                f"{root} is a branch: give it as SourceBranchName of {each['Root']}",
             )
-        if (each["Root"], each["BranchName"].lower()) == (root.name, name.lower()):
-            raise ApiError("BranchAlreadyExists", f"{root.name} already has a branch {each['BranchName']}")
-    inventory.check_free(_cluster_name(root.name, name), "BranchAlreadyExists")
+        if (each["Root"], each["BranchName"].lower()) == (root, name.lower()):
+            raise ApiError("BranchAlreadyExists", f"{root} already has a branch {each['BranchName']}")
 
 
 def _source_and_ttl(inventory: Inventory, root: pb.Cluster, given: Fields) -> tuple[pb.Cluster, int]:
@@ -125,17 +130,19 @@ def _source_and_ttl(inventory: Inventory, root: pb.Cluster, given: Fields) -> tu
         return root, ttl_s
     if "TtlSeconds" in given:
         raise invalid_combination("a branch of a branch expires with its parent: omit TtlSeconds")
-    source = inventory.cluster(_find(inventory, root.name, given["SourceBranchName"])["BranchArn"])
+    parent = _find(inventory, inventory.arn("cluster", root.name), given["SourceBranchName"])
+    source = inventory.cluster(parent["BranchArn"])
     left_s = source.expires_s - time.time()
     return source, max(1, int(left_s)) if left_s > 0 else _TTL_S
 
 
 def _inherited(inventory: Inventory, source: pb.Cluster) -> Fields:
     """Return the restore parameters that give a clone the settings of its source."""
-    found = cluster_fields(inventory, source)
+    found, kept = cluster_fields(inventory, source), inventory.record("cluster", source.name).fields
+    groups = found | kept
     given = {
-        "DBClusterParameterGroupName": found.get("DBClusterParameterGroup"),
-        "DBSubnetGroupName": found.get("DBSubnetGroup"),
+        "DBClusterParameterGroupName": inventory.arn("cluster-pg", groups["DBClusterParameterGroup"]),
+        "DBSubnetGroupName": inventory.arn("subgrp", groups["DBSubnetGroup"]),
         "EnableHttpEndpoint": found.get("HttpEndpointEnabled"),
         "EnableIAMDatabaseAuthentication": found.get("IAMDatabaseAuthenticationEnabled"),
     }
@@ -164,7 +171,7 @@ def _matching(inventory: Inventory, root: str, identifier: str) -> list[Fields]:
     return [
         each
         for each in _branches(inventory)
-        if root.lower() in ("", each["Root"].lower()) and name_in(each[key]) == name_in(identifier)
+        if (not root or matches(each, "Root", root)) and matches(each, key, identifier)
     ]
 
 
@@ -175,23 +182,25 @@ def _branches(inventory: Inventory) -> list[Fields]:
         if "Root" in own or (each.expires_s and each.source in inventory.clusters):
             parent = found.get(each.source)
             usual: Fields = {
-                "BranchName": each.name,
-                "Root": parent["Root"] if parent else each.source,
+                "BranchName": inventory.identifier(each.name, "cluster"),
+                "Root": parent["Root"] if parent else inventory.identifier(each.source, "cluster"),
                 "SourceArn": inventory.arn("branch" if parent else "cluster", each.source),
                 "TtlSeconds": round(each.expires_s - each.created_s),
                 "TagList": [],
             }
             found[each.name] = _fields(inventory, each, usual | own)
-    return list(found.values())
+    visible = inventory.visible("cluster", found)
+    return [each for name, each in found.items() if name in visible]
 
 
 def _fields(inventory: Inventory, cluster: pb.Cluster, own: Fields) -> Fields:
     described = cluster_fields(inventory, cluster)
+    root = inventory.listed("cluster").get(own["Root"])
     has_served = any(each.has_served for each in cluster.instance)
     has_failed = any(each.failure for each in cluster.instance)
     real = {
         "BranchArn": inventory.arn("branch", cluster.name),
-        "RootArn": inventory.arn("cluster", own["Root"]),
+        "RootArn": inventory.arn("cluster", root) if root else new_arn("cluster", own["Root"]),
         "BranchResourceId": f"branch-{cluster.number}",
         "BranchCreateTime": cluster.created_s,
         "BranchExpiryTime": cluster.expires_s or None,

@@ -6,7 +6,7 @@ from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_combination
 from api.rds.cluster.clusters import new_cluster
 from api.rds.descriptions import cluster_answer, cluster_fields
-from api.rds.inventory import Inventory, read_inventory
+from api.rds.inventory import Inventory, create, read_inventory
 from api.rds.restore.times import format_time, microseconds, too_early
 from api.records import Fields
 from proto import clusters_pb2 as pb
@@ -21,7 +21,7 @@ async def restore_db_cluster_from_snapshot(control: ControlClient, given: Fields
             "InvalidDBClusterSnapshotStateFault", f"{snapshot.name} is still being created; try again"
         )
     request = new_cluster(inventory, given, snapshot)
-    await control.change(request)
+    await create(control, request)
     return await cluster_answer(control, request.name)
 
 
@@ -32,7 +32,7 @@ async def restore_db_cluster_to_point_in_time(control: ControlClient, given: Fie
     if time_s is not None:
         request.at.time_us = microseconds(time_s)
     try:
-        await control.change(request)
+        await create(control, request)
     except LsnCollected as error:
         raise too_early("InvalidRestoreFault", source) from error
     return await cluster_answer(control, request.name)
@@ -43,7 +43,7 @@ def _source(inventory: Inventory, given: Fields) -> pb.Cluster:
         raise invalid_combination("give either SourceDBClusterIdentifier or SourceDbClusterResourceId")
     if "SourceDBClusterIdentifier" in given:
         return inventory.cluster(given["SourceDBClusterIdentifier"])
-    for each in inventory.clusters.values():
+    for each in (inventory.clusters[name] for name in inventory.listed("cluster").values()):
         if cluster_fields(inventory, each)["DbClusterResourceId"] == given["SourceDbClusterResourceId"]:
             return each
     raise ApiError("DBClusterNotFoundFault", f"DBCluster {given['SourceDbClusterResourceId']} not found.")
