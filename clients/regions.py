@@ -36,11 +36,15 @@ async def meet(
     return topology_from(reply.topology), progress_from(reply.progress), facts
 
 
-def region_from(message: pb.Region) -> Region:
-    if not _NAME.fullmatch(message.name):
+def check_region_name(name: str) -> None:
+    if not _NAME.fullmatch(name):
         raise InvalidRequest(
             "a region's name must have up to 40 lowercase letters, digits and '-', such as eu-west"
         )
+
+
+def region_from(message: pb.Region) -> Region:
+    check_region_name(message.name)
     try:
         host_and_port(message.sql)
         host_and_port(message.control)

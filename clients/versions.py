@@ -62,6 +62,7 @@ _OF_FORMAT_11: Final[dict[str, str]] = {
     "clusters.MakeClusterRequest.login": "a clone's own password",
     "clusters.RenewCloneRequest": "reusing a clone",
     "rights.MakeTokenRequest.clones": "a clone token",
+    "clusters.MakeSecondaryRequest": "a secondary cluster",
 }
 """Those that the releases BEFORE_FORMAT_11 lack. A leader that has them checks the other machines itself."""
 

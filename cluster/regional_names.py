@@ -15,6 +15,9 @@ the command line and of earlier releases, which have the default region and Sixf
 REGIONAL_NAME: Final = "regionalName"
 """The field in which a record stores its resource's name in that region, if the resource exists only there."""
 
+GLOBAL_CLUSTER: Final = "GlobalClusterIdentifier"
+"""The field in which a cluster's record names its global cluster, which has one name in all regions."""
+
 _STORED_LENGTH_MAX: Final = 63
 
 

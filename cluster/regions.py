@@ -11,6 +11,9 @@ from volume.ids import MAIN_VOLUME
 SECONDARY_REGIONS_MAX: Final = 5
 """Together with 15 readers, they take all of a PostgreSQL writer's 20 WAL senders."""
 
+NEEDS_NO_LOG: Final = "-"
+"""Stands for the position of a secondary region that will start from a new fork, so no log is retained for it."""
+
 
 def receives_nothing(error: str, *, log_is_gone: bool) -> str:
     """Return the problem of a secondary region that cannot replicate. `error` is the engine's last one, if any."""

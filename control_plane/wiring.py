@@ -56,9 +56,11 @@ from control_plane.probes.health import RepairTimeouts
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.regions.controller import RegionController
+from control_plane.regions.local_secondaries import LocalSecondaries
 from control_plane.regions.registry import RegionControllers
 from control_plane.regions.report import RegionMetrics
 from control_plane.regions.router import RegionRouter
+from control_plane.regions.rpc import SecondaryHandlers
 from control_plane.rpc import ControlServer, own_status
 from control_plane.schedules.jobs import backup_jobs, clone_jobs, cluster_jobs
 from control_plane.schedules.scheduler import Scheduler
@@ -116,11 +118,21 @@ class Components:
         forks = Forks(metadata, rpc_clients, self._volumes)
         self._clusters = Clusters(rpc_clients, metadata, poller, forks, machines, clock)
         self._controller = ClusterController(metadata, self._clusters, machines, clock)
-        self.regions: Final = RegionControllers(
-            metadata,
-            lambda name: RegionController(
-                name, metadata, self._clusters, self.transport, clock, self._region_transport
-            ),
+        self.regions: Final = RegionControllers(metadata, self._new_region_controller)
+        self._secondaries = LocalSecondaries(metadata, self._clusters, self.regions, config.listen)
+
+    def _new_region_controller(self, name: str) -> RegionController:
+        def controller_of(other: str) -> RegionController:
+            return self.regions.of(other)
+
+        return RegionController(
+            name,
+            self._metadata,
+            self._clusters,
+            self.transport,
+            self._clock,
+            controller_of,
+            self._region_transport,
         )
 
     async def assemble(self, leadership: Leadership, end: Callable[[], None]) -> None:
@@ -158,8 +170,9 @@ class Components:
         ).handlers(self._controller)
 
     async def _add_regions(self) -> RegionRouter:
-        handlers = RegionRouter(self.regions, self._metadata, self.transport, self._clock)
+        handlers = RegionRouter(self.regions, self._secondaries, self._metadata, self._clock)
         await handlers.start(self._config.dir)
+        self._clusters.prepare_for_instance = self._secondaries.prepare_for_instance
         self.handlers |= REGIONS.handlers_of(handlers)
         self.registry.register(RegionMetrics(self.regions, self._metadata, self._clock))
         self.loops.append(self.regions.run)
@@ -191,6 +204,9 @@ class Components:
         clones = CloneHandlers(self._metadata, clusters, self._clock)
         self.registry.register(clones)
         self.handlers |= CLUSTERS.handlers_of(handlers, software, clones)
+        self.handlers |= CLUSTERS.handlers_of(
+            handlers, software, SecondaryHandlers(handlers, self._secondaries)
+        )
         self.loops.extend((clusters.run, controller.run, handlers.warning_collector.run))
 
     def _add_capacity(self) -> CapacityHandlers:

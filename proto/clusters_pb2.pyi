@@ -619,6 +619,61 @@ class MakeClusterReply(_message.Message):
 Global___MakeClusterReply: _TypeAlias = MakeClusterReply  # noqa: Y015
 
 @_typing.final
+class MakeSecondaryRequest(_message.Message):
+    """Create a cluster without instances as a secondary region of `source`. MakeClusterRequest explains the other fields."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    REGION_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    SOURCE_REGION_FIELD_NUMBER: _builtins.int
+    PORT_FIELD_NUMBER: _builtins.int
+    WINDOW_S_FIELD_NUMBER: _builtins.int
+    OPTIONS_FIELD_NUMBER: _builtins.int
+    CAPACITY_FIELD_NUMBER: _builtins.int
+    DELETION_PROTECTION_FIELD_NUMBER: _builtins.int
+    RECORD_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    region: _builtins.str
+    source: _builtins.str
+    """any member of the global database"""
+    source_region: _builtins.str
+    """used unless its region has a name"""
+    port: _builtins.int
+    window_s: _builtins.int
+    deletion_protection: _builtins.bool
+    @_builtins.property
+    def options(self) -> Global___Options:
+        """the admin is always the primary's"""
+
+    @_builtins.property
+    def capacity(self) -> _capacity_pb2.Capacity: ...
+    @_builtins.property
+    def record(self) -> _containers.RepeatedCompositeFieldContainer[Global___Record]: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        region: _builtins.str = ...,
+        source: _builtins.str = ...,
+        source_region: _builtins.str = ...,
+        port: _builtins.int = ...,
+        window_s: _builtins.int = ...,
+        options: Global___Options | None = ...,
+        capacity: _capacity_pb2.Capacity | None = ...,
+        deletion_protection: _builtins.bool = ...,
+        record: _abc.Iterable[Global___Record] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "options", b"options"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "deletion_protection", b"deletion_protection", "name", b"name", "options", b"options", "port", b"port", "record", b"record", "region", b"region", "source", b"source", "source_region", b"source_region", "window_s", b"window_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MakeSecondaryRequest: _TypeAlias = MakeSecondaryRequest  # noqa: Y015
+
+@_typing.final
 class MakeSnapshotRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -441,11 +441,14 @@ class GlobalStatus(_message.Message):
     PRIMARY_TERMS_FIELD_NUMBER: _builtins.int
     TROUBLE_FIELD_NUMBER: _builtins.int
     LOST_FIELD_NUMBER: _builtins.int
+    IS_LOCAL_FIELD_NUMBER: _builtins.int
     own: _builtins.str
     primary: _builtins.str
     max_lag_s: _builtins.float
     trouble: _builtins.str
     """why this region cannot replicate until an operator acts"""
+    is_local: _builtins.bool
+    """all regions are clusters of this deployment, and share its disks"""
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___RegionStatus]: ...
     @_builtins.property
@@ -464,10 +467,11 @@ class GlobalStatus(_message.Message):
         primary_terms: _abc.Iterable[Global___PrimaryTerm] | None = ...,
         trouble: _builtins.str = ...,
         lost: _abc.Iterable[_builtins.str] | None = ...,
+        is_local: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["lost", b"lost", "max_lag_s", b"max_lag_s", "members", b"members", "own", b"own", "primary", b"primary", "primary_terms", b"primary_terms", "trouble", b"trouble"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_local", b"is_local", "lost", b"lost", "max_lag_s", b"max_lag_s", "members", b"members", "own", b"own", "primary", b"primary", "primary_terms", b"primary_terms", "trouble", b"trouble"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -129,6 +129,8 @@ _BY_ACTION: Final = {
         " SetEndpoint Drain RemoveNode Scrub SetWanted",
         "Clusters": "MakeCluster MakeSnapshot ChangeCluster MakeInstance ChangeInstance DropInstance PutEndpoint"
         " DropEndpoint ResetCluster RenewClone PutRecords FetchSoftware MakeSnapshotAt AddReader DropReader PutEndpointAt",
+        " DropEndpoint ResetCluster PutRecords FetchSoftware MakeSnapshotAt AddReader DropReader PutEndpointAt"
+        " MakeSecondary",
         "Capacities": "SetCapacity SetScaling",
         "Operations": "ClaimOperation CancelOperation",
         "Regions": "Switchover LimitLag Promote Leave",

@@ -9,6 +9,7 @@ from backup.restore_plan import earliest_us
 from control_plane.backup.controller import BackupController
 from control_plane.backup.schedule_status import schedule_metrics, schedule_status
 from control_plane.backup.uploader import Uploader
+from control_plane.state.clusters.local_regions import check_not_headless
 from control_plane.state.models.core import WriterTerm
 from control_plane.state.volumes.backups import backup_of
 from proto import archive_pb2 as pb
@@ -39,6 +40,7 @@ class BackupHandlers:
         if request.off:
             await uninterrupted(self.backups.disable(cluster))
         else:
+            check_not_headless(await self.backups.context.metadata.state(), cluster, "back up")
             access = ObjectStoreAccess(request.access.url, dict(request.access.keys))
             if request.take_over:
                 await self.backups.take_over(cluster, access, request.keep_s)

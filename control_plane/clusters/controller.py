@@ -14,6 +14,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.deployment_clock import DeploymentClock
 from control_plane.state import rules
 from control_plane.state.clusters import cluster_specs
+from control_plane.state.clusters.local_regions import check_can_be_headless
 from control_plane.state.state import Rule, State
 from launcher.data_directory import DataDirectoryError
 from runtime.clock import LONG_IDLE_TICK_S, until_tick
@@ -104,10 +105,7 @@ class ClusterController:
                 f" instances remove {id}`"
             )
         if state.database(name).region_state.others and len(state.instances_of(name)) == 1:
-            raise InvalidRequest(
-                f"cannot remove {id}: a region of a global database needs an instance; run `sixfold"
-                " regions remove` first"
-            )
+            check_can_be_headless(state, name, f"cannot remove {id}")
 
     async def _try_switchover(self, state: State, name: str) -> None:
         """Try a switchover.

@@ -6,7 +6,7 @@ backtrack that name belongs to a fork, and the old volume is renamed.
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from typing import Final
 from weakref import WeakValueDictionary
@@ -66,6 +66,8 @@ class Clusters:
         self.routing_table: Final = RoutingTable(metadata, lambda: machines.default_port)
         self.awake: Callable[[str, str], AbstractAsyncContextManager[None]] = lambda *_: nullcontext()
         """Resumes the cluster for a named caller, and prevents auto-pause within the block (control_plane/capacity/pause_controller.py)."""
+        self.prepare_for_instance: Callable[[str], Awaitable[None]] = lambda _: asyncio.sleep(0)
+        """Brings a secondary without instances up to date (control_plane/regions/local_secondaries.py)."""
         self._rpc_clients = rpc_clients
         self._metadata = metadata
         self._poller = poller

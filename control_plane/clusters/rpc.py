@@ -77,7 +77,8 @@ class ClusterHandlers:
             cluster.encrypted = self._metadata.key is not None
         return found
 
-    async def make_cluster(self, request: pb.MakeClusterRequest) -> pb.MakeClusterReply:
+    async def start_options(self, request: pb.MakeClusterRequest) -> ClusterStartOptions:
+        """Validate the request, and return the options that apply it to the new cluster."""
         name, source, state = request.name, request.source, await self._metadata.state()
         who = current_principal.get()
         cluster_specs.check_ttl(ttl_s := clone_tokens.allowed_ttl_s(who, request.ttl_s))
@@ -106,8 +107,12 @@ class ClusterHandlers:
                 state = capacity_rules.with_gateway_for_tokens(state, name, self._clock.now())
             return with_records(state, request.record)
 
-        start = ClusterStartOptions(request.with_writer, request.port, finish)
+        return ClusterStartOptions(request.with_writer, request.port, finish)
+
+    async def make_cluster(self, request: pb.MakeClusterRequest) -> pb.MakeClusterReply:
+        name, source, start = request.name, request.source, await self.start_options(request)
         if not source:
+            engine = parse_engine_name(request.engine)
             instance = await uninterrupted(self._clusters.create_empty(name, engine, start))
             return pb.MakeClusterReply(instance=instance)
         restore_point, instance = await uninterrupted(
@@ -208,6 +213,7 @@ class ClusterHandlers:
         tier = request.tier if request.HasField("tier") else TIER_DEFAULT
         async with self._clusters.awake(name, "a new instance"), self._clusters.lock(name):
             self._clusters.refuse_multi_writer(await self._metadata.state(), name)
+            await self._clusters.prepare_for_instance(name)
             added = await start_instance(
                 self._metadata,
                 self._machines,

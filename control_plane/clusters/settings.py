@@ -14,6 +14,7 @@ from control_plane.clusters import capacity_rules
 from control_plane.state import rules
 from control_plane.state.clusters import aurora, cluster_specs
 from control_plane.state.clusters.imports import set_import
+from control_plane.state.clusters.local_regions import share_admin
 from control_plane.state.clusters.software import request_software
 from control_plane.state.state import State
 from control_plane.state.volumes.backups import backup_schedule, set_backup_schedule
@@ -26,7 +27,7 @@ def change_settings(state: State, request: pb.ChangeClusterRequest, now_s: float
     name = request.name
     options = _changed_parameters(state.engine_of(name), state.spec(name).options, request)
     state = cluster_specs.set_parameters(state, name, options)
-    state = aurora.note_password(state, name, request.password)
+    state = share_admin(aurora.note_password(state, name, request.password), name)
     if request.HasField("capacity"):
         capacity = capacity_from(request.capacity, state.spec(name).capacity)
         state = capacity_rules.set_capacity(state, name, capacity, now_s)

@@ -1,17 +1,28 @@
 """Exchanges the global topology with other regions, watches the local writer, and fails back."""
 
 import asyncio
-from collections.abc import Callable
+import secrets
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from clients.instance import login_from, survey
+from clients.instance import ask_writer, login_from, survey
 from clients.regions import meet
-from cluster.regions import Progress, Region, RegionFacts, RegionState, cluster_option
+from cluster.regions import (
+    NEEDS_NO_LOG,
+    GlobalTopology,
+    Progress,
+    Region,
+    RegionFacts,
+    RegionState,
+    cluster_option,
+)
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.metadata.metadata import Metadata
+from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state.clusters import regions as rules
+from control_plane.state.clusters.local_regions import is_headless, local_members
 from control_plane.state.event_log import with_warning
 from control_plane.state.models.core import Instance
 from runtime.clock import Clock, until_tick
@@ -36,6 +47,9 @@ LOST: Final = "lost-"
 """The name prefix of the snapshot that keeps the data discarded in a failback. The term and
 `rules.lost_snapshot_suffix` follow it."""
 
+STEP_S: Final = 15.0
+"""How long each step of a switchover may take, not counting the writer's clean shutdown."""
+
 SOON_S: Final = 0.05
 _POLL_S: Final = 1.0
 _FAST_POLL_PERIOD_S: Final = 5.0
@@ -43,6 +57,7 @@ _FAST_POLL_PERIOD_S: Final = 5.0
 
 _EXCHANGE_TIMEOUT_S: Final = 3.0
 _UNKNOWN: Final = Progress(problem="not heard yet")
+_Answer = tuple[GlobalTopology, Progress, RegionFacts]
 
 
 def _problem_with(cluster: str, region: Region, error: VolumeError) -> str:
@@ -61,8 +76,10 @@ class RegionController:
         clusters: Clusters,
         transport: Transport,
         clock: Clock,
+        controller_of: Callable[[str], "RegionController"],
         region_transport: Transport | None = None,
     ) -> None:
+        """`controller_of` returns the controller of another cluster of this deployment."""
         self.cluster: Final = cluster
         self.region_transport: Final = region_transport or transport
         """The transport to the other regions."""
@@ -80,6 +97,7 @@ class RegionController:
         self._clusters = clusters
         self._transport = transport
         self._clock = clock
+        self._controller_of = controller_of
         self._wakeup = Signal()
         self._progress_lock = asyncio.Lock()
         self._changed_s = 0.0
@@ -135,8 +153,8 @@ class RegionController:
     async def meet(self, region: Region, awaits: str = "") -> Progress:
         assert self.region_state.topology is not None
         try:
-            received, progress, self.facts[region.name] = await meet(
-                self.region_transport, region, self.region_state.topology, awaits, _EXCHANGE_TIMEOUT_S
+            received, progress, self.facts[region.name] = await self._exchange(
+                region, self.region_state.topology, awaits
             )
             await self.change(lambda own: rules.merge_topology(own, received))
         except VolumeError as error:
@@ -147,6 +165,18 @@ class RegionController:
             if received.mark != self.region_state.topology.mark:
                 return _UNKNOWN
         return self._record_progress(region.name, progress)
+
+    async def _exchange(self, region: Region, topology: GlobalTopology, awaits: str) -> _Answer:
+        if cluster := local_members(await self._metadata.state(), self.cluster).get(region.name):
+            return await self._controller_of(cluster).answer(topology, awaits)
+        return await meet(self.region_transport, region, topology, awaits, _EXCHANGE_TIMEOUT_S)
+
+    async def answer(self, received: GlobalTopology, awaits: str) -> _Answer:
+        """Answer another region's `meet`."""
+        await self.change(lambda own: rules.merge_topology(own, received))
+        progress = await self.survey(awaits) if awaits else self.progress_of(self.region_state.own)
+        assert self.region_state.topology is not None
+        return self.region_state.topology, progress, await self.note_own_facts()
 
     async def note_own_facts(self) -> RegionFacts:
         """Update this region's entry in `facts`, and return it."""
@@ -160,8 +190,7 @@ class RegionController:
         async with self._progress_lock:
             try:
                 database, writer = (await self._metadata.state()).database(self.cluster), await self.writer()
-                positions = {name: each.position for name, each in self._seen.items()}
-                progress = await survey(self._transport, writer.address, database, positions, awaits)
+                progress = await survey(self._transport, writer.address, database, self._positions(), awaits)
                 if await self.writer() != writer or database.region_state != self.region_state:
                     return _UNKNOWN
             except (PeerUnavailable, DeadlineExceeded):
@@ -169,6 +198,31 @@ class RegionController:
             except VolumeError as error:
                 progress = Progress(problem=str(error))
             return self._record_progress(self.region_state.own, progress)
+
+    def _positions(self) -> dict[str, str]:
+        """Return the regions' positions. A headless secondary needs the log only while it may be getting an instance."""
+        state, positions = self._metadata.known, {name: each.position for name, each in self._seen.items()}
+        for region, cluster in local_members(state, self.cluster).items():
+            if is_headless(state, cluster) and not self._clusters.lock(cluster).locked():
+                positions[region] = NEEDS_NO_LOG
+        return positions
+
+    async def until(
+        self, ask: Callable[[], Awaitable[Progress]], is_done: Callable[[Progress], bool], failure: str
+    ) -> Progress:
+        """Poll a region's progress. Raises VolumeBusy with `failure` after STEP_S."""
+        give_up_s = self._clock.monotonic() + STEP_S
+        while not is_done(progress := await ask()):
+            if progress.shuts_down:
+                give_up_s = self._clock.monotonic() + STEP_S
+            elif self._clock.monotonic() > give_up_s:
+                raise VolumeBusy(f"{failure}: {progress.problem or f'it is {progress.lag_s:.1f} s behind'}")
+            await asyncio.sleep(SOON_S)
+        return progress
+
+    async def until_serving(self, failure: str) -> Progress:
+        """Wait until this region's writer serves. It then retains its log for all regions that need it."""
+        return await self.until(self.survey, lambda it: it.serves, failure)
 
     def _record_progress(self, name: str, progress: Progress) -> Progress:
         before = self.progress_of(name)
@@ -183,7 +237,28 @@ class RegionController:
         for each in state.instances:
             if each.id == writer:
                 return each
-        raise VolumeBusy("the cluster has no writer yet")
+        lacking = "writer yet" if state.instances_of(self.cluster) else "instance"
+        raise VolumeBusy(f"the cluster has no {lacking}")
+
+    async def check_can_be_followed(self) -> str:
+        """Raise InvalidRequest unless this region can get a secondary. Returns the role with which that logs in."""
+        rules.check_can_be_primary(state := await self._metadata.state(), self.cluster)
+        writer = await ask_writer(
+            self._transport, (await self.writer()).address, state.volume(self.cluster).id
+        )
+        if writer.refuses_readers:
+            raise InvalidRequest(f"a primary with {writer.refuses_readers} cannot have secondary regions")
+        return writer.login.user
+
+    async def checkpoint(self) -> None:
+        """Give the writer some time for a checkpoint."""
+        writer = await self.writer()
+        with suppress(VolumeError):
+            await RpcClients(self._transport).checkpoint(writer.address, STEP_S)
+
+    def stamp(self) -> tuple[str, float]:
+        """Return a new id and the current time."""
+        return secrets.token_hex(8), self._clock.now()
 
     async def user(self) -> str:
         """Return the database role with which secondary regions log in to this one."""

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from cluster.regions import RegionState
 from control_plane.metadata.metadata import Metadata
 from control_plane.regions.controller import RegionController
+from control_plane.state.clusters.local_regions import with_present_addresses
 from runtime.loops import Signal
 from volume.errors import InvalidRequest, no_such_cluster
 from volume.ids import MAIN_VOLUME
@@ -22,9 +23,16 @@ class RegionControllers:
 
     async def start(self, first: RegionState | None) -> None:
         """Load the region states. `first` is the initial state of `main` in a new secondary region."""
+        await self._metadata.change(with_present_addresses)
         await self.of(MAIN_VOLUME).start(first)
         for cluster, _ in (await self._metadata.state()).region_states:
             await self.of(cluster).start(None)
+
+    async def reload(self) -> None:
+        """Load the region states after a transaction has changed those of several clusters."""
+        names = (MAIN_VOLUME, *(name for name, _ in (await self._metadata.state()).region_states))
+        for each in [self.of(name) for name in names]:
+            await each.change(lambda unchanged: unchanged)
 
     async def exchange_with_all(self) -> None:
         """Exchange each topology with its other regions.
@@ -59,10 +67,16 @@ class RegionControllers:
             self._changed.set()
         return self._controllers[cluster]
 
-    def of_database(self, id: str) -> RegionController:
-        """Return the controller of the global database with this id, or else that of `main`, which rejects the id."""
-        found = (it for it in self.all() if it.region_state.topology and it.region_state.topology.id == id)
-        return next(found, self._controllers[MAIN_VOLUME])
+    def of_database(self, id: str, region: str = "") -> RegionController:
+        """Return the controller of a region of the global database with this id; without a region, the primary's.
+
+        If there is none, return another one, which rejects the request.
+        """
+        found = [it for it in self.all() if it.region_state.topology and it.region_state.topology.id == id]
+        for each in found:
+            if each.region_state.own == region or not (region or each.region_state.follows):
+                return each
+        return found[0] if found else self._controllers[MAIN_VOLUME]
 
     def _drop_obsolete(self) -> None:
         """Drop the controllers of deleted and renamed clusters, even if another cluster has the name now."""

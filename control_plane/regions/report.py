@@ -11,6 +11,7 @@ from cluster.states import REGION_OK
 from control_plane.metadata.metadata import Metadata
 from control_plane.regions.controller import LOST, RegionController
 from control_plane.regions.registry import RegionControllers
+from control_plane.state.clusters.local_regions import local_members
 from control_plane.state.clusters.regions import lost_snapshot_suffix
 from control_plane.state.state import State
 from proto import regions_pb2 as pb
@@ -19,15 +20,20 @@ from volume.ids import MAIN_VOLUME
 
 
 def global_status(regions: RegionController, state: State, now_s: float) -> pb.GlobalStatus | None:
-    region_state, topology = regions.region_state, regions.region_state.topology
-    if topology is None or not region_state.others:
+    region_state = state.region_state(regions.cluster)
+    if (topology := region_state.topology) is None or not region_state.others:
         return None
     lost = rf"{LOST}\d+{re.escape(lost_snapshot_suffix(state, regions.cluster))}"
+    local = local_members(state, regions.cluster)
+    members = [_member(it, regions, now_s, follows=it != topology.primary) for it in topology.regions]
+    for each in members:
+        each.cluster = local.get(each.name, each.cluster)
     return pb.GlobalStatus(
+        is_local=bool(local),
         own=region_state.own,
         primary=topology.primary_term.primary,
         max_lag_s=topology.max_lag_s,
-        members=[_member(it, regions, now_s, follows=it != topology.primary) for it in topology.regions],
+        members=members,
         primary_terms=[pb.PrimaryTerm(**asdict(each)) for each in topology.primary_terms],
         trouble=regions.stuck if topology.region(region_state.own) else "the primary has removed it",
         lost=[each.name for each in state.volumes() if re.fullmatch(lost, each.name)],

@@ -1,30 +1,28 @@
 """The RPC handlers of a global database: join, switchover, promote and leave."""
 
-import asyncio
-import secrets
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Callable
 from dataclasses import asdict, replace
 from functools import partial
-from typing import Final
 
-from clients.instance import ask_writer
 from clients.regions import (
     REGIONS,
+    check_region_name,
     region_from,
     region_state_message,
     topology_from,
 )
-from cluster.regions import Progress, Region, RegionState
+from cluster.regions import Region, RegionState
+from control_plane.clusters.rpc import ClusterHandlers
 from control_plane.metadata.metadata import Metadata
-from control_plane.probes.rpc_clients import RpcClients
-from control_plane.regions.controller import SOON_S, RegionController, events
+from control_plane.regions.controller import STEP_S, RegionController, events
+from control_plane.regions.local_secondaries import LocalSecondaries
 from control_plane.regions.report import global_status
 from control_plane.state.clusters import regions as rules
+from control_plane.state.clusters.local_regions import check_not_headless, check_same_place, local_members
 from proto import regions_pb2 as pb
+from proto.clusters_pb2 import MakeClusterRequest, MakeSecondaryRequest
 from runtime.clock import Clock
 from runtime.loops import NO_DEADLINE_S, wait_while
-from runtime.rpc.transport import Transport
 from runtime.uninterrupted import uninterrupted
 from volume.errors import (
     DeadlineExceeded,
@@ -34,60 +32,45 @@ from volume.errors import (
     VolumeError,
 )
 
-_STEP_S: Final = 15.0
-"""How long each step of a switchover may take, not counting the writer's clean shutdown."""
-
 
 class RegionHandlers:
     """The RPC handlers for requests from operators and from other regions about one cluster."""
 
-    def __init__(
-        self, regions: RegionController, metadata: Metadata, transport: Transport, clock: Clock
-    ) -> None:
+    def __init__(self, regions: RegionController, metadata: Metadata, clock: Clock) -> None:
         self._regions = regions
         self._metadata = metadata
-        self._transport = transport
         self._clock = clock
 
     async def meet(self, request: pb.MeetRequest) -> pb.MeetReply:
         regions, received = self._regions, topology_from(request.topology)
         if request.region != regions.region_state.own:
             raise InvalidRequest(f"another deployment is responding at the address of {request.region}")
-        await regions.change(lambda own: rules.merge_topology(own, received))
-        progress = (
-            await regions.survey(request.awaits) if request.awaits else regions.progress_of(request.region)
-        )
+        topology, progress, facts = await regions.answer(received, request.awaits)
         return pb.MeetReply(
-            topology=asdict(regions.region_state)["topology"],
+            topology=pb.GlobalTopology(**asdict(topology)),
             progress=pb.Progress(**progress._asdict()),
-            **(await regions.note_own_facts())._asdict(),
+            **facts._asdict(),
         )
 
     async def join(self, request: pb.JoinRequest) -> pb.RegionState | None:
         regions, new, own = self._regions, region_from(request.region), region_from(request.primary)
-        state = await self._metadata.state()
-        rules.check_can_be_primary(state, regions.cluster)
-        rules.check_own_address(state, regions.cluster, own.sql)
-        writer, volume = await regions.writer(), state.volume(regions.cluster)
-        writer_state = await ask_writer(self._transport, writer.address, volume.id)
-        if writer_state.refuses_readers:
-            raise InvalidRequest(
-                f"a primary with {writer_state.refuses_readers} cannot have secondary regions"
-            )
-        first = rules.new_global_database(
-            replace(own, name=own.name or "region1"), writer_state.login.user, *self._stamp()
-        )
-        region_state = await regions.change(
-            lambda now: rules.joined(now if now.topology else first, new, own)
-        )
-        await self._until(regions.survey, lambda it: it.serves, "the primary does not retain its log yet")
+        user = await regions.check_can_be_followed()
+        rules.check_own_address(await self._metadata.state(), regions.cluster, own.sql)
+        first = rules.new_global_database(replace(own, name=own.name or "region1"), user, *regions.stamp())
+
+        def rule(now: RegionState) -> RegionState:
+            check_same_place(self._metadata.known, regions.cluster, is_local=False)
+            return rules.joined(now if now.topology else first, new, own)
+
+        region_state = await regions.change(rule)
+        await regions.until_serving("the primary does not retain its log yet")
         return region_state_message(RegionState(region_state.others[-1].name, region_state.topology))
 
     async def switchover(self, request: pb.SwitchoverRequest) -> pb.RegionState | None:
         region_state = self._region_state(request.database)
         if region_state.follows:
             request.to = request.to or region_state.own
-            return await self._forward(request, 5 * _STEP_S)
+            return await self._forward(request, 5 * STEP_S)
         return region_state_message(
             await uninterrupted(self._switch_over(rules.secondary_region(region_state, request.to)))
         )
@@ -96,27 +79,29 @@ class RegionHandlers:
         regions = self._regions
         stays = f"{regions.region_state.own} remains the primary"
         behind = f"{stays}, because {to.name} is not catching up"
-        writer = await regions.writer()
-        with suppress(VolumeError):  # the checkpoint only shortens the shutdown
-            await RpcClients(self._transport).checkpoint(writer.address, _STEP_S)
-        own = await self._until(regions.survey, lambda it: it.serves, stays)
-        await self._until(
+        state = await self._metadata.state()
+        if target := local_members(state, regions.cluster).get(to.name):
+            check_not_headless(state, target, "switch over to")
+        await regions.checkpoint()  # it shortens the shutdown
+        own = await regions.until_serving(stays)
+        await regions.until(
             partial(regions.meet, to, own.position), lambda it: it.reached and not it.problem, behind
         )
         pause = (await regions.change(rules.paused)).pause
         try:
-            end = (await self._until(regions.survey, lambda it: it.paused, stays)).position
+            end = (await regions.until(regions.survey, lambda it: it.paused, stays)).position
             if not end:
                 raise VolumeBusy(f"{stays}, because its writer did not shut down cleanly; try again")
-            await self._until(partial(regions.meet, to, end), lambda it: it.reached, behind)
+            await regions.until(partial(regions.meet, to, end), lambda it: it.reached, behind)
             return await regions.change(
-                lambda now: rules.commit_switchover(now, pause, to.name, *self._stamp())
+                lambda now: rules.commit_switchover(now, pause, to.name, *regions.stamp())
             )
         finally:
             await regions.change(rules.resumed)
 
     async def promote(self, request: pb.PromoteRequest) -> pb.RegionState | None:
         regions, topology = self._regions, rules.topology_of(self._regions.region_state)
+        check_not_headless(await self._metadata.state(), regions.cluster, "promote")
         primary = topology.primary
         may_live = regions.region_state.follows and not request.force and primary.name not in regions.silent
         if may_live and (await regions.meet(primary)).serves:
@@ -124,7 +109,7 @@ class RegionHandlers:
                 f"the primary {primary.name} is reachable: use `sixfold regions switchover`, which loses no"
                 " data, or add --force to promote anyway"
             )
-        own = await self._until(
+        own = await regions.until(
             regions.survey,
             lambda it: it.serves or topology.primary_term.is_undecided,
             "this region cannot become the primary now",
@@ -139,12 +124,13 @@ class RegionHandlers:
         def rule(now: RegionState) -> RegionState:
             if now.restart_key != surveyed.restart_key:
                 raise VolumeBusy("the primary has just changed: see `sixfold regions`")
-            return rules.promoted(now, own, *self._stamp())
+            return rules.promoted(now, own, *regions.stamp())
 
         return await self._change(rule)
 
     async def catch_up(self, request: pb.CatchUpRequest) -> pb.RegionState | None:
         regions, region_state = self._regions, self._regions.region_state
+        check_not_headless(await self._metadata.state(), regions.cluster, "wait for")
         if region_state.follows and region_state.topology:
             primary = region_state.topology.primary
             behind = (
@@ -154,7 +140,7 @@ class RegionHandlers:
             received = await regions.meet(primary, (await regions.survey()).position)
             if not received.serves:
                 raise VolumeBusy(f"{behind}: {received.problem}")
-            await self._until(partial(regions.survey, received.position), lambda it: it.reached, behind)
+            await regions.until(partial(regions.survey, received.position), lambda it: it.reached, behind)
         return region_state_message(regions.region_state)
 
     async def limit_lag(self, request: pb.LimitLagRequest) -> pb.RegionState | None:
@@ -179,12 +165,8 @@ class RegionHandlers:
         last, topology = regions.region_state, rules.topology_of(region_state)
         # Its first secondary will correct the addresses.
         own = replace(topology.primary, name=region_state.own)
-        await regions.change(lambda _: rules.new_global_database(own, topology.user, *self._stamp()))
-        await self._until(
-            regions.survey,
-            lambda it: it.serves,
-            f"{own.name} was detached, but is not accepting connections yet",
-        )
+        await regions.change(lambda _: rules.new_global_database(own, topology.user, *regions.stamp()))
+        await regions.until_serving(f"{own.name} was detached, but is not accepting connections yet")
         return region_state_message(last)
 
     async def status(self) -> pb.GlobalStatus | None:
@@ -224,18 +206,20 @@ class RegionHandlers:
     async def _change(self, rule: Callable[[RegionState], RegionState]) -> pb.RegionState | None:
         return region_state_message(await self._regions.change(rule))
 
-    async def _until(
-        self, ask: Callable[[], Awaitable[Progress]], is_done: Callable[[Progress], bool], failure: str
-    ) -> Progress:
-        give_up_s = self._clock.monotonic() + _STEP_S
-        while not is_done(progress := await ask()):
-            if progress.shuts_down:
-                give_up_s = self._clock.monotonic() + _STEP_S
-            elif self._clock.monotonic() > give_up_s:
-                raise VolumeBusy(f"{failure}: {progress.problem or f'it is {progress.lag_s:.1f} s behind'}")
-            await asyncio.sleep(SOON_S)
-        return progress
 
-    def _stamp(self) -> tuple[str, float]:
-        """Return a new id and the current time."""
-        return secrets.token_hex(8), self._clock.now()
+class SecondaryHandlers:
+    """The RPC handler of proto/clusters.proto that creates a secondary cluster."""
+
+    def __init__(self, clusters: ClusterHandlers, secondaries: LocalSecondaries) -> None:
+        self._clusters = clusters
+        self._secondaries = secondaries
+
+    async def make_secondary(self, request: MakeSecondaryRequest) -> None:
+        given = {field.name: value for field, value in request.ListFields()}
+        region, source_region = given.pop("region", ""), given.pop("source_region", "region1")
+        for each in (region, source_region):
+            check_region_name(each)
+        start = await self._clusters.start_options(MakeClusterRequest(**given, own_options=True))
+        await uninterrupted(
+            self._secondaries.create(request.name, region, request.source, source_region, start)
+        )

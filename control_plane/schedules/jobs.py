@@ -25,6 +25,7 @@ from control_plane.schedules.scheduler import JobRunner
 from control_plane.state.clusters import operations
 from control_plane.state.clusters.clones import check_resettable
 from control_plane.state.clusters.cluster_specs import check_not_idle
+from control_plane.state.clusters.local_regions import is_headless
 from control_plane.state.models.operations import Operation
 from control_plane.state.state import State
 from control_plane.state.volumes.backups import backup_of
@@ -37,7 +38,10 @@ def cluster_jobs(
     metadata: Metadata, clusters: Clusters, controller: ClusterController
 ) -> dict[str, JobRunner]:
     async def take_snapshot(due: StoredSchedule, now_s: float) -> None:
-        name = rules.snapshot_name(await metadata.state(), due, now_s)
+        if is_headless(state := await metadata.state(), due.cluster):  # it has no data of its own
+            await metadata.change(lambda now: rules.advanced(now, due, now_s))
+            return
+        name = rules.snapshot_name(state, due, now_s)
 
         def finish(state: State) -> State:
             return rules.advanced(rules.with_expiry(state, name, due.schedule.keep_s), due, now_s)

@@ -12,6 +12,7 @@ from cluster.security.secret_versions import with_password
 from cluster.settings.parameters import new_admin
 from control_plane.state.api_records import put_api_records
 from control_plane.state.clusters.cluster_specs import set_parameters
+from control_plane.state.clusters.local_regions import share_admin
 from control_plane.state.models.core import ApiRecord
 from control_plane.state.rules import change_spec
 from control_plane.state.state import State
@@ -124,5 +125,5 @@ def rotated(state: State, due: StoredSchedule, new: NewPassword, now_s: float) -
         raise InvalidRequest(f"cannot rotate the password of {due.cluster}: its secret is corrupt") from None
     fields["NextRotationDate"] = due.schedule.next_after(now_s)
     admin = new_admin(state.engine_of(due.cluster), user, database, new.password, new.salt)
-    state = set_parameters(state, due.cluster, replace(options, admin=admin))
+    state = share_admin(set_parameters(state, due.cluster, replace(options, admin=admin)), due.cluster)
     return advanced(put_api_records(state, [replace(secret, json=json.dumps(fields))]), due, now_s)

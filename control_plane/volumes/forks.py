@@ -18,6 +18,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.fan_out import gather_quorums
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state import rules
+from control_plane.state.clusters.local_regions import check_not_headless
 from control_plane.state.clusters.multi_writer import volume_in_use
 from control_plane.state.models.core import NodeId, PlacedVolume
 from control_plane.state.state import State, VolumeRecord
@@ -100,6 +101,7 @@ class Forks:
     async def _locate(self, source: str, bound: Bound | None) -> tuple[PlacedVolume, RestorePoint, LogEnd]:
         """Return the volume that `source` used at the bound, the restore point, and the log's end."""
         state = await self._metadata.state()
+        check_not_headless(state, source, "copy")
         if bound is None or bound.time_us == ANY_TIME:
             is_group = bound is None and state.is_multi_writer(source)
             volume = await self.caught_up_volume() if is_group else state.volume(source)

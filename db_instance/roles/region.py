@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
-from cluster.regions import Progress, RegionState
+from cluster.regions import NEEDS_NO_LOG, Progress, RegionState
 from db_instance.engines.engine import Engine, EngineError, LogShipping
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
@@ -62,9 +62,8 @@ class RegionReplication:
 
     async def survey(self, shipping: LogShipping, positions: Mapping[str, str], awaits: str) -> Progress:
         """Retain the log that the other regions need, and return this region's progress. Raises EngineError."""
-        await shipping.keep_log(
-            {each.name: positions.get(each.name, "") for each in self.region_state.others}
-        )
+        needed = {each.name: positions.get(each.name, "") for each in self.region_state.others}
+        await shipping.keep_log({name: each for name, each in needed.items() if each != NEEDS_NO_LOG})
         return (await shipping.progress(awaits))._replace(holds_commits=bool(self._holds_for))
 
     async def limit_lag(self, engine: Engine) -> None:

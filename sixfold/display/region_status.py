@@ -46,8 +46,17 @@ def region_notes(regions: GlobalStatus) -> list[Text]:
     notes, option = [], own_cluster_option(regions)
     if warning := backup_warning(regions):
         notes.append(Text(warning, style="yellow"))
+    if regions.is_local:
+        clusters = ", ".join(f"{each.name} is {each.cluster}" for each in regions.members)
+        line = f"All regions are clusters of this deployment ({clusters}). They share its disks, and are lost with them."
+        notes.append(Text(line, style="yellow"))
     if regions.trouble:
-        way_out = f"Run `sixfold regions follow` with an empty --dir, or detach this region with `sixfold regions remove{option}`."
+        start_again = (
+            "Delete all its instances through the RDS API and add new ones"
+            if regions.is_local
+            else "Run `sixfold regions follow` with an empty --dir"
+        )
+        way_out = f"{start_again}, or detach this region with `sixfold regions remove{option}`."
         notes.append(Text(f"{regions.own} cannot replicate: {regions.trouble}. {way_out}", style="red"))
     if any(each.holds_commits for each in regions.members):
         why = f"no secondary region is within {regions.max_lag_s:g} s of {regions.primary}"

@@ -47,7 +47,7 @@ def promote_region(client: ControlClient, cluster: str, *, force: bool) -> Prima
     if before.max_lag_s and region_state.topology and not region_state.topology.max_lag_s:
         console.out("Disabled the lag limit, because no secondary region remains.")
     print_disabled(after)
-    warn_about_tables(before)
+    warn_about_tables(before, before.own)
     _warn_about_backup(after)
     return term
 

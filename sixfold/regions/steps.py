@@ -37,9 +37,12 @@ def leave_region(client: ControlClient, cluster: str, region: str | None) -> str
             " `sixfold regions remove` there."
         )
         return region
-    console.out(f"Detached {last.own}. It now accepts writes.")
-    print_disabled(status_with_retry(client, cluster))
-    warn_about_tables(before)
+    if before.is_local:
+        cluster = next(each.cluster for each in before.members if each.name == last.own)
+    after = status_with_retry(client, cluster)
+    console.out(f"Detached {last.own}. It {'now accepts writes' if after.instances else 'has no instance'}.")
+    print_disabled(after)
+    warn_about_tables(before, last.own)
     if last.topology and last.topology.region(last.own):
         console.out(
             f"{last.topology.primary.name} was unreachable, and still retains log for this region: run"
@@ -48,9 +51,9 @@ def leave_region(client: ControlClient, cluster: str, region: str | None) -> str
     return last.own
 
 
-def warn_about_tables(before: pb.GlobalStatus) -> None:
+def warn_about_tables(before: pb.GlobalStatus, region: str) -> None:
     """Name the tables that may be wrong in a region that has been a secondary one until now."""
-    for own in (each for each in before.members if each.name == before.own):
+    for own in (each for each in before.members if each.name == region):
         if own.mismatch:
             typer.echo(f"Warning: {own.name} had stopped replicating, because {own.mismatch}.", err=True)
         elif own.unchecked:

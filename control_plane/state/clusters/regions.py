@@ -36,7 +36,8 @@ def with_region_state(state: State, cluster: str, region_state: RegionState) -> 
     """Store the cluster's region state.
 
     A secondary that becomes writable continues the primary's database, although its volume started as a copy.
-    Only `main` can start like that. Any other cluster was a primary first, and keeps its owner.
+    Only `main` can start like that. Any other cluster was a primary first, or has its primary's owner
+    (local_regions.py), and keeps it.
     """
     before = state.region_state(cluster)
     if region_state == before:
@@ -215,7 +216,7 @@ def merge_topology(region_state: RegionState, received: GlobalTopology) -> Regio
     own = region_state.topology
     if own is None or own.id != received.id:
         raise InvalidRequest("the two regions do not belong to the same global database")
-    if _rank(received) <= _rank(own):
+    if rank(received) <= rank(own):
         return region_state
     shared = {each.id for each in own.primary_terms} & {each.id for each in received.primary_terms}
     cuts = [
@@ -228,7 +229,8 @@ def merge_topology(region_state: RegionState, received: GlobalTopology) -> Regio
     )
 
 
-def _rank(topology: GlobalTopology) -> tuple[int, float, str, int]:
+def rank(topology: GlobalTopology) -> tuple[int, float, str, int]:
+    """Return the key by which a newer topology sorts after an older one."""
     newest = topology.primary_term
     return newest.term, newest.since_s, newest.id, topology.revision
 
