@@ -21,7 +21,7 @@ from volume.errors import InvalidRequest, RecordChanged, VolumeBusy
 
 CLUSTER_EXISTS: Final = "DBClusterAlreadyExistsFault"
 
-_Creation = pb.MakeClusterRequest | pb.MakeSnapshotRequest | pb.MakeInstanceRequest
+_Creation = pb.MakeClusterRequest | pb.MakeSecondaryRequest | pb.MakeSnapshotRequest | pb.MakeInstanceRequest
 _READS_MAX: Final = 8
 _VOLUMES: Final = ("cluster", "cluster-snapshot")
 """These kinds share one namespace."""

@@ -26,7 +26,7 @@ def test_any_cluster_is_the_primary_of_a_global_cluster(rds):
     assert (primary["GlobalClusterIdentifier"], primary["DatabaseName"]) == ("world", "shop")
     (found,) = rds.describe_global_clusters(**WORLD)["GlobalClusters"]
     assert members({"GlobalCluster": found}) == {primary["DBClusterArn"]: True}
-    with refused("InvalidParameterCombination", "sixfold regions follow"):
+    with refused("InvalidParameterCombination", "already has a cluster in us-west-2"):
         rds.create_db_cluster(**WORLD, **new, DBClusterIdentifier="secondary")
     other = {"GlobalClusterIdentifier": "other-world"}
     with refused("InvalidDBClusterStateFault", "already a member of world"):

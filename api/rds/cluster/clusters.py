@@ -7,11 +7,12 @@ from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
 from api.operations import delete_cluster
 from api.rds.cluster.automated_snapshots import changed_schedule, first_schedule, release_automated_snapshots
-from api.rds.cluster.global_clusters import HOW_TO_ADD_REGIONS, joining
+from api.rds.cluster.global_records import global_cluster
 from api.rds.cluster.instances import modify_db_instance
 from api.rds.cluster.master_secret import password_change, secret_of
 from api.rds.cluster.regions import HAS_PRIMARYS_PASSWORDS, is_secondary
 from api.rds.cluster.renaming import rename_cluster, renamed_cluster
+from api.rds.cluster.secondaries import check_sets_password, create_secondary, joining
 from api.rds.cluster.snapshots import make_final_snapshot, snapshot_record
 from api.rds.descriptions import cluster_answer, cluster_fields, is_protected, window_s_of
 from api.rds.engine.engines import ENGINES, check_takes_tokens, engine_named, version_for_new_cluster
@@ -27,6 +28,7 @@ from api.rds.subnet_groups import subnet_group
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, pick, put_records
 from cluster.engines.aurora_versions import RUNS_AS
+from cluster.regional_names import GLOBAL_CLUSTER
 from cluster.security.protection import PROTECTION, check_unprotected
 from proto import clusters_pb2 as pb
 from volume.errors import ImportRuns
@@ -44,7 +46,7 @@ _FIRST_ADMIN: Final = "admin"
 """The master user that a cluster created on the command line gets with its first password."""
 
 _UNSUPPORTED: Final = {
-    "ReplicationSourceIdentifier": HOW_TO_ADD_REGIONS,
+    "ReplicationSourceIdentifier": "create a secondary cluster with GlobalClusterIdentifier",
     "DBClusterInstanceClass": "add instances with CreateDBInstance",
     "WithExpressConfiguration": "add instances with CreateDBInstance",
 }
@@ -52,15 +54,28 @@ _UNSUPPORTED: Final = {
 
 
 async def create_db_cluster(control: ControlClient, given: Fields) -> Fields:
-    inventory, engine = await read_inventory(control), engine_named(given["Engine"])
-    given, of_global_cluster = joining(inventory, given)
+    if not given.get(GLOBAL_CLUSTER):
+        return await _create_empty(control, await read_inventory(control), given)
+    found = await global_cluster(control, given)
+    inventory, given = found.inventory, joining(found, given)
+    if not found.source:  # with the record, the request fails if another cluster joins meanwhile
+        return await _create_empty(control, inventory, given, found.record.saved())
+    request = new_cluster(inventory, given, inventory.clusters[found.source])
+    await create_secondary(control, found, request)
+    return await cluster_answer(control, request.name)
+
+
+async def _create_empty(
+    control: ControlClient, inventory: Inventory, given: Fields, *records: pb.Record
+) -> Fields:
+    engine = engine_named(given["Engine"])
     series = checked_series(engine, given["EngineVersion"]) if given.get("EngineVersion") else ""
     new_cluster(inventory, given, None)  # an invalid request starts no download
     version = await version_for_new_cluster(
         control, engine, series, needs_tokens=given.get("EnableIAMDatabaseAuthentication", False)
     )
     request = new_cluster(inventory, given, None, version=version)
-    request.record.extend(of_global_cluster)
+    request.record.extend(records)
     await create(control, request)
     return await cluster_answer(control, request.name)
 
@@ -177,6 +192,8 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
     record = _changed(inventory, record.with_fields(label_fields(cluster, given)), given)
     secret = await secret_of(control, record)
     password, records = password_change(record, secret, cluster.options.admin.user or _FIRST_ADMIN, given)
+    if password:
+        check_sets_password(inventory, record)
     request = pb.ChangeClusterRequest(
         name=cluster.name,
         user=_FIRST_ADMIN,

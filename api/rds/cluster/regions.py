@@ -85,7 +85,7 @@ async def _control_client_of(
     """Return a client for a region's control plane, or None if it is unreachable or another deployment has
     its address.
     """
-    if region.name == regions.own:
+    if region.name == regions.own or regions.is_local:
         return control
     # The other region does not know this region's access tokens.
     there = replace(

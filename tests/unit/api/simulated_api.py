@@ -10,11 +10,13 @@ from starlette.requests import Request
 
 from api import autoscaling
 from api.control_client import Caller, ControlClient
+from api.current_request import REQUEST_REGION
 from api.errors import ApiError, from_control_error
 from api.protocols.json_protocol import service_model
 from api.rds import dispatch as rds
 from api.secretsmanager import dispatch as secrets
 from cluster.security.roles import ROOT_KEY_PRINCIPAL
+from runtime.aws.signature import REGION
 from tests.simulation.process import Process
 from volume.errors import VolumeError
 
@@ -29,11 +31,11 @@ async def _without_thread(_executor, function):
 class Api:
     """A client of one service. A call returns the response, or the code of its error."""
 
-    def __init__(self, world, service="rds", who=ROOT_KEY_PRINCIPAL):
-        host = world.network.host(f"{service} of {who.name}", Process("api"))
+    def __init__(self, world, service="rds", who=ROOT_KEY_PRINCIPAL, region=REGION):
+        host = world.network.host(f"{service} of {who.name} in {region}", Process("api"))
         address, caller = world.deployments[0].control, Caller(who, "127.0.0.1", "api")
         self.control = ControlClient(host, address, world.directory / "api", caller)
-        self._service = service
+        self._service, self.region = service, region
         self.model = rds.CODEC.model if service == "rds" else service_model(service)
         asyncio.get_running_loop().run_in_executor = _without_thread
 
@@ -42,6 +44,7 @@ class Api:
         sent = create_serializer(protocol).serialize_to_request(given, operation)
         body = urlencode(sent["body"]).encode() if protocol == "query" else sent["body"]
         headers = [(name.lower().encode(), value.encode()) for name, value in sent["headers"].items()]
+        REQUEST_REGION.set(self.region)
         try:
             request = Request({"type": "http", "headers": headers})
             response = await _HANDLERS[self._service](self.control, request, body, None)

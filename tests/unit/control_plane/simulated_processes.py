@@ -47,6 +47,7 @@ class SimEngine:
         self._volume = volume
         self._stored = json.loads(page.rstrip(b"\0") or '{"rows": [], "mark": "", "divergence": ""}')
         self.complete_s = 0.0
+        self.retains_log_for: set[str] = set()
 
     @property
     def rows(self) -> list[str]:
@@ -71,7 +72,8 @@ class SimEngine:
         return str(len(self.rows))
 
     async def hold_commits(self, regions: Sequence[str]) -> None: ...
-    async def keep_log(self, positions: Mapping[str, str]) -> None: ...
+    async def keep_log(self, positions: Mapping[str, str]) -> None:
+        self.retains_log_for = set(positions)
 
     async def progress(self, awaits: str) -> Progress:
         return Progress(
@@ -105,6 +107,10 @@ class SimInstance:
         self._role_task: asyncio.Task[None] | None = None
         self._version = 1
         self._changed = asyncio.Event()
+
+    @property
+    def assignment(self) -> instance_pb2.AttendRequest:
+        return self._assignment
 
     @property
     def global_database(self) -> str:
