@@ -1,9 +1,10 @@
-"""Terraform's aws_rds_global_cluster on two real regions."""
+"""Terraform's aws_rds_global_cluster on two deployments, and with a secondary cluster in one."""
 
+import psycopg
 import pytest
 
-from tests.aws.aws_tools import url_of
-from tests.aws.terraform import Terraform
+from tests.aws.aws_tools import client_of, url_of
+from tests.aws.terraform import EXAMPLE, Terraform
 from tests.harness.real_regions import global_database
 
 FILE = """
@@ -39,3 +40,22 @@ def test_apply_lists_the_regions_and_destroy_detaches_them(tmp_path):
         one.add(1)
         two.add(2)
         assert (one.numbers(), two.numbers()) == ({1}, {2})
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1200)
+def test_the_global_example_is_applied_and_destroyed(cluster, tmp_path):
+    terraform = Terraform(cluster, tmp_path, (EXAMPLE.parent / "global/main.tf").read_text())
+    terraform.set(password="a password")
+    terraform.apply()
+    hosts = terraform.outputs()
+    login = {"user": "root", "password": "a password", "dbname": "atlas", "port": 5432, "autocommit": True}
+    with psycopg.connect(host=hosts["writer"], **login) as writer:
+        writer.execute("CREATE TABLE places (id int)")
+    with psycopg.connect(host=hosts["secondary_reader"], **login) as reader:
+        query = "SELECT to_regclass('places')::text, pg_is_in_recovery()"
+        cluster.until(lambda: reader.execute(query).fetchone() == ("places", True))
+
+    terraform.run("destroy", "-auto-approve")
+    assert "atlas" not in cluster.must("clusters")
+    assert "atlas" not in str(client_of(cluster, "rds").describe_global_clusters())

@@ -9,11 +9,11 @@ from runtime.aws.signature import KEY_FILE, REGION, read_access_key
 from tests.harness.real_cluster import Cluster
 
 
-def api_client(cluster: Cluster, service: str = "rds") -> Any:
+def api_client(cluster: Cluster, service: str = "rds", region: str = REGION) -> Any:
     key = read_access_key(cluster.folder.data_dir("api") / KEY_FILE)
     return botocore.session.Session().create_client(
         service,
-        REGION,
+        region,
         endpoint_url=f"http://{cluster.spec().process('api').address}",
         aws_access_key_id=key.id,
         aws_secret_access_key=key.secret,

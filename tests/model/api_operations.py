@@ -1,4 +1,4 @@
-"""The operations of the model-based test that only the RDS API has: renaming, proxies and password rotation."""
+"""The operations of the model-based test that only the RDS API has: renaming, proxies, passwords and secondaries."""
 
 import json
 import uuid
@@ -102,6 +102,43 @@ def rotate_password(world: World) -> None:
     except ERRORS:
         return
     raise Violation("an old password works", name)
+
+
+@operation(1, LONG_WEIGHTS)
+def secondary_cluster(world: World) -> None:
+    """A cluster gets a secondary in its own deployment, switches over and back, and detaches it without instances."""
+    home, name, other = world.primary, a_copy(world), world.new_name("secondary")
+    rds, named = api_client(home, region="eu-west-1"), {"GlobalClusterIdentifier": other}
+    home.succeed("clusters", "set", name, "--min-acu", "0.5", "--no-gateway")
+    world.write(home, name)
+    engine = rds.create_global_cluster(**named, SourceDBClusterIdentifier=name)["GlobalCluster"]["Engine"]
+    new, instance = {"DBClusterIdentifier": other, "Engine": engine}, {"DBInstanceIdentifier": f"{other}-1"}
+    _request(world, partial(rds.create_db_cluster, **named, **new), done=lambda: other in home.listed())
+    world.write(home, name)
+    _request(
+        world,
+        partial(rds.create_db_instance, **new, **instance, DBInstanceClass="db.r6g.large"),
+        done=lambda: bool(
+            rds.describe_db_clusters(DBClusterIdentifier=other)["DBClusters"][0]["DBClusterMembers"]
+        ),
+    )
+    for target in (other, name):
+        home.wait_for_instances(target, home.ledger.clusters[name].rows)
+        with world.under_load(home, name):
+            _request(world, partial(rds.switchover_global_cluster, **named, TargetDbClusterIdentifier=target))
+        world.write(home, name)
+    rds.delete_db_instance(**instance)
+    world.write(home, name)
+    _request(
+        world,
+        partial(rds.remove_from_global_cluster, **named, DbClusterIdentifier=other),
+        done=lambda: not home.json("regions", "--cluster", name)["members"],
+    )
+    home.succeed("instances", "add", "--cluster", other)
+    compare(f"the detached {other}", home.ledger.clusters[name].rows, home.rows(other))
+    home.succeed("clusters", "delete", other)
+    rds.remove_from_global_cluster(**named, DbClusterIdentifier=name)
+    rds.delete_global_cluster(**named)
 
 
 def _login(region: Deployment, secret: str) -> dict[str, str]:

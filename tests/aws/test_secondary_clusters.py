@@ -1,0 +1,165 @@
+"""boto3 gives a cluster a secondary in another region, and changes the primary under load."""
+
+import json
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from itertools import count
+
+import psycopg
+import pymysql
+import pytest
+
+from tests.aws.aws_tools import wait
+
+ERRORS = (psycopg.Error, pymysql.Error)
+OLD_PASSWORD, PASSWORD = "the old password", "the new password"
+DISABLED_IN_A_COPY = {
+    "aurora-postgresql": "CREATE EXTENSION postgres_fdw; CREATE SERVER other FOREIGN DATA WRAPPER postgres_fdw",
+    "aurora-mysql": "CREATE EVENT shop.daily ON SCHEDULE EVERY 1 DAY DO DO 1",
+}
+
+
+class Member:
+    """One region's cluster of a global cluster. All of them, and their instances, have the same name."""
+
+    def __init__(self, rds, name, engine, **given):
+        self.rds, self.name, self.engine = rds, name, engine
+        made = rds.create_db_cluster(
+            DBClusterIdentifier=name, GlobalClusterIdentifier=name, Engine=engine, **given
+        )
+        self.described = made["DBCluster"]
+        self.arn = self.described["DBClusterArn"]
+
+    def add_instance(self):
+        named = {"DBInstanceIdentifier": self.name}
+        self.rds.create_db_instance(
+            **named, DBClusterIdentifier=self.name, Engine=self.engine, DBInstanceClass="db.r6g.large"
+        )
+        wait(self.rds, "db_instance_available", **named)
+
+    def connect(self, host="", password=PASSWORD):
+        login = {"host": host or self.described["Endpoint"], "port": self.described["Port"], "user": "keeper"}
+        login |= {"password": password, "autocommit": True, "connect_timeout": 5}
+        if self.engine == "aurora-mysql":
+            return pymysql.connect(**login, database="shop", read_timeout=30)
+        return psycopg.connect(**login, dbname="shop")
+
+    def sql(self, text, **how):
+        with self.connect(**how) as session, session.cursor() as cursor:
+            cursor.execute(text)
+            return {each for (each,) in cursor.fetchall()} if cursor.description else set()
+
+    def rows(self):
+        """Return the rows in this region; none while it does not answer."""
+        with suppress(*ERRORS):
+            return self.sql("SELECT n FROM numbers", host=self.described["ReaderEndpoint"])
+        return set()
+
+    def is_connected(self):
+        (found,) = self.rds.describe_global_clusters(GlobalClusterIdentifier=self.name)["GlobalClusters"]
+        (own,) = (each for each in found["GlobalClusterMembers"] if each["DBClusterArn"] == self.arn)
+        return found["Status"] == "available" and own.get("SynchronizationStatus") == "connected"
+
+
+@contextmanager
+def load_on(member):
+    """Insert rows through a cluster endpoint, which follows the primary. Yields the acknowledged ones."""
+    acknowledged, numbers, stop = [], count(1), threading.Event()
+
+    def insert():
+        while not stop.wait(0.1):
+            with suppress(*ERRORS), member.connect() as session, session.cursor() as cursor:
+                while not stop.wait(0.02):
+                    cursor.execute("INSERT INTO numbers VALUES (%s)", [number := next(numbers)])
+                    acknowledged.append(number)
+
+    with ThreadPoolExecutor(1) as pool:
+        client = pool.submit(insert)
+        try:
+            yield acknowledged
+        finally:
+            stop.set()
+        client.result()
+
+
+def lost_rows(cluster, member, status):
+    """Return the rows in the snapshots that a region's failbacks have left, and delete those."""
+    found = set()
+    for snapshot in status["regions"]["lost"]:
+        cluster.must("restore", snapshot, "salvage")
+        (salvage,) = member.rds.describe_db_clusters(DBClusterIdentifier="salvage")["DBClusters"]
+        found |= member.sql("SELECT n FROM numbers", host=salvage["Endpoint"])
+        cluster.must("clusters", "delete", "salvage")
+        cluster.must("snapshots", "delete", snapshot)
+    return found
+
+
+@pytest.mark.parametrize(
+    "engine", ["aurora-postgresql", pytest.param("aurora-mysql", marks=pytest.mark.long)]
+)
+def test_switchover_failover_and_failback_under_load(cluster, aws, rds, engine):
+    name = engine.replace("aurora", "global")
+    named = {"GlobalClusterIdentifier": name}
+    rds.create_global_cluster(**named, Engine=engine, DatabaseName="shop")
+    one = Member(rds, name, engine, MasterUsername="keeper", MasterUserPassword=OLD_PASSWORD)
+    one.add_instance()
+    two = Member(aws("rds", region_name="eu-west-1"), name, engine, SourceRegion="us-west-2")
+    one.sql("CREATE TABLE numbers (n int PRIMARY KEY)", password=OLD_PASSWORD)
+    rds.modify_db_cluster(DBClusterIdentifier=name, MasterUserPassword=PASSWORD)
+
+    cluster.must("sql", "--cluster", name, DISABLED_IN_A_COPY[engine])
+    stored_names = {one: name, two: f"{name}-eu-west-1"}
+
+    def status(member):
+        """The command reports a control plane that needs two seconds as down, so this waits for its answer."""
+        found = {}
+
+        def has_answer():
+            found.update(
+                json.loads(cluster.run("status", "--json", "--cluster", stored_names[member]).stdout)
+            )
+            return found["control_plane"] != "down"
+
+        cluster.until(has_answer)
+        return found
+
+    def until_replicating(secondary):
+        """Wait until the secondary has a new commit. Returns the acknowledged rows that it lacks."""
+        cluster.until(secondary.is_connected)
+        known = len(acknowledged) + 1
+        found = set()
+
+        def has_new_commit():
+            found.clear()
+            found.update(secondary.rows())
+            return not found.isdisjoint(acknowledged[known:])
+
+        cluster.until(has_new_commit)
+        return set(acknowledged[:known]) - found
+
+    with load_on(one) as acknowledged:
+        two.add_instance()
+        assert not until_replicating(two)
+        rds.switchover_global_cluster(**named, TargetDbClusterIdentifier=two.arn)
+        assert not until_replicating(one)
+        assert not status(two)["instances"][0]["disabled"]
+
+        rds.failover_global_cluster(**named, TargetDbClusterIdentifier=one.arn, AllowDataLoss=True)
+        lost = until_replicating(two)
+        two.rds.switchover_global_cluster(**named, TargetDbClusterIdentifier=two.arn)
+        assert until_replicating(one) == lost
+    assert lost <= lost_rows(cluster, two, status(two))
+    assert "They share its disks" in cluster.must("regions", "--cluster", name)
+
+    rds.delete_db_instance(DBInstanceIdentifier=name)
+    two.sql("INSERT INTO numbers VALUES (-1)")
+    rds.remove_from_global_cluster(**named, DbClusterIdentifier=one.arn)
+    one.add_instance()
+    one.sql("INSERT INTO numbers VALUES (-2)")
+    assert [each.sql("SELECT n FROM numbers WHERE n < 0") for each in (one, two)] == [{-1, -2}, {-1}]
+    assert status(one)["instances"][0]["disabled"]
+    for each in (one, two):
+        each.rds.delete_db_instance(DBInstanceIdentifier=name)
+        each.rds.delete_db_cluster(DBClusterIdentifier=name, SkipFinalSnapshot=True)
+    rds.delete_global_cluster(**named)
