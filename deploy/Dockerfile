@@ -25,6 +25,7 @@ COPY db_instance/engines/programs.py /tmp/
 RUN /opt/venv/bin/python /tmp/programs.py
 # Further engines in the image, each as ENGINE[:VERSION[:PACKAGE]]. A container downloads any other one when it needs it.
 ARG ENGINES=mysql
+RUN case "$ENGINES" in *debian-extensions*) apt-get update ;; esac
 RUN for each in $ENGINES; do echo "$each" | { IFS=: read -r engine version package \
         && /opt/venv/bin/python /tmp/programs.py --engine "$engine" --version "$version" ${package:+--with "$package"}; } || exit; done
 # Without compiled modules, each new container would compile them. Python's own image comes without any.

@@ -22,8 +22,8 @@ DEFAULT_SERIES: Final[Mapping[EngineName, str]] = {EngineName.POSTGRES: "17", En
 WITHOUT_ICU_AND_LDAP: Final = ("15", "16")
 """conda-forge's builds of these series of PostgreSQL have no locales, and cannot check IAM tokens."""
 
-ADDONS: Final = ("postgis",)
-"""The conda-forge packages that can be added to PostgreSQL. No other name is ever installed, whatever a volume or
+ADDONS: Final = ("debian-extensions", "postgis")
+"""The packages that can be added to PostgreSQL. No other name is ever installed, whatever a volume or
 a backup says."""
 
 LAST_SOFTWARE: Final = "software.json"

@@ -7,6 +7,7 @@ manager.
     python -P programs.py --newest  prints the newest release that is available
 
 --engine, --version and --with choose the package. Each version and set of extensions has its own folder.
+conda-forge lacks the extensions of `--with debian-extensions`, so they come from this machine's sources for apt.
 
 If conda-forge is unreachable, the environment's folder becomes a link to Debian's PostgreSQL. The shared folder
 never does, because one failed download would then determine the version of all later clusters.
@@ -22,6 +23,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -29,6 +31,9 @@ from typing import Any, Final, NamedTuple
 _OF_DEBIAN: Final = Path("/usr/lib/postgresql")
 _DATA_OF_ROOT: Final = Path("/usr/local/share")
 """Root runs an engine as another user, who has no access to root's home directory."""
+
+DEBIAN_EXTENSIONS: Final = "debian-extensions"
+_DEBIAN_PACKAGES: Final = ("cron", "partman", "pgaudit")
 
 _FETCH_S_MAX: Final = 1800
 
@@ -108,15 +113,16 @@ def package_of(engine: str, version: str = "", extensions: Sequence[str] = ()) -
     if not version and not extensions:
         return default
     version = version or default.version
+    of_conda = [each for each in extensions if each != DEBIAN_EXTENSIONS]
     if version == default.version:
         wanted = default.wanted
     elif default is MYSQL:
         wanted = (f"mysql-server {version}.*", f"mysql-client {version}.*")
-    elif extensions and "." in version:  # they may have been built only for an earlier release
+    elif of_conda and "." in version:  # they may have been built only for an earlier release
         wanted = (f"postgresql {version.partition('.')[0]}.*,<={version}", "pgvector")
     else:
         wanted = (f"postgresql {version}.*", "pgvector")
-    return Package(default.name, version, default.server, (*wanted, *extensions), tuple(extensions), False)
+    return Package(default.name, version, default.server, (*wanted, *of_conda), tuple(extensions), False)
 
 
 def _say(line: str) -> None:
@@ -144,10 +150,46 @@ def _fetch(package: Package, folder: Path) -> None:
         shutil.rmtree(unfinished, ignore_errors=True)
         _say(f"downloading {package.label} into {folder} (only once)")
         try:
-            asyncio.run(asyncio.wait_for(_download(package, unfinished, folder), _FETCH_S_MAX))
+            with tempfile.TemporaryDirectory() as unpacked:
+                of_debian = _unpack_debian_extensions(package, Path(unpacked))
+                asyncio.run(asyncio.wait_for(_download(package, unfinished, folder), _FETCH_S_MAX))
+                for sibling, source in of_debian.items():
+                    shutil.copytree(source, next(unfinished.rglob(sibling)).parent, dirs_exist_ok=True)
         except Exception as error:  # the library's errors have no common class
             raise NotFetched(str(error).partition("\n")[0] or type(error).__name__) from None
         unfinished.rename(folder)
+
+
+def _unpack_debian_extensions(package: Package, folder: Path) -> dict[str, Path]:
+    """Download and unpack them if they are wanted, which needs no root and installs nothing on this machine.
+
+    Returns their directories, each by the name of a file beside which its content belongs.
+    """
+    if DEBIAN_EXTENSIONS not in package.extensions:
+        return {}
+    major = package.version.partition(".")[0]
+    names = [f"postgresql-{major}-{each}" for each in _DEBIAN_PACKAGES]
+    if not shutil.which("apt-get"):
+        raise NotFetched(
+            f"{', '.join(names)} need Debian's apt: use your own binaries (docs/guides/extensions.md)"
+        )
+    done = subprocess.run(
+        ["apt-get", "download", *names], cwd=folder, capture_output=True, text=True, timeout=_FETCH_S_MAX
+    )
+    if done.returncode:
+        reason = done.stderr.strip().rpartition("\n")[2]
+        raise NotFetched(
+            f"apt cannot download {', '.join(names)} ({reason}): run `apt-get update`, add the PostgreSQL"
+            " project's repository, or choose your distribution's version of PostgreSQL (docs/guides/extensions.md)"
+        )
+    for file in sorted(folder.glob("*.deb")):
+        subprocess.run(["dpkg-deb", "--extract", file, folder / "files"], check=True)
+    libraries = folder / f"files/usr/lib/postgresql/{major}/lib"
+    shutil.rmtree(libraries / "bitcode", ignore_errors=True)  # it fits only Debian's JIT compiler
+    return {
+        "plpgsql.so": libraries,
+        "plpgsql.control": folder / f"files/usr/share/postgresql/{major}/extension",
+    }
 
 
 async def _solve(package: Package) -> list[Any]:

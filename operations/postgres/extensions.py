@@ -6,6 +6,7 @@ from typing import Any, Final, NamedTuple
 import psycopg
 from psycopg.sql import SQL, Identifier, Literal
 
+from db_instance.engines.programs import DEBIAN_EXTENSIONS
 from operations.errors import CommandFailed
 from runtime.network.addresses import host_and_port
 from runtime.sql.postgres import WITH_USERS_RESULTS, connect
@@ -15,7 +16,7 @@ Session = psycopg.Connection[Any]
 PACKAGE_OF: Final = dict.fromkeys(
     ("address_standardizer", "postgis", "postgis_raster", "postgis_tiger_geocoder", "postgis_topology"),
     "postgis",
-)
+) | dict.fromkeys(("pg_cron", "pg_partman", "pgaudit"), DEBIAN_EXTENSIONS)
 """The extensions that need a download, each with its package of `cluster.engines.software.ADDONS`."""
 
 PRELOADED: Final = frozenset(

@@ -144,3 +144,19 @@ def test_extensions_of_the_distribution(new):
     assert "AUDIT: SESSION" in (cluster.folder.data_dir("db2") / "log/postgresql.log").read_text()
     cluster.must("clusters", "create", "newer", "--engine-version", "18")
     assert _versions(cluster, "newer").pop().startswith("18.")
+
+
+def test_debians_extensions_are_downloaded_and_preloaded(new):
+    if subprocess.run("apt-cache show postgresql-15-cron", shell=True, capture_output=True).returncode:
+        pytest.skip("needs apt with the packages of PostgreSQL 15")
+    cluster = new(version="15")
+    cluster.up("--readers", "0")
+    cluster.must("extensions", "add", "pg_cron", "pg_partman", "pgaudit")
+    with cluster.connect() as session:
+        session.execute("CREATE TABLE events (id int NOT NULL) PARTITION BY RANGE (id)")
+        session.execute("SELECT cron.schedule('* * * * *', 'INSERT INTO events VALUES (7)')")
+        assert session.execute("SELECT create_parent('public.events', 'id', 'native', '10')").fetchone()[0]
+        session.execute("SET pgaudit.log = 'read'; TABLE events")
+    cluster.until(lambda: _value(cluster.connect, "SELECT count(*) FROM events"))
+    assert "AUDIT: SESSION" in (cluster.folder.data_dir("db1") / "log/postgresql.log").read_text()
+    assert "pg_cron job 1" in cluster.must("clone", "copy")
