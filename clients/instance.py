@@ -14,6 +14,7 @@ from cluster.engines.software import Software
 from cluster.imports import Import
 from cluster.regions import Progress
 from cluster.security.clone_login import CloneLogin
+from cluster.security.s3_access import S3Access
 from cluster.settings.parameters import Admin, ClusterParameters, Sibling
 from cluster.writer_group import GroupAssignment, GroupBootstrap, Peer
 from proto import instance_pb2 as pb
@@ -23,7 +24,7 @@ from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
 from volume.limits import CALL_TIMEOUT_S
 from volume.read_point import ReadPoint
-from volume.typed_json import MALFORMED, typed
+from volume.typed_json import MALFORMED, as_object, typed
 
 INSTANCE: Final = Service(pb.DESCRIPTOR)
 
@@ -125,6 +126,7 @@ def assignment_message(instance: str, assignment: Assignment) -> pb.AttendReques
         clone_login=clone_login_message(assignment.clone_login),
         allowed_networks=assignment.allowed_networks,
         machine_hosts=assignment.machine_hosts,
+        s3=s3_message(assignment.s3),
         upgrade=pb.UpgradeAssignment(**asdict(assignment.upgrade)) if assignment.upgrade else None,
         software=software_message(assignment.software),
         database=pb.Database(
@@ -158,6 +160,7 @@ def assignment_from(request: pb.AttendRequest) -> Assignment:
         clone_login=clone_login_from(request.clone_login),
         allowed_networks=tuple(request.allowed_networks),
         machine_hosts=tuple(request.machine_hosts),
+        s3=s3_from(request.s3),
         software=software_from(request.software),
         upgrade=UpgradeAssignment(**json_object(request.upgrade)) if request.HasField("upgrade") else None,
         aurora_defaults=request.aurora_defaults,
@@ -183,6 +186,14 @@ def import_from(message: pb.Import) -> Import:
         return cast(Import, typed(Import, json_object(message)))
     except MALFORMED:
         raise InvalidRequest("an import needs a source and a known phase") from None
+
+
+def s3_message(access: S3Access) -> pb.S3Access:
+    return pb.S3Access(**as_object(access))
+
+
+def s3_from(message: pb.S3Access) -> S3Access:
+    return cast(S3Access, typed(S3Access, {field.name: value for field, value in message.ListFields()}))
 
 
 def software_message(software: Software) -> pb.Software:

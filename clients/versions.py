@@ -63,6 +63,7 @@ _OF_FORMAT_11: Final[dict[str, str]] = {
     "clusters.RenewCloneRequest": "reusing a clone",
     "rights.MakeTokenRequest.clones": "a clone token",
     "clusters.MakeSecondaryRequest": "a secondary cluster",
+    "clusters.ChangeClusterRequest.s3": "access to S3",
 }
 """Those that the releases BEFORE_FORMAT_11 lack. A leader that has them checks the other machines itself."""
 

@@ -7,6 +7,7 @@ from cluster.engine import NO_DATABASE, Database
 from cluster.engines.software import DEFAULT_SOFTWARE, Software
 from cluster.imports import Import
 from cluster.security.clone_login import CloneLogin
+from cluster.security.s3_access import NO_S3_ACCESS, S3Access
 from cluster.settings.parameters import NO_PARAMETERS, ClusterParameters, Sibling
 from cluster.writer_group import GroupAssignment
 
@@ -59,6 +60,7 @@ class Assignment:
     allowed_networks: tuple[str, ...] = ()
     """If there are any, the engine admits only these networks and `machine_hosts`."""
     machine_hosts: tuple[str, ...] = ()
+    s3: S3Access = NO_S3_ACCESS
     aurora_defaults: bool = False
     """If the volume is empty, its database is created with Aurora's defaults."""
     native_verifier: str = field(default="", repr=False)

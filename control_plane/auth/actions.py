@@ -23,7 +23,7 @@ _WITH_RECORDS: Final[dict[str, Any]] = {
 }
 """The requests that can write API records, by method."""
 
-_FIELDS_OF_ADMINISTRATORS: Final = {"allowed_networks", "backup_schedule", "importing"}
+_FIELDS_OF_ADMINISTRATORS: Final = {"allowed_networks", "backup_schedule", "importing", "s3"}
 """The fields of those requests that only an administrator may set."""
 
 _SHOWN: Final = {

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator
 
 from clients.capacity import capacity_message, scaling_message
-from clients.instance import software_message
+from clients.instance import s3_message, software_message
 from cluster.routing.endpoint import (
     BUILT_IN_ENDPOINTS,
     READER_ENDPOINT,
@@ -14,6 +14,7 @@ from cluster.routing.endpoint import (
 from cluster.settings.parameters import ClusterParameters, canonical_name
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.reports import without_ages
+from control_plane.state.clusters.s3_access import s3_access_of
 from control_plane.state.clusters.software import known_version
 from control_plane.state.models.core import Instance, InstanceReport
 from control_plane.state.state import State, VolumeRecord
@@ -50,6 +51,7 @@ def _cluster(state: State, record: VolumeRecord, nodes: Reports) -> pb.Cluster:
         engine=volume.engine,
         engine_version=known_version(state, volume.name),
         requested=software_message(spec.software),
+        s3=s3_message(s3_access_of(state, volume.name).public()),
         number=record.number,
         is_snapshot=not state.is_cluster(volume.name),
         ready=bool(volume.groups) and volume.placement.is_writable,

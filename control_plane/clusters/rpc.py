@@ -31,6 +31,7 @@ from control_plane.routing.custom_endpoints import check_custom, check_not_clust
 from control_plane.state import rules
 from control_plane.state.clusters import aurora, clone_tokens, clones, cluster_specs, operations
 from control_plane.state.clusters.imports import set_import
+from control_plane.state.clusters.s3_access import note_roles
 from control_plane.state.clusters.software import request_software
 from control_plane.state.clusters.upgrades import is_upgrading
 from control_plane.state.legacy_records import put_client_records, records_for_clients
@@ -340,9 +341,10 @@ class SoftwareHandlers:
 
 
 def with_records(state: State, records: Sequence[pb.Record]) -> State:
-    return put_client_records(
+    changed = put_client_records(
         state, (ApiRecord(it.key, it.json, it.version, it.cluster, it.instance) for it in records)
     )
+    return note_roles(state, changed, (each.key for each in records))
 
 
 def _renaming(request: pb.ChangeClusterRequest | pb.ChangeInstanceRequest) -> tuple[str, str, Rule]:

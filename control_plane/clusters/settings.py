@@ -4,7 +4,7 @@ import os
 from dataclasses import replace
 
 from clients.capacity import capacity_from, scaling_from
-from clients.instance import import_from, software_from
+from clients.instance import import_from, s3_from, software_from
 from cluster.engine import EngineName
 from cluster.routing.networks import parse_networks
 from cluster.scheduling.schedules import Schedule, check_schedule
@@ -15,6 +15,7 @@ from control_plane.state import rules
 from control_plane.state.clusters import aurora, cluster_specs
 from control_plane.state.clusters.imports import set_import
 from control_plane.state.clusters.local_regions import share_admin
+from control_plane.state.clusters.s3_access import set_s3_access
 from control_plane.state.clusters.software import request_software
 from control_plane.state.state import State
 from control_plane.state.volumes.backups import backup_schedule, set_backup_schedule
@@ -52,6 +53,8 @@ def _with_administrators_settings(state: State, request: pb.ChangeClusterRequest
     if request.HasField("allowed_networks"):
         texts = request.allowed_networks.all
         state = rules.change_spec(state, name, allowed_networks=parse_networks(texts) if texts else ())
+    if request.HasField("s3"):
+        state = set_s3_access(state, name, s3_from(request.s3))
     if request.HasField("importing"):
         job = import_from(request.importing.job) if request.importing.HasField("job") else None
         state = set_import(state, name, job, request.importing.version)

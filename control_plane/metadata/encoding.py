@@ -44,6 +44,7 @@ _SINCE_FORMAT_11: Final[list[tuple[type, str]]] = [
     (AccessToken, "scope"),
     (ClusterSpec, "creator"),
     (ClusterSpec, "login"),
+    (ClusterSpec, "s3"),
 ]
 """The class and the name of each field that format 10 lacks. A rule that sets one calls `check_format_11` first."""
 

@@ -13,6 +13,7 @@ from cluster.phase import STOPPED_PHASES, Phase, Transition
 from cluster.routing.endpoint import BUILT_IN_ENDPOINTS, READER_ENDPOINT, domain_of, label_of
 from cluster.settings.parameters import ClusterParameters, Sibling
 from control_plane.state.clusters.proxies import proxy_endpoints
+from control_plane.state.clusters.s3_access import s3_access_of
 from control_plane.state.models.core import Instance
 from control_plane.state.rules import change_spec, check_no_regions, put_endpoints, put_nodes, transition
 from control_plane.state.state import State
@@ -198,5 +199,6 @@ def assignment_of(state: State, name: str, writer: Instance, term: int) -> Assig
         clone_login=spec.login,
         allowed_networks=spec.allowed_networks,
         machine_hosts=tuple(each.host for each in state.present_machines() if spec.allowed_networks),
+        s3=s3_access_of(state, name),
         software=spec.software,
     )

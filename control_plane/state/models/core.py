@@ -15,6 +15,7 @@ from cluster.imports import Import
 from cluster.phase import Flags, Phase, phase_of
 from cluster.scheduling.schedules import Schedule
 from cluster.security.clone_login import CloneLogin
+from cluster.security.s3_access import S3Access
 from cluster.settings.parameters import NO_PARAMETERS, ClusterParameters
 from cluster.writer_group import GroupBootstrap
 from control_plane.state.models.machines import LOOPBACK
@@ -115,6 +116,8 @@ class ClusterSpec:
     deletion_protection: bool = False
     allowed_networks: tuple[str, ...] = ()
     """The networks from which the endpoints admit clients. Without any, every client is allowed."""
+    s3: S3Access | None = None
+    """What an administrator has allowed the extension `aws_s3`; None for the default. No copy inherits it."""
     software: Software = DEFAULT_SOFTWARE
     """The requested binaries. Those that run follow the volume (db_instance/management/software.py)."""
     aurora_defaults: bool = False
