@@ -87,6 +87,11 @@ class ControlClient:
         """Send a request whose reply is not needed."""
         await self.ask(request, Empty, timeout_s)
 
+    async def has_applied(self, cluster: str) -> bool:
+        """Return whether the cluster's serving instances have its latest parameters, or have refused them."""
+        instances = (each for it in await self.describe() if it.name == cluster for each in it.instance)
+        return not any(each.serves and each.applying and not each.failure for each in instances)
+
     async def describe(self, timeout_s: float = ASK_S_MAX) -> Sequence[Cluster]:
         """Return all clusters and snapshots."""
         return (await self.ask(DescribeRequest(), DescribeReply, timeout_s)).cluster

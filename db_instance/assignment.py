@@ -35,6 +35,7 @@ def desired_parameters(
         assignment.reached_at,
         makes_accounts=account_creator == instance,
         awaits_accounts=not assignment.database.region_state.follows,
+        s3=assignment.s3,
         aurora_defaults=assignment.aurora_defaults,
         native_verifier=assignment.native_verifier,
         without_effect=without_effect,

@@ -180,6 +180,8 @@ MESSAGES: Final = {
     "restore.failed": "The restore failed, and will not be retried.",
     "restore.round_failed": "A step of a restore failed, and will be retried.",
     "rpc.bug": "A request between processes failed with an internal error.",
+    "s3.failed": "A transfer of the extension `aws_s3` was refused or failed.",
+    "s3.transferred": "The extension `aws_s3` read or wrote an object.",
     "scaling.put_off": "A step of reader autoscaling failed, and will be retried.",
     "scaling.step": "Reader autoscaling took a step.",
     "schedule.failed": "A scheduled job failed, and will be retried.",

@@ -144,6 +144,15 @@ async def until_readable(descriptor: int) -> None:
         loop.remove_reader(descriptor)
 
 
+async def until_writable(descriptor: int) -> None:
+    loop, ready = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_writer(descriptor, ready.set)
+    try:
+        await ready.wait()
+    finally:
+        loop.remove_writer(descriptor)
+
+
 async def wait_while(
     work: Awaitable[T], progresses: Callable[[], bool | Awaitable[bool]], stall_s: float, every_s: float = 0.5
 ) -> T:

@@ -57,7 +57,7 @@ async def rotate_secret(control: ControlClient, given: Fields) -> Fields:
     record = with_schedule(await schedule_record(control, secret.cluster, _SCHEDULE), schedule)
     request.record.extend([replace(secret, fields=fields).saved(), record.saved()])
     await control.change(request)
-    await wait_until(lambda: _is_applied(control, secret.cluster))
+    await wait_until(lambda: control.has_applied(secret.cluster))
     return answer | {"VersionId": fields["VersionId"]}
 
 
@@ -85,11 +85,6 @@ def _schedule(secret: ApiRecord, rules: Fields, now_s: float) -> Schedule:
     except InvalidRequest as error:
         raise invalid_parameter(str(error)) from None
     return Schedule(_SCHEDULE, Job.ROTATE_PASSWORD, expression, next_s, secret=secret.key)
-
-
-async def _is_applied(control: ControlClient, cluster: str) -> bool:
-    instances = (each for it in await control.describe() if it.name == cluster for each in it.instance)
-    return not any(each.serves and each.applying and not each.failure for each in instances)
 
 
 async def cancel_rotate_secret(control: ControlClient, given: Fields) -> Fields:

@@ -114,10 +114,11 @@ class Sandbox:
         admission: ClientAdmission,
         folder: LocalDirectory,
         socket: str,
+        added_files: tuple[str, str] | None = None,
     ) -> EngineProcess:
         """Launch a program that accepts clients, each of whom `admission` checks first.
 
-        `socket` is the file name of its Unix socket.
+        `socket` is the file name of its Unix socket. `Launch` describes `added_files`.
         """
 
         def on_ended(ended: asyncio.Future[int]) -> None:
@@ -131,7 +132,7 @@ class Sandbox:
         with folder.sockets() as sockets:
             checking = admission.serve(sockets, self._owner.uid)
         try:
-            process = await self._launch(script, more_folders, library)
+            process = await self._launch(script, more_folders, library, added_files)
         except BaseException:
             checking.cancel()
             raise
@@ -144,7 +145,11 @@ class Sandbox:
         return await self._launch(script, more_folders)
 
     async def _launch(
-        self, script: str, more_folders: Mapping[str, Path], preload: str = ""
+        self,
+        script: str,
+        more_folders: Mapping[str, Path],
+        preload: str = "",
+        added_files: tuple[str, str] | None = None,
     ) -> EngineProcess:
         launch = Launch(
             command=("/bin/sh", "-c", script),
@@ -158,6 +163,7 @@ class Sandbox:
             device=self._device,
             parent=os.getpid(),
             preload=preload,
+            added_files=added_files,
             server=str(self._programs / self.server),
         )
         self.log.mark()

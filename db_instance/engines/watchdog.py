@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
 from db_instance.engines.lease_file import LeaseFile
+from db_instance.engines.merged_directory import MergedDirectory
 from runtime.files import engine_lock
 from runtime.system import linux
 
@@ -64,6 +65,12 @@ class Launch(NamedTuple):
     """A shared library that the command loads."""
     server: str = ""
     """The server's program. It runs without its file's privileges, with which the loader would ignore `preload`."""
+    added_files: tuple[str, str] | None = None
+    """A directory of the installation, and a directory whose files the engine also sees there."""
+
+    @property
+    def merged(self) -> MergedDirectory | None:
+        return MergedDirectory(self.root, *self.added_files) if self.added_files else None
 
     def arguments(self) -> list[str]:
         return [sys.executable, "-P", "-S", "-m", __name__, json.dumps(self._asdict())]
@@ -112,13 +119,15 @@ def _is_stopped(process: int) -> bool:
 def _init(launch: Launch) -> NoReturn:
     if launch.device >= 0:
         _keep_open(launch.device)
+    if merged := launch.merged:
+        merged.watch(signal.SIGCHLD)
     engine = os.fork()
     if engine == 0:
         # Not in init, which could not exit while it is blocked on the mount. The device would then stay open
         # forever.
         _make_root(launch)
         _exec_engine(launch)
-    os._exit(_supervise(engine, lambda: None))
+    os._exit(_supervise(engine, merged.refresh if merged else lambda: None))
 
 
 def _keep_open(device: int) -> None:
@@ -179,6 +188,8 @@ def _make_root(launch: Launch) -> None:
         if not os.path.exists(target):
             os.makedirs(target)
         linux.bind(folder, target)
+    if launch.merged:
+        launch.merged.mount()
     _add_passwd_entry(launch)
     if (
         launch.preload

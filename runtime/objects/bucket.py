@@ -1,19 +1,21 @@
 """The object store (store.py) for S3, Google Cloud Storage and Azure. obstore is imported lazily."""
 
+import asyncio
 import atexit
 import os
 import re
 import sys
 import threading
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import timedelta
 from functools import cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from runtime.loops import poll_until_blocking
 from runtime.objects.access import ARCHIVE_KEY, CA_BUNDLE, MACHINE_ROLE, ObjectStoreAccess
 from volume.errors import InvalidRequest, ObjectExists, ObjectMissing, StoreUnavailable
+from volume.limits import MIB
 
 _CLIENT: Final = {"timeout": "120s", "connect_timeout": "5s"}
 _RETRIES: Final = {"max_retries": 2, "retry_timeout": timedelta(seconds=10)}
@@ -32,14 +34,28 @@ _CERTIFICATE_ERRORS: Final = {
 }
 """Explanations, keyed by the error's name in obstore's TLS library."""
 
+_PART_BYTES: Final = 8 * MIB
+"""A stream moves in requests of this size, so that the client's timeout does not limit its length."""
+_ABORT_S: Final = 5.0
+
 _EXIT_S: Final = 2.0
 _EXIT_POLL_S: Final = 0.002
+
+
+class Download(NamedTuple):
+    """An object that is being read."""
+
+    size: int
+    encoding: str
+    """Its Content-Encoding."""
+    parts: AsyncIterator[bytes]
+    """Raises StoreUnavailable unless it yields all bytes of one version of the object."""
 
 
 class Bucket:
     """An `ObjectStore` in a cloud bucket."""
 
-    def __init__(self, access: ObjectStoreAccess) -> None:
+    def __init__(self, access: ObjectStoreAccess, *, kms_key: str = "") -> None:
         access.check()
         from obstore import exceptions, store
 
@@ -56,6 +72,8 @@ class Bucket:
             "client_options": {**_CLIENT, "allow_http": access.keys.get("endpoint", "").startswith("http:")},
             "retry_config": _RETRIES,
         }
+        if kms_key:
+            options["config"] |= {"aws_server_side_encryption": "aws:kms", "aws_sse_kms_key_id": kms_key}
         if CA_BUNDLE in access.keys:
             options["client_options"]["root_certificate"] = access.keys[CA_BUNDLE]
         try:
@@ -85,6 +103,64 @@ class Bucket:
                 return bytes(await self._store.get_range_async(name, start=offset, length=size))
             return bytes(await (await self._store.get_async(name)).bytes_async())[offset:]
         raise ObjectMissing(f"{self.url} has no {name}")
+
+    async def download(self, name: str) -> Download:
+        """Begin to read an object of any size. Raises ObjectMissing."""
+        with self._doing(f"read {name}"), suppress(FileNotFoundError):
+            head = await self._store.get_async(name, options={"head": True})
+            size, encoding = head.meta["size"], head.attributes.get("Content-Encoding", "")
+            return Download(size, encoding, self._parts(name, size, head.meta["e_tag"]))
+        raise ObjectMissing(f"{self.url} has no {name}")
+
+    async def _parts(self, name: str, size: int, version: str | None) -> AsyncIterator[bytes]:
+        for start in range(0, size, _PART_BYTES):
+            end = min(start + _PART_BYTES, size)
+            with self._doing(f"read {name}"):
+                found = await self._store.get_async(name, options={"range": (start, end)})
+                is_same = (found.meta["e_tag"], found.meta["size"]) == (version, size)
+                part = bytes(await found.bytes_async())
+            if not is_same or len(part) != end - start:
+                raise StoreUnavailable(f"read {name} in {self.url}: it was replaced, or arrived incomplete")
+            yield part
+
+    @asynccontextmanager
+    async def uploading(self, name: str) -> AsyncIterator[Callable[[bytes], Awaitable[None]]]:
+        """Yield a function that appends to an object of any size. The object is stored, or replaced, only if the
+        block ends without an exception."""
+        queue = asyncio.Queue[bytes | Exception | None](1)
+
+        async def parts() -> AsyncIterator[bytes]:
+            while (part := await queue.get()) is not None:
+                if isinstance(part, Exception):
+                    raise part  # obstore then aborts the multipart upload, which a cancellation would not do
+                yield part
+
+        async def upload() -> None:
+            with self._doing(f"write {name}"):
+                await self._store.put_async(name, parts(), chunk_size=_PART_BYTES, max_concurrency=2)
+
+        async def write(part: bytes | None) -> None:
+            putting = asyncio.create_task(queue.put(part))
+            try:
+                await asyncio.wait([putting, task], return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                putting.cancel()
+            if task.done():
+                task.result()
+
+        task = asyncio.create_task(upload())
+        try:
+            yield write
+        except BaseException:
+            with suppress(StoreUnavailable, TimeoutError):
+                async with asyncio.timeout(_ABORT_S):
+                    if queue.full():
+                        queue.get_nowait()
+                    queue.put_nowait(ValueError("the upload was aborted"))
+                    await task
+            raise
+        await write(None)
+        await task
 
     async def sizes(self, folder: str = "") -> dict[str, int]:
         with self._doing("list objects"):

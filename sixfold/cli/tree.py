@@ -67,7 +67,7 @@ TREE: Final = {
             "show enable set disable verify snapshots delete-snapshot",
         ),
         "endpoints": Entry("endpoints", "Addresses for clients, and allowed networks", "list add set remove"),
-        "extensions": Entry("extensions", "PostgreSQL's extensions", "list add reindex"),
+        "extensions": Entry("extensions", "PostgreSQL's extensions", "list add s3 reindex"),
         "regions": Entry("regions", "Secondary regions", "list follow set switchover promote remove token"),
         "operations": Entry(
             "operations", "Running imports, resets and other long work", "list follow cancel"

@@ -38,19 +38,19 @@ def change_settings(client: ControlClient, request: pb.ChangeClusterRequest, *, 
         wait_until_settled(client, request.name, is_here=is_here)
     if not request.HasField("parameters"):
         return settings_of(client, request.name)
-    after, engine = _once_applied(client, request.name), EngineName(before.engine)
+    after, engine = once_applied(client, request.name), EngineName(before.engine)
     names = [canonical_name(engine, name) for name in (*request.parameters.set, *request.parameters.reset)]
     if problem := _new_problem(before, after, names):
         former = {name: value for name, value in before.options.settings.items() if name in names}
         undo = pb.ChangeClusterRequest.Parameters(set=former, reset=names)
         client.change(pb.ChangeClusterRequest(name=request.name, parameters=undo))
-        _once_applied(client, request.name)
+        once_applied(client, request.name)
         problem = problem.replace(" is ignored: ", ": ")
         raise CommandFailed(f"the parameters of {request.name} were not changed: {problem}")
     return after
 
 
-def _once_applied(client: ControlClient, cluster: str) -> pb.Cluster:
+def once_applied(client: ControlClient, cluster: str) -> pb.Cluster:
     deadline_s = time.monotonic() + READY_S_MAX
     while True:
         found = settings_of(client, cluster)

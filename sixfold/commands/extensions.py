@@ -10,12 +10,14 @@ from typing import Annotated
 import typer
 from rich.text import Text
 
+from operations.deployment.access import connect
 from operations.deployment.readiness import status_with_retry
 from operations.postgres.extensions import list_all
 from operations.reporting import command
 from sixfold.clusters.events import reporting_warnings
 from sixfold.clusters.extensions import add_extensions, open_writer
 from sixfold.clusters.reindex import rebuild_stale_indexes
+from sixfold.clusters.s3_access import requested_access, set_access, show_access
 from sixfold.display.output import console, json_result, new_table, print_json
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir
 from volume.ids import MAIN_VOLUME
@@ -71,6 +73,44 @@ def add(
         if any(each.report.stale_indexes for each in status_with_retry(client, cluster).instances):
             how = command("extensions reindex", dir=dir, control=control, cluster=cluster)
             console.out(f"The collation library has changed. Rebuild the affected indexes: {how}")
+
+
+def s3(
+    import_from: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="URL|all", help="Allow imports from s3://BUCKET or s3://BUCKET/DIRECTORY. Repeatable."
+        ),
+    ] = None,
+    export_to: Annotated[
+        list[str] | None, typer.Option(metavar="URL|all", help="Allow exports to this location. Repeatable.")
+    ] = None,
+    endpoint: Annotated[
+        str | None, typer.Option(metavar="URL", help="The S3 server. Default: that of `up --aws-fallback`.")
+    ] = None,
+    off: Annotated[bool, typer.Option("--off", help="Allow nothing, and delete the keys.")] = False,
+    dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Show or replace what the extension aws_s3 may read and write.
+
+    With --endpoint, the keys and the region come from AWS_ACCESS_KEY_ID,
+    AWS_SECRET_ACCESS_KEY and AWS_REGION.
+
+    Example:
+        sixfold extensions s3 --import-from s3://data --export-to s3://data/out
+    """
+    has_locations = bool(import_from or export_to)
+    if (off and has_locations) or (endpoint is not None and not (endpoint and has_locations)):
+        raise typer.BadParameter(
+            "give --import-from or --export-to, with an optional --endpoint; or only --off"
+        )
+    with json_result(as_json, cluster=cluster) as result, connect(dir, control) as client:
+        if off or has_locations:
+            set_access(client, cluster, requested_access(import_from or (), export_to or (), endpoint or ""))
+        result |= show_access(client, cluster)
 
 
 def reindex(

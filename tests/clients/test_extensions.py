@@ -9,7 +9,7 @@ from tests.harness.postgres_database import Database
 EXTENSIONS = sorted(path.stem for path in POSTGRES.installed.glob("share/**/extension/*.control"))
 
 
-@pytest.mark.parametrize("name", EXTENSIONS)
+@pytest.mark.parametrize("name", [*EXTENSIONS, "aws_s3"])
 def test_create_extension(database: Database, name: str) -> None:
     with psycopg.connect(database.conninfo, autocommit=True) as connection:
         connection.execute(f'CREATE EXTENSION IF NOT EXISTS "{name}" CASCADE')

@@ -4,8 +4,9 @@ import logging
 import ssl
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import Any
 from urllib.parse import parse_qsl, urlencode
 
 from werkzeug.serving import make_server
@@ -38,6 +39,10 @@ class S3Server:
         self.ignores_conditions = False
         self.delay_s = 0.0
         self.requests = 0
+        self.authorization = ""
+        """That header of the last request."""
+        self.intercept: Callable[[Request], Response | None] | None = None
+        """Called before each request. Its result, if any, is the answer."""
         self._moto = create_backend_app("s3")
         self._turn = threading.Lock()
         self.server = make_server(
@@ -53,8 +58,23 @@ class S3Server:
         }
         assert Client(self._moto).put("/bucket").status_code == 200
 
+    @property
+    def url(self) -> str:
+        return self.environment["AWS_ENDPOINT_URL_S3"]
+
+    def client(self) -> Any:
+        import boto3
+        from botocore.config import Config
+
+        session = boto3.Session(KEY_ID, SECRET, region_name="us-east-1")
+        return session.client("s3", endpoint_url=self.url, config=Config(proxies={}))
+
     def _answer(self, request: Request) -> Response:
         self.requests += 1
+        self.authorization = request.headers.get("Authorization", "")
+        if self.intercept and (answer := self.intercept(request)):
+            request.get_data()
+            return answer
         time.sleep(self.delay_s)
         if self.refuses:
             request.get_data()

@@ -9,6 +9,7 @@ from zipfile import ZipFile
 
 import pytest
 
+from db_instance.engines.postgres.aws_s3.transfers import EXTENSION_FILES, SCRIPT
 from sixfold import __version__
 from tests.harness.wheel import ROOT, build_wheel
 
@@ -54,6 +55,12 @@ def test_the_only_top_level_name_is_sixfold(wheel: Path) -> None:
         assert {name.partition("/")[0] for name in files.namelist()} == {"sixfold", metadata}
         assert files.read(f"{metadata}/top_level.txt") == b"sixfold\n"
         assert not [name for name in files.namelist() if "/bench/" in name]
+
+
+def test_the_wheel_has_the_files_of_aws_s3(wheel: Path) -> None:
+    with ZipFile(wheel) as files:
+        for each in (SCRIPT, *EXTENSION_FILES.iterdir()):
+            assert files.read(f"sixfold/_parts/{each.relative_to(ROOT)}") == each.read_bytes()
 
 
 def test_every_module_loads_beside_other_packages_with_our_names(wheel: Path, tmp_path: Path) -> None:

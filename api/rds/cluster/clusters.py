@@ -8,6 +8,8 @@ from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combina
 from api.operations import delete_cluster
 from api.rds.cluster.automated_snapshots import changed_schedule, first_schedule, release_automated_snapshots
 from api.rds.cluster.global_records import global_cluster
+from api.rds.cluster.failover import wait_until
+from api.rds.cluster.global_clusters import HOW_TO_ADD_REGIONS, joining
 from api.rds.cluster.instances import modify_db_instance
 from api.rds.cluster.master_secret import password_change, secret_of
 from api.rds.cluster.regions import HAS_PRIMARYS_PASSWORDS, is_secondary
@@ -263,7 +265,7 @@ async def add_role_to_db_cluster(control: ControlClient, given: Fields) -> Field
     if any(each["RoleArn"] == given["RoleArn"] for each in roles):
         raise ApiError("DBClusterRoleAlreadyExists", f"the cluster has the role {given['RoleArn']} already")
     role = {"RoleArn": given["RoleArn"], "FeatureName": given.get("FeatureName"), "Status": "ACTIVE"}
-    await put_records(control, record.with_fields({"AssociatedRoles": [*roles, role]}).saved())
+    await _set_roles(control, record, [*roles, role])
     return {}
 
 
@@ -272,8 +274,14 @@ async def remove_role_from_db_cluster(control: ControlClient, given: Fields) -> 
     left = [each for each in roles if each["RoleArn"] != given["RoleArn"]]
     if left == roles:
         raise ApiError("DBClusterRoleNotFound", f"the cluster has no role {given['RoleArn']}")
-    await put_records(control, record.with_fields({"AssociatedRoles": left}).saved())
+    await _set_roles(control, record, left)
     return {}
+
+
+async def _set_roles(control: ControlClient, record: ApiRecord, roles: list[Fields]) -> None:
+    """A role is ACTIVE at once, so this returns only when `aws_s3` follows the change."""
+    await put_records(control, record.with_fields({"AssociatedRoles": roles}).saved())
+    await wait_until(lambda: control.has_applied(record.cluster))
 
 
 async def _roles_of(control: ControlClient, given: Fields) -> tuple[ApiRecord, list[Fields]]:

@@ -4,6 +4,7 @@ They run below a watchdog (watchdog.py), which kills all of them before the inst
 """
 
 import asyncio
+import os
 import shlex
 import signal
 from collections.abc import Coroutine, Mapping
@@ -20,6 +21,8 @@ from db_instance.engines.engine import (
 from db_instance.engines.listening import ip_addresses_of, until_free
 from db_instance.engines.paths import DATA
 from db_instance.engines.postgres.applying import PostgresParameters
+from db_instance.engines.postgres.aws_s3 import pipes
+from db_instance.engines.postgres.aws_s3.transfers import EXTENSION_FILES, SCRIPT, S3Transfers
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.configuration.settings import alters_ssl
 from db_instance.engines.postgres.files.data import DataDirectory
@@ -65,6 +68,7 @@ class Postmaster:
         self.sessions: Final = Sessions(self.sandbox.folder, self.data, env.port, binaries.major)
         self.parameters: Final = PostgresParameters(env, self.sandbox, self.sessions, settings, clock)
         self.ended.add_done_callback(lambda _: self.parameters.close())
+        self.s3: Final = S3Transfers(env.key_file.parent if env.key_file else None, clock)
         self.restrictions: Final = ExitStack()
         """Restrictions on a starting writer, which are lifted once it has prepared the database with SQL."""
         self.on_exit: Final = ExitStack()
@@ -121,13 +125,27 @@ class Postmaster:
         if stops_subscriptions:
             folders |= self._hold_back_subscriptions()
         self._process = await self.sandbox.launch_server(
-            f"exec {server}", folders, env.admission, folder, f".s.PGSQL.{env.port}"
+            f"exec {server}", folders, env.admission, folder, f".s.PGSQL.{env.port}", self._own_extensions()
         )
         self.shipping.server_runs = True
         self._process.ended.add_done_callback(self._on_ended)
         self.run_in_background(self.sandbox.limit_log(self.clock))
+        self._serve_s3()
         if env.identity is not None:
             self.run_in_background(env.identity.keep_written(folder.write, self._reload))
+
+    def _own_extensions(self) -> tuple[str, str] | None:
+        """Return the installation's directory of extensions, if its place is known, and Sixfold's."""
+        found = self.binaries.control_files(["plpgsql"])
+        return (str(found[0].parent), str(EXTENSION_FILES)) if found else None
+
+    def _serve_s3(self) -> None:
+        folder = self.sandbox.folder
+        folder.write("aws_s3.sh", SCRIPT.read_bytes())
+        listener = pipes.listen(folder.path / "run", self.env.owner)
+        serving = asyncio.create_task(self.s3.serve(folder.path / "run", listener))
+        serving.add_done_callback(lambda _: os.close(listener))
+        self.on_exit.callback(serving.cancel)
 
     async def _reload(self) -> None:
         while not self.ended.done() and await self.data.status() not in ("ready", "standby"):

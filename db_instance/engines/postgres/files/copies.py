@@ -117,6 +117,14 @@ CRON_JOBS: Final = LinkKind(
     "UPDATE cron.job SET active = false WHERE active",
 )
 
+HAS_S3: Final = "SELECT extname FROM pg_extension WHERE extname = 'aws_s3'"
+
+S3_ACCESS: Final = DisabledLink(
+    "S3 access of",
+    "aws_s3",
+    advice="A copy does not inherit it. `sixfold extensions s3` shows and sets the copy's own.",
+)
+
 SUBSCRIBERS: Final = "SELECT pid FROM pg_stat_subscription WHERE pid IS NOT NULL"
 
 

@@ -158,6 +158,8 @@ class Takeover:
             await session.execute(copies.RAW_SESSION)
             if await _rows(session, copies.HAS_FOREIGN_SERVERS):
                 await self._disable(session, copies.FOREIGN_SERVERS)
+            if await _rows(session, copies.HAS_S3):  # it has a foreign server, so its database gets here
+                await self._record([copies.S3_ACCESS])
             if self._has_import(database):
                 await session.execute(END_IN_COPY)
             if await _rows(session, copies.HAS_CRON):

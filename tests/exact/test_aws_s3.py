@@ -1,0 +1,187 @@
+"""`aws_s3` writes the same bytes, and reads the same rows, as PostgreSQL's own COPY."""
+
+import gzip
+
+import psycopg
+import pytest
+
+from tests.exact.postgres_generator import Workload
+from tests.harness.s3_engine import export, import_, s3_engine
+
+_KEY = "exact/object"
+
+
+@pytest.fixture(scope="module")
+def engine(tmp_path_factory):
+    with s3_engine(tmp_path_factory.mktemp("s3")) as made:
+        yield made
+
+
+@pytest.fixture
+def session(engine):
+    with engine.connect() as made:
+        yield made
+
+
+def _copied(session, query, options=None):
+    with session.cursor().copy(f"COPY ({query}) TO STDOUT" + (f" ({options})" if options else "")) as copy:
+        return b"".join(copy)
+
+
+def _outcome(session, work):
+    """Return the result, or "error", and roll back."""
+    try:
+        with session.transaction(force_rollback=True):
+            return work()
+    except psycopg.Error as error:
+        print(error)
+        return "error"
+
+
+def _compare_export(engine, session, query, options):
+    def exported():
+        rows, files, size = export(session, query, _KEY, options)
+        data = engine.get(_KEY)
+        assert (files, size) == (1, len(data))
+        return data
+
+    expected = _outcome(session, lambda: _copied(session, query, options))
+    assert _outcome(session, exported) == expected, (query, options)
+    return expected
+
+
+def _compare_import(engine, session, data, options, columns=""):
+    def copied():
+        with session.cursor().copy(f"COPY target {columns and f'({columns})'} FROM STDIN {options}") as copy:
+            copy.write(data)
+        return _copied(session, "TABLE target", "encoding 'SQL_ASCII'")
+
+    def imported():
+        import_(session, "target", _KEY, options, columns)
+        return _copied(session, "TABLE target", "encoding 'SQL_ASCII'")
+
+    engine.put(_KEY, data)
+    expected = _outcome(session, copied)
+    assert _outcome(session, imported) == expected, options
+    return expected
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(it, marks=pytest.mark.long) for it in range(1, 9))])
+def test_a_generated_database(engine, seed):
+    workload, equal = Workload(seed, encoding="" if seed else "UTF8"), 0
+    workload.create(engine.dsn)
+    encoding = f"encoding '{workload.encoding}'"  # some of its characters have no equivalent in UTF-8
+    with engine.connect("sixfold", dbname=workload.database, client_encoding="UTF8") as session:
+        session.execute("CREATE EXTENSION aws_s3 CASCADE")
+        for table in workload.tables:
+            session.execute(f"CREATE TEMP TABLE target (LIKE {table.sql})")
+            for options in (encoding, f"format csv, header, {encoding}", "format binary"):
+                data = _compare_export(engine, session, f"TABLE {table.sql}", options)
+                equal += data != "error" and _compare_import(engine, session, data, f"({options})") != "error"
+            session.execute("DROP TABLE target")
+    assert equal >= 2 * len(workload.tables)  # COPY itself fails for a type without a binary form
+    workload.drop(engine.dsn)
+
+
+@pytest.mark.parametrize(
+    ("query", "options"),
+    [
+        ("SELECT 1, 2, true AS a, NULL AS a, '' AS ctid, row(1, 'a b'), row(NULL)", "format csv, header 1"),
+        ("SELECT 1 AS a, 'é' AS \"B c\"", "FORMAT csv, force_quote (\"B c\"), encoding 'latin1', HEADER"),
+        ("SELECT 1, NULL", "format csv, force_quote *, delimiter E'\\t', quote '''', null 'a,)'"),
+        ("SELECT 1, 2", "format csv, delimiter $$;$$"),
+        ("VALUES ('\\.'), (NULL), (''), (' ')", "format csv"),
+        ("SELECT 1 AS a WHERE false", "format csv, header"),
+        ("SELECT 1 WHERE false", ""),
+        ("SELECT FROM generate_series(1, 2)", None),
+        (
+            "SELECT it, repeat('x', it * 7919 % 1900) FROM generate_series(1, 3000) AS it ORDER BY 1 DESC",
+            None,
+        ),
+        ("DELETE FROM source RETURNING *, tableoid::regclass", None),
+        ("WITH gone AS (DELETE FROM source RETURNING *) TABLE gone", "format binary"),
+    ],
+)
+def test_queries_and_options_of_an_export(engine, session, query, options):
+    session.execute("CREATE TEMP TABLE source AS SELECT generate_series(1, 3)")
+    assert _compare_export(engine, session, query, options) != "error"
+
+
+def test_an_export_fails_where_copy_fails(engine, session):
+    for options in (
+        "format xml",
+        "format binary, header",
+        "format csv, force_quote (b)",
+        "header, header",
+        "null",
+    ):
+        assert _compare_export(engine, session, "SELECT 1 AS a", options) == "error"
+
+
+@pytest.mark.parametrize(
+    ("data", "options", "columns", "fails"),
+    [
+        (b"1\tx\t\\N\n", "", "", False),
+        (b"", "(format csv)", "", False),
+        (b"1|\xe9|-\n", "DELIMITER '|' NULL AS '-' ENCODING 'WIN1252'", "", False),
+        (b'h\n1,,""\n', 'WITH CSV HEADER QUOTE AS \'"\' FORCE NOT NULL A, id FORCE NULL "B c"', "", False),
+        (
+            b"B c;id\n;1\n",
+            "(FORMAT CSV, delimiter ';', header match, force_not_null (\"B c\"))",
+            '"B c", ID',
+            False,
+        ),
+        pytest.param(b"1\n\\.\n" + b"2\n" * 200_000, "", "id", False, id="end-of-data marker"),
+        (b"1\ttoo long\n", "", "id,a", True),
+        (b"1\n1\n", "", "id", True),
+        (b"1\t2\n", "", "id,twice", True),
+        (b"1\t1\n", "", "id,id", True),
+        (b"1\n", "(format csv, force_null (a))", "id", True),
+        (b"1\n", "(force_null (id))", "id", True),
+        (b"1\n", "format csv", "id", True),
+    ],
+)
+def test_columns_and_options_of_an_import(engine, session, data, options, columns, fails):
+    session.execute(
+        "CREATE TEMP TABLE target (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, a varchar(3) DEFAULT 'd',"
+        ' twice int GENERATED ALWAYS AS (2 * id) STORED, "B c" text)'
+    )
+    assert (_compare_import(engine, session, data, options, columns) == "error") == fails
+
+
+def test_the_documented_signatures_work_for_the_master_user(engine, session):
+    key = "exact/a b+é%41?#$(x)'.csv"
+    plain = "'bucket', $k$" + key + "$k$, 'eu-west-1'"
+    uri, keys = f"aws_commons.create_s3_uri({plain})", "'own-key', 'own-secret', ''"
+    for arguments in (
+        uri,
+        plain,
+        f"'bucket', $k$/{key}$k$",
+        f"{uri}, options := 'format csv', kms_key := 'k1'",
+    ):
+        found = session.execute(f"SELECT * FROM aws_s3.query_export_to_s3('VALUES (1), (2);', {arguments})")
+        assert [each.name for each in found.description] == [
+            "rows_uploaded",
+            "files_uploaded",
+            "bytes_uploaded",
+        ]
+        assert found.fetchall() == [(2, 1, 4)] and engine.get(key) == b"1\n2\n"
+    assert engine.client.head_object(Bucket="bucket", Key=key)["SSEKMSKeyId"] == "k1"
+    session.execute(
+        "CREATE TEMP TABLE t1 (a int) PARTITION BY LIST (a); CREATE TEMP TABLE p PARTITION OF t1 DEFAULT"
+    )
+    for arguments in (uri, plain, f"{uri}, aws_commons.create_aws_credentials({keys})", f"{plain}, {keys}"):
+        found = session.execute(f"SELECT aws_s3.table_import_from_s3('t1', '', '(format csv)', {arguments})")
+        assert found.fetchone() == (f'2 rows imported into relation "t1" from file {key} of 4 bytes',)
+        assert ("own-key" in engine.s3.authorization) == (keys in arguments)
+    assert session.execute("SELECT count(*) FROM t1").fetchone() == (8,)
+
+
+def test_objects_of_several_parts_and_of_several_gzip_members(engine, session):
+    query = "SELECT repeat(md5(it::text), 3000) FROM generate_series(1, 100) AS it"
+    data = _compare_export(engine, session, query, None)
+    session.execute("CREATE TEMP TABLE target (a text)")
+    import_(session, "target", _KEY)
+    engine.put(_KEY, gzip.compress(data[:99]) + gzip.compress(data[99:]), ContentEncoding="gzip")
+    import_(session, "target", _KEY)
+    assert sorted(_copied(session, "TABLE target").split()) == sorted(2 * data.split())
