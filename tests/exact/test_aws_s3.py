@@ -54,11 +54,11 @@ def _compare_import(engine, session, data, options, columns=""):
     def copied():
         with session.cursor().copy(f"COPY target {columns and f'({columns})'} FROM STDIN {options}") as copy:
             copy.write(data)
-        return _copied(session, "TABLE target", "encoding 'SQL_ASCII'")
+        return sorted(_copied(session, "TABLE target", "encoding 'SQL_ASCII'").splitlines())
 
     def imported():
         import_(session, "target", _KEY, options, columns)
-        return _copied(session, "TABLE target", "encoding 'SQL_ASCII'")
+        return sorted(_copied(session, "TABLE target", "encoding 'SQL_ASCII'").splitlines())
 
     engine.put(_KEY, data)
     expected = _outcome(session, copied)
