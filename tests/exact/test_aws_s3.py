@@ -8,6 +8,8 @@ import pytest
 from tests.exact.postgres_generator import Workload
 from tests.harness.s3_engine import export, import_, s3_engine
 
+pytestmark = pytest.mark.timeout(900)
+
 _KEY = "exact/object"
 
 
@@ -73,6 +75,10 @@ def test_a_generated_database(engine, seed):
     encoding = f"encoding '{workload.encoding}'"  # some of its characters have no equivalent in UTF-8
     with engine.connect("sixfold", dbname=workload.database, client_encoding="UTF8") as session:
         session.execute("CREATE EXTENSION aws_s3 CASCADE")
+        # With the database's values of these settings, COPY cannot read its own output.
+        session.execute(
+            "SET array_nulls = on; SET xmloption = content; SET extra_float_digits = 1; SET DateStyle = ISO"
+        )
         for table in workload.tables:
             session.execute(f"CREATE TEMP TABLE target (LIKE {table.sql})")
             for options in (encoding, f"format csv, header, {encoding}", "format binary"):
