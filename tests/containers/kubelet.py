@@ -4,6 +4,7 @@ name. The tests print how long commits have paused, and assert no times.
 
 import json
 import secrets
+import ssl
 import subprocess
 import time
 from collections.abc import Iterator
@@ -13,6 +14,7 @@ from pathlib import Path
 from threading import Event, Thread
 
 import psycopg
+import pymysql
 import pytest
 
 from runtime.tls import certificates
@@ -36,16 +38,22 @@ def _run(*words: str, stdin: str = "") -> str:
 class Release:
     """An encrypted deployment, in a namespace of the same name."""
 
+    connection_error: type[Exception] = psycopg.OperationalError
+    _IS_READER = "SELECT pg_is_in_recovery()"
+
     def __init__(self, name: str) -> None:
         self.name, self.password = name, secrets.token_hex()
         self.pods = [f"{name}-az{zone}-0" for zone in (1, 2, 3)]
         _run("kubectl", "create", "namespace", name)
         self.set_secret(f"{name}-password", password=self.password)
         self.set_secret("master-key", key=secrets.token_hex(32))
-        self.helm("install", "--set=masterKeySecret=master-key", "--set=resources.requests.cpu=100m")
+        self._install("--set=masterKeySecret=master-key", "--set=resources.requests.cpu=100m")
         self._address = self.kubectl("get", "service", name, "--output=jsonpath={.spec.clusterIP}")
         wait_until(self.answers, "the Service", timeout_s=600)
         self.first_status = self.status()
+
+    def _install(self, *values: str) -> None:
+        self.helm("install", *values)
 
     def kubectl(self, *words: str, stdin: str = "") -> str:
         return _run("kubectl", f"--namespace={self.name}", *words, stdin=stdin)
@@ -97,9 +105,34 @@ class Release:
         )
 
     def answers(self, port: int = _WRITER) -> bool:
-        with suppress(psycopg.OperationalError), self.connect(port) as session:
-            return session.execute("SELECT pg_is_in_recovery()").fetchone() == (port == _READERS,)
+        with suppress(self.connection_error):
+            return self.column(self._IS_READER, port) == [port == _READERS]
         return False
+
+    def column(self, query: str, port: int = _WRITER) -> list:
+        with self.connect(port) as session, session.cursor() as cursor:
+            cursor.execute(query)
+            return [value for (value,) in cursor.fetchall()]
+
+
+class MysqlRelease(Release):
+    """A deployment of MySQL. Its certificate is in a Secret, and every connection verifies it."""
+
+    connection_error = pymysql.MySQLError
+    _IS_READER = "SELECT @@read_only"
+
+    def _install(self, *values: str) -> None:
+        key, certificate = certificates.self_signed()
+        self._tls = ssl.create_default_context(cadata=certificate)
+        self._tls.check_hostname = False
+        self.set_secret("own-certificate", **{"tls.crt": certificate, "tls.key": key})
+        super()._install(*values, "--set=engine=mysql", "--set=tlsSecret=own-certificate")
+
+    def connect(self, port: int = _WRITER) -> pymysql.Connection:
+        login = {"user": "sixfold", "database": "main", "password": self.password, "ssl": self._tls}
+        return pymysql.connect(
+            host=self._address, port=port, autocommit=True, connect_timeout=2, read_timeout=20, **login
+        )
 
 
 @pytest.fixture(scope="module")
@@ -122,13 +155,13 @@ def _committing(release: Release, during: str) -> Iterator[None]:
     def commit() -> None:
         numbers = count()
         while not stopped.wait(_COMMIT_EVERY_S):
-            with suppress(psycopg.OperationalError), release.connect() as session:
+            with suppress(release.connection_error), release.connect() as session, session.cursor() as cursor:
                 while not stopped.wait(_COMMIT_EVERY_S):
-                    session.execute(f"INSERT INTO {table} VALUES (%s)", [number := next(numbers)])
+                    cursor.execute(f"INSERT INTO {table} VALUES (%s)", [number := next(numbers)])
                     acknowledged_s[number] = time.monotonic()
 
-    with release.connect() as session:
-        session.execute(f"CREATE TABLE {table} (n int PRIMARY KEY)")
+    with release.connect() as session, session.cursor() as cursor:
+        cursor.execute(f"CREATE TABLE {table} (n int PRIMARY KEY)")
     client = Thread(target=commit, daemon=True)
     client.start()
     try:
@@ -140,8 +173,7 @@ def _committing(release: Release, during: str) -> Iterator[None]:
         stopped.set()
     client.join()
     release.until_ready()
-    with release.connect() as session:
-        assert set(acknowledged_s) <= {n for (n,) in session.execute(f"SELECT n FROM {table}")}
+    assert set(acknowledged_s) <= set(release.column(f"SELECT n FROM {table}"))
     pauses = [round(b - a, 1) for a, b in pairwise(acknowledged_s.values()) if b - a > _PAUSE_S]
     print(f"\n{during}: {len(acknowledged_s)} commits, paused for {sum(pauses):.1f} s in all: {pauses}")
 
@@ -263,3 +295,14 @@ def test_the_engines_take_their_certificate_from_a_secret(release: Release, tmp_
         restart_with(
             "--set=tlsSecret=", '--set-json=extraArgs=["--set=ssl_cert_file=","--set=ssl_key_file="]'
         )
+
+
+def test_mysql_serves_both_ports_and_loses_no_commit_with_the_writers_pod() -> None:
+    """This is the last test, so that the drains above do not move its pods too."""
+    release = MysqlRelease("blog")
+    release.until_ready()
+    wait_until(lambda: release.answers() and release.answers(_READERS))
+    assert release.column("SELECT @@innodb_buffer_pool_size") == [256 << 20]
+    with _committing(release, "MySQL, the writer's pod deleted"):
+        release.kubectl("delete", "pod", release.pod_of_writer())
+    wait_until(lambda: release.answers(_READERS))

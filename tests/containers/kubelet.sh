@@ -65,9 +65,10 @@ pack() {  # NAME CONFIG LAYER...: write an archive as `docker save` does
     tar -cf "$name.tar" config.json manifest.json "$@"
 }
 
-programs() {  # the layer with Debian, the libraries, PostgreSQL and etcd
-    local root=$STATE/rootfs postgres; postgres=$(readlink -f "$checkout/.venv/postgresql")
-    { echo "$postgres"; "$checkout/.venv/bin/python" -c \
+programs() {  # the layer with Debian, the libraries, both engines and etcd
+    local root=$STATE/rootfs postgres mysql; postgres=$(readlink -f "$checkout/.venv/postgresql")
+    mysql=$(cd "$checkout" && .venv/bin/python -c "from db_instance.engines.programs import MYSQL; print(MYSQL.installed.resolve())")
+    { echo "$postgres $mysql"; "$checkout/.venv/bin/python" -c \
         "import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)['project']['dependencies'], sep='\n')" \
         <"$checkout/pyproject.toml"; } >"$STATE/needed"
     if cmp -s "$STATE/needed" "$STATE/installed"; then return; fi
@@ -75,15 +76,16 @@ programs() {  # the layer with Debian, the libraries, PostgreSQL and etcd
         debootstrap --variant=minbase --include=python3,ca-certificates,netbase,tzdata bookworm "$root" >"$STATE/debootstrap.log"
     rm -rf "$root"/var/cache/apt/archives/*.deb "$root"/var/lib/apt/lists/* "$root"/usr/share/{doc,man,locale}
     /usr/bin/python3 -m venv "$root/opt/venv"; "$root/opt/venv/bin/python" -m pip install -q -r <(sed 1d "$STATE/needed")
-    mkdir -p "$root/opt/venv/etcd/bin" "$root$postgres"
+    mkdir -p "$root/opt/venv/etcd/bin" "$root$postgres" "$root$mysql"
     cp -aT "$postgres" "$root$postgres"; ln -sfn "$postgres" "$root/opt/venv/postgresql"
+    cp -aT "$mysql" "$root$mysql"; ln -sfn "$mysql" "$root/opt/venv/mysql"
     cp "$STATE/env/bin/etcd" "$root/opt/venv/etcd/bin/"
     printf '#!/opt/venv/bin/python -P\nfrom sixfold.cli import main\nmain()\n' >"$root/usr/local/bin/sixfold"
     chmod +x "$root/usr/local/bin/sixfold"
     layer programs "$root"; mv "$STATE/needed" "$STATE/installed"
 }
 
-image() {  # the steps of deploy/Dockerfile for the target `machine`, on Debian's Python and without MySQL
+image() {  # the steps of deploy/Dockerfile for the target `machine`, on Debian's Python
     local code=$STATE/code/opt/sixfold
     mkdir -p "$STATE/pause"
     gcc -static -Os -x c -o "$STATE/pause/pause" - <<'C'
@@ -98,8 +100,8 @@ C
     sed -n 's/^!//p' "$checkout/.dockerignore" | tar -C "$checkout" --exclude=__pycache__ -cT - | tar -C "$code" -x
     /usr/bin/python3 -m compileall -q -j 0 "$code"; layer code "$STATE/code"
     pack sixfold-machine '{"Entrypoint":["python","-P","-m","container.machine"],"WorkingDir":"/","Env":[
-        "PATH=/opt/venv/bin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/opt/clients:/opt/venv/postgresql/bin","LANG=C.UTF-8",
-        "PYTHONPATH=/opt/sixfold:/opt/sixfold/deploy","XDG_DATA_HOME=/data/downloads","SIXFOLD_DIR=/data/machine"]}' \
+        "PATH=/opt/venv/bin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/opt/clients:/opt/venv/postgresql/bin:/opt/venv/mysql/bin",
+        "LANG=C.UTF-8","PYTHONPATH=/opt/sixfold:/opt/sixfold/deploy","XDG_DATA_HOME=/data/downloads","SIXFOLD_DIR=/data/machine"]}' \
         programs.layer code.layer
 }
 

@@ -36,6 +36,7 @@ _KUBERNETES = programs.Package("Kubernetes", "1.34", "kube-apiserver", _PACKAGES
 _HELM = programs.Package("Helm", "4", "helm", ("kubernetes-helm >=4,<5",))
 _BIN = _KUBERNETES.shared / "bin"
 _EVERY_VALUE = {
+    "engine": "mysql",
     "image": "registry.example/sixfold:2",
     "imagePullPolicy": "Always",
     "imagePullSecrets": [{"name": "registry"}],
@@ -204,6 +205,7 @@ def test_two_releases_share_a_namespace_and_every_value_reaches_its_object(serve
     assert [each for each in _texts(_EVERY_VALUE) if f'{each}"' not in stored] == []
     assert "preferredDuringScheduling" not in stored and "plain" not in stored
     assert "SIXFOLD_MEMORY_BYTES" in _MANIFEST and "SIXFOLD_MEMORY_BYTES" not in stored, "the limit applies"
+    assert "--set=ssl_cert=" in stored and "ssl_cert_file" not in stored and "pg_isready" not in stored
 
 
 def _texts(value: object) -> list[str]:
@@ -238,6 +240,7 @@ def test_helm_refuses_a_misspelt_value_and_a_name_that_is_no_host_name(server: S
     assert "sise" in server.helm(
         "template", "shop", str(_CHART), values={"storage": {"sise": "1Gi"}}, status=1
     )
+    assert "engine" in server.helm("template", "shop", str(_CHART), values={"engine": "mariadb"}, status=1)
     assert "host names" in server.helm("template", "my.shop", str(_CHART), status=1)
 
 

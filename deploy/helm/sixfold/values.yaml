@@ -1,5 +1,8 @@
 # docs/operate/kubernetes.md explains the chart. The names of all objects begin with the release's name.
 
+# postgres or mysql. It applies only to a new deployment, so give the same value in every upgrade.
+engine: postgres
+
 # The image of `docker build -f deploy/Dockerfile --target machine`. A change takes effect as you delete each pod.
 image: sixfold-machine
 imagePullPolicy: IfNotPresent

@@ -1,4 +1,5 @@
 {{- $name := .Release.Name }}
+{{- $isMysql := eq (.Values.engine | default "postgres") "mysql" }}
 {{- $pods := printf "labelSelector: {matchLabels: {app: %q}}" $name }}
 {{- $password := .Values.passwordSecret | default (print $name "-password") }}
 {{- $secrets := dict "password" $password "master-key" .Values.masterKeySecret "tls" .Values.tlsSecret }}
@@ -57,7 +58,9 @@ spec:
           {{- if .masterKeySecret }}
           {{- $args = append $args "--master-key-file=/secrets/master-key/key" }}
           {{- end }}
-          {{- if .tlsSecret }}
+          {{- if and .tlsSecret $isMysql }}
+          {{- $args = concat $args (list "--set=ssl_cert=/secrets/tls/tls.crt" "--set=ssl_key=/secrets/tls/tls.key") }}
+          {{- else if .tlsSecret }}
           {{- $args = concat $args (list "--set=ssl_cert_file=/secrets/tls/tls.crt" "--set=ssl_key_file=/secrets/tls/tls.key") }}
           {{- end }}
           args: {{ concat $args .extraArgs | toJson }}
@@ -70,6 +73,9 @@ spec:
             - {name: SIXFOLD_INVITATIONS_SECRET, value: {{ $name }}-invitations}
             - {name: SIXFOLD_PASSWORD_SECRET, value: /secrets/password/password}
             - {name: SIXFOLD_SQL_NAMES, value: "{{ $name }},{{ $name }}.$(NAMESPACE),{{ $name }}.$(NAMESPACE).svc,{{ $name }}.$(NAMESPACE).svc.{{ .clusterDomain }}"}
+            {{- if $isMysql }}
+            - {name: SIXFOLD_ENGINE, value: mysql}
+            {{- end }}
             {{- if not (dig "limits" "memory" "" (.resources | default dict)) }}
             - {name: SIXFOLD_MEMORY_BYTES, valueFrom: {resourceFieldRef: {resource: requests.memory}}}
             {{- end }}
@@ -89,9 +95,16 @@ spec:
           readinessProbe:  # the writer or a reader answers through this pod
             exec:
               command:
+                {{- if $isMysql }}
+                # This waits for the server's greeting. `mysqladmin ping` would log in, and so resume a paused cluster.
+                - bash
+                - -c
+                - for port in 5440 5441; do read -r -n 1 -t 2 </dev/tcp/127.0.0.1/$port && exit; done
+                {{- else }}
                 - sh
                 - -c
                 - for port in 5440 5441; do pg_isready -h 127.0.0.1 -p $port -U sixfold -d postgres -t 2 && exit; done
+                {{- end }}
             periodSeconds: 5
             timeoutSeconds: 6
           volumeMounts:
