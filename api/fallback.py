@@ -81,12 +81,13 @@ def check_takes_effect(service: str, body: bytes) -> None:
             raise ApiError(
                 "InvalidAction",
                 "Sixfold cannot check a template at a URL for RDS resources, which the fallback would only pretend"
-                " to create. If it has none, send it to the fallback directly, with AWS_ENDPOINT_URL_CLOUDFORMATION",
+                " to create. Create those with Terraform or the AWS CLI. If the template has none, send it to"
+                " the fallback directly, with AWS_ENDPOINT_URL_CLOUDFORMATION",
             )
     if found := _ABOUT_OWN_RESOURCES[service].search(text):
         raise ApiError(
             "InvalidAction",
-            f"{service} runs at the fallback, where {found[found.lastindex or 0][:200]} would not refer to Sixfold."
+            f"{service} can run only at the fallback, where {found[found.lastindex or 0][:200]} would not refer to Sixfold."
             " Use Sixfold's own APIs for that, for example with Terraform or the AWS CLI",
         )
 
@@ -101,6 +102,7 @@ class Fallback:
 
     async def forward(self, control: ControlClient, request: Request, body: bytes, what: str) -> Response:
         """Return the emulator's response. `what` names the service or the action for errors and the audit log."""
+        await asyncio.to_thread(check_takes_effect, service_in(request.headers["authorization"]), body)
         if not (url := await self._url()):
             raise ApiError(
                 "InvalidAction",
@@ -108,7 +110,6 @@ class Fallback:
                 " with `sixfold up --aws-fallback URL`",
             )
         await control.admit(Action.ADMINISTER, f"forwarding {what}")
-        await asyncio.to_thread(check_takes_effect, service_in(request.headers["authorization"]), body)
         if _FORWARDED in request.headers:
             raise ApiError(
                 "InvalidAction", "--aws-fallback leads to Sixfold: give the URL of moto or LocalStack"

@@ -20,7 +20,7 @@ from api.rds.protocol.empty_lists import empty_lists
 from api.rds.protocol.idempotency import Operation, created_earlier
 from api.rds.protocol.model import CODEC
 from api.rds.protocol.published import with_published_hosts
-from api.rds.protocol.unsupported import check_supported
+from api.rds.protocol.unsupported import check_supported, unsupported_action
 from api.records import INVOCATION_ID, Fields, despite_conflicts
 from cluster.security.roles import Action
 from runtime import logs
@@ -48,10 +48,7 @@ OPERATIONS: Final = _operations()
 async def answer(control: ControlClient, request: Request, body: bytes, signed: SignatureScope) -> Response:
     action, given = CODEC.read(body)
     if action not in OPERATIONS:
-        raise ApiError(
-            "UnsupportedOperation",
-            f"Sixfold does not support {action}: docs/aws/rds-api.md lists the supported actions",
-        )
+        raise unsupported_action(action)
     control = await control.admit(_needed_for(action), f"rds:{action}")
     call = request.headers.get("amz-sdk-invocation-id", "")[:_ID_LENGTH_MAX]
     INVOCATION_ID.set(call)

@@ -158,6 +158,13 @@ def test_a_request_that_cannot_take_effect_is_refused(api, recorder, service, ac
     assert recorder.seen == []
 
 
+def test_a_refused_feature_names_the_nearest_one_that_works(api):
+    with refused("InvalidAction", "Terraform"):  # and not a fallback, which would not help
+        api.client("cloudformation").create_stack(StackName="shop", TemplateBody="Type: AWS::RDS::DBCluster")
+    with refused("UnsupportedOperation", "on a clone"):
+        api.client("rds").create_blue_green_deployment(BlueGreenDeploymentName="next", Source=_ARN)
+
+
 def test_a_stack_that_only_mentions_a_cluster_is_forwarded(api, recorder):
     template = f"Resources: {{Role: {{Type: AWS::IAM::Role, Properties: {{Resource: {_ARN}}}}}}}"
     with pytest.raises(ResponseParserError):  # the recorder does not answer in XML

@@ -1,8 +1,8 @@
-"""The request parameters that Sixfold neither applies nor stores. It rejects them instead of dropping them. Pure."""
+"""The actions that Sixfold lacks, and the parameters that it neither applies nor stores, and so rejects. Pure."""
 
 from typing import Any, Final
 
-from api.errors import invalid_combination
+from api.errors import ApiError, invalid_combination
 from api.records import Fields
 
 _NOT_AURORA: Final = "it is not for Aurora"
@@ -30,6 +30,17 @@ _REASONS: Final = {
     "TagSpecifications": "automated backups have no tags; use Tags",
 }
 _DEFAULTS: Final = {"ClusterScalabilityType": "standard", "MasterUserAuthenticationType": "password"}
+
+_INSTEAD_OF_BLUE_GREEN: Final = (
+    "rehearse the change on a clone from RestoreDBClusterToPointInTime, and then make it with ModifyDBCluster."
+    " For a copy that follows its source until you switch, use `sixfold import` and `sixfold cut-over`"
+)
+
+
+def unsupported_action(action: str) -> ApiError:
+    usual = "docs/aws/rds-api.md lists the supported actions"
+    advice = _INSTEAD_OF_BLUE_GREEN if action.endswith("BlueGreenDeployment") else usual
+    return ApiError("UnsupportedOperation", f"Sixfold does not support {action}: {advice}")
 
 
 def check_supported(given: Fields) -> None:
