@@ -34,6 +34,7 @@ from control_plane.state.clusters.software import misleading_label
 from control_plane.state.models.core import Node, NodeId, PlacedVolume, segments_by_node
 from control_plane.state.models.machines import LOOPBACK
 from control_plane.state.state import State
+from control_plane.status.api_settings import settings_without_effect
 from control_plane.status.cluster_status import StatusSources, add_segments, describe
 from control_plane.status.machine_status import add_machines, add_metadata, add_rotation
 from control_plane.upgrades.rpc import UpgradeHandlers
@@ -240,7 +241,7 @@ class ControlServer:
         if not request.brief and status.volume.groups:
             await _list_all_segments(status, sources, state.volume(cluster))
         status.engine, status.deployment = state.engine_of(cluster), self._deployment
-        status.api_engine_version = misleading_label(state, cluster)
+        self._add_api_warnings(status, state, cluster)
         status.clock.CopyFrom(clock_status(self._poller.deployment_clock))
         status.accepts_plain = is_open_to_all(state, self._own.address)
         if key := self._metadata.key:
@@ -271,6 +272,11 @@ class ControlServer:
         if request.brief or request.without_json:
             return pb.StatusReply(status=status)
         return pb.StatusReply(status=status, json=json.dumps(json_object(status)))
+
+    def _add_api_warnings(self, status: ClusterStatus, state: State, cluster: str) -> None:
+        status.api_engine_version = misleading_label(state, cluster)
+        for each in settings_without_effect(state, cluster, is_encrypted=bool(self._metadata.key)):
+            status.api_without_effect.add(**each._asdict())
 
     async def _sources(self, state: State, cluster: str) -> StatusSources:
         instances = state.instances

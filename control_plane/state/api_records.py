@@ -1,8 +1,9 @@
 """Rules for API records, which clients store in the metadata: the records of proto/clusters.proto. Pure."""
 
+import json
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from control_plane.state.models.core import ApiRecord
 from control_plane.state.state import State
@@ -13,6 +14,21 @@ KEY_LENGTH_MAX: Final = 1024
 JSON_LENGTH_MAX: Final = 256 * 1024
 TOTAL_LENGTH_MAX: Final = 32 * 1024 * 1024
 """The limit for all keys and values together. The whole metadata must fit into one etcd transaction."""
+
+
+def fields_of(record: ApiRecord) -> dict[str, Any]:
+    """Parse a record; empty if it is no JSON object, because an operator can store any text."""
+    try:
+        fields = json.loads(record.json)
+    except (ValueError, RecursionError):
+        return {}
+    return fields if isinstance(fields, dict) else {}
+
+
+def kind_and_name(key: str) -> tuple[str, str]:
+    """Return the resource type and the name in a record's key; both are empty if that is no ARN."""
+    parts = key.split(":", 6)
+    return (parts[5], parts[6]) if len(parts) == 7 and parts[0] == "arn" else ("", "")
 
 
 def put_api_records(state: State, desired: Iterable[ApiRecord]) -> State:

@@ -50,6 +50,7 @@ def warnings(status: pb.ClusterStatus) -> list[Text]:
         *_session_dependent_columns(status),
         *_short_history(status.volume),
         *_other_version(status),
+        *(Text(line, style="yellow") for line in _api_warnings(status)),
         *_without_fast_path(status),
     ]
 
@@ -76,6 +77,11 @@ def _other_version(status: pb.ClusterStatus) -> Iterator[Text]:
             f"The RDS API reports the requested EngineVersion {status.api_engine_version}, but this cluster runs {runs}.",
             style="yellow",
         )
+
+
+def _api_warnings(status: pb.ClusterStatus) -> Iterator[str]:
+    for each in status.api_without_effect:
+        yield f"The API's setting {each.setting} of {', '.join(each.resources)} has no effect: {each.note}."
 
 
 def _failures(status: pb.ClusterStatus) -> list[str]:

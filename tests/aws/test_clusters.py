@@ -80,7 +80,7 @@ def pair(rds):
 
 def test_an_instance_gets_the_zone_and_the_tier_of_its_request(cluster, rds, pair):
     lines = cluster.must("status", "--cluster", pair).splitlines()
-    assert "az3" in next(line for line in lines if "pair-b" in line)
+    assert any("pair-b" in line and "az3" in line for line in lines)
     members = described(rds, pair)["DBClusterMembers"]
     assert [(each["IsClusterWriter"], each["PromotionTier"]) for each in members] == [(True, 1), (False, 7)]
 
