@@ -1,7 +1,6 @@
 """Forwards the requests for other AWS services to the emulator of `up --aws-fallback`, such as moto.
 
-A request chooses only the path. `http.client` follows no redirect and uses no proxy, so nothing reaches
-another server.
+A request chooses only the path, so nothing reaches another server.
 """
 
 import asyncio
@@ -21,6 +20,7 @@ from api.control_client import ControlClient
 from api.errors import ApiError
 from cluster.security.roles import Action
 from runtime.aws.fallback import FALLBACK_FILE, read_fallback
+from runtime.aws.fallback_connection import ACCOUNT_HEADER, connection_to
 from runtime.aws.signature import service_in
 
 _SILENCE_S_MAX: Final = 50.0
@@ -30,8 +30,6 @@ _ANSWER_S_MAX: Final = 55.0
 _RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024
 _CONCURRENT_MAX: Final = 16
 _FORWARDED: Final = "x-sixfold-forwarded"
-_ACCOUNT_HEADER: Final = "x-moto-account-id"
-"""Without it, moto's ARNs would name another account than GetCallerIdentity, and Terraform would find drift."""
 
 _OF_ONE_HOP: Final = frozenset(
     (
@@ -134,11 +132,9 @@ class Fallback:
 
 
 def _ask(url: str, request: Request, body: bytes) -> Response:
-    scheme, _, address = url.partition("://")
-    connect = http.client.HTTPSConnection if scheme == "https" else http.client.HTTPConnection
     headers = {name: value for name, value in request.headers.items() if name not in _OF_ONE_HOP}
-    headers |= {_FORWARDED: "1", _ACCOUNT_HEADER: ACCOUNT}
-    with closing(connect(address, timeout=_SILENCE_S_MAX)) as connection:
+    headers |= {_FORWARDED: "1", ACCOUNT_HEADER: ACCOUNT}
+    with closing(connection_to(url, _SILENCE_S_MAX)) as connection:
         connection.request(request.method, _target(request), body, headers)
         reply = connection.getresponse()
         content = reply.read(_RESPONSE_BYTES_MAX + 1)

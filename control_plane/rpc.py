@@ -22,6 +22,7 @@ from control_plane.machines.address_conflicts import AddressConflicts
 from control_plane.machines.operations import start_node
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
+from control_plane.notifications.controller import EventPublisher
 from control_plane.pki.certificate_authority import is_open_to_all
 from control_plane.probes.deployment_clock import DeploymentClock
 from control_plane.probes.node_poller import NodePoller
@@ -75,6 +76,7 @@ class ControlServer:
         deployment: str = "",
         conflicts: AddressConflicts | None = None,
         upgrades: UpgradeHandlers | None = None,
+        publisher: EventPublisher | None = None,
     ) -> None:
         """`end` stops the control plane."""
         self._own = own
@@ -92,6 +94,7 @@ class ControlServer:
         self._deployment = deployment
         self._conflicts = conflicts
         self._upgrades = upgrades
+        self._publisher = publisher
 
     def handlers(self, controller: ClusterController) -> Handlers:
         shared = self._metadata, self._poller, self._clusters
@@ -277,6 +280,8 @@ class ControlServer:
         status.api_engine_version = misleading_label(state, cluster)
         for each in settings_without_effect(state, cluster, is_encrypted=bool(self._metadata.key)):
             status.api_without_effect.add(**each._asdict())
+        for name, problem in self._publisher.problems(state) if self._publisher else ():
+            status.subscription_problems.add(subscription=name, problem=problem)
 
     async def _sources(self, state: State, cluster: str) -> StatusSources:
         instances = state.instances

@@ -47,6 +47,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.metering.controller import UsageMeter
 from control_plane.metering.load_rpc import ClusterLoadHandlers
 from control_plane.metering.rpc import MeterHandlers
+from control_plane.notifications.controller import EventPublisher
 from control_plane.operations.controller import OperationController
 from control_plane.operations.rpc import OperationHandlers
 from control_plane.operations.workers import Workers
@@ -76,6 +77,7 @@ from control_plane.volumes.forks import Forks
 from control_plane.volumes.repair_controller import RepairController
 from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import DataDirectory
+from runtime.aws.fallback import FALLBACK_FILE
 from runtime.clock import Clock
 from runtime.deployment import ID_LENGTH
 from runtime.objects.keyring import Keyring
@@ -148,6 +150,7 @@ class Components:
         self._add_restores()
         backup = self._add_backups()
         self._add_scheduler(backup.backups, self._add_operations())
+        publisher = self._add_notifications()
         self._add_meter()
         self._add_machines(leadership)
         self._add_pki()
@@ -167,6 +170,7 @@ class Components:
             deployment=_deployment_id(self._config),
             conflicts=self._conflicts,
             upgrades=upgrades,
+            publisher=publisher,
         ).handlers(self._controller)
 
     async def _add_regions(self) -> RegionRouter:
@@ -286,6 +290,15 @@ class Components:
         scheduler = Scheduler(self._metadata, jobs, self._clock, self._rng)
         self.registry.register(scheduler)
         self.loops.append(scheduler.run)
+
+    def _add_notifications(self) -> EventPublisher:
+        folder = DataDirectory(self._config.machine or self._config.local_cluster or self._config.dir)
+        publisher = EventPublisher(
+            self._metadata, folder.data_dir("api") / FALLBACK_FILE, self._clock, self._rng
+        )
+        self.registry.register(publisher)
+        self.loops.append(publisher.run)
+        return publisher
 
     def _add_meter(self) -> None:
         meter = UsageMeter(self._metadata, self._poller, self._clock)

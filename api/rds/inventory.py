@@ -32,6 +32,7 @@ _NOUNS: Final = {
     "cluster-pg": "a parameter group",
     "cluster-snapshot": "a snapshot",
     "db": "an instance",
+    "es": "an event subscription",
     "pg": "a parameter group",
     "subgrp": "a subnet group",
 }

@@ -37,6 +37,7 @@ from control_plane.state.clusters.upgrades import is_upgrading
 from control_plane.state.legacy_records import put_client_records, records_for_clients
 from control_plane.state.models.core import ApiRecord, Instance, WriterTerm
 from control_plane.state.state import Rule, State
+from control_plane.state.subscriptions import start_subscriptions
 from control_plane.state.volumes.fork_points import RestorePoint
 from proto import clusters_pb2 as pb
 from proto.control_pb2 import AddInstanceReply, BacktrackReply, ForkVolumeReply
@@ -309,14 +310,16 @@ class ClusterHandlers:
         return pb.GetRecordsReply(record=[pb.Record(**asdict(api_records[key])) for key in keys])
 
     async def put_records(self, request: pb.PutRecordsRequest) -> None:
-        await self._metadata.change(lambda state: with_records(state, request.record))
+        await self._metadata.change(lambda state: start_subscriptions(with_records(state, request.record)))
 
     async def get_events(self, request: pb.GetEventsRequest) -> pb.GetEventsReply:
         await self.warning_collector.collect()
         found = (
-            pb.Event(**asdict(each))
-            for each in (await self._metadata.state()).events.values()
-            if each.time_s >= request.since_s and request.category in ("", each.category)
+            pb.Event(
+                time_s=it.time_s, kind=it.kind, subject=it.subject, category=it.category, message=it.message
+            )
+            for it in (await self._metadata.state()).events.values()
+            if it.time_s >= request.since_s and request.category in ("", it.category)
         )
         return pb.GetEventsReply(event=found, shutdowns=self.warning_collector.shutdowns())
 

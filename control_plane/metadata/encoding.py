@@ -45,6 +45,8 @@ _SINCE_FORMAT_11: Final[list[tuple[type, str]]] = [
     (ClusterSpec, "creator"),
     (ClusterSpec, "login"),
     (ClusterSpec, "s3"),
+    (Event, "region"),
+    (Event, "regional_name"),
 ]
 """The class and the name of each field that format 10 lacks. A rule that sets one calls `check_format_11` first."""
 

@@ -15,6 +15,7 @@ from control_plane.state.models.core import Event, Instance
 from control_plane.state.models.machines import LOOPBACK, Machine
 from control_plane.state.models.upgrades import Upgrade
 from control_plane.state.state import State, VolumeRecord
+from control_plane.state.subscriptions import with_event_regions
 from volume.ids import MAIN_VOLUME
 
 EVENTS_KEPT: Final = 1000
@@ -29,7 +30,7 @@ def with_events(old: State, new: State, now_s: float) -> State:
     if created := new.records.keys() - old.records.keys():
         dated = {id: _dated(new.records[id], now_s) for id in created}
         new = replace(new, records={**new.records, **dated})
-    return _appended(new, list(_events(old, new, now_s)))
+    return with_event_regions(old, _appended(new, list(_events(old, new, now_s))))
 
 
 def with_warning(state: State, cluster: str, time_s: float, message: str) -> State:

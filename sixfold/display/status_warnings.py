@@ -82,6 +82,8 @@ def _other_version(status: pb.ClusterStatus) -> Iterator[Text]:
 def _api_warnings(status: pb.ClusterStatus) -> Iterator[str]:
     for each in status.api_without_effect:
         yield f"The API's setting {each.setting} of {', '.join(each.resources)} has no effect: {each.note}."
+    for it in status.subscription_problems:
+        yield f"The event subscription {it.subscription} misses events: {it.problem}."
 
 
 def _failures(status: pb.ClusterStatus) -> list[str]:

@@ -57,6 +57,7 @@ METRICS_FILES: Final = {
     "control plane, by region": "control_plane/regions/report.py",
     "control plane, by cluster": "control_plane/capacity/rpc.py",
     "control plane, by schedule": "control_plane/schedules/scheduler.py",
+    "control plane, by event subscription": "control_plane/notifications/controller.py",
     "control plane, by upgraded cluster": "control_plane/upgrades/rpc.py",
     "control plane, by clone token": "control_plane/clusters/clone_rpc.py",
     "control plane, operations": "control_plane/operations/rpc.py",

@@ -174,6 +174,7 @@ DOWNWARD: Final = {
         "capacity",
         "operations",
         "schedules",
+        "notifications",
         "regions",
         "upgrades",
         "storage_controller",

@@ -11,15 +11,10 @@ from api.errors import invalid, invalid_combination
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.protocol.listing import paged
 from api.records import Fields
+from cluster.event_subscriptions import SOURCES
 from proto import clusters_pb2 as pb
 
 _MINUTES: Final = 60
-_SOURCES: Final = {
-    "cluster": ("db-cluster", "cluster"),
-    "instance": ("db-instance", "db"),
-    "snapshot": ("db-cluster-snapshot", "cluster-snapshot"),
-}
-"""For each kind of subject: its SourceType, and its ARN's resource type."""
 
 
 async def describe_events(control: ControlClient, given: Fields) -> Fields:
@@ -29,7 +24,7 @@ async def describe_events(control: ControlClient, given: Fields) -> Fields:
     inventory, found, seen = await read_inventory(control), [], Counter[float]()
     events = (await control.ask(pb.GetEventsRequest(since_s=since_s), pb.GetEventsReply)).event
     subjects = {each.subject for each in events}
-    visible = {source: inventory.visible(kind, subjects) for source, (_, kind) in _SOURCES.items()}
+    visible = {source: inventory.visible(kind, subjects) for source, (_, kind) in SOURCES.items()}
     for each in events:
         seen[each.time_s] += 1
         fields = _fields(inventory, each) | {"Order": f"{each.time_s:018.6f}-{seen[each.time_s]:04}"}
@@ -59,7 +54,7 @@ def _is_wanted(given: Fields, event: Fields) -> bool:
 
 
 def _fields(inventory: Inventory, event: pb.Event) -> Fields:
-    source_type, kind = _SOURCES[event.kind]
+    source_type, kind = SOURCES[event.kind]
     return {
         "SourceIdentifier": inventory.identifier(event.subject, kind),
         "SourceType": source_type,

@@ -26,7 +26,6 @@ _NOT_FOUND: Final = {
     "OptionGroupName": "OptionGroupNotFoundFault",
     "ReservedDBInstanceId": "ReservedDBInstanceNotFound",
     "ReservedDBInstancesOfferingId": "ReservedDBInstancesOfferingNotFound",
-    "SubscriptionName": "SubscriptionNotFound",
 }
 """For each parameter that names a resource: the error, if the operation's model has it."""
 

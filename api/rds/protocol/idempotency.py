@@ -10,6 +10,7 @@ from typing import Final
 from api.arns import kind_and_name
 from api.control_client import ControlClient
 from api.records import CREATED_BY, Fields, get_records, pick
+from cluster.event_subscriptions import SUBSCRIPTION
 
 Operation = Callable[[ControlClient, Fields], Awaitable[Fields]]
 
@@ -42,6 +43,11 @@ async def created_earlier(control: ControlClient, call: str, operations: Mapping
         if kind == "branch":
             described = await operations["DescribeBranches"](control, {"BranchName": record.arn})
             answer["Branch"] = described["Branches"][0]
+        elif kind == SUBSCRIPTION:
+            described = await operations["DescribeEventSubscriptions"](
+                control, {"SubscriptionName": record.identifier}
+            )
+            answer["EventSubscription"] = described["EventSubscriptionsList"][0]
         elif kind in _NAMED_IN_RECORD:
             shape, plural = _NAMED_IN_RECORD[kind]
             described = await operations[f"Describe{plural}"](control, pick(record.fields, f"{shape}Name"))

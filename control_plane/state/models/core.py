@@ -181,6 +181,9 @@ class Event:
     subject: str
     category: str
     message: str
+    region: str = ""
+    """The subject's region and its name there (cluster/regional_names.py), only while there is an event subscription."""
+    regional_name: str = ""
 
 
 class Reason(StrEnum):

@@ -40,7 +40,7 @@ data "aws_rds_engine_version" "default" {
   default_only = true
 }
 
-# The network, key, role, log groups and alarm are at the fallback.
+# The network, key, role, log groups, alarm and topic are at the fallback.
 
 resource "aws_vpc" "main" {
   cidr_block = "10.0.0.0/16"
@@ -97,6 +97,10 @@ resource "aws_cloudwatch_metric_alarm" "cpu" {
   threshold           = 80
   period              = 60
   evaluation_periods  = 5
+}
+
+resource "aws_sns_topic" "events" {
+  name = "${local.name}-events"
 }
 
 # The cluster.
@@ -175,6 +179,14 @@ resource "aws_rds_cluster_activity_stream" "orders" {
   resource_arn = aws_rds_cluster.orders.arn
   mode         = "async"
   kms_key_id   = aws_kms_key.database.key_id
+}
+
+resource "aws_db_event_subscription" "orders" {
+  name             = local.name
+  sns_topic        = aws_sns_topic.events.arn
+  source_type      = "db-cluster"
+  source_ids       = [aws_rds_cluster.orders.id]
+  event_categories = ["failover", "failure"]
 }
 
 resource "aws_appautoscaling_target" "readers" {

@@ -90,6 +90,7 @@ APPLIED = """
     TargetDBInstanceIdentifier TargetDBParameterGroupIdentifier TargetDbClusterIdentifier TargetGroupName TargetRole
     TargetTrackingScalingPolicyConfiguration TargetValue TtlSeconds UseEarliestTimeOnPointInTimeUnavailable
     UseLatestRestorableTime VersionStage VersionStages
+    Enabled EventCategories SnsTopicArn SourceIdentifier SourceIds SourceType SubscriptionName
 """
 """They take effect, or name the resource of their request."""
 

@@ -1,0 +1,1 @@
+"""Publishes the events of the API's event subscriptions to SNS at the fallback."""
