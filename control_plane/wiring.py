@@ -207,9 +207,8 @@ class Components:
         software = SoftwareHandlers(self._metadata, clusters, self._rpc_clients)
         clones = CloneHandlers(self._metadata, clusters, self._clock)
         self.registry.register(clones)
-        self.handlers |= CLUSTERS.handlers_of(handlers, software, clones)
         self.handlers |= CLUSTERS.handlers_of(
-            handlers, software, SecondaryHandlers(handlers, self._secondaries)
+            handlers, software, clones, SecondaryHandlers(handlers, self._secondaries)
         )
         self.loops.extend((clusters.run, controller.run, handlers.warning_collector.run))
 

@@ -168,6 +168,8 @@ class Cluster(_message.Message):
     CREATED_S_FIELD_NUMBER: _builtins.int
     MOMENT_S_FIELD_NUMBER: _builtins.int
     EXPIRES_S_FIELD_NUMBER: _builtins.int
+    CREATOR_FIELD_NUMBER: _builtins.int
+    LOGIN_FIELD_NUMBER: _builtins.int
     STOPPED_FIELD_NUMBER: _builtins.int
     WINDOW_S_FIELD_NUMBER: _builtins.int
     READABLE_SINCE_S_FIELD_NUMBER: _builtins.int
@@ -208,6 +210,10 @@ class Cluster(_message.Message):
     """of a copy: the time of the source's last commit that it contains"""
     expires_s: _builtins.float
     """when it is deleted; 0: never"""
+    creator: _builtins.str
+    """the name of the clone token that has created it"""
+    login: _builtins.str
+    """the role that has a password for this clone only"""
     stopped: _builtins.bool
     window_s: _builtins.int
     readable_since_s: _builtins.float
@@ -269,6 +275,8 @@ class Cluster(_message.Message):
         created_s: _builtins.float = ...,
         moment_s: _builtins.float = ...,
         expires_s: _builtins.float = ...,
+        creator: _builtins.str = ...,
+        login: _builtins.str = ...,
         stopped: _builtins.bool = ...,
         window_s: _builtins.int = ...,
         readable_since_s: _builtins.float = ...,
@@ -298,7 +306,7 @@ class Cluster(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_has_regions", b"_has_regions", "capacity", b"capacity", "deletion_protection", b"deletion_protection", "has_regions", b"has_regions", "options", b"options", "requested", b"requested", "s3", b"s3", "scaling", b"scaling", "upgrade", b"upgrade"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_has_regions", b"_has_regions", "backup_schedule", b"backup_schedule", "capacity", b"capacity", "created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "deletion_protection", b"deletion_protection", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "engine_version", b"engine_version", "expires_s", b"expires_s", "has_regions", b"has_regions", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "next_refresh_s", b"next_refresh_s", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "refresh", b"refresh", "requested", b"requested", "s3", b"s3", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "upgrade", b"upgrade", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_has_regions", b"_has_regions", "backup_schedule", b"backup_schedule", "capacity", b"capacity", "created_s", b"created_s", "creator", b"creator", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "deletion_protection", b"deletion_protection", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "engine_version", b"engine_version", "expires_s", b"expires_s", "has_regions", b"has_regions", "instance", b"instance", "is_snapshot", b"is_snapshot", "login", b"login", "moment_s", b"moment_s", "name", b"name", "next_refresh_s", b"next_refresh_s", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "refresh", b"refresh", "requested", b"requested", "s3", b"s3", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "upgrade", b"upgrade", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__deletion_protection: _TypeAlias = _typing.Literal["deletion_protection"]  # noqa: Y015
     _WhichOneofArgType__deletion_protection: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection"]  # noqa: Y015
@@ -391,6 +399,7 @@ class Instance(_message.Message):
     APPLYING_FIELD_NUMBER: _builtins.int
     NEEDS_RESTART_FIELD_NUMBER: _builtins.int
     FAILURE_FIELD_NUMBER: _builtins.int
+    LOGIN_REFUSAL_FIELD_NUMBER: _builtins.int
     LEAVING_FIELD_NUMBER: _builtins.int
     SCALED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
@@ -408,6 +417,8 @@ class Instance(_message.Message):
     """it has not applied the latest parameters yet"""
     failure: _builtins.str
     """why its engine did not start, or did not accept the parameters"""
+    login_refusal: _builtins.str
+    """why the clone's login was refused; empty once it is in effect"""
     leaving: _builtins.bool
     """it is being removed"""
     scaled: _builtins.bool
@@ -431,14 +442,17 @@ class Instance(_message.Message):
         applying: _builtins.bool = ...,
         needs_restart: _abc.Iterable[_builtins.str] | None = ...,
         failure: _builtins.str = ...,
+        login_refusal: _builtins.str | None = ...,
         leaving: _builtins.bool = ...,
         scaled: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_login_refusal", b"_login_refusal", "login_refusal", b"login_refusal"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "applying", b"applying", "az", b"az", "failure", b"failure", "has_served", b"has_served", "leaving", b"leaving", "name", b"name", "needs_restart", b"needs_restart", "restarting", b"restarting", "scaled", b"scaled", "serves", b"serves", "sql", b"sql", "tier", b"tier", "writes", b"writes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_login_refusal", b"_login_refusal", "address", b"address", "applying", b"applying", "az", b"az", "failure", b"failure", "has_served", b"has_served", "leaving", b"leaving", "login_refusal", b"login_refusal", "name", b"name", "needs_restart", b"needs_restart", "restarting", b"restarting", "scaled", b"scaled", "serves", b"serves", "sql", b"sql", "tier", b"tier", "writes", b"writes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__login_refusal: _TypeAlias = _typing.Literal["login_refusal"]  # noqa: Y015
+    _WhichOneofArgType__login_refusal: _TypeAlias = _typing.Literal["_login_refusal", b"_login_refusal"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__login_refusal) -> _WhichOneofReturnType__login_refusal | None: ...
 
 Global___Instance: _TypeAlias = Instance  # noqa: Y015
 
@@ -502,6 +516,7 @@ class MakeClusterRequest(_message.Message):
     DELETION_PROTECTION_FIELD_NUMBER: _builtins.int
     IS_STAGING_FIELD_NUMBER: _builtins.int
     PREPARE_SCRIPT_FIELD_NUMBER: _builtins.int
+    LOGIN_FIELD_NUMBER: _builtins.int
     IMPORTING_FIELD_NUMBER: _builtins.int
     CLAIM_FIELD_NUMBER: _builtins.int
     name: _builtins.str
@@ -540,6 +555,10 @@ class MakeClusterRequest(_message.Message):
         """a copy does not inherit its source's"""
 
     @_builtins.property
+    def login(self) -> _instance_pb2.CloneLogin:
+        """an existing role's password for this clone only"""
+
+    @_builtins.property
     def importing(self) -> _instance_pb2.Import:
         """needs the role `admin`"""
 
@@ -567,12 +586,13 @@ class MakeClusterRequest(_message.Message):
         deletion_protection: _builtins.bool = ...,
         is_staging: _builtins.bool = ...,
         prepare_script: _builtins.str | None = ...,
+        login: _instance_pb2.CloneLogin | None = ...,
         importing: _instance_pb2.Import | None = ...,
         claim: _operations_pb2.Claim | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "at", b"at", "capacity", b"capacity", "claim", b"claim", "importing", b"importing", "options", b"options", "prepare_script", b"prepare_script"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "at", b"at", "capacity", b"capacity", "claim", b"claim", "importing", b"importing", "login", b"login", "options", b"options", "prepare_script", b"prepare_script"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "at", b"at", "aurora_defaults", b"aurora_defaults", "capacity", b"capacity", "claim", b"claim", "deletion_protection", b"deletion_protection", "engine", b"engine", "engine_version", b"engine_version", "importing", b"importing", "is_staging", b"is_staging", "name", b"name", "options", b"options", "own_options", b"own_options", "port", b"port", "prepare_script", b"prepare_script", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "at", b"at", "aurora_defaults", b"aurora_defaults", "capacity", b"capacity", "claim", b"claim", "deletion_protection", b"deletion_protection", "engine", b"engine", "engine_version", b"engine_version", "importing", b"importing", "is_staging", b"is_staging", "login", b"login", "name", b"name", "options", b"options", "own_options", b"own_options", "port", b"port", "prepare_script", b"prepare_script", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__prepare_script: _TypeAlias = _typing.Literal["prepare_script"]  # noqa: Y015
     _WhichOneofArgType__prepare_script: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script"]  # noqa: Y015
@@ -603,6 +623,61 @@ class MakeClusterReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MakeClusterReply: _TypeAlias = MakeClusterReply  # noqa: Y015
+
+@_typing.final
+class MakeSecondaryRequest(_message.Message):
+    """Create a cluster without instances as a secondary region of `source`. MakeClusterRequest explains the other fields."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    REGION_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    SOURCE_REGION_FIELD_NUMBER: _builtins.int
+    PORT_FIELD_NUMBER: _builtins.int
+    WINDOW_S_FIELD_NUMBER: _builtins.int
+    OPTIONS_FIELD_NUMBER: _builtins.int
+    CAPACITY_FIELD_NUMBER: _builtins.int
+    DELETION_PROTECTION_FIELD_NUMBER: _builtins.int
+    RECORD_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    region: _builtins.str
+    source: _builtins.str
+    """any member of the global database"""
+    source_region: _builtins.str
+    """used unless its region has a name"""
+    port: _builtins.int
+    window_s: _builtins.int
+    deletion_protection: _builtins.bool
+    @_builtins.property
+    def options(self) -> Global___Options:
+        """the admin is always the primary's"""
+
+    @_builtins.property
+    def capacity(self) -> _capacity_pb2.Capacity: ...
+    @_builtins.property
+    def record(self) -> _containers.RepeatedCompositeFieldContainer[Global___Record]: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        region: _builtins.str = ...,
+        source: _builtins.str = ...,
+        source_region: _builtins.str = ...,
+        port: _builtins.int = ...,
+        window_s: _builtins.int = ...,
+        options: Global___Options | None = ...,
+        capacity: _capacity_pb2.Capacity | None = ...,
+        deletion_protection: _builtins.bool = ...,
+        record: _abc.Iterable[Global___Record] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "options", b"options"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "deletion_protection", b"deletion_protection", "name", b"name", "options", b"options", "port", b"port", "record", b"record", "region", b"region", "source", b"source", "source_region", b"source_region", "window_s", b"window_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MakeSecondaryRequest: _TypeAlias = MakeSecondaryRequest  # noqa: Y015
 
 @_typing.final
 class MakeSnapshotRequest(_message.Message):
@@ -1115,6 +1190,60 @@ class ResetClusterRequest(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__prepare_script) -> _WhichOneofReturnType__prepare_script | None: ...
 
 Global___ResetClusterRequest: _TypeAlias = ResetClusterRequest  # noqa: Y015
+
+@_typing.final
+class RenewCloneRequest(_message.Message):
+    """Renew the time to live and the password of a clone that the same caller has created from this source."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    TTL_S_FIELD_NUMBER: _builtins.int
+    LOGIN_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    source: _builtins.str
+    ttl_s: _builtins.int
+    """from now, unless it expires later; 0: unchanged, or the longest that a clone token allows"""
+    @_builtins.property
+    def login(self) -> _instance_pb2.CloneLogin:
+        """not set: unchanged. The role cannot change"""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        source: _builtins.str = ...,
+        ttl_s: _builtins.int = ...,
+        login: _instance_pb2.CloneLogin | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["login", b"login"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["login", b"login", "name", b"name", "source", b"source", "ttl_s", b"ttl_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RenewCloneRequest: _TypeAlias = RenewCloneRequest  # noqa: Y015
+
+@_typing.final
+class RenewCloneReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EXISTS_FIELD_NUMBER: _builtins.int
+    exists: _builtins.bool
+    """false: the name is unused"""
+    def __init__(
+        self,
+        *,
+        exists: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["exists", b"exists"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RenewCloneReply: _TypeAlias = RenewCloneReply  # noqa: Y015
 
 @_typing.final
 class MakeInstanceRequest(_message.Message):

@@ -41,6 +41,7 @@ class ClusterStatus(_message.Message):
     REGIONS_FIELD_NUMBER: _builtins.int
     RESTORE_FIELD_NUMBER: _builtins.int
     TROUBLE_FIELD_NUMBER: _builtins.int
+    IS_PARTIAL_FIELD_NUMBER: _builtins.int
     IDLE_FIELD_NUMBER: _builtins.int
     WITHOUT_READ_QUORUM_FIELD_NUMBER: _builtins.int
     DEGRADED_GROUPS_FIELD_NUMBER: _builtins.int
@@ -74,6 +75,8 @@ class ClusterStatus(_message.Message):
     vdl: _builtins.int
     trouble: _builtins.str
     """why there is no writer, while the control plane can do nothing about it"""
+    is_partial: _builtins.bool
+    """a clone token has asked, so this has only the instances and their addresses"""
     idle: _builtins.bool
     """it is stopped or has no instance; `trouble` says which"""
     degraded_groups: _builtins.int
@@ -186,6 +189,7 @@ class ClusterStatus(_message.Message):
         regions: _regions_pb2.GlobalStatus | None = ...,
         restore: Global___RestoreStatus | None = ...,
         trouble: _builtins.str = ...,
+        is_partial: _builtins.bool = ...,
         idle: _builtins.bool = ...,
         without_read_quorum: _abc.Iterable[Global___LostGroup] | None = ...,
         degraded_groups: _builtins.int = ...,
@@ -213,7 +217,7 @@ class ClusterStatus(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "capacity", b"capacity", "clock", b"clock", "epoch", b"epoch", "gateway", b"gateway", "metadata", b"metadata", "regions", b"regions", "restore", b"restore", "rotation", b"rotation", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "allowed_networks", b"allowed_networks", "api_engine_version", b"api_engine_version", "api_without_effect", b"api_without_effect", "backup", b"backup", "capacity", b"capacity", "changes", b"changes", "claimed_by", b"claimed_by", "clock", b"clock", "cluster", b"cluster", "control_plane", b"control_plane", "degraded_groups", b"degraded_groups", "deployment", b"deployment", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "foreign_hosts", b"foreign_hosts", "gateway", b"gateway", "idle", b"idle", "instances", b"instances", "machines", b"machines", "master_key", b"master_key", "metadata", b"metadata", "nodes", b"nodes", "paused", b"paused", "processes", b"processes", "regions", b"regions", "restore", b"restore", "rotation", b"rotation", "segments", b"segments", "subscription_problems", b"subscription_problems", "trouble", b"trouble", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "allowed_networks", b"allowed_networks", "api_engine_version", b"api_engine_version", "api_without_effect", b"api_without_effect", "backup", b"backup", "capacity", b"capacity", "changes", b"changes", "claimed_by", b"claimed_by", "clock", b"clock", "cluster", b"cluster", "control_plane", b"control_plane", "degraded_groups", b"degraded_groups", "deployment", b"deployment", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "foreign_hosts", b"foreign_hosts", "gateway", b"gateway", "idle", b"idle", "instances", b"instances", "is_partial", b"is_partial", "machines", b"machines", "master_key", b"master_key", "metadata", b"metadata", "nodes", b"nodes", "paused", b"paused", "processes", b"processes", "regions", b"regions", "restore", b"restore", "rotation", b"rotation", "segments", b"segments", "subscription_problems", b"subscription_problems", "trouble", b"trouble", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__epoch: _TypeAlias = _typing.Literal["epoch"]  # noqa: Y015
     _WhichOneofArgType__epoch: _TypeAlias = _typing.Literal["_epoch", b"_epoch"]  # noqa: Y015

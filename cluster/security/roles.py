@@ -128,9 +128,8 @@ _BY_ACTION: Final = {
         "Control": "ForkVolume SetWindow CreateCluster DeleteCluster Backtrack AddInstance RemoveInstance Failover"
         " SetEndpoint Drain RemoveNode Scrub SetWanted",
         "Clusters": "MakeCluster MakeSnapshot ChangeCluster MakeInstance ChangeInstance DropInstance PutEndpoint"
-        " DropEndpoint ResetCluster RenewClone PutRecords FetchSoftware MakeSnapshotAt AddReader DropReader PutEndpointAt",
         " DropEndpoint ResetCluster PutRecords FetchSoftware MakeSnapshotAt AddReader DropReader PutEndpointAt"
-        " MakeSecondary",
+        " MakeSecondary RenewClone",
         "Capacities": "SetCapacity SetScaling",
         "Operations": "ClaimOperation CancelOperation",
         "Regions": "Switchover LimitLag Promote Leave",

@@ -17,22 +17,16 @@ urlpatterns: list[URLResolver] = []
 """Django looks for this name; the admin pages exist only once Django is set up."""
 
 
-def main(backend: str, host: str, port: str, user: str, name: str) -> None:
-    configure(backend, host, port, user, name)
 def main(backend: str, host: str, port: str, user: str, name: str, password: str = "") -> None:
-    if backend == "mysql" and find_spec("MySQLdb") is None:
-        import_module("pymysql").install_as_MySQLdb()
-    _configure(backend, host, port, user, name, password)
+    configure(backend, host, port, user, name, password)
     call_command("migrate", verbosity=0)
     call_command("check", databases=["default"])
     work_in_the_admin()
 
 
-def configure(backend: str, host: str, port: str, user: str, name: str) -> None:
+def configure(backend: str, host: str, port: str, user: str, name: str, password: str = "") -> None:
     if backend == "mysql" and find_spec("MySQLdb") is None:
         import_module("pymysql").install_as_MySQLdb()
-    where = {"HOST": host, "PORT": port, "USER": user, "NAME": name}
-def _configure(backend: str, host: str, port: str, user: str, name: str, password: str) -> None:
     where = {"HOST": host, "PORT": port, "USER": user, "NAME": name, "PASSWORD": password}
     settings.configure(
         SECRET_KEY="test",

@@ -7,9 +7,8 @@ from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
 from api.operations import delete_cluster
 from api.rds.cluster.automated_snapshots import changed_schedule, first_schedule, release_automated_snapshots
-from api.rds.cluster.global_records import global_cluster
 from api.rds.cluster.failover import wait_until
-from api.rds.cluster.global_clusters import HOW_TO_ADD_REGIONS, joining
+from api.rds.cluster.global_records import global_cluster
 from api.rds.cluster.instances import modify_db_instance
 from api.rds.cluster.master_secret import password_change, secret_of
 from api.rds.cluster.regions import HAS_PRIMARYS_PASSWORDS, is_secondary
