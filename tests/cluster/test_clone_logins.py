@@ -33,6 +33,7 @@ _OF_POSTGRES = {
     "GRANT EXECUTE ON FUNCTION pg_read_binary_file(text) TO {}": "pg_read_binary_file",
     "GRANT SELECT ON pg_shadow TO {}": "pg_shadow",
     "CREATE FOREIGN DATA WRAPPER w; CREATE SERVER s FOREIGN DATA WRAPPER w; ALTER SERVER s OWNER TO {}": "foreign",
+    "GRANT USAGE ON FOREIGN SERVER s TO {}": "foreign",
     "CREATE SUBSCRIPTION s CONNECTION '' PUBLICATION p WITH (connect = off); ALTER SUBSCRIPTION s OWNER TO {}": "subscription",
     "ALTER DATABASE template0 OWNER TO {}": "cannot be checked",
     "ALTER ROLE {} NOLOGIN": "may not log in",
@@ -106,6 +107,7 @@ async def test_postgres(tmp_path):
     async with EngineHost(tmp_path) as host:
         await (clone := _Clone(host, EngineName.POSTGRES)).start()
         await host.sql("CREATE USER app CREATEDB PASSWORD 'source'; ALTER DATABASE main OWNER TO app")
+        await host.sql("CREATE EXTENSION aws_s3 CASCADE")
         await clone.check(host.sql, _OF_POSTGRES)
         assert await host.sql("SELECT rolname FROM pg_authid WHERE rolpassword IS NOT NULL") == [("app",)]
 

@@ -59,7 +59,10 @@ UNION SELECT 2, 'can read ' || catalog
                                 ('pg_subscription', 'subconninfo')) AS secrets (catalog, secret)
        WHERE has_column_privilege(reachable.oid, 'pg_catalog.' || catalog, secret, 'SELECT')
 UNION SELECT 3, 'can use a foreign server, and read its credentials' FROM pg_foreign_server AS server, reachable
-       WHERE srvowner = reachable.oid OR has_server_privilege(reachable.oid, server.oid, 'USAGE')
+       WHERE srvowner = reachable.oid OR has_server_privilege(reachable.oid, server.oid, 'USAGE') AND NOT EXISTS (
+         -- Every role may use the server of aws_s3, which has no credentials.
+         SELECT FROM pg_depend JOIN pg_extension ON pg_extension.oid = refobjid
+          WHERE classid = server.tableoid AND objid = server.oid AND deptype = 'e' AND extname = 'aws_s3')
 ORDER BY 1, 2
 """
 
