@@ -10,7 +10,7 @@ ALL_BUGS: Final = {
     **bugs.SIMULATIONS,
     **fork_bugs.SIMULATIONS,
     **failover_bugs.SIMULATIONS,
-    **dict.fromkeys(backup_bugs.BACKUP_BUGS, backup_bugs.simulate),
+    **backup_bugs.SIMULATIONS,
 }
 """Each bug, with the simulation that must detect it."""
 

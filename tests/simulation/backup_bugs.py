@@ -5,6 +5,7 @@ python -m tests.simulation.backup_bugs [--only NAME] [--seeds 40]
 
 import sys
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 from backup import pruning, restore_plan, retention
@@ -12,7 +13,8 @@ from backup.chunks import decode_chunk
 from backup.store import BackupStore
 from control_plane.backup import log_chain
 from tests.simulation.backups import simulate
-from tests.simulation.mutation_runner import run_bugs
+from tests.simulation.faults import writer_dies_without_a_quorum
+from tests.simulation.mutation_runner import run_all_bugs
 from volume.errors import StoreUnavailable
 
 
@@ -84,6 +86,9 @@ BACKUP_BUGS: Final = (
     layers_of_an_unfinished_base_are_deleted,
 )
 
+SIMULATIONS: Final = dict.fromkeys(BACKUP_BUGS, simulate) | {
+    log_above_the_vdl_counts_as_backed_up: partial(simulate, faults=[writer_dies_without_a_quorum])
+}
 
 if __name__ == "__main__":
-    sys.exit(run_bugs(BACKUP_BUGS, simulate, "python -m tests.simulation.backup_bugs"))
+    sys.exit(run_all_bugs(SIMULATIONS, "python -m tests.simulation.backup_bugs"))

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Sequence
 
 from tests.simulation.faults import Fault, FaultInjector
-from tests.simulation.forks import ForkFaultInjector
+from tests.simulation.forks import FORK_FAULTS, ForkFaultInjector
 from tests.simulation.sim_objects import StoreFaults
 
 
@@ -56,11 +56,14 @@ class BackupFaultInjector(ForkFaultInjector):
     """The fault injector of the backup simulation."""
 
     def faults(self) -> Sequence[tuple[Fault, float]]:
-        return (
-            *super().faults(),
-            (store_is_full, 3),
-            (store_misbehaves, 16),
-            (second_uploader_comes_or_dies, 6),
-            (second_uploader_is_paused, 8),
-            (uploader_dies_during_a_round, 6),
-        )
+        return BACKUP_FAULTS
+
+
+BACKUP_FAULTS = (
+    *FORK_FAULTS,
+    (store_is_full, 3),
+    (store_misbehaves, 16),
+    (second_uploader_comes_or_dies, 6),
+    (second_uploader_is_paused, 8),
+    (uploader_dies_during_a_round, 6),
+)

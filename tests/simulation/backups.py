@@ -14,7 +14,7 @@ import asyncio
 import math
 import sys
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -39,11 +39,11 @@ from control_plane.state.models.core import RestoreSpec
 from control_plane.state.volumes.backups import snapshots_to_back_up
 from control_plane.state.volumes.fork_points import ANY_LSN, Bound
 from runtime.objects.access import ObjectStoreAccess
-from tests.simulation.backup_faults import BackupFaultInjector, store_is_full
+from tests.simulation.backup_faults import BACKUP_FAULTS, BackupFaultInjector, store_is_full
 from tests.simulation.backup_ledger import Entry
 from tests.simulation.backup_world import PACE, PAGES_PER_GROUP, BackupWorld
-from tests.simulation.command_line import main
-from tests.simulation.faults import writer_dies_without_a_quorum
+from tests.simulation.command_line import fault_options, main
+from tests.simulation.faults import Fault, writer_dies_without_a_quorum
 from tests.simulation.forks import PageWriter
 from tests.simulation.nodes import replaced, small_limits
 from tests.simulation.sim_clock import SimClock
@@ -329,26 +329,26 @@ class RestoreChecker:
             assert not left, f"unused objects were not pruned: {sorted(left)[:3]}"
 
 
-def simulate(seed: int, *, echo: bool = False) -> dict[str, int]:
+def simulate(seed: int, *, echo: bool = False, faults: Sequence[Fault] = ()) -> dict[str, int]:
     """Run one seed, and count what happened. Raises AssertionError, with the seed in its message."""
     trace = Trace(echo=echo)
     trace.capture_events()
     try:
         with small_limits(), replaced(_SMALL):
-            return run(_run_seed(seed, trace))
+            return run(_run_seed(seed, trace, faults))
     except Exception as error:
-        again = f"python -m tests.simulation.backups --seed {seed}"
+        again = f"python -m tests.simulation.backups --seed {seed}{fault_options(faults)}"
         raise AssertionError(f"seed {seed}: {type(error).__name__}: {error}; {again}") from error
     finally:
         stop_capturing()
 
 
-async def _run_seed(seed: int, trace: Trace) -> dict[str, int]:
+async def _run_seed(seed: int, trace: Trace, faults: Sequence[Fault]) -> dict[str, int]:
     world = BackupWorld(seed, trace)
     users = OperatorWorkload(world)
     try:
         async with asyncio.timeout(SECONDS + _QUIET_S):
-            await world.until_failure(_scenario(world, users, seed >= _SCHEDULES_FROM_SEED))
+            await world.until_failure(_scenario(world, users, faults, seed >= _SCHEDULES_FROM_SEED))
     except TimeoutError:
         troubles = {name: each.errors for name, each in world.backups.uploaders.items()}
         raise AssertionError(f"not quiescent: {troubles}\n  {world.describe()}") from None
@@ -374,8 +374,10 @@ def _is_backed_up(world: BackupWorld, time_s: float) -> bool:
     )
 
 
-async def _scenario(world: BackupWorld, users: OperatorWorkload, has_schedules: bool) -> None:
-    auditor, injector = RestoreChecker(users), BackupFaultInjector(world)
+async def _scenario(
+    world: BackupWorld, users: OperatorWorkload, faults: Sequence[Fault], has_schedules: bool
+) -> None:
+    auditor, injector = RestoreChecker(users), BackupFaultInjector(world, faults)
     await world.start()
     await (await world.start_writer()).opened.wait()
     await asyncio.sleep(0.3)
@@ -408,4 +410,4 @@ async def _scenario(world: BackupWorld, users: OperatorWorkload, has_schedules: 
 
 
 if __name__ == "__main__":
-    sys.exit(main(simulate, "backups", __doc__))
+    sys.exit(main(simulate, "backups", __doc__, BACKUP_FAULTS))

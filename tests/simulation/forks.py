@@ -706,10 +706,10 @@ class ForkFaultInjector(FaultInjector):
     """
 
     def faults(self) -> Sequence[tuple[Fault, float]]:
-        return _FAULTS
+        return FORK_FAULTS
 
 
-_FAULTS: Final[Sequence[tuple[Fault, float]]] = (
+FORK_FAULTS: Final[Sequence[tuple[Fault, float]]] = (
     (faults.node_dies, 3),
     (faults.node_loses_power, 4),
     (faults.bulk_file_is_torn, 3),
@@ -815,4 +815,4 @@ async def _end(world: ForkWorld, using: list[asyncio.Task[None]]) -> None:
 
 
 if __name__ == "__main__":
-    sys.exit(main(simulate, "forks", __doc__, _FAULTS))
+    sys.exit(main(simulate, "forks", __doc__, FORK_FAULTS))

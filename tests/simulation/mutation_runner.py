@@ -111,12 +111,8 @@ def evaluate(bug: Bug, simulate: Simulate, seeds_max: int, first_seed: int = 1) 
     return found
 
 
-def run_bugs(all_bugs: Sequence[Bug], simulate: Simulate, program: str) -> int:
-    """Run the command line for a list of bugs. Returns its exit status."""
-    return run_all_bugs(dict.fromkeys(all_bugs, simulate), program)
-
-
 def run_all_bugs(all_bugs: Mapping[Bug, Simulate], program: str) -> int:
+    """Run the command line for these bugs, each with its simulation. Returns its exit status."""
     by_name = {bug.__name__: bug for bug in all_bugs}
     parser = argparse.ArgumentParser(prog=program, description=__doc__)
     parser.add_argument("--only", nargs="+", choices=by_name, metavar="NAME", help="these bugs")
