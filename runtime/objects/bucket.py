@@ -36,7 +36,7 @@ _CERTIFICATE_ERRORS: Final = {
 
 _PART_BYTES: Final = 8 * MIB
 """A stream moves in requests of this size, so that the client's timeout does not limit its length."""
-_ABORT_S: Final = 5.0
+_ABORT_S: Final = 30.0
 
 _EXIT_S: Final = 2.0
 _EXIT_POLL_S: Final = 0.002
