@@ -12,7 +12,7 @@ from tests.model.ledger import Violation, compare
 from tests.model.operations import OPERATIONS
 from tests.model.world import World
 
-UPGRADE_WEIGHTS: Final = {"upgrade": 1.5, "add-extension": 1.0, "s3-round-trip": 1.0}
+UPGRADE_WEIGHTS: Final = {"upgrade": 1.5, "add-extension": 1.0, "bucket-round-trip": 1.0}
 
 _USES: Final = {
     "postgis": "SELECT ST_Point(1, 2)",
@@ -46,7 +46,7 @@ def add_extension(world: World) -> None:
     region.ledger.clusters[name].paused = False
 
 
-def s3_round_trip(world: World) -> None:
+def bucket_round_trip(world: World) -> None:
     """The object must have the ledger's rows. The table then gets its rows from that object."""
     if world.configuration.engine != "postgres":
         return
@@ -69,5 +69,5 @@ def s3_round_trip(world: World) -> None:
     region.ledger.clusters[name].paused = False
 
 
-OPERATIONS["s3-round-trip"] = s3_round_trip
+OPERATIONS["bucket-round-trip"] = bucket_round_trip
 OPERATIONS["upgrade"], OPERATIONS["add-extension"] = upgrade, add_extension
