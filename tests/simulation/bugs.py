@@ -375,7 +375,7 @@ def lost_segment_recreated_empty() -> None:
     import control_plane.volumes.controller as volumes
     from control_plane.volumes.segment_rules import CreateSegment
 
-    def plan(all_volumes: Any, answering: Any) -> Any:
+    def plan(all_volumes: Any, answering: Any, limit: Any = None) -> Any:
         return [
             CreateSegment(volume, group, member)
             for volume in all_volumes

@@ -11,7 +11,6 @@ from urllib.parse import parse_qsl
 import pytest
 
 from api.arns import arn
-from api.current_request import REQUEST_REGION
 from cluster.versions import VERSION
 from proto import clusters_pb2 as pb
 from proto.control_pb2 import DeleteClusterRequest, FailoverRequest
@@ -146,15 +145,15 @@ async def test_new_events_pass_the_filters_and_have_auroras_ids(world, sns):
 
 @simulated
 async def test_a_region_gets_no_events_of_a_namesake_even_after_both_are_deleted(world, sns):
-    deployment, rds, regions = await world.deploy(), Api(world), ("eu-west-1", "us-east-2")
+    deployment, regions = await world.deploy(), ("eu-west-1", "us-east-2")
     for region in regions:
-        REQUEST_REGION.set(region)
+        rds = Api(world, region=region)
         await subscribe(rds, "alerts", SnsTopicArn=TOPIC + region)
     for region in regions:
-        REQUEST_REGION.set(region)
+        rds = Api(world, region=region)
         await rds.must("RestoreDBClusterToPointInTime", **CLONE, DBClusterIdentifier="shop")
     for region in regions:
-        REQUEST_REGION.set(region)
+        rds = Api(world, region=region)
         await rds.must("DeleteDBCluster", DBClusterIdentifier="shop", SkipFinalSnapshot=True)
     await deployment.ask(pb.MakeClusterRequest(name="everywhere", source="main"))
     await deployment.restart_control_plane()

@@ -26,9 +26,9 @@ BLOCK = FILE_NAMES.block_bytes
 class SlowDisk(SimCacheFiles):
     """Cache files whose writes take longer than reads from storage."""
 
-    async def write(self, pieces: Sequence[Piece]) -> None:
+    async def write(self, pieces: Sequence[Piece], preloads=()) -> None:
         await asyncio.sleep(1)
-        await super().write(pieces)
+        await super().write(pieces, preloads)
 
 
 @pytest.mark.parametrize("has_cache", [True, False])
