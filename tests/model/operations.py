@@ -65,7 +65,7 @@ def _maybe_load(world: World, region: Deployment, name: str):
 
 
 def make_room(region: Deployment) -> None:
-    """Delete the oldest copy if the deployment may have no further cluster."""
+    """Delete the oldest clone if the deployment is at its limit of clusters."""
     if len(region.ledger.clusters) >= _CLUSTERS_MAX:
         oldest = list(region.ledger.clusters)[1]
         region.succeed("clusters", "delete", oldest)
