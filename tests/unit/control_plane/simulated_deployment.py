@@ -338,9 +338,19 @@ class SimWorkers(Workers):
         self.assigned.append(operation)
 
 
+def _seeded_random() -> random.Random:
+    """Give each start of a control plane its own jitter and ids, but the same ones in every run of a test."""
+    return random.Random(f"{current_process.get().name} {asyncio.get_running_loop().time()}")
+
+
 _SIMULATED: Final = {
     service: {"RealClock": SimClock, "serve_metrics": _no_metrics_server},
-    wiring: {"SocketTransport": _own_transport, "RegionTransport": _own_transport, "Workers": SimWorkers},
+    wiring: {
+        "SocketTransport": _own_transport,
+        "RegionTransport": _own_transport,
+        "Workers": SimWorkers,
+        "random": SimpleNamespace(Random=_seeded_random),
+    },
     routing_table: {"RealClock": SimClock},
     leadership: {"SqliteStore": _CrashingStore},
 }

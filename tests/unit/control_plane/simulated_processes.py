@@ -287,6 +287,7 @@ class SimAgent:
         """The processes that are shutting down."""
         self._disks: dict[str, SimDisk] = {}
         self._running: dict[str, tuple[machines_pb2.Process, Process, int]] = {}
+        self._started_s: dict[str, float] = {}
         self._pids = count(1)
 
     def start(self) -> None:
@@ -303,7 +304,10 @@ class SimAgent:
     async def _run(self) -> None:
         version = 0
         while True:
-            running = [machines_pb2.Running(id=id, pid=pid) for id, (_, _, pid) in self._running.items()]
+            running = [
+                machines_pb2.Running(id=id, pid=pid, age_s=SimClock().monotonic() - self._started_s[id])
+                for id, (_, _, pid) in self._running.items()
+            ]
             report = machines_pb2.ReportRequest(
                 machine=self.name, known_version=version, process=running, version=self.release
             )
@@ -328,6 +332,7 @@ class SimAgent:
             if id not in self._running:
                 process = Process(id)
                 self._running[id] = spec, process, next(self._pids)
+                self._started_s[id] = SimClock().monotonic()
                 start = self._start_instance if spec.role == "instance" else self._start_node
                 await process.spawn(lambda: start(spec, process))  # noqa: B023 - awaited at once
 

@@ -1,6 +1,7 @@
 """A clone token against the whole control plane: what it may request and see, and its limits."""
 
 import asyncio
+import re
 from importlib import import_module
 from pathlib import Path
 
@@ -69,9 +70,16 @@ def _requests_about(cluster):
         yield method, GetMessageClass(kinds[method])(**dict.fromkeys(names, cluster))
 
 
+def _reveals_main(reply):
+    """The source of `staging` is visible, and the clone has an SQL database of the same name."""
+    return "main" in re.sub('(source|database): "main"', "", str(reply))
+
+
 @simulated
 async def test_every_method_is_refused_except_those_for_its_own_clones(world):
     deployment, token = await _with_clone(world)
+    status = (await deployment.ask(control_pb2.StatusRequest(cluster="pr"), token)).status
+    assert status.instances[0].HasField("report") and not _reveals_main(status)
     of_own = {"Control/Status", "Control/GetWriters", "Clusters/GetPrepareScript", "Clusters/ResetCluster"}
     for cluster, expected in {
         "": set(),
@@ -84,7 +92,7 @@ async def test_every_method_is_refused_except_those_for_its_own_clones(world):
             (outcome,) = await asyncio.gather(deployment.ask(request, token), return_exceptions=True)
             if not isinstance(outcome, NotAllowed):
                 admitted.add(method)
-                assert "main" not in str(outcome).replace('source: "main"', ""), method
+                assert not _reveals_main(outcome), method
         assert admitted == _LISTS | expected, cluster
     assert set(await deployment.clusters()) == {"main", "staging"}
 
