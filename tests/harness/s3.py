@@ -1,4 +1,4 @@
-"""A third-party S3 server (moto) on loopback, with injectable faults. Its keys are dummies."""
+"""A third-party S3 server (moto) in this process, with injectable faults. Its keys are dummies."""
 
 import logging
 import ssl
@@ -6,12 +6,15 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, urlencode
 
 from werkzeug.serving import make_server
 from werkzeug.test import Client
 from werkzeug.wrappers import Request, Response
+
+from runtime.tls.certificates import make_ca, make_key, make_request, sign
 
 KEY_ID, SECRET, TOKEN = "dummy-key-id", "dummy/secret+key", "dummy-session-token"
 BUCKET = "s3://bucket"
@@ -25,7 +28,7 @@ _EMPTY_PAGE = (
 class S3Server:
     """The server, with one attribute for each fault."""
 
-    def __init__(self, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, tls: ssl.SSLContext | None, host: str) -> None:
         from moto.moto_server.werkzeug_app import create_backend_app
 
         logging.getLogger("werkzeug").setLevel(logging.ERROR)
@@ -45,11 +48,9 @@ class S3Server:
         """Called before each request. Its result, if any, is the answer."""
         self._moto = create_backend_app("s3")
         self._turn = threading.Lock()
-        self.server = make_server(
-            "127.0.0.1", 0, Request.application(self._answer), threaded=True, ssl_context=tls
-        )
+        self.server = make_server(host, 0, Request.application(self._answer), threaded=True, ssl_context=tls)
         self.environment = {
-            "AWS_ENDPOINT_URL_S3": f"{'https' if tls else 'http'}://127.0.0.1:{self.server.port}",
+            "AWS_ENDPOINT_URL_S3": f"{'https' if tls else 'http'}://{host}:{self.server.port}",
             "AWS_ACCESS_KEY_ID": KEY_ID,
             "AWS_SECRET_ACCESS_KEY": SECRET,
             "AWS_SESSION_TOKEN": TOKEN,
@@ -97,9 +98,9 @@ class S3Server:
 
 
 @contextmanager
-def s3_server(tls: ssl.SSLContext | None = None) -> Iterator[S3Server]:
+def s3_server(tls: ssl.SSLContext | None = None, host: str = "127.0.0.1") -> Iterator[S3Server]:
     """The servers of one process share their objects: give each test a path of its own."""
-    s3 = S3Server(tls)
+    s3 = S3Server(tls, host)
     thread = threading.Thread(target=s3.server.serve_forever, args=(0.02,))
     thread.start()
     try:
@@ -107,3 +108,18 @@ def s3_server(tls: ssl.SSLContext | None = None) -> Iterator[S3Server]:
     finally:
         s3.server.shutdown()
         thread.join()
+
+
+@contextmanager
+def s3_with_private_ca(
+    folder: Path, name: str = "127.0.0.1", age_s: float = 0, host: str = "127.0.0.1"
+) -> Iterator[dict[str, str]]:
+    """Serve HTTPS with a certificate for `name`, and yield the variables. AWS_CA_BUNDLE also holds the CA's key."""
+    authority, key = make_ca("store", time.time() - age_s), make_key()
+    certificate = sign(authority, make_request(key), "store", [name], time.time() - age_s, lifetime_s=600)
+    (folder / "server.pem").write_text(certificate + key)
+    (folder / "ca.pem").write_text(authority.key + authority.certificate)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(folder / "server.pem")
+    with s3_server(tls, host) as s3:
+        yield {**s3.environment, "AWS_CA_BUNDLE": str(folder / "ca.pem")}

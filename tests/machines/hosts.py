@@ -46,6 +46,7 @@ class Host:
     def __init__(self, name: str, network: Network, home: Path) -> None:
         self.name = name
         self.address = str(network.address(name))
+        self.bridge_address = network.bridge_address
         self.home = home
         """Commands run here."""
         self.folder = home / ".sixfold"

@@ -60,6 +60,8 @@ class Network:
         self._lock = threading.Lock()
         self._held: set[str] = set()
         self._subnet = _free_subnet(Random())
+        self.bridge_address = str(self._subnet[-2])
+        """Where the hosts reach a server that the test itself runs."""
         self._make(undoing)
 
     def namespace(self, name: str) -> str:
@@ -113,7 +115,7 @@ class Network:
         bridge, length = f"{self._prefix}-br", self._subnet.prefixlen
         undo_later(undoing, "ip", "link", "del", bridge)
         command("ip", "link", "add", bridge, "type", "bridge")
-        command("ip", "addr", "add", f"{self._subnet[-2]}/{length}", "dev", bridge)
+        command("ip", "addr", "add", f"{self.bridge_address}/{length}", "dev", bridge)
         command("ip", "link", "set", bridge, "up")
         if shutil.which("iptables") is not None:
             # Where Docker runs, frames between ports of any bridge are dropped unless a rule lets them pass.

@@ -3,12 +3,9 @@
 import asyncio
 import json
 import os
-import ssl
 import subprocess
 import sys
-import time
 import traceback
-from contextlib import contextmanager
 
 import pytest
 from cryptography.hazmat.primitives import serialization
@@ -18,8 +15,7 @@ from backup.store import BackupStore
 from runtime.objects.access import ObjectStoreAccess, access_from_environment
 from runtime.objects.keyring import KEYS_FILE, Keyring
 from runtime.objects.opening import DirectoryObjectStore, open_objects
-from runtime.tls.certificates import make_ca, make_key, make_request, sign
-from tests.harness.s3 import BUCKET, s3_server
+from tests.harness.s3 import BUCKET, s3_server, s3_with_private_ca
 from volume.errors import InvalidRequest, ObjectExists, ObjectMissing, StoreUnavailable
 
 
@@ -109,22 +105,9 @@ async def test_a_conflict_is_no_proof_that_an_object_exists(s3, bucket) -> None:
         await bucket.put("a", b"x", replace=True)
 
 
-@contextmanager
-def _s3_with_private_ca(folder, host="127.0.0.1", age_s=0):
-    """Yields the server's variables. The file of AWS_CA_BUNDLE also holds the CA's key."""
-    authority, key = make_ca("store", time.time() - age_s), make_key()
-    certificate = sign(authority, make_request(key), "store", [host], time.time() - age_s, lifetime_s=600)
-    (folder / "server.pem").write_text(certificate + key)
-    (folder / "ca.pem").write_text(authority.key + authority.certificate)
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    tls.load_cert_chain(folder / "server.pem")
-    with s3_server(tls) as s3:
-        yield {**s3.environment, "AWS_CA_BUNDLE": str(folder / "ca.pem")}
-
-
 async def test_a_private_ca_is_trusted_through_its_bundle(tmp_path) -> None:
     url = f"{BUCKET}/{tmp_path.name}"
-    with _s3_with_private_ca(tmp_path) as environment:
+    with s3_with_private_ca(tmp_path) as environment:
         Keyring(tmp_path).remember(access_from_environment(url, environment))
         (tmp_path / "ca.pem").unlink()
         await Keyring(tmp_path).open(url).put("a", b"x")
@@ -141,7 +124,7 @@ async def test_a_private_ca_is_trusted_through_its_bundle(tmp_path) -> None:
 )
 async def test_a_wrong_certificate_is_refused_with_the_reason(host, age_s, why, tmp_path) -> None:
     with (
-        _s3_with_private_ca(tmp_path, host, age_s) as environment,
+        s3_with_private_ca(tmp_path, host, age_s) as environment,
         pytest.raises(StoreUnavailable, match=why),
     ):
         await open_objects(access_from_environment(BUCKET, environment)).get("a")
