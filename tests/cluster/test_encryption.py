@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import pytest
 
+from bench.page_cache import data_directories, table_files
 from cluster.engine import EngineName
 from runtime.encryption.encrypted_disk import HEAD_BYTES
 from tests.harness.plaintext import MARK, places_with_mark
@@ -33,6 +34,17 @@ def _count(connect) -> int:
         return connection.execute("SELECT count(*) FROM secret WHERE note LIKE %s", [f"{MARK}%"]).fetchone()[
             0
         ]
+
+
+def _write_back(cluster: Cluster) -> None:
+    """A MySQL reader never syncs, so its rows would stay in memory instead of reaching its overlay."""
+    for connect in cluster.instances_of().values():
+        with closing(connect()) as connection:
+            connection.execute("FLUSH LOCAL TABLES secret FOR EXPORT")
+    for data in data_directories(cluster.folder.path):
+        for path in table_files(data):
+            with path.open("rb") as file:
+                os.fsync(file)
 
 
 def _spill(cluster: Cluster, connection) -> None:
@@ -75,6 +87,8 @@ def test_text_of_a_table_is_only_in_plain_directories(tmp_path, clusters, engine
     with closing(cluster.connect()) as connection:
         _fill(connection)
         assert not cluster.unequal_readers()
+        if engine is EngineName.MYSQL:
+            _write_back(cluster)
         _spill(cluster, connection)
         cluster.must("clone", "copy")
         assert _count(cluster.writer_of("copy")) == ROWS
