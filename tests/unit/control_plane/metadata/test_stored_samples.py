@@ -53,9 +53,15 @@ async def test_format_2_keeps_its_deletion_protection_and_its_tag(tmp_path):
 
 
 async def test_format_3_becomes_typed_and_is_written_again_as_it_was(tmp_path):
+    def with_defaults(found):
+        """Groups and their members are written without these values, which e43732c has as its defaults."""
+        if "membership_epoch" in found:
+            return {"loss_accepted": False, "inherited_end": None} | found
+        return {"created": False, "reason": None} | found if "slot" in found else found
+
     def parsed(values):
         """Without the versions of records, which only their writers compare."""
-        found = {key: json.loads(value) for key, value in values.items()}
+        found = {key: json.loads(value, object_hook=with_defaults) for key, value in values.items()}
         return {
             key: it | {"json": json.loads(it["json"]), "version": 0} if key.startswith("memo/") else it
             for key, it in found.items()
