@@ -7,7 +7,7 @@ import psycopg
 import pytest
 
 from runtime.aws.signature import REGION, read_access_key
-from tests.aws.test_secondary_clusters import PASSWORD, Member
+from tests.harness.global_member import PASSWORD, Member
 from tests.harness.s3 import s3_with_private_ca
 from tests.harness.s3_engine import export, import_
 from tests.harness.waiting import wait_until
