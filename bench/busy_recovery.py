@@ -1,7 +1,6 @@
 """Measures clones, backtrack, restart and failover of a busy database, beside the same operations without load."""
 
 import os
-import random
 import signal
 import time
 from collections.abc import Callable
@@ -20,6 +19,7 @@ from bench.clone_phases import phases
 from bench.errors import BenchFailed
 from bench.failover import Cluster, until
 from bench.processes import ProcessClass, cpu_seconds_by_class
+from bench.rounds import stratified_delays
 from bench.script import say
 from bench.sixfold_side import ANSWER_S_MAX, POLL_EVERY_S
 from bench.tables import TextTable
@@ -97,7 +97,10 @@ class BusyRecovery:
         idle_s = median(self._idle_round(name) for _ in range(idle_rounds))
         with clients(self._database) as running:
             time.sleep(_WARM_UP_S)
-            found = [self._round(name, running, wait_s, is_last=each == rounds - 1) for each in range(rounds)]
+            found = [
+                self._round(name, running, delay_s, is_last=number == rounds)
+                for number, delay_s in enumerate(stratified_delays(rounds, wait_s), 1)
+            ]
         if name == SWITCHOVER and running.failures:
             raise BenchFailed(f"the load had {running.failures} errors during a {name}")
         self._finish(name, checks=self._checks)
@@ -116,11 +119,11 @@ class BusyRecovery:
         self._finish(name, checks=False)
         return seconds
 
-    def _round(self, name: str, running: Clients, wait_s: int, *, is_last: bool) -> tuple[float, ...]:
+    def _round(self, name: str, running: Clients, delay_s: float, *, is_last: bool) -> tuple[float, ...]:
         """Return the operation's duration, the throughput before it, and the ratio to that during a clone or after any
         other operation."""
         until(self._cluster.all_serve)
-        time.sleep(_BEFORE_S + random.uniform(0, wait_s))
+        time.sleep(_BEFORE_S + delay_s)
         timed = self._operations[name]()
         interval: tuple[float, ...] = timed
         if name not in (CLONE, PAST_CLONE):

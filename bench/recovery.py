@@ -87,7 +87,8 @@ def main() -> int:
         "--wait",
         type=positive,
         default=60,
-        help="longest random delay of a round, in seconds (default %(default)s)",
+        help="longest random delay of a round, in seconds; less than a checkpoint cycle, about 10 s, biases the"
+        " result (default %(default)s)",
     )
     busy.add_argument("--only", metavar="REGEX", default="", help="run the operations whose name matches")
     busy.add_argument(

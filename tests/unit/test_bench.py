@@ -17,7 +17,7 @@ from bench.lag import lag_ms
 from bench.machine import check_idle
 from bench.page import PAGE, as_one_run, command_of, commands_to_run, with_section
 from bench.processes import CpuMeter, ProcessClass, cpu_seconds_by_class
-from bench.rounds import percentile, spread
+from bench.rounds import percentile, spread, stratified_delays
 from bench.run import parse_settings, sections
 from bench.sample import Commits, Interval, Run, Sample, observe
 from bench.sixfold_side import PAGES_READ
@@ -35,6 +35,10 @@ def test_a_figure_shows_its_range():
 def test_percentiles_use_the_nearest_rank():
     assert [percentile(range(100, 0, -1), each) for each in (50, 95, 99)] == [50, 95, 99]
     assert percentile([7], 99) == 7
+
+
+def test_the_delays_of_the_rounds_cover_the_whole_interval():
+    assert sorted(each // 2 for each in stratified_delays(10, 20)) == list(range(10))
 
 
 def test_each_round_begins_with_another_side():
