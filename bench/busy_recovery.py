@@ -19,10 +19,10 @@ from bench.clone_phases import phases
 from bench.errors import BenchFailed
 from bench.failover import Cluster, until
 from bench.processes import ProcessClass, cpu_seconds_by_class
-from bench.rounds import stratified_delays
 from bench.script import say
 from bench.sixfold_side import ANSWER_S_MAX, POLL_EVERY_S
 from bench.tables import TextTable
+from bench.turns import stratified_delays
 from bench.window import watch
 from launcher import pids
 

@@ -1,6 +1,5 @@
 """Statistics of a measurement. Pure."""
 
-import random
 from collections.abc import Sequence
 from math import ceil
 from statistics import median
@@ -19,11 +18,3 @@ def spread(values: Sequence[float], digits: int = 2) -> str:
     """Format the median, and the range if there are several values."""
     text = f"{median(values):,.{digits}f}"
     return f"{text} ({min(values):,.{digits}f} to {max(values):,.{digits}f})" if len(values) > 1 else text
-
-
-def stratified_delays(rounds: int, longest_s: float) -> list[float]:
-    """Return one random delay from each of `rounds` equal parts of the interval, in random order.
-
-    Recovery time depends on the age of the last checkpoint, and a few independent delays often miss half of a cycle.
-    """
-    return [(part + random.random()) * longest_s / rounds for part in random.sample(range(rounds), rounds)]

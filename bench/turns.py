@@ -1,5 +1,6 @@
 """Databases take turns at the same workload, so that a change in the machine's speed affects all of them."""
 
+import random
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, Protocol, TypeVar
 
@@ -33,3 +34,11 @@ def take_turns(sides: Sequence[S], rounds: int, sample: Callable[[S], T]) -> lis
         until_idle([pid for each in sides for pid in each.pids()], SETTLE_S_MAX, sample_s=0.2)
         samples[at].append(sample(sides[at]))
     return samples
+
+
+def stratified_delays(rounds: int, longest_s: float) -> list[float]:
+    """Return one random delay from each of `rounds` equal parts of the interval, in random order.
+
+    Recovery time depends on the age of the last checkpoint, and a few independent delays often miss half of a cycle.
+    """
+    return [(part + random.random()) * longest_s / rounds for part in random.sample(range(rounds), rounds)]

@@ -17,12 +17,12 @@ from bench.lag import lag_ms
 from bench.machine import check_idle
 from bench.page import PAGE, as_one_run, command_of, commands_to_run, with_section
 from bench.processes import CpuMeter, ProcessClass, cpu_seconds_by_class
-from bench.rounds import percentile, spread, stratified_delays
+from bench.rounds import percentile, spread
 from bench.run import parse_settings, sections
 from bench.sample import Commits, Interval, Run, Sample, observe
 from bench.sixfold_side import PAGES_READ
 from bench.tables import TextTable
-from bench.turns import order
+from bench.turns import order, stratified_delays
 from bench.window import Window
 from runtime.system.processor_time import children_of
 
