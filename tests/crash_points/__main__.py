@@ -1,7 +1,8 @@
-"""Starts MySQL from the commits of a recorded history, and compares each result with what was acknowledged.
+"""Starts an engine from the commits of a recorded history, and compares each result with what was acknowledged.
 
-python -m tests.crash_points                                     every commit of every phase
+python -m tests.crash_points                                     MySQL, from every commit of every phase
 python -m tests.crash_points --engine-version 8.0 --share 0.2    a random fifth of them
+python -m tests.crash_points --engine postgres --secondary       the volume of a secondary region
 python -m tests.crash_points --phases indexes --without index-rule    must fail
 """
 
@@ -11,75 +12,52 @@ import random
 import shutil
 import subprocess
 import tempfile
-from contextlib import closing
 from pathlib import Path
 
 import uvloop
 
-from db_instance.engines.mysql.binaries import MysqlBinaries, find_binaries
-from db_instance.engines.mysql.files.file_names import FILE_NAMES
 from db_instance.engines.programs import package_of
 from db_instance.mount.mounting import enter_own_namespace
 from db_instance.scratch import MemoryStore
-from tests.crash_points.history import PHASES, History
-from tests.crash_points.judge import recovered_state
-from tests.crash_points.ledger import Ledger
-from tests.crash_points.recording import Commit, RecordingStore, export, recorded_server
+from tests.crash_points import mysql_history, postgres_history
+from tests.crash_points.recording import RecordingStore, copy_of
 
-_HEADER_RULE, _INDEX_RULE = "header-rule", "index-rule"
+_ENGINES = {"mysql": mysql_history, "postgres": postgres_history}
 
 
-async def _record(
-    settings: argparse.Namespace, binaries: MysqlBinaries, folder: Path
-) -> tuple[list[Commit], dict[int, str], Ledger]:
-    """Return all commits, the phase of each by its number from 1, and the ledger."""
-    store, phases = RecordingStore(), {}
-    names = FILE_NAMES._replace(log_header_bytes=0) if settings.without == _HEADER_RULE else FILE_NAMES
-    async with recorded_server(folder, binaries, store, names) as (engine, files):
-        history = History(engine, files, store)
-        with closing(history.session), closing(history.other):
-            await history.set_up()
-            await files.sync_all()
-            if settings.without == _INDEX_RULE:
-                files.tree.order.indexes.built_below = 2**48
-            for name in settings.phases:
-                first = len(store.commits) + 1
-                await PHASES[name](history)
-                phases |= dict.fromkeys(range(first, len(store.commits) + 1), name)
-                overtaking = [each.overtakes for each in store.commits[first - 1 :]]
-                print(
-                    f"{name}: {len(overtaking)} commits, of which {sum(overtaking)} overtake pages",
-                    flush=True,
-                )
-    return store.commits, phases, history.ledger
+async def _run(options: argparse.Namespace, programs: Path, folder: Path) -> int:
+    engine, store, phases = _ENGINES[options.engine], RecordingStore(), {}
+    async with engine.recorded(options, programs, folder, store) as history:
+        for name in options.phases or engine.PHASES:
+            first = len(store.commits) + 1
+            await engine.PHASES[name](history)
+            phases |= dict.fromkeys(range(first, len(store.commits) + 1), name)
+            print(f"{name}: commits {first} to {len(store.commits)}", flush=True)
+    wanted = [number for number in phases if store.commits[number - 1].overtakes or not options.overtaking]
+    chosen = set(random.sample(wanted, max(1, round(options.share * len(wanted)))))
+    volume, slots, failures = MemoryStore(), asyncio.Semaphore(options.jobs), []
+    volume.size_pages = store.size_pages
 
-
-async def _run(settings: argparse.Namespace, binaries: MysqlBinaries, folder: Path) -> int:
-    commits, phases, ledger = await _record(settings, binaries, folder)
-    wanted = [number for number in phases if commits[number - 1].overtakes or not settings.overtaking]
-    chosen = set(random.sample(wanted, max(1, round(settings.share * len(wanted)))))
-    volume, slots, failures = MemoryStore(), asyncio.Semaphore(settings.jobs), []
-
-    async def judge(number: int, data: Path) -> None:
+    async def judge(number: int, copy: MemoryStore) -> None:
         try:
-            ledger.check(number, await recovered_state(binaries, data))
+            if (state := await history.judge(copy, folder / str(number))) is not None:
+                history.ledger.check(number, state)
         except AssertionError as error:
             failures.append(number)
             print(f"FAILED: commit {number}, in {phases[number]}: {error}", flush=True)
         else:
-            shutil.rmtree(data)
+            await asyncio.to_thread(shutil.rmtree, folder / str(number))
         slots.release()
 
     async with asyncio.TaskGroup() as judges:
-        for number, commit in enumerate(commits, 1):
+        for number, commit in enumerate(store.commits, 1):
             volume.commit(commit.pages)
-            if number in chosen and await slots.acquire() and not failures:
-                export(volume, data := folder / str(number))
-                judges.create_task(judge(number, data))
-            if failures:
-                break
+            if number in chosen and await slots.acquire():
+                if failures and not options.keep_going:
+                    break
+                judges.create_task(judge(number, copy_of(volume)))
     if not failures:
-        print(f"MySQL {binaries.version} has recovered from {len(chosen)} of {len(phases)} commits")
+        print(f"Checked {len(chosen)} of {len(phases)} commits without a failure")
     return 1 if failures else 0
 
 
@@ -87,20 +65,32 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--engine-version", default="", help="a series of MySQL")
-    parser.add_argument("--phases", nargs="+", choices=PHASES, default=list(PHASES))
-    parser.add_argument("--overtaking", action="store_true", help="only the commits that overtake pages")
+    phases = "; ".join(f"{name}: {', '.join(each.PHASES)}" for name, each in _ENGINES.items())
+    rules = [rule for each in _ENGINES.values() for rule in each.RULES]
+    parser.add_argument("--engine", choices=_ENGINES, default="mysql")
+    parser.add_argument("--engine-version", default="", help="a series of the engine")
+    parser.add_argument("--phases", nargs="+", default=[], help=phases)
+    parser.add_argument("--secondary", action="store_true", help="PostgreSQL: record a secondary region")
+    parser.add_argument(
+        "--overtaking",
+        action="store_true",
+        help="only the commits that overtake pages, or that lie in a forced race of PostgreSQL",
+    )
     parser.add_argument("--share", type=float, default=1.0, help="of the commits, from 0 to 1")
-    parser.add_argument("--without", choices=(_HEADER_RULE, _INDEX_RULE), help="plant a bug")
+    parser.add_argument("--without", choices=rules, help="plant a bug")
+    parser.add_argument("--keep-going", action="store_true", help="continue after a failure")
     parser.add_argument("--jobs", type=int, default=3, help="servers at a time (default %(default)s)")
-    settings = parser.parse_args()
-    package = package_of("mysql", settings.engine_version)
+    options = parser.parse_args()
+    engine = _ENGINES[options.engine]
+    if unknown := {*options.phases, options.without} - {*engine.PHASES, *engine.RULES, None}:
+        parser.error(f"{options.engine} has no phase or rule {unknown.pop()}")
+    package = package_of(options.engine, options.engine_version)
     subprocess.run(package.fetch_command(), check=True)
     enter_own_namespace()
     folder = Path(tempfile.mkdtemp(prefix="sixfold-crash-"))
-    status = uvloop.run(_run(settings, find_binaries(package.installed / "bin"), folder))
-    if status and not settings.without:
-        print(f"The files and logs are in {folder}")
+    status = uvloop.run(_run(options, package.installed / "bin", folder))
+    if status and not options.without:
+        print(f"The logs are in {folder}")
     else:
         shutil.rmtree(folder)
     return status

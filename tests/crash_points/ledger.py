@@ -1,36 +1,22 @@
 """What a database must contain after each transaction of a history."""
 
-from typing import NamedTuple
-
-from db_instance.engines.mysql.sessions import SqlSession
-
-
-class State(NamedTuple):
-    """The GTIDs of a server, and each table's definition and checksum."""
-
-    executed: str
-    tables: dict[str, tuple[str, int]]
-
-
-async def state_of(session: SqlSession) -> State:
-    tables = {}
-    for name in [row["Tables_in_main"] for row in await session.query("SHOW TABLES IN main")]:
-        (definition,) = await session.query(f"SHOW CREATE TABLE main.{name}")
-        (content,) = await session.query(f"CHECKSUM TABLE main.{name}")
-        tables[name] = definition["Create Table"], content["Checksum"]
-    return State(await session.value("@@global.gtid_executed"), tables)
-
 
 class Ledger:
     """The states of a history, each with the number of the volume's commits when it was acknowledged."""
 
     def __init__(self) -> None:
-        self._states: list[tuple[int, State]] = []
+        self._states: list[tuple[int, object]] = []
+        self._next_at = 0
 
-    def add(self, commits: int, state: State) -> None:
-        self._states.append((commits, state))
+    def add(self, commits: int, state: object) -> None:
+        self._states.append((self._next_at or commits, state))
+        self._next_at = 0
 
-    def check(self, commits: int, found: State) -> None:
+    def add_next_at(self, commits: int) -> None:
+        """The next state is acknowledged already, but cannot be read yet."""
+        self._next_at = commits
+
+    def check(self, commits: int, found: object) -> None:
         """The state after this many commits must be the last acknowledged one, or the next."""
         last = sum(acknowledged <= commits for acknowledged, _ in self._states) - 1
         allowed = [state for _, state in self._states[last : last + 2]]

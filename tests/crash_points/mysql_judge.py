@@ -1,21 +1,37 @@
 """Starts a plain MySQL on a copy of the committed files, and checks its tables."""
 
 import asyncio
+import stat
 import subprocess
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from cluster.settings.mysql_settings import FIXED
 from db_instance.engines.data_directory import output_of
 from db_instance.engines.mysql.binaries import MysqlBinaries
 from db_instance.engines.mysql.configuration.settings import options, with_defaults
 from db_instance.engines.mysql.files.data import repair_script
+from db_instance.engines.mysql.files.file_names import FILE_NAMES
 from db_instance.engines.mysql.sessions import SqlError, SqlSession
+from db_instance.files import ROOT, FileSystem
+from db_instance.scratch import MemoryStore
 from runtime.sql.mysql import connect_async
-from tests.crash_points.ledger import State, state_of
-from tests.crash_points.recording import SETTINGS
+from volume.limits import MIB
+
+SETTINGS: Final = {
+    "innodb_buffer_pool_size": "5M",
+    "innodb_log_buffer_size": "1M",
+    "innodb_redo_log_capacity": "16M",
+    "innodb_purge_rseg_truncate_frequency": "1",
+    # Few background writes, so that the history decides which pages are written.
+    "innodb_adaptive_flushing_lwm": "70",
+    "innodb_idle_flush_pct": "0",
+    "innodb_max_dirty_pages_pct_lwm": "0",
+    "innodb_stats_persistent": "OFF",
+}
 
 _CHEAP: Final = {
     "innodb_buffer_pool_size": "24M",
@@ -29,8 +45,25 @@ _CHEAP: Final = {
 _TIMEOUT_S: Final = 180.0
 
 
-async def recovered_state(binaries: MysqlBinaries, data: Path) -> State:
+class State(NamedTuple):
+    """The GTIDs of a server, and each table's definition and checksum."""
+
+    executed: str
+    tables: dict[str, tuple[str, int]]
+
+
+async def state_of(session: SqlSession) -> State:
+    tables = {}
+    for name in [row["Tables_in_main"] for row in await session.query("SHOW TABLES IN main")]:
+        (definition,) = await session.query(f"SHOW CREATE TABLE main.{name}")
+        (content,) = await session.query(f"CHECKSUM TABLE main.{name}")
+        tables[name] = definition["Create Table"], content["Checksum"]
+    return State(await session.value("@@global.gtid_executed"), tables)
+
+
+async def recovered_state(binaries: MysqlBinaries, volume: MemoryStore, data: Path) -> State:
     """Raises AssertionError if the server fails, logs an error, or finds a table corrupt."""
+    _export(volume, data)
     await output_of("sh", text=repair_script(str(data)))
     socket, log = data / "mysql.sock", data / "errors.log"
     paths = {"datadir": str(data), "socket": str(socket), "log_error": str(log)}
@@ -68,3 +101,25 @@ async def _checked_state(session: SqlSession) -> State:
     verdicts = await session.query(f"CHECK TABLE {', '.join(f'main.{name}' for name in state.tables)}")
     assert {row["Msg_text"] for row in verdicts} == {"OK"}, verdicts
     return state
+
+
+def _export(store: MemoryStore, folder: Path) -> None:
+    """Write the committed data directory to a new local one."""
+    tree = FileSystem(store, lambda: 0, lambda: store.vdl, FILE_NAMES)
+    for path, ino in _files_below(tree, tree.names.lookup(ROOT, b"data"), folder):
+        size = tree.attributes(ino).size
+        with path.open("wb") as file:
+            file.truncate(size)
+            for at in range(0, size, MIB):
+                if tree.runs_in(ino, at, MIB):
+                    file.seek(at)
+                    file.write(tree.read(ino, at, MIB))
+
+
+def _files_below(tree: FileSystem, parent: int, folder: Path) -> Iterator[tuple[Path, int]]:
+    folder.mkdir()
+    for name, ino, mode in tree.names.entries(parent):
+        if stat.S_ISDIR(mode):
+            yield from _files_below(tree, ino, folder / name.decode())
+        else:
+            yield folder / name.decode(), ino

@@ -1,14 +1,25 @@
 """A short history of everything that writes InnoDB's pages in another way. Each phase works without the others."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from argparse import Namespace
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, closing
+from functools import partial
+from pathlib import Path
 from typing import Final
 
+from db_instance.engines.mysql.binaries import find_binaries
+from db_instance.engines.mysql.files.file_names import FILE_NAMES
 from db_instance.engines.mysql.server import Mysql
 from db_instance.engines.mysql.sessions import root_session
 from db_instance.volume_io.volume_files import VolumeFiles
-from tests.crash_points.ledger import Ledger, state_of
-from tests.crash_points.recording import RecordingStore
+from runtime.clock import RealClock
+from tests.crash_points.ledger import Ledger
+from tests.crash_points.mysql_judge import SETTINGS, recovered_state, state_of
+from tests.crash_points.recording import RecordingStore, mounted
+from tests.harness.engine_host import nothing
+
+RULES: Final = ("header-rule", "index-rule")
 
 _COLUMNS: Final = "id int PRIMARY KEY, k int, c varchar(200)"
 _ROWS: Final = "WITH RECURSIVE s (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 600) SELECT n id, n k, sha2(n, 512) c FROM s"
@@ -35,10 +46,11 @@ async def _until(condition: Callable[[], Awaitable[object]]) -> None:
 class History:
     """Runs statements one at a time, and records their results in the ledger."""
 
-    def __init__(self, engine: Mysql, files: VolumeFiles, store: RecordingStore) -> None:
+    def __init__(self, engine: Mysql, files: VolumeFiles, store: RecordingStore, binaries) -> None:
         self.ledger = Ledger()
         self.session, self.other = (root_session(engine._sandbox.folder) for _ in range(2))
         self.engine, self.files, self._store = engine, files, store
+        self.judge = partial(recovered_state, binaries)
 
     async def set_up(self) -> None:
         await self.other.query("USE main")
@@ -91,6 +103,28 @@ class History:
         await self.run(f"UPDATE {table} SET k = k + 1 WHERE id % 50 = 1")
         await self.evict()
         await self.run(f"UPDATE {table} SET k = k + 1 WHERE id = 2")
+
+
+@asynccontextmanager
+async def recorded(
+    options: Namespace, programs: Path, folder: Path, store: RecordingStore
+) -> AsyncIterator[History]:
+    """There is no background flush, so each page stays uncommitted for as long as the commit order allows."""
+    names = FILE_NAMES._replace(log_header_bytes=0) if options.without == "header-rule" else FILE_NAMES
+    async with mounted(folder, store, names) as (host, env, served):
+        served.flushing.cancel()
+        store.overtakes = served.files.tree.order.has_logged_writes
+        host.engine = engine = Mysql(env, binaries := find_binaries(programs), SETTINGS, RealClock())
+        await engine.initialise()
+        await engine.start(nothing)
+        await engine.ready()
+        history = History(engine, served.files, store, binaries)
+        with closing(history.session), closing(history.other):
+            await history.set_up()
+            await served.files.sync_all()
+            if options.without == "index-rule":
+                env.indexes.built_below = 2**48
+            yield history
 
 
 async def checkpoints(history: History) -> None:
