@@ -11,10 +11,13 @@ from tests.harness.command_lines import all_commands
 
 _COMMON_OPTIONS = ("--json", "--yes", "--dir", "--cluster", "--control")
 """The options that many commands take. The page describes them once, at its top."""
+_SHARED_MIN = 3
+"""A command with this many options of `up` links to them, instead of repeating their descriptions."""
 
 
 def command_reference() -> str:
     commands, blocks = all_commands(), []
+    rows_of_up = {_row(each) for each in commands["up"].visible}
     for heading, entries in TREE.items():
         if not any(each.verbs for each in entries.values()):
             blocks.append(f"## {heading}")
@@ -22,11 +25,11 @@ def command_reference() -> str:
             if entry.verbs:
                 blocks += [f"## {name.capitalize()}", *_paragraphs(commands[name].help)]
             for path in [f"{name} {verb}" for verb in entry.verbs.split()] or [name]:
-                blocks.extend(_blocks(path, commands[path]))
+                blocks.extend(_blocks(path, commands[path], set() if path == "up" else rows_of_up))
     return "\n" + "\n\n".join(blocks) + "\n\n"
 
 
-def _blocks(path: str, command: Command) -> Iterator[str]:
+def _blocks(path: str, command: Command, rows_of_up: set[str]) -> Iterator[str]:
     common = [each for each in command.visible if _is_common(each)]
     own = sorted((it for it in command.visible if it not in common), key=lambda it: it.param_type_name)
     usage = command.collect_usage_pieces()
@@ -35,9 +38,16 @@ def _blocks(path: str, command: Command) -> Iterator[str]:
     yield f"### sixfold {path}"
     yield f"```text\n{' '.join(['sixfold', path, *usage, *(f'[{spelling(it)}]' for it in common)])}\n```"
     yield from _paragraphs(command.help)
-    if own:
-        yield "\n".join(["| Argument or option | Description |", "| --- | --- |", *map(_row, own)])
-    yield "\n".join(["```sh", *command.examples, "```"])
+    shared = [each for each in own if _row(each) in rows_of_up]
+    if len(shared) < _SHARED_MIN:
+        shared = []
+    if rows := [_row(each) for each in own if each not in shared]:
+        yield "\n".join(["| Argument or option | Description |", "| --- | --- |", *rows])
+    if shared:
+        names = ", ".join(f"`{flag}`" for each in shared for flag in (*each.opts, *each.secondary_opts))
+        yield f"It also takes these options of [`sixfold up`](#sixfold-up): {names}."
+    if list(command.examples) != [f"sixfold {path}"]:
+        yield "\n".join(["```sh", *command.examples, "```"])
 
 
 def _is_common(parameter: TyperArgument | TyperOption) -> bool:
