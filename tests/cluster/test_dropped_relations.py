@@ -1,6 +1,7 @@
 """Recovery passes the records of dropped relations, although the WAL has no full-page images."""
 
 import os
+import re
 import signal
 from contextlib import suppress
 from pathlib import Path
@@ -9,6 +10,8 @@ import pytest
 
 from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import EngineError, EngineKilled
+from db_instance.engines.postgres.files.replay_files import ReplayFiles
+from db_instance.engines.postgres.files.wal_files import lsn_bytes
 from runtime.system.processor_time import children_of
 from tests.harness.engine_host import EngineHost
 from tests.harness.waiting import wait_until
@@ -20,14 +23,6 @@ _CHANGE = """SELECT pg_logical_emit_message(false, '', repeat('x', 9000000));
     INSERT INTO t SELECT generate_series(1, 2000); SELECT brin_summarize_new_values('ranges')"""
 _LAST_COMMIT = "CREATE TABLE kept AS SELECT 7"
 long = pytest.mark.long
-
-
-async def _crash_and_recover(host):
-    await host.kill()
-    with pytest.raises(EngineKilled, match="dropped relations"):
-        await host.start()
-    await host.start()
-    assert await host.sql("TABLE kept") == [(7,)]
 
 
 @pytest.mark.parametrize(
@@ -45,7 +40,9 @@ async def test_recovery_passes_inserts_into_a_dropped_brin_index(host_folder, be
             for each in ("BEGIN", _TABLE, _INDEX, before, "CHECKPOINT", _CHANGE, statement, "COMMIT"):
                 await session.execute(each)
         await host.sql(_LAST_COMMIT)
-        await _crash_and_recover(host)
+        await host.kill()
+        await host.start()
+        assert await host.sql("TABLE kept") == [(7,)]
         through_index = {"options": "-c enable_seqscan=off"}
         assert await host.sql("SELECT count(*) FROM t WHERE i > 0", **through_index) == [(rows,)]
 
@@ -71,7 +68,11 @@ async def test_recovery_passes_a_rollback_whose_record_was_not_flushed(host_fold
                 await session.execute(each)
             await host.sql(_LAST_COMMIT)
             await session.execute("ROLLBACK")
-            await _crash_and_recover(host)
+            await host.kill()
+        with pytest.raises(EngineKilled, match="dropped relations"):
+            await host.start()
+        await host.start()
+        assert await host.sql("TABLE kept") == [(7,)]
         assert await host.sql("SELECT to_regclass('t')") == [(None,)]
         await host.engine.stop(within_s=60)
     assert await output_of(host.binaries.folder / "pg_checksums", host.volume / "data")
@@ -87,6 +88,48 @@ async def test_a_table_that_has_lost_blocks_still_stops_recovery(host_folder):
         os.truncate(host.volume / "data" / file, 8192)
         with pytest.raises(EngineKilled):
             await host.start()
-        with pytest.raises(EngineError, match="did not start") as failure:
+        with pytest.raises(EngineError, match=f"page 2 of relation {file}.*sixfold backtrack") as failure:
             await host.start()
         assert not isinstance(failure.value, EngineKilled)
+
+
+async def test_a_drop_that_recovery_does_not_reach_destroys_no_block(host_folder):
+    async with EngineHost(host_folder) as host:
+        await host.start(checkpoint_timeout="1h", autovacuum="off")
+        for each in (_TABLE, "CHECKPOINT", "DELETE FROM t WHERE i % 100 = 0"):
+            await host.sql(each)
+        ((name,),) = await host.sql("SELECT pg_relation_filepath('t')")
+        content = (file := host.volume / "data" / name).read_bytes()
+        await host.sql("SELECT pg_logical_emit_message(false, '', repeat('intact', 9))")
+        await host.sql("DROP TABLE t")
+        await host.kill()
+        file.write_bytes(content)
+        for segment in (host.volume / "data/pg_wal").glob("0*"):
+            segment.write_bytes(segment.read_bytes().replace(b"intactintact", b"brokenbroken"))
+        (host.local / "failed-start").touch()
+        await host.start()
+        assert await host.sql("SELECT count(*) FROM t") == [(495,)]
+
+
+async def test_the_instance_reads_the_same_records_as_pg_waldump(host_folder):
+    async with EngineHost(host_folder) as host:
+        await host.start(
+            checkpoint_timeout="1h", wal_level="logical", full_page_writes="on", wal_compression="on"
+        )
+        nested = "BEGIN; SAVEPOINT a; UPDATE t SET i = 0; COMMIT"
+        for each in (_TABLE, _INDEX, _CHANGE, "SELECT pg_switch_wal()", nested):
+            await host.sql(each)
+        ((end,),) = await host.sql("SELECT pg_current_wal_flush_lsn()::text")
+        await host.kill()
+        data, control, records = host.engine._server.data, await host.engine._server.control(), []
+        await (await ReplayFiles.of(data, control)).read_wal(records.append, end=lsn_bytes(end))
+    part = ("-p", data.path, "-s", control["Latest checkpoint's REDO location"], "-e", end)
+    lines = (await output_of(host.binaries.folder / "pg_waldump", *part)).splitlines()
+    assert [
+        (it.position, [(f"{block.relation}", f"{block.number}") for block, *_ in it.references])
+        for it in records
+    ] == [
+        (lsn_bytes(re.search(r"lsn: (\S+),", line)[1]), re.findall(r"/(\d+) (?:fork \w+ )?blk (\d+)", line))
+        for line in lines
+        if "SWITCH" not in line
+    ]

@@ -1,6 +1,7 @@
 """Runs the statements of PostgreSQL's history, and forces their races with a checkpoint."""
 
 import asyncio
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial, reduce
@@ -17,7 +18,7 @@ from tests.crash_points.postgres_judge import recovered_state, rows, start_write
 from tests.crash_points.recording import Mounted, RecordingStore
 from tests.harness.waiting import wait_until_async
 
-_WAITS_FOR_CHECKPOINTER: Final = """SELECT FROM pg_stat_activity WHERE query <> 'CHECKPOINT'
+_WAITS_FOR_CHECKPOINTER: Final = """SELECT 1 FROM pg_stat_activity WHERE query <> 'CHECKPOINT'
   AND wait_event IN ('CheckpointStart', 'ProcSignalBarrier')"""
 _FLUSH: Final = "SELECT pg_logical_emit_message(true, '', '')"
 
@@ -73,7 +74,7 @@ class Driver:
         if self.is_secondary:
             ((lsn,),) = await self.primary.host.sql(_FLUSH)
             async with await self.recorded.host.connect() as session:
-                await until(lambda: rows(session, f"SELECT WHERE pg_last_wal_replay_lsn() > '{lsn}'"))
+                await until(lambda: rows(session, f"SELECT 1 WHERE pg_last_wal_replay_lsn() > '{lsn}'"))
 
     async def checkpoint(self) -> None:
         await self._allow_restartpoint()
@@ -94,16 +95,16 @@ class Driver:
         `change` changes the same blocks before and after the redo point, so the files are too old for replay.
         """
         await self.checkpoint()
+        removes = partial(self._removes, time.time_ns())
         await change()
         await self._allow_restartpoint()
         host, mount = self.recorded.host, self.recorded.served.mount
-        removals = (Operation.SETATTR, Operation.UNLINK) if self.is_secondary else (Operation.SETATTR,)
         with ExitStack() as paused:
             with mount.pausing(self._syncs("pg_logical/mappings")) as before_buffers:
                 checkpoint = asyncio.create_task(host.sql("CHECKPOINT"))
                 await until(before_buffers.done)
                 await change()
-                before_files = paused.enter_context(self.pausing(Purpose.TABLE, *removals))
+                before_files = paused.enter_context(mount.pausing(removes))
                 destroying = asyncio.create_task(destroy())
                 await until(
                     lambda: before_files.done() or destroying.done() or host.sql(_WAITS_FOR_CHECKPOINTER)
@@ -118,13 +119,19 @@ class Driver:
         await asyncio.gather(checkpoint, destroying)
         await self.flush()
 
-    def pausing(self, purpose: Purpose, *operations: Operation):
-        """Pause the first process that does one of these operations on such a file."""
+    def _removes(self, synced_ns: int, header: Header) -> bool:
+        """A paused truncation locks its file, so it must not be one that the checkpoint syncs."""
+        tree = self.recorded.served.files.tree
+        if tree.purpose_of(header.node) is not Purpose.TABLE:
+            return False
+        if header.operation == Operation.SETATTR:
+            return tree.attributes(header.node).mtime_ns < synced_ns
+        return header.operation == Operation.UNLINK and self.is_secondary
+
+    def pausing_wal(self):
         served = self.recorded.served
         return served.mount.pausing(
-            lambda header: (
-                header.operation in operations and served.files.tree.purpose_of(header.node) is purpose
-            )
+            lambda header: header.operation == Operation.WRITE and served.files.tree.is_log(header.node)
         )
 
     def _syncs(self, folder: str) -> Callable[[Header], bool]:

@@ -15,7 +15,6 @@ from db_instance.engines.postgres.binaries import find_binaries
 from db_instance.engines.postgres.files.file_names import FILE_NAMES
 from db_instance.engines.postgres.replication.shipping import slot_of
 from db_instance.engines.postgres.startup import dropped_relations
-from db_instance.files.file_names import Purpose
 from db_instance.mount.protocol import Operation
 from db_instance.scratch import MemoryStore
 from tests.crash_points.postgres_driver import Driver, until
@@ -130,7 +129,7 @@ async def rollbacks(history: Driver) -> None:
     if not history.is_secondary:  # the files are deleted before the record is flushed
         await history.run("BEGIN", _create("t"), "CHECKPOINT", _fill("t"))
         await history.primary.host.sql("COMMENT ON TABLE kept IS 'flushes the WAL'")
-        with history.pausing(Purpose.LOG, Operation.WRITE), history.marked():
+        with history.pausing_wal(), history.marked():
             await history.session.execute("ROLLBACK")
             await history.flush()
     for statement in ("ROLLBACK", "ROLLBACK TO a; COMMIT"):

@@ -37,6 +37,7 @@ from db_instance.engines.postgres.startup.recovery_check import RecoveryCheck
 from db_instance.engines.postgres.startup.replay_prefetch import prefetch_catalogs, prefetch_for_replay
 from db_instance.engines.postgres.startup.single_user import run_single_user
 from db_instance.engines.postgres.startup.takeover import Takeover
+from db_instance.engines.postgres.startup.unlogged_indexes import rebuild_empty_indexes
 from db_instance.engines.postgres.upgrade.upgrading import refuse_if_unfinished
 from db_instance.engines.recovery_time import RecoveryTimeTarget
 from runtime.loops import ErrorLog
@@ -180,6 +181,7 @@ class Primary:
         if self._server.env.keeps_password:
             await set_own_password(connection, self._server.env.password)
         await self._complete_takeover(connection)
+        await rebuild_empty_indexes(self._server, connection)
         await self._maintenance.begin(connection)
         self._is_prepared.set()
 

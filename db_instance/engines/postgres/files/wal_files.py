@@ -5,7 +5,7 @@
 
 import re
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import suppress
 from itertools import islice
 from typing import Final, NamedTuple
@@ -15,26 +15,29 @@ from volume.page import checksum, extend_checksum
 PAGE_ADDRESS_OFFSET: Final = 8
 """Each page's header has the page's own WAL position here. A recycled segment still has its old positions."""
 
-_PAGE: Final = struct.Struct("=8xQI4x")
+PAGE: Final = struct.Struct("=8xQI4x")
 """A page's header: its position, and the remaining bytes of a record that began on an earlier page."""
-_FIRST_PAGE: Final = struct.Struct("=8xQI16xI")
+FIRST_PAGE: Final = struct.Struct("=8xQI16xI")
 """The header of a segment's first page also has the size of a page."""
-_RECORD: Final = struct.Struct("=I4xQ4xI")
+RECORD: Final = struct.Struct("=I4xQ4xI")
 """A record's header: its total size, the position of the previous record, and its CRC."""
 _CRC_OFFSET: Final = 20
-_SIZE: Final = struct.Struct("=I")
+SIZE: Final = struct.Struct("=I")
 
-_BLOCK_HEADER: Final = struct.Struct("=BBH")
+BLOCK_HEADER: Final = struct.Struct("=BBH")
 """The header of a block reference: its id, its fork and flags, and the size of its data (xlogrecord.h)."""
-_IMAGE_HEADER: Final = struct.Struct("=H2xB")
+IMAGE_HEADER: Final = struct.Struct("=H2xB")
 """The header of a full-page image: its size and flags."""
-_BLOCK_ID_MAX: Final = 32
-_FORK, _HAS_IMAGE, _WILL_INIT, _SAME_RELATION = 0x0F, 0x10, 0x40, 0x80
-_HAS_HOLE, _IS_COMPRESSED = 0x01, 0x1C
+BLOCK_ID_MAX: Final = 32
+FORK, HAS_IMAGE, WILL_INIT, SAME_RELATION = 0x0F, 0x10, 0x40, 0x80
+HAS_HOLE, IS_COMPRESSED = 0x01, 0x1C
 _RELATION_BYTES: Final = 12
 _BLOCK: Final = struct.Struct("=IIIIB")
 """A block: its tablespace, database, relation, number and fork."""
-_FORK_BYTES: Final = [bytes([fork]) for fork in range(_FORK + 1)]
+_FORK_BYTES: Final = [bytes([fork]) for fork in range(FORK + 1)]
+
+DEFAULT_TABLESPACE, GLOBAL_TABLESPACE = 1663, 1664
+INIT_FORK: Final = 3
 
 
 class WalPosition(NamedTuple):
@@ -73,9 +76,9 @@ def segment_name(start: WalPosition, segment_bytes: int) -> str:
 def is_recycled(name: bytes, size: int, head: bytes) -> bool:
     """Return True if this segment still begins with WAL of an earlier position. PostgreSQL writes segments from
     their start."""
-    if len(head) < _PAGE.size:
+    if len(head) < PAGE.size:
         return False
-    address = _PAGE.unpack_from(head)[0]
+    address = PAGE.unpack_from(head)[0]
     return any(0 < address < start.offset for start in segments_in([name.decode("latin-1")], size))
 
 
@@ -89,15 +92,15 @@ class _Records(NamedTuple):
 
 
 def _records_in(segment: bytes, start: int) -> _Records:
-    if len(segment) < _FIRST_PAGE.size or _FIRST_PAGE.unpack_from(segment)[0] != start:
+    if len(segment) < FIRST_PAGE.size or FIRST_PAGE.unpack_from(segment)[0] != start:
         return _Records(b"", 0, 0)
-    _, continued, page_bytes = _FIRST_PAGE.unpack_from(segment)
-    pages = [segment[_FIRST_PAGE.size : page_bytes]]
+    _, continued, page_bytes = FIRST_PAGE.unpack_from(segment)
+    pages = [segment[FIRST_PAGE.size : page_bytes]]
     for at in range(page_bytes, len(segment) - page_bytes + 1, page_bytes):
-        if _PAGE.unpack_from(segment, at)[0] != start + at:
+        if PAGE.unpack_from(segment, at)[0] != start + at:
             break
-        pages.append(segment[at + _PAGE.size : at + page_bytes])
-    return _Records(b"".join(pages), _aligned(continued), page_bytes)
+        pages.append(segment[at + PAGE.size : at + page_bytes])
+    return _Records(b"".join(pages), aligned(continued), page_bytes)
 
 
 def last_record(segment: bytes, start: int) -> int | None:
@@ -106,50 +109,21 @@ def last_record(segment: bytes, start: int) -> int | None:
     Only records that lie entirely in the segment count. The result is None if there is none.
     """
     (records, at, page_bytes), last = _records_in(segment, start), None
-    while at + _RECORD.size <= len(records):
-        size, previous, _ = _RECORD.unpack_from(records, at)
-        if not _RECORD.size <= size <= len(records) - at or last not in (None, previous):
+    while at + RECORD.size <= len(records):
+        size, previous, _ = RECORD.unpack_from(records, at)
+        if not RECORD.size <= size <= len(records) - at or last not in (None, previous):
             break
-        if not _is_valid(records[at : at + size]):
+        if not is_valid(records[at : at + size]):
             break
-        page, within = divmod(at + _FIRST_PAGE.size - _PAGE.size, page_bytes - _PAGE.size)
-        last = start + page * page_bytes + _PAGE.size + within
-        at += _aligned(size)
+        page, within = divmod(at + FIRST_PAGE.size - PAGE.size, page_bytes - PAGE.size)
+        last = start + page * page_bytes + PAGE.size + within
+        at += aligned(size)
     return last
 
 
-class RecordReader:
-    """Reads the whole, valid records in consecutive segments, from the one at `position` on."""
-
-    def __init__(self, position: int) -> None:
-        self._position = position
-        self._begun = bytearray()
-        """The part of a record that continues on the next page."""
-
-    def records(self, segment: bytes, start: int) -> Iterator[bytes]:
-        """Yield the records that end in the segment that begins at `start`."""
-        if len(segment) < _FIRST_PAGE.size or _FIRST_PAGE.unpack_from(segment)[0] != start:
-            return
-        page_bytes = _FIRST_PAGE.unpack_from(segment)[2]
-        for at in range(0, len(segment) - page_bytes + 1, page_bytes):
-            address, continued = _PAGE.unpack_from(segment, at)
-            if address != start + at:
-                return
-            if not continued:  # after a crash, PostgreSQL overwrites the missing rest of a record
-                self._begun.clear()
-            first = max(at + (_PAGE if at else _FIRST_PAGE).size, self._position - start)
-            yield from filter(_is_valid, self._split(segment[first : at + page_bytes]))
-
-    def _split(self, page: bytes) -> Iterator[bytes]:
-        (data := self._begun).extend(page)
-        while data and _RECORD.size <= (size := _SIZE.unpack_from(data)[0]) <= len(data):
-            yield bytes(data[:size])
-            del data[: _aligned(size)]
-
-
-def _is_valid(record: bytes) -> bool:
-    crc: int = _RECORD.unpack_from(record)[2]
-    return extend_checksum(checksum(record[_RECORD.size :]), record[:_CRC_OFFSET]) == crc
+def is_valid(record: bytes) -> bool:
+    crc: int = RECORD.unpack_from(record)[2]
+    return extend_checksum(checksum(record[RECORD.size :]), record[:_CRC_OFFSET]) == crc
 
 
 class Block(NamedTuple):
@@ -163,26 +137,13 @@ class Block(NamedTuple):
 
 
 class BlockReferences:
-    """Finds the blocks that a replay reads, in consecutive segments or records."""
+    """Finds the blocks that a replay reads, in consecutive segments."""
 
     def __init__(self, redo: int) -> None:
         """`redo` is the position at which the replay begins."""
         self._redo = redo
         self._is_read: dict[bytes, bool] = {}
         """The encoded blocks in the order of their first reference. False if that one replaces the whole block."""
-        self._replaced: set[bytes] = set()
-
-    def add(self, records: Iterable[bytes]) -> None:
-        for record in records:
-            self._scan_records(record + bytes(_RECORD.size), 0)
-
-    def read(self) -> list[Block]:
-        """Return the blocks whose first record needs their content."""
-        return [Block._make(_BLOCK.unpack(block)) for block, is_read in self._is_read.items() if is_read]
-
-    def replaced(self) -> list[Block]:
-        """Return the blocks that any record replaces as a whole."""
-        return [Block._make(_BLOCK.unpack(block)) for block in self._replaced]
 
     def scan(self, segment: bytes, start: int) -> list[Block]:
         """Return the blocks that the replay of this segment reads, and that no earlier segment refers to.
@@ -192,7 +153,7 @@ class BlockReferences:
         (records, at, page_bytes), known = _records_in(segment, start), len(self._is_read)
         if records and self._redo > start:
             page, within = divmod(self._redo - start, page_bytes)
-            at = max(at, page * (page_bytes - _PAGE.size) + within - _FIRST_PAGE.size)
+            at = max(at, page * (page_bytes - PAGE.size) + within - FIRST_PAGE.size)
         with suppress(struct.error):  # the last record is incomplete
             self._scan_records(records, at)
         new = islice(self._is_read.items(), known, None)
@@ -200,38 +161,40 @@ class BlockReferences:
 
     def _scan_records(self, records: bytes, next_record: int) -> None:
         # Clients wait for this loop, so it calls no Python function.
-        size_at, header_at, note = _SIZE.unpack_from, _BLOCK_HEADER.unpack_from, self._is_read.setdefault
-        relation, header_bytes = bytes(_RELATION_BYTES), _RECORD.size
+        size_at, header_at, note = SIZE.unpack_from, BLOCK_HEADER.unpack_from, self._is_read.setdefault
+        relation, header_bytes = bytes(_RELATION_BYTES), RECORD.size
         while (size := size_at(records, next_record)[0]) >= header_bytes:
             at, headers_end = next_record + header_bytes, next_record + size
             next_record += size + 7 & -8
             while at < headers_end:
                 id, flags, data_bytes = header_at(records, at)
-                if id > _BLOCK_ID_MAX:
+                if id > BLOCK_ID_MAX:
                     break
                 at, headers_end = at + 4, headers_end - data_bytes
-                if flags & _HAS_IMAGE:
-                    image_bytes, image_flags = _IMAGE_HEADER.unpack_from(records, at)
-                    at += 7 if image_flags & _HAS_HOLE and image_flags & _IS_COMPRESSED else 5
+                if flags & HAS_IMAGE:
+                    image_bytes, image_flags = IMAGE_HEADER.unpack_from(records, at)
+                    at += 7 if image_flags & HAS_HOLE and image_flags & IS_COMPRESSED else 5
                     headers_end -= image_bytes
-                if not flags & _SAME_RELATION:
+                if not flags & SAME_RELATION:
                     relation, at = records[at : at + _RELATION_BYTES], at + _RELATION_BYTES
                 size_at(records, at)  # raises if the block number is cut off
-                block = relation + records[at : (at := at + 4)] + _FORK_BYTES[flags & _FORK]
-                if replaces := flags & (_HAS_IMAGE | _WILL_INIT):
-                    self._replaced.add(block)
-                note(block, not replaces)
+                block = relation + records[at : (at := at + 4)] + _FORK_BYTES[flags & FORK]
+                note(block, not flags & (HAS_IMAGE | WILL_INIT))
 
 
-def _aligned(size: int) -> int:
+def aligned(size: int) -> int:
     return -(-size // 8) * 8
+
+
+def timeline_ends(history: str) -> dict[int, int]:
+    """Return the ancestors in a timeline's history file, the oldest first, with the position at which each ends."""
+    return {
+        int(timeline): lsn_bytes(lsn)
+        for timeline, lsn in re.findall(r"^(\d+)\s+(\S+)", history, re.MULTILINE)
+    }
 
 
 def is_replayed(record: WalPosition, end: WalPosition, history: str) -> bool:
     """Return True if the WAL that ends at `end` contains the record. `history` is the history file of the timeline
     of `end`."""
-    ends = {
-        int(timeline): lsn_bytes(lsn)
-        for timeline, lsn in re.findall(r"^(\d+)\s+(\S+)", history, re.MULTILINE)
-    }
-    return record.offset < {**ends, end.timeline: end.offset}.get(record.timeline, 0)
+    return record.offset < {**timeline_ends(history), end.timeline: end.offset}.get(record.timeline, 0)

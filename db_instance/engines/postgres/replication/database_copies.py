@@ -6,22 +6,15 @@ the statement commits, but a standby's restartpoint comes later. So a start on a
 until then.
 """
 
-import re
-import shlex
 from collections.abc import Mapping
-from typing import Final
 
-from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import NotYet
 from db_instance.engines.postgres.binaries import Binaries
+from db_instance.engines.postgres.files import file_records as wal
 from db_instance.engines.postgres.files.data import DataDirectory
-from db_instance.engines.postgres.files.start import ClusterState, is_in_state, newest_timeline
-from db_instance.engines.postgres.files.wal_files import lsn_bytes, lsn_text
-
-_COPY: Final = re.compile(r"lsn: (\w+/\w+),.* copy dir \d+/(\d+) to \d+/(\d+)")
-_ERROR: Final = "pg_waldump: (error|fatal|not found|No such|Permission)"
-_AT_END: Final = re.compile(r"could not find a valid record after")
-"""pg_waldump also fails if the range has no whole record."""
+from db_instance.engines.postgres.files.replay_files import ReplayFiles
+from db_instance.engines.postgres.files.start import ClusterState, is_in_state
+from db_instance.engines.postgres.files.wal_records import Record
 
 
 async def unsafe_copy(data: DataDirectory, binaries: Binaries, control: Mapping[str, str]) -> str:
@@ -31,38 +24,38 @@ async def unsafe_copy(data: DataDirectory, binaries: Binaries, control: Mapping[
     """
     if not is_in_state(control, ClusterState.IN_ARCHIVE_RECOVERY):  # a shutdown includes a restartpoint
         return ""
-    redo = lsn_bytes(control["Latest checkpoint's REDO location"])
-    records = await _replayed(data, binaries, control, redo, "--rmgr=Database")
-    for found in _COPY.finditer(records):
-        lsn, source, copy = found.groups()
-        if copy != source and re.search(rf"DROP dir.*/{copy}\b", records[found.end() :]):
-            continue
-        changes = f"| grep -v FPI_FOR_HINT | grep -m1 -E '/{source}/[0-9]|DROP dir.*/{source}( |$)|{_ERROR}'"
-        if await _replayed(data, binaries, control, lsn_bytes(lsn), changes):
-            return f"recovery copies the database with OID {copy} again, from files that have changed since"
-    return ""
+    files, records = await ReplayFiles.of(data, control), list[Record]()
+    if not await files.segment(files.first_segment):
+        raise NotYet(
+            "cannot search the WAL for copies of databases: the last checkpoint's segment is missing"
+        )
+    await files.read_wal(records.append, kinds={wal.COPY_DATABASE}, end=files.recovery_point)
+    copies = _Copies(files.recovery_point)
+    if records:
+        await files.read_wal(copies.add)
+    if not copies.unsafe:
+        return ""
+    return f"recovery copies the database with OID {min(copies.unsafe).database} again, from files that have changed since"
 
 
-async def _replayed(
-    data: DataDirectory, binaries: Binaries, control: Mapping[str, str], start: int, selection: str
-) -> str:
-    """Return pg_waldump's lines for the records from `start` on whose changes may have reached the files."""
-    last, end = newest_timeline(control), control["Minimum recovery ending location"]
-    switches = [line.split()[:2] for line in (await data.history(last)).splitlines() if line.strip()]
-    program = shlex.join([str(binaries.folder / "pg_waldump"), "--path", str(data.path / "pg_wal")])
-    lines = ""
-    for timeline, until in (*switches, (str(last), end)):
-        if start < (stop := lsn_bytes(until)):
-            part = f"--timeline={int(timeline)} --start={lsn_text(start)} --end={lsn_text(stop)}"
-            lines += _records_in(
-                await output_of("sh", text=f"{program} {part} 2>&1 {selection} || true") or ""
-            )
-            start = stop
-    return lines
+class _Copies:
+    """The copies before the minimum recovery point, and those among them whose source may have changed on the volume."""
 
+    def __init__(self, recovery_point: int) -> None:
+        self.unsafe: set[wal.Folder] = set()
+        self._recovery_point = recovery_point
+        self._sources: dict[wal.Folder, wal.Folder] = {}
 
-def _records_in(output: str) -> str:
-    for line in output.splitlines():
-        if re.search(_ERROR, line) and not _AT_END.search(line):
-            raise NotYet(f"cannot search the WAL for copies of databases: {line}")
-    return "".join(line for line in output.splitlines(keepends=True) if line.startswith("rmgr:"))
+    def add(self, record: Record) -> None:
+        dropped = wal.dropped_folders(record)
+        changed = set[tuple[int, int]](dropped)  # their deletion does not advance the minimum recovery point
+        if record.position < self._recovery_point and record.kind != wal.HINT:
+            blocks = (*(each.block for each in record.references), *wal.removed_from(record))
+            changed.update(block[:2] for block in blocks)
+            if record.kind == wal.COPY_DATABASE:
+                source, copy = wal.source_and_copy(record)
+                self._sources[copy] = source
+            for copy in dropped:
+                self._sources.pop(copy, None)
+                self.unsafe.discard(copy)
+        self.unsafe.update(copy for copy, source in self._sources.items() if source in changed)

@@ -1,119 +1,132 @@
-"""Lets recovery pass the records of relations that were dropped before the crash.
+"""Prepares PostgreSQL's files before a recovery, so that it succeeds from every commit of the volume.
 
-With full-page images, recovery would create their blocks again. Without them it usually skips such records, but:
-
-- It crashes at an insert into a BRIN index (`brin_xlog_insert_update`).
-- It fails at the end of the WAL if it has not seen the drop. A rollback deletes its files before its record is flushed.
-
-So after a failed start, each block that recovery would miss gets a placeholder: an empty page with the highest LSN,
-to which no record applies. The replay of the drop deletes it.
+- Blocks that the WAL destroys may be missing or outdated, because it has no full-page images. They get placeholders.
+- The init forks of new unlogged relations are created in advance, because recovery relies on their files.
 """
 
-import asyncio
+import math
 import re
-import struct
 import sys
-from collections import defaultdict
-from collections.abc import Collection, Iterator
-from itertools import count
+from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
 from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import EngineError, EngineKilled
 from db_instance.engines.postgres.files.data import DataDirectory
+from db_instance.engines.postgres.files.pages import BLOCK_BYTES, placeholder, sequence_page
 from db_instance.engines.postgres.files.replay_files import ReplayFiles
-from db_instance.engines.postgres.files.wal_files import Block, BlockReferences, RecordReader
+from db_instance.engines.postgres.files.start import StartPlan, how_to_start, was_standby
+from db_instance.engines.postgres.files.wal_files import Block
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.startup import write_blocks
+from db_instance.engines.postgres.startup.replay_plan import Hazards, ReplayPlan
 from runtime.logs import get_logger
 
 events = get_logger("instance")
 
-_SYMPTOMS: Final = re.compile(r"references to invalid pages|Segmentation fault")
-
-_BLOCK_BYTES: Final = 8192
-_HEADER: Final = struct.Struct("<QH2xHHHH4x")
-"""A page's LSN, checksum, the bounds of its free space, its special space, and its size and version (bufpage.h)."""
-_LAYOUT: Final = (_HEADER.size, _BLOCK_BYTES, _BLOCK_BYTES, _BLOCK_BYTES | 4)
-_HASH: Final = 0x7D6CFCD7
-"""The result of `pg_checksum_block` for a placeholder."""
+_REPLAY_FAILED: Final = re.compile(
+    r"PANIC: |WAL redo at |Segmentation fault|startup process .* was terminated|File exists"
+)
+_CAUSE: Final = re.compile(r"PANIC: .*|WAL redo at .*|page \d+ of relation .*")
 
 
 class DroppedRelations:
-    """Writes the placeholders for one start, if the previous one has failed. So other starts need not read the WAL."""
+    """Writes the blocks that one start needs, and decides whether a second start can succeed."""
 
     def __init__(self, sandbox: PostgresSandbox, data: DataDirectory) -> None:
         self._sandbox = sandbox
         self._data = data
-        self._found_none = False
+        self._has_failed_before = False
+        self._checkpoint_time = ""
 
     async def before_start(self) -> None:
-        if not self._sandbox.failed_start.exists():
-            return
-        files = await ReplayFiles.of(self._data, await self._data.control_data(self._sandbox.binaries))
-        blocks = await self._missing_blocks(files) if files.block_bytes == _BLOCK_BYTES else []
-        if blocks:
-            command = (sys.executable, "-I", "-S", write_blocks.__file__, self._data.path)
-            if await output_of(*command, text="".join(_writes(files, blocks))) is None:
-                raise EngineError(f"the files in {self._data.path} cannot be changed")
-            names = sorted({files.locate(block)[0] for block in blocks})
-            events.warning("recovery.placeholders_written", blocks=len(blocks), files=" ".join(names))
-        self._found_none = not blocks
-        self._sandbox.failed_start.unlink()
+        control = await self._data.control_data(self._sandbox.binaries)
+        self._has_failed_before = self._sandbox.failed_start.exists()
+        self._checkpoint_time = control["Time of latest checkpoint"]
+        files = await ReplayFiles.of(self._data, control)
+        if how_to_start(control) is not StartPlan.CLEAN and files.block_bytes == BLOCK_BYTES:
+            await self._write(files, *await self._plan(files, is_standby=was_standby(control)))
+        if self._has_failed_before:
+            self._sandbox.failed_start.unlink()
 
     def on_failed_start(self, error: EngineError) -> None:
-        """Raise EngineKilled if another start will probably succeed."""
-        if isinstance(error, EngineKilled) or self._found_none:
+        """If replay has failed, raise EngineKilled for a second start, and after that an error with advice."""
+        if isinstance(error, EngineKilled):
             return
         self._sandbox.failed_start.touch()  # whatever the log says, because the user may have redirected it
-        if any(map(_SYMPTOMS.search, self._sandbox.log.last_lines())):
-            raise EngineKilled(f"{error}. The next start looks for records of dropped relations") from error
+        if not _REPLAY_FAILED.search(log := "\n".join(self._sandbox.log.last_lines())):
+            return
+        if not self._has_failed_before:
+            raise EngineKilled(f"{error}. The next start searches all WAL for dropped relations") from error
+        cause = " ".join("; ".join(_CAUSE.findall(log)[-2:]).split()) or self._sandbox.exit_reason()
+        raise EngineError(
+            f"PostgreSQL did not start, because its recovery has failed: {cause}."
+            " Find the latest time that starts with `sixfold clone NAME --at TIME`, and return to it with"
+            f" `sixfold backtrack`. The last checkpoint began at {self._checkpoint_time}"
+        ) from error
 
-    async def _missing_blocks(self, files: ReplayFiles) -> list[Block]:
-        references, relations = await _references(files), defaultdict(list)
-        for block in references.read():
-            if block.fork == 0:  # recovery creates the missing blocks of other forks
-                relations[block._replace(number=0)].append(block)
-        missing, replaced = [], set(references.replaced())
-        for first, blocks in relations.items():
-            if await self._was_emptied(files, first, replaced):
-                missing += [each for each in sorted(blocks) if not any(await self._read(files, each))]
-        return missing
+    async def _plan(
+        self, files: ReplayFiles, *, is_standby: bool
+    ) -> tuple[list[Block], Mapping[Block, bytes]]:
+        """Return the blocks that need a placeholder, and the init forks."""
+        hazards = Hazards(stale_before := max(files.checkpoint, files.recovery_point))
+        await files.read_wal(hazards.add, kinds=Hazards.KINDS)
+        if not (self._has_failed_before or await self._fails_on_missing(files, hazards, is_standby)):
+            await files.read_wal((plan := ReplayPlan(stale_before, stale_before)).add, end=hazards.end)
+            return plan.destroyed, plan.init_forks
+        # A standby admits clients from its minimum recovery point on, which a dropped database does not advance.
+        unseen = files.recovery_point if is_standby else math.inf
+        await files.read_wal(
+            (plan := ReplayPlan(unseen, math.inf if self._has_failed_before else unseen)).add
+        )
+        return plan.destroyed + await self._of_emptied_relations(files, plan), plan.init_forks
 
-    async def _was_emptied(self, files: ReplayFiles, first: Block, replaced: Collection[Block]) -> bool:
-        """Return True if the relation lacks its first block, apart from those that a replay may have created.
+    async def _fails_on_missing(self, files: ReplayFiles, hazards: Hazards, is_standby: bool) -> bool:
+        """Return True in the cases where recovery does not skip the missing blocks of a dropped relation itself."""
+        for block, is_read in hazards.reads_brin.items():
+            if is_read and not any(await files.block(block)):
+                return True  # `brin_xlog_insert_update` would crash
+        return is_standby and hazards.drops_database
+
+    async def _of_emptied_relations(self, files: ReplayFiles, plan: ReplayPlan) -> list[Block]:
+        """Return the missing blocks of relations that have lost their first one, as in a rollback without a record.
 
         Any other relation that lacks a block was truncated or is damaged, which PostgreSQL must decide.
         """
-        while first in replaced:
-            first = first._replace(number=first.number + 1)
-        content = await self._read(files, first)
-        return not any(content.removeprefix(_placeholder(first.number)))
+        missing = []
+        for relation, blocks in plan.kept.items():
+            first = relation
+            while first in plan.replaced:  # an earlier replay may have created it
+                first = first._replace(number=first.number + 1)
+            if not any((await files.block(first)).removeprefix(placeholder(first.number))):
+                missing += [each for each in blocks if not any(await files.block(each))]
+        return missing
 
-    async def _read(self, files: ReplayFiles, block: Block) -> bytes:
-        return await self._data.read(*files.locate(block))
+    async def _write(
+        self, files: ReplayFiles, blocks: list[Block], init_forks: Mapping[Block, bytes]
+    ) -> None:
+        empty = {block: row for block, row in init_forks.items() if not any(await files.block(block))}
+        lines = "".join((*_placeholders(files, blocks), *_init_forks(files, empty)))
+        command = (sys.executable, "-I", "-S", write_blocks.__file__, self._data.path)
+        if lines and await output_of(*command, text=lines) is None:
+            raise EngineError(f"the files in {self._data.path} cannot be changed")
+        if blocks:
+            names = sorted({files.locate(block)[0] for block in blocks})
+            events.warning("recovery.placeholders_written", blocks=len(blocks), files=" ".join(names))
 
 
-async def _references(files: ReplayFiles) -> BlockReferences:
-    references, reader = BlockReferences(files.redo), RecordReader(files.redo)
-    for start in count(files.first_segment, files.segment_bytes):
-        if not (segment := await files.segment(start)):
-            break
-        await asyncio.to_thread(references.add, reader.records(segment, start))
-    return references
-
-
-def _placeholder(number: int) -> bytes:
-    """Return the header of the placeholder for this block. The rest of it is zero."""
-    return _HEADER.pack(2**64 - 1, (_HASH ^ number) % 65535 + 1, *_LAYOUT)
-
-
-def _writes(files: ReplayFiles, blocks: Collection[Block]) -> Iterator[str]:
-    """Yield the input of write_blocks.py. PostgreSQL finds a relation's file only if all earlier ones are full."""
+def _placeholders(files: ReplayFiles, blocks: Collection[Block]) -> Iterator[str]:
+    """Yield input for write_blocks.py. PostgreSQL finds a relation's file only if all earlier ones are full."""
     size = files.blocks_per_file
     for last in {each._replace(number=end) for each in blocks for end in range(size - 1, each.number, size)}:
         name, part = files.locate(last)
-        yield f"{name},{part.start},{part.stop},\n"
-    for block in blocks:
+        yield f"{name},{part.stop},{part.stop},\n"
+    for block in sorted(blocks):
         name, part = files.locate(block)
-        yield f"{name},{part.start},{part.stop},{_placeholder(block.number).hex()}\n"
+        yield f"{name},{part.start},{part.stop},{placeholder(block.number).hex()}\n"
+
+
+def _init_forks(files: ReplayFiles, rows: Mapping[Block, bytes]) -> Iterator[str]:
+    for block, row in rows.items():
+        page = sequence_page(row) if row else b""
+        yield f"{files.locate(block)[0]},0,{len(page)},{page.hex()}\n"

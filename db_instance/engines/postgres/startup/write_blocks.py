@@ -1,7 +1,8 @@
 """A program that writes blocks to a data directory, which the instance cannot do itself because it serves these files.
 
 Its argument is the directory. Each line of its input has a file, the start and the end of a block, and the block's first
-bytes in hexadecimal. A file grows to at least that end.
+bytes in hexadecimal; the rest becomes zero. A file grows to at least that end. It needs no sync, because the next
+start would repeat the writes.
 """
 
 import os
@@ -21,9 +22,11 @@ def main() -> None:
             os.chown(each, owner.st_uid, owner.st_gid)
         with path.open("r+b", buffering=0) as file:
             for _, start, end, content in blocks:
-                file.truncate(max(int(end), file.seek(0, os.SEEK_END)))
-                os.pwrite(file.fileno(), bytes.fromhex(content), int(start))
-            os.fsync(file.fileno())
+                os.pwrite(
+                    file.fileno(), bytes.fromhex(content).ljust(int(end) - int(start), b"\0"), int(start)
+                )
+                if file.seek(0, os.SEEK_END) < int(end):
+                    file.truncate(int(end))
 
 
 if __name__ == "__main__":
