@@ -1,7 +1,6 @@
 """Runs the statements of PostgreSQL's history, and forces their races with a checkpoint."""
 
 import asyncio
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial, reduce
@@ -89,13 +88,14 @@ class Driver:
         """Do what the background flush does once a second."""
         await self.recorded.served.files.sync_all()
 
-    async def race(self, change: Callable, destroy: Callable, *, delays_checkpoint: bool = False) -> None:
+    async def race(self, change: Callable, destroy: Callable, *, truncates: bool = False) -> None:
         """Let a checkpoint end after `destroy` has discarded dirty buffers, and before it has changed their files.
 
         `change` changes the same blocks before and after the redo point, so the files are too old for replay.
         """
         await self.checkpoint()
-        removes = partial(self._removes, time.time_ns())
+        # A paused truncation locks its file, and a restartpoint syncs every file that replay has opened.
+        removal = Operation.UNLINK if self.is_secondary and not truncates else Operation.SETATTR
         await change()
         await self._allow_restartpoint()
         host, mount = self.recorded.host, self.recorded.served.mount
@@ -104,34 +104,28 @@ class Driver:
                 checkpoint = asyncio.create_task(host.sql("CHECKPOINT"))
                 await until(before_buffers.done)
                 await change()
-                before_files = paused.enter_context(mount.pausing(removes))
+                before_files = paused.enter_context(self.pausing(Purpose.TABLE, removal))
                 destroying = asyncio.create_task(destroy())
                 await until(
                     lambda: before_files.done() or destroying.done() or host.sql(_WAITS_FOR_CHECKPOINTER)
                 )
                 assert not destroying.done(), f"there was no race: {destroying.result()}"
+            if truncates and self.is_secondary:
+                paused.close()
             with mount.pausing(self._syncs("pg_twophase")) as after_syncs:
                 await until(after_syncs.done)
             with self.marked():
-                if delays_checkpoint and not self.is_secondary:
+                if truncates:  # the checkpoint waits for that
                     paused.close()
                 await until(checkpoint.done)
         await asyncio.gather(checkpoint, destroying)
         await self.flush()
 
-    def _removes(self, synced_ns: int, header: Header) -> bool:
-        """A paused truncation locks its file, so it must not be one that the checkpoint syncs."""
-        tree = self.recorded.served.files.tree
-        if tree.purpose_of(header.node) is not Purpose.TABLE:
-            return False
-        if header.operation == Operation.SETATTR:
-            return tree.attributes(header.node).mtime_ns < synced_ns
-        return header.operation == Operation.UNLINK and self.is_secondary
-
-    def pausing_wal(self):
-        served = self.recorded.served
-        return served.mount.pausing(
-            lambda header: header.operation == Operation.WRITE and served.files.tree.is_log(header.node)
+    def pausing(self, purpose: Purpose, operation: Operation):
+        """Pause the first process that does this operation on such a file."""
+        mount, files, *_ = self.recorded.served
+        return mount.pausing(
+            lambda it: it.operation == operation and files.tree.purpose_of(it.node) is purpose
         )
 
     def _syncs(self, folder: str) -> Callable[[Header], bool]:

@@ -15,6 +15,7 @@ from db_instance.engines.postgres.binaries import find_binaries
 from db_instance.engines.postgres.files.file_names import FILE_NAMES
 from db_instance.engines.postgres.replication.shipping import slot_of
 from db_instance.engines.postgres.startup import dropped_relations
+from db_instance.files.file_names import Purpose
 from db_instance.mount.protocol import Operation
 from db_instance.scratch import MemoryStore
 from tests.crash_points.postgres_driver import Driver, until
@@ -120,7 +121,7 @@ async def vacuum(history: Driver) -> None:
     """The table loses its last block, and then gets a new one with the same number."""
     await history.run(_create("cut", rows=80), "VACUUM FREEZE cut")
     change = partial(history.run, f"{_fill('cut')}; DELETE FROM cut WHERE ctid > '(1,0)'")
-    await history.race(change, partial(history.run, "VACUUM cut"), delays_checkpoint=True)
+    await history.race(change, partial(history.run, "VACUUM cut"), truncates=True)
     await history.run(_fill("cut", 200))
     await history.checkpoint()
 
@@ -129,7 +130,7 @@ async def rollbacks(history: Driver) -> None:
     if not history.is_secondary:  # the files are deleted before the record is flushed
         await history.run("BEGIN", _create("t"), "CHECKPOINT", _fill("t"))
         await history.primary.host.sql("COMMENT ON TABLE kept IS 'flushes the WAL'")
-        with history.pausing_wal(), history.marked():
+        with history.pausing(Purpose.LOG, Operation.WRITE), history.marked():
             await history.session.execute("ROLLBACK")
             await history.flush()
     for statement in ("ROLLBACK", "ROLLBACK TO a; COMMIT"):
