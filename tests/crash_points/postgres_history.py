@@ -219,12 +219,14 @@ async def minimal(history: Driver) -> None:
     """Tables that skip the WAL. No secondary region can follow that."""
     if not history.is_secondary:
         await history.run("ALTER SYSTEM SET wal_level = minimal")
-        await history.restart()
+        with history.marked():
+            await history.restart()
         await history.run("SET wal_skip_threshold = 0", _create("t", _BRIN), _summarize("t"))
+        # At this level, PostgreSQL does not recover the unlogged sequences of a copied database.
+        await history.run("CREATE DATABASE skipped TEMPLATE main", "DROP DATABASE skipped")
         await history.run(
             f"TRUNCATE t; {_fill('t')}; TRUNCATE t; {_fill('t')}; {_create('u', kind='UNLOGGED')}"
         )
-        await history.run("CREATE DATABASE skipped TEMPLATE main", "DROP DATABASE skipped")
         await history.race(partial(history.run, _fill("t")), partial(history.run, "DROP TABLE t, u"))
 
 

@@ -162,6 +162,8 @@ class Primary:
     async def _promote(self) -> None:
         """Promote the standby. It first replays all WAL on the volume."""
         await self._server.until("standby")
+        if self._server.ended.done():
+            return
         await self._data.ask_for_promotion()
         self._server.signal(signal.SIGUSR1)
         self._server.run_in_background(self._checkpoint_when_ready())

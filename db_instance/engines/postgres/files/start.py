@@ -48,7 +48,7 @@ def is_in_state(control: Mapping[str, str], *states: ClusterState) -> bool:
 def how_to_start(control: Mapping[str, str]) -> StartPlan:
     if is_in_state(control, ClusterState.SHUT_DOWN):
         return StartPlan.CLEAN
-    if was_standby(control):
+    if was_standby(control) and control["wal_level setting"] != "minimal":  # a promotion may have set that
         return StartPlan.STANDBY
     if control["wal_level setting"] != "replica":
         # A standby refuses minimal WAL. With logical replication slots, it does not start while hot_standby is off.
