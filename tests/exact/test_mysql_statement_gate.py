@@ -19,8 +19,8 @@ _SKIPPED = "11111111-1111-1111-1111-111111111111:1"
 async def test_neither_anonymous_grants_nor_mandatory_roles_open_the_gate(version):
     with plain_mysql(version) as writer, plain_mysql(version, "--server-id=8") as reader:
 
-        def session():
-            return SqlSession(lambda: connect_async(host="127.0.0.1", port=reader.port, user="root"))
+        def session(server=reader):
+            return SqlSession(lambda: connect_async(host="127.0.0.1", port=server.port, user="root"))
 
         with writer.root() as source, closing(session()) as replica:
             run(
@@ -38,13 +38,13 @@ async def test_neither_anonymous_grants_nor_mandatory_roles_open_the_gate(versio
                 " SOURCE_USER = 'root', SOURCE_SSL = 1, SOURCE_AUTO_POSITION = 1;"
                 f" {'; '.join(RESTRICT_APPLIER)}; START REPLICA"
             )
-            await (gate := StatementGate(session())).run()
+            await (gate := StatementGate(session(), lambda: session(writer))).run()
             assert (gate.hazard, gate.error) == (Hazard.ROW_NUMBERS, "")
             assert await replica.query("TABLE d.t") == [{"s": "a"}]
 
             await replica.query(f"SET GLOBAL gtid_purged = '+{_SKIPPED}'; START REPLICA SQL_THREAD")
             await replica.query("SET GLOBAL mandatory_roles = 'everyone', activate_all_roles_on_login = ON")
-            await (gate := StatementGate(session())).run()
+            await (gate := StatementGate(session(), lambda: session(writer))).run()
             if version == "9.6":
                 assert "activate_all_roles_on_login" in gate.error
                 assert not await replica.query("SHOW TABLES FROM d LIKE 'u'")

@@ -44,6 +44,7 @@ _DDL: Final = {
     "analyze": ("ANALYZE TABLE {table} UPDATE HISTOGRAM ON n",),
     "add column": ("ALTER TABLE {table} ADD {extra} {type}",),
     "drop column": ("ALTER TABLE {table} DROP {extra}",),
+    "change metadata": ("ALTER TABLE {table} ALTER owner SET DEFAULT {n}, COMMENT '{n}'",),
     "change type": ("ALTER TABLE {table} MODIFY at {time_type}(3) NULL DEFAULT now(3)",),
     "convert": ("ALTER TABLE {table} CONVERT TO CHARACTER SET {charset}",),
     "row format": ("ALTER TABLE {table} ROW_FORMAT = {row_format}",),
@@ -163,7 +164,7 @@ class Workload:
 
     def _change_schema(self) -> None:
         self._close_sessions()
-        name = self._rng.choice([*_DDL, *["add index"] * 8, *["add column"] * 3])
+        name = self._rng.choice([*_DDL, *["add index"] * 8, *["add column", "change metadata"] * 3])
         table = self._rng.choice(_TABLES)
         statements = [self._fill(each, table=table) for each in _DDL[name]]
         try:

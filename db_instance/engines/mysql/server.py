@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Mapping
 from contextlib import closing, suppress
 from dataclasses import replace
+from pathlib import PurePath
 from typing import Final
 
 from cluster.engine import EngineUpgrade, Login, LoginRules, UpgradeCheck
@@ -60,14 +61,20 @@ from db_instance.engines.mysql.replication.import_applier import DROP_APPLIER
 from db_instance.engines.mysql.replication.importing import MysqlFollower
 from db_instance.engines.mysql.replication.replay_check import forget_comparisons
 from db_instance.engines.mysql.replication.replica import FORGET_SOURCE, Replication
-from db_instance.engines.mysql.replication.shipping import SEMISYNC_REPLICA, BinlogShipping, executed_by
+from db_instance.engines.mysql.replication.shipping import (
+    SEMISYNC_REPLICA,
+    BinlogShipping,
+    executed_by,
+    session_with,
+)
+from db_instance.engines.mysql.replication.source_tables import allow_listing
 from db_instance.engines.mysql.replication.statement_gate import (
     RESTRICT_APPLIER,
     StatementGate,
     check_restriction,
 )
 from db_instance.engines.mysql.sandbox import MysqlSandbox
-from db_instance.engines.mysql.sessions import IS_CLIENT, SqlError, root_session
+from db_instance.engines.mysql.sessions import IS_CLIENT, SqlError, SqlSession, root_session
 from db_instance.engines.mysql.startup import copies
 from db_instance.engines.mysql.startup.creating import create_database
 from db_instance.engines.mysql.startup.full_text import recover_full_text_indexes
@@ -147,7 +154,7 @@ class Mysql:
         self._offline: Mapping[str, str] = {}
         self._replication: Replication | None = None
         self._applier: ApplierWatch | None = None
-        self._gate = StatementGate(root_session(self._sandbox.folder))
+        self._gate = StatementGate(root_session(self._sandbox.folder), self._to_source)
         self._generated = GeneratedColumnWatch(root_session(self._sandbox.folder), clock)
         self._built_indexes = BuiltIndexes(
             root_session(self._sandbox.folder), env.indexes, binaries.version.series
@@ -194,6 +201,12 @@ class Mysql:
         """The file with the CA that has signed the certificates of the cluster's other engines; empty if none has."""
         identity = None if "ssl_cert" in self._settings else self._env.identity
         return AUTHORITY if identity and identity.peers_have_one else ""
+
+    def _to_source(self) -> SqlSession:
+        assert self._replication is not None
+        file = self._sandbox.folder.path / PurePath(self._authority).name
+        authority = file.read_text() if self._authority else ""
+        return session_with(self._replication.address, self._replication.password, authority)
 
     def _password_statements(self, env: EngineEnvironment) -> list[str]:
         series, are_on = self._sandbox.binaries.version.series, self._aurora_defaults.are_on
@@ -385,6 +398,7 @@ class Mysql:
             await upgrading.forget_upgrade(self._data)
             if self._replication is None:
                 await self._recover_indexes()
+                self._server.run_in_background(allow_listing(root_session(self._sandbox.folder)))
             if self._of_copy:
                 with suppress(SqlError):  # a secondary region is read-only
                     await self._server.session.query(DROP_APPLIER)

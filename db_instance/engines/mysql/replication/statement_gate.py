@@ -6,13 +6,21 @@ transaction with all privileges. Otherwise it stays stopped, and the reader need
 """
 
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import closing
+from functools import partial
 from typing import Final, NamedTuple
 
 from cluster.engines.mysql_names import quote_name
+from cluster.engines.table_name import TableName
 from db_instance.engines.mysql.replication import gtids
-from db_instance.engines.mysql.replication.statements import Hazard, hazard_of, tables_of
+from db_instance.engines.mysql.replication.source_tables import SourceTables
+from db_instance.engines.mysql.replication.statements import (
+    Hazard,
+    hazard_of,
+    may_store_expressions,
+    tables_of,
+)
 from db_instance.engines.mysql.sessions import Row, SqlError, SqlSession, query_client_text
 
 _ACCOUNT: Final = "'mysql.session'@localhost"
@@ -53,6 +61,7 @@ _ERRORS_OF_WORKERS: Final = """SELECT last_error_message AS error
 _EVENTS_PER_QUERY: Final = 50
 _QUERY: Final = re.compile(r"(?:use (`(?:[^`]|``)*`|\S+); )?(.*?)( /\* xid=\d+ \*/)?", re.S)
 _NO_SUCH_TABLE: Final = 1146
+_STORED_WITHOUT_ROWS: Final = re.compile(r"^  (FULLTEXT |(UNIQUE )?KEY .*[(,]\()", re.M)
 
 
 class _Transaction(NamedTuple):
@@ -77,12 +86,13 @@ async def check_restriction(session: SqlSession) -> None:
 class StatementGate:
     """Continues the applier after each statement that it may run. `session` is for this class alone."""
 
-    def __init__(self, session: SqlSession) -> None:
+    def __init__(self, session: SqlSession, to_source: Callable[[], SqlSession]) -> None:
         self.hazard: Hazard | None = None
         """Why the applier must not run its next statement."""
         self.error = ""
         """Why else the applier has stopped permanently."""
         self._session = session
+        self._source = SourceTables(session, to_source)
 
     async def run(self) -> None:
         """Return when the applier cannot continue."""
@@ -98,7 +108,11 @@ class StatementGate:
             self.error = "without an error"
             return
         transaction = await self._next_transaction(status)
-        self.hazard = await self._judge(transaction)
+        await self._source.before_change(transaction.gtid)
+        if (definitions := await self._definitions(transaction)) is None:
+            self.hazard = Hazard.UNKNOWN
+            return
+        self.hazard = await self._judge(transaction, definitions)
         if self.hazard:
             return
         await self._session.query(
@@ -111,6 +125,8 @@ class StatementGate:
             of_workers = await query_client_text(self._session, _ERRORS_OF_WORKERS)
             self.error = of_workers[0]["error"] if of_workers else error
         else:
+            if any(map(may_store_expressions, (transaction.statement, *definitions.values()))):
+                await self._source.learn_new_tables()
             await self._session.query("; ".join(_RESTRICT))
             await check_restriction(self._session)
             await self._session.query("START REPLICA SQL_THREAD")
@@ -124,18 +140,36 @@ class StatementGate:
             if rows[0]["Replica_SQL_Running"] == "No":
                 return rows[0]
 
-    async def _judge(self, transaction: _Transaction) -> Hazard | None:
-        definitions = []
+    async def _judge(self, transaction: _Transaction, definitions: dict[TableName, str]) -> Hazard | None:
+        judge = partial(
+            hazard_of, transaction.statement, [*definitions.values()], is_atomic=transaction.is_atomic
+        )
+        hazard = judge()
+        if hazard is None or len(definitions) != 1 or judge(rebuilds=False):
+            return hazard
+        ((table, definition),) = definitions.items()
+        # Even an empty table stores its stopwords, and the type of a functional key's hidden column.
+        if not _STORED_WITHOUT_ROWS.search(definition) and not await self._session.query(
+            f"SELECT 1 FROM {quote_name(*table)} LIMIT 1"
+        ):
+            return None
+        if await self._session.value("@@global.old_alter_table"):  # the applier would rebuild it
+            return hazard
+        return None if await self._source.is_unchanged(table) else hazard
+
+    async def _definitions(self, transaction: _Transaction) -> dict[TableName, str] | None:
+        """Return SHOW CREATE TABLE for the statement's existing tables; None if they are unknown."""
+        definitions = {}
         for table in tables_of(transaction.statement, transaction.database):
             name = quote_name(*table)
             try:
                 (row,) = await query_client_text(self._session, f"SHOW CREATE TABLE {name}")
-                definitions.append(row.get("Create Table", ""))
+                definitions[TableName(*table)] = row.get("Create Table", "")
             except SqlError as error:
                 # A name outside ASCII may be in the client's character set.
                 if error.number != _NO_SUCH_TABLE or not name.isascii():
-                    return Hazard.UNKNOWN
-        return hazard_of(transaction.statement, definitions, is_atomic=transaction.is_atomic)
+                    return None
+        return definitions
 
     async def _next_transaction(self, status: Row) -> _Transaction:
         """Return the first transaction that is not applied. With several workers, the position may be earlier."""

@@ -8,9 +8,9 @@ A statement that fails on the replica is no hazard, because replication then sto
 """
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from enum import Enum
-from itertools import pairwise
+from itertools import chain, dropwhile, pairwise
 from typing import Final
 
 from db_instance.engines.mysql.replication.sql_tokens import (
@@ -56,9 +56,11 @@ _REBUILD: Final = re.compile(r"TRUNCATE (TABLE )?|(OPTIMIZE|REPAIR) TABLES? ")
 
 _KEY: Final = re.compile(r"(CONSTRAINT|PRIMARY|UNIQUE|INDEX|KEY|SPATIAL|FOREIGN|CHECK) ")
 _COLUMN_CHANGE: Final = re.compile(r"(ADD|MODIFY|CHANGE) (COLUMN )?")
+_OF_OLD_COLUMN: Final = re.compile(rf"(DROP|MODIFY|CHANGE) (?!{_KEY.pattern})")
 _PLAIN_CHANGE: Final = re.compile(
     r"(DROP|RENAME|ALTER|ALGORITHM|LOCK|FORCE|CONVERT|DEFAULT|CHARACTER|CHAR|CHARSET|COLLATE|COMMENT|ENGINE"
     r"|AUTO_INCREMENT|ROW_FORMAT|KEY_BLOCK_SIZE|COMPRESSION|STATS_\w+|M(AX|IN)_ROWS|AVG_ROW_LENGTH|TABLESPACE"
+    r"|AUTOEXTEND_SIZE|(TABLE_)?CHECKSUM|DELAY_KEY_WRITE|PACK_KEYS|ENCRYPTION|SECONDARY_ENGINE_ATTRIBUTE"
     r"|(ENABLE|DISABLE) KEYS|WITH(OUT)? VALIDATION|PARTITION BY|REMOVE PARTITIONING"
     r"|(ADD|TRUNCATE|COALESCE|REORGANIZE|EXCHANGE|ANALYZE|OPTIMIZE|REBUILD) PARTITION) "
     r"|(\S+ (INTO \(\) )?)?$"  # the rest of a list of partitions
@@ -102,12 +104,14 @@ def tables_of(statement: str, database: str) -> list[tuple[str, str]]:
     return sorted({(name[0].text if len(name) > 1 else database, name[-1].text) for name in names if name})
 
 
-def hazard_of(statement: str, definitions: Sequence[str], *, is_atomic: bool = True) -> Hazard | None:
+def hazard_of(
+    statement: str, definitions: Sequence[str], *, is_atomic: bool = True, rebuilds: bool = True
+) -> Hazard | None:
     """Return why a replica may get another result from this statement; None if it gets the same.
 
     `definitions` has SHOW CREATE TABLE for those of `tables_of` that exist before the statement. Bytes that are not
     UTF-8 must have become U+FFFD. `is_atomic` says whether the source has logged the statement as a transaction, which
-    it does only for InnoDB.
+    it does only for InnoDB. `rebuilds` is False if neither server rebuilds the table.
     """
     head = first_keys(statement, _HEAD_TOKENS)
     if _REPRODUCED.match(head):
@@ -122,22 +126,95 @@ def hazard_of(statement: str, definitions: Sequence[str], *, is_atomic: bool = T
     if not (is_atomic or definitions) and _CREATE_TABLE.match(head):
         return Hazard.STORAGE_ENGINE  # the session's default_storage_engine
     numbered = {name for each in definitions for name in _auto_increment_columns(each)}
-    return (
-        _first(hazard for tokens in found for hazard in _of_statement(tokens, numbered))
-        or _first(map(_of_rebuild, definitions))
-        or _of_rewriting(statement)
-    )
+    tables = [next(iter(readings(each)), ()) for each in definitions]
+    for tokens in found:
+        may_rebuild = not (_clauses(tokens) and (not rebuilds or _is_instant(tokens)))
+        hazards = chain(
+            _of_statement(tokens, numbered, rebuilds=may_rebuild),
+            *(_of_existing(each, _clauses(tokens), rebuilds=may_rebuild) for each in tables),
+        )
+        if hazard := next(hazards, None):
+            return hazard
+    return _of_rewriting(statement)
 
 
-def _of_rebuild(definition: str) -> Hazard | None:
-    """Return why rebuilding the table with this SHOW CREATE TABLE may have another result on a replica."""
-    for tokens in readings(definition)[:1]:
-        return _first(_of_table(tokens, evaluated=("AS",)))
-    return Hazard.UNKNOWN
+def may_store_expressions(statement: str) -> bool:
+    """Return True if the statement may build a table with expressions in its columns or partitions."""
+    return bool(re.search(r"\b(AS\s*\(|PARTITION\b|DEFAULT\s*\()", statement, re.I))
 
 
-def _first(hazards: Iterable[Hazard | None]) -> Hazard | None:
-    return next(filter(None, hazards), None)
+def _clauses(tokens: Tokens) -> list[Tokens]:
+    """Return the clauses of ALTER TABLE, or the equivalent of CREATE INDEX or DROP INDEX."""
+    if rest := _after(_ALTER_TABLE, tokens):
+        return split(_name_and_rest(rest)[1])
+    if _after(_INDEX, tokens):
+        return [(Token("ADD"), *tokens[1:]) if tokens[0].key == "CREATE" else tokens]
+    return []
+
+
+def _is_instant(tokens: Tokens) -> bool:
+    chosen = {keys(each[1:]).removeprefix("= ") for each in _clauses(tokens) if _has(each[:1], "ALGORITHM")}
+    return chosen == {"INSTANT "}
+
+
+def _of_existing(table: Tokens, clauses: list[Tokens], *, rebuilds: bool) -> Iterator[Hazard]:
+    """Judge what a statement with these clauses computes for the table with this SHOW CREATE TABLE."""
+    options = _name_and_rest(_after(_CREATE_TABLE, table))[1]
+    elements, added = _first_list(options), [it for each in clauses for it in _defined_by(each)]
+    yield from _of_table(table, evaluated=("AS",)) if rebuilds or not options else _of_engine(options)
+    virtual = _session_columns([*elements, *added], clauses)
+    computed = [*added, *map(_partitioning, clauses)]
+    if rebuilds:
+        computed += [*elements, _partitioning(options)]
+    else:  # InnoDB can build an index again without its table, when one of its columns changes
+        changed = {it for each in clauses if _OF_OLD_COLUMN.match(keys(each)) for it in _names(each[1:3])}
+        for key in (each for each in elements if _KEY.match(keys(each)) and _used_names(each) & changed):
+            yield from _of_element(key, evaluated=())
+            computed.append(key)
+    if any(_used_names(each) & virtual for each in computed if not (_is_virtual(each) or _is_check(each))):
+        yield Hazard.EXPRESSION
+
+
+def _session_columns(elements: list[Tokens], clauses: list[Tokens]) -> set[str]:
+    """Return the old and new names of the virtual columns whose values may depend on the session."""
+    columns = list(filter(_is_virtual, elements))
+    renamed = [_names(each[1:]) for each in clauses if keys(each[:2]) == "RENAME COLUMN "]
+    found: set[str] = set()
+    while True:
+        more = [_names(it[:2]) for it in columns if _used_names(it) & found or any(_of_column(it, ("AS",)))]
+        if (grown := found.union(*more, *(each for each in renamed if each & found))) == found:
+            return found
+        found = grown
+
+
+def _is_virtual(element: Tokens) -> bool:
+    """Return True for a generated column that stores nothing, not even in a key of its own."""
+    return " AS () " in keys(element) and not _has(element, "STORED", "UNIQUE", "KEY")
+
+
+def _is_check(element: Tokens) -> bool:
+    return bool(_KEY.match(keys(element))) and _has(element, "CHECK")
+
+
+def _names(tokens: Tokens) -> set[str]:
+    """Return all words, in lower case. Those outside ASCII count as one, because their character set is unknown."""
+    return {each.text.lower() if each.text.isascii() else "\ufffd" for each in tokens if each.key != GROUP}
+
+
+def _used_names(tokens: Tokens) -> set[str]:
+    """Return all words in parentheses. They include the columns that a key or an expression uses."""
+    return {name for each in tokens for name in _names(each.inner) | _used_names(each.inner)}
+
+
+def _partitioning(tokens: Tokens) -> Tokens:
+    return tuple(dropwhile(lambda each: each.key != "PARTITION", tokens))
+
+
+def _defined_by(clause: Tokens) -> list[Tokens]:
+    """Return the columns and keys that a clause of ALTER TABLE adds or defines again."""
+    if rest := _after(_COLUMN_CHANGE, clause):
+        return split(rest[0].inner) if rest[0].key == GROUP else [rest]
+    return []
 
 
 def _after(head: re.Pattern[str], tokens: Tokens) -> Tokens:
@@ -183,13 +260,13 @@ def _has(tokens: Tokens, *words: str) -> bool:
     return any(each.key in words for each in tokens)
 
 
-def _of_statement(tokens: Tokens, numbered: set[str]) -> Iterator[Hazard]:
+def _of_statement(tokens: Tokens, numbered: set[str], *, rebuilds: bool) -> Iterator[Hazard]:
     yield from _of_week_format(tokens)
     if _after(_CREATE_TABLE, tokens):
         yield from _of_table(tokens, evaluated=())
     elif rest := _after(_ALTER_TABLE, tokens):
         for clause in split(_name_and_rest(rest)[1]):
-            yield from _of_change(clause, numbered)
+            yield from _of_change(clause, numbered, rebuilds=rebuilds)
     elif _after(_INDEX, tokens):
         yield from _of_element(tokens[1:], evaluated=())
     elif not (_after(_REBUILD, tokens) or _after(_VIEW, tokens)):
@@ -207,17 +284,18 @@ def _of_table(tokens: Tokens, evaluated: tuple[str, ...]) -> Iterator[Hazard]:
     yield from _of_partitioning(options)
 
 
-def _of_change(clause: Tokens, numbered: set[str]) -> Iterator[Hazard]:
+def _of_change(clause: Tokens, numbered: set[str], *, rebuilds: bool) -> Iterator[Hazard]:
     """Judge one clause of ALTER TABLE. `numbered` has the column that is AUTO_INCREMENT already."""
     if _PLAIN_CHANGE.match(keys(clause)) and keys(clause) != "ADD () ":
         if not _has(clause[:1], "DROP", "RENAME", "ALTER"):
             yield from _of_engine(clause)
     elif rest := _after(_COLUMN_CHANGE, clause):
-        for element in split(rest[0].inner) if rest[0].key == GROUP else [rest]:
+        computes = rebuilds or clause[0].key == "ADD" or _has(clause, "UNIQUE", "KEY")
+        for element in _defined_by(clause):
             keeps_numbers = clause[0].key != "ADD" and rest[0].text.lower() in numbered
             if _has(element[1:], "AUTO_INCREMENT", "SERIAL") and not keeps_numbers:
                 yield Hazard.ROW_NUMBERS
-            yield from _of_element(element, evaluated=("AS", "DEFAULT"))
+            yield from _of_element(element, evaluated=("AS", "DEFAULT") if computes else ())
     else:
         yield Hazard.UNKNOWN
     yield from _of_partitioning(clause)
@@ -228,13 +306,18 @@ def _of_element(element: Tokens, evaluated: tuple[str, ...]) -> Iterator[Hazard]
     if _has(element, "FULLTEXT"):
         yield Hazard.FULL_TEXT
     elif not _KEY.match(keys(element)):
-        for before, token in pairwise(element):
-            if before.key in evaluated:
-                yield from _of_expression(token)
+        if not _is_virtual(element):
+            yield from _of_column(element, evaluated)
     elif not _has(element, "CHECK"):
         # Even in an empty table, the expression of a key determines the type of a hidden column.
         for part in filter(None, _first_list(element)):
             yield from _of_expression(part[0])
+
+
+def _of_column(column: Tokens, evaluated: tuple[str, ...]) -> Iterator[Hazard]:
+    for before, token in pairwise(column):
+        if before.key in evaluated:
+            yield from _of_expression(token)
 
 
 def _of_engine(options: Tokens) -> Iterator[Hazard]:

@@ -96,6 +96,44 @@ def test_a_rebuild_is_judged_by_its_table(statement) -> None:
     )
 
 
+_VIRTUAL = "`v` int GENERATED ALWAYS AS ((`id` / 3)) VIRTUAL"
+_INDEXED = f"{_VIRTUAL},\n  KEY `v` (`a`(3),`v`)"
+
+
+@pytest.mark.parametrize(
+    ("element", "change", "stops"),
+    [
+        (_VIRTUAL, "ADD note text", "never"),
+        (_VIRTUAL, "FORCE, ALGORITHM = COPY", "never"),
+        (_VIRTUAL, "ADD w int AS (v / 2), ADD CHECK (v > 0), ADD INDEX (id)", "never"),
+        (_VIRTUAL, "ADD INDEX (V)", "always"),
+        (_VIRTUAL, "ADD w int AS (v) STORED", "always"),
+        (_VIRTUAL, "ADD w int DEFAULT (v + 1)", "always"),
+        (_VIRTUAL, "ADD w int AS (id / 2) UNIQUE", "always"),
+        (_VIRTUAL, "ADD (w int AS (v + 1), KEY (w))", "always"),
+        (_VIRTUAL, "RENAME COLUMN v TO w, ADD KEY ((w + 1))", "always"),
+        (_VIRTUAL, "CHANGE v w int AS (id / 3), ADD KEY (w)", "always"),
+        (_VIRTUAL, "ADD w int AS (1) PARTITION BY KEY (v)", "always"),
+        (_INDEXED, "DROP INDEX v", "if rebuilt"),
+        (_INDEXED, "MODIFY a tinytext", "always"),
+        ("`w` int AS (1),\n  KEY `w` (`w`)", "MODIFY w int AS (id / 3)", "always"),
+        ("FULLTEXT KEY `a` (`a`)", "COMMENT '', ALGORITHM INSTANT", "never"),
+        ("FULLTEXT KEY `a` (`a`)", "ALGORITHM = INSTANT, ALGORITHM = COPY", "if rebuilt"),
+        ("FULLTEXT KEY `a` (`a`)", "MODIFY a text COMMENT 'new'", "if rebuilt"),
+        ("FULLTEXT KEY `a` (`a`)", "ADD FULLTEXT (a)", "always"),
+        ("`u` char(36)", "MODIFY u char(36) DEFAULT (uuid())", "if rebuilt"),
+    ],
+)
+def test_an_alter_is_judged_by_what_it_computes(element, change, stops) -> None:
+    found = [hazard_of(f"ALTER TABLE t {change}", [_table(element)], rebuilds=it) for it in (True, False)]
+    assert list(map(bool, found)) == [stops != "never", stops == "always"]
+
+
+def test_an_index_stores_the_values_of_a_virtual_column() -> None:
+    assert hazard_of("CREATE INDEX i ON t (v)", [_table(_VIRTUAL)], rebuilds=False) is Hazard.EXPRESSION
+    assert hazard_of("CREATE INDEX i ON t (id)", [_table(_VIRTUAL)]) is None
+
+
 def test_a_table_that_was_not_created_atomically_is_not_innodb() -> None:
     assert hazard_of("CREATE TABLE u (a int)", [], is_atomic=False) is Hazard.STORAGE_ENGINE
 
