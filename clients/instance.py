@@ -48,13 +48,19 @@ class WriterState(NamedTuple):
 
 
 async def ask_writer(
-    transport: Transport, writer: str, volume: VolumeId, *, for_rebase: bool = False
+    transport: Transport,
+    writer: str,
+    volume: VolumeId,
+    *,
+    for_rebase: bool = False,
+    reader: str = "",
+    needs_log_from: int = 0,
 ) -> WriterState:
     """Fetch the writer's read point. Raises VolumeError, also if the writer has another volume."""
     point = await INSTANCE.ask(
         transport,
         writer,
-        pb.GetReadPointRequest(for_rebase=for_rebase),
+        pb.GetReadPointRequest(for_rebase=for_rebase, reader=reader, needs_log_from=needs_log_from),
         pb.ReadPoint,
         _REBASE_POINT_S if for_rebase else CALL_TIMEOUT_S,
     )

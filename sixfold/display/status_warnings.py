@@ -23,6 +23,8 @@ from volume.segment_state import SERVING_STATES
 
 INDEXES_SHOWN_MAX: Final = 20
 LOST_SHOWN_MAX: Final = 3
+HOLDS_VACUUM_S: Final = 300
+"""A reader that holds VACUUM back for less time is not worth a warning."""
 
 _ACCEPTS_PLAIN: Final = (
     "This deployment accepts connections without TLS, so anyone who can reach its ports can read and"
@@ -125,6 +127,17 @@ def _instance_notes(instance: pb.Instance) -> Iterator[Text]:
     report = instance.report
     if report.fell_behind:
         yield Text(f"{instance.id} had to restart: {report.fell_behind}", style="dim")
+    if report.awaits_restart:
+        yield Text(
+            f"{instance.id} waits for its turn to restart, because {report.awaits_restart}.", style="yellow"
+        )
+    if report.holds_vacuum_s >= HOLDS_VACUUM_S:
+        yield Text(
+            f"{instance.id} has held VACUUM back for {report.holds_vacuum_s // 60} minutes, so tables grow. Finish its"
+            " oldest transaction (see backend_xmin in its pg_stat_activity), let its replay catch up, or turn"
+            " hot_standby_feedback off.",
+            style="yellow",
+        )
     if report.excess_deltas:
         yield Text(
             f"{instance.id} slows down writes to tables: compaction on the storage nodes is {report.excess_deltas}"

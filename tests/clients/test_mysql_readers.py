@@ -3,8 +3,10 @@
 import pymysql
 import pytest
 
+from cluster.engine import EngineName
 from sixfold.testing.drivers import rows
 from tests.harness.dialects import ERRORS
+from tests.harness.real_cluster import Cluster
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -58,6 +60,42 @@ def test_a_reader_keeps_its_sessions_through_ordinary_migrations(mysql) -> None:
         assert _contents(lambda query: session.execute(query).fetchall()) == _contents(mysql.ask)
 
 
+def test_a_reader_keeps_its_sessions_through_small_changes_of_computed_columns(mysql) -> None:
+    with _reader(mysql) as session:
+        _write(mysql, "CREATE TABLE t (n int, q double AS (n / 3) STORED)", "INSERT t (n) VALUES (1)")
+        mysql.until_reader_is_current()
+        _write(mysql, _SESSION, "ALTER TABLE t ADD note text", "CREATE INDEX i ON t (n)")
+        mysql.until_reader_is_current()
+        assert _contents(lambda query: session.execute(query).fetchall()) == _contents(mysql.ask)
+
+
+@pytest.mark.long
+def test_readers_restart_in_turn_and_only_for_a_new_full_text_index(tmp_path) -> None:
+    cluster = Cluster(tmp_path, 300, EngineName.MYSQL)
+
+    def readers():
+        return [each for each in cluster.status()["instances"] if each.get("role") == "reader"]
+
+    def have_restarted():
+        found = readers()
+        assert any(each["state"] == "ok" for each in found)
+        return all(each["state"] == "ok" and each["fell_behind"] for each in found)
+
+    try:
+        cluster.up("--readers=2")
+        cluster.until(lambda: [each["state"] for each in readers()] == ["ok", "ok"])
+        with cluster.connect() as writer:
+            for each in (*_TABLE, "CREATE FULLTEXT INDEX f ON t (s)"):
+                writer.execute(each)
+            cluster.until(have_restarted)
+            with cluster.instances_of()["db2"]() as session:
+                writer.execute("ALTER TABLE t RENAME COLUMN d TO day")
+                cluster.until(lambda: session.execute("SHOW COLUMNS FROM t LIKE 'day'").fetchall())
+        assert cluster.must("clusters", "events").count("it restarts") == 2
+    finally:
+        cluster.down()
+
+
 @pytest.mark.long
 def test_status_names_the_generated_columns_that_may_differ_on_a_reader(mysql) -> None:
     def named():
@@ -97,6 +135,7 @@ def test_a_reader_never_numbers_rows_itself(mysql) -> None:
         ("DO 1", "CREATE FULLTEXT INDEX f ON t (s)", _SEARCH),
         ("CREATE FULLTEXT INDEX f ON t (s)", "OPTIMIZE TABLE t", _SEARCH),
         ("CREATE FULLTEXT INDEX f ON t (s)", "TRUNCATE t; INSERT t (s) VALUES ('about')", _SEARCH),
+        ("CREATE FULLTEXT INDEX f ON t (s)", "SET old_alter_table = ON; ALTER TABLE t COMMENT ''", _SEARCH),
         ("DO 1", "ALTER TABLE t ADD q double DEFAULT (length(s) / 3)", "TABLE t"),
         (
             "ALTER TABLE t ADD q double AS (length(s) / 3) STORED",

@@ -55,6 +55,7 @@ def test_a_session_on_a_reader_outlives_rebases_under_load(tmp_path, rebases, is
         settings = (
             "shared_buffers=2MB",
             "max_standby_streaming_delay=-1",
+            "hot_standby_feedback=off",  # so that VACUUM truncates the rows that were just deleted
             "max_wal_size=32MB",
             "min_wal_size=8MB",
         )

@@ -85,13 +85,58 @@ def test_a_reader_restarts_when_the_writer_raises_a_limit(cluster: Cluster) -> N
 def test_a_reader_restarts_when_its_wal_is_deleted(cluster: Cluster) -> None:
     _sql(cluster, "ALTER SYSTEM SET primary_conninfo = ''", "SELECT pg_reload_conf()", reader=True)
     cluster.until(lambda: _sql(cluster, "SELECT FROM pg_stat_replication") == [])
+    _sql(cluster, "ALTER SYSTEM SET max_slot_wal_keep_size = 0", "SELECT pg_reload_conf()")
     _sql(cluster, *["SELECT pg_switch_wal()", "CHECKPOINT"] * 3)
+    _sql(cluster, "ALTER SYSTEM RESET max_slot_wal_keep_size", "SELECT pg_reload_conf()")
     connection = f"host=127.0.0.1 port={cluster.port} user=sixfold"
     _sql(
         cluster, f"ALTER SYSTEM SET primary_conninfo = '{connection}'", "SELECT pg_reload_conf()", reader=True
     )
     _until_reader_has(cluster, "deleted")
     assert "received nothing" in _instance(cluster, "reader")["fell_behind"]
+    assert "because it has received nothing" in cluster.must("clusters", "events")
+
+
+@pytest.mark.parametrize("fails_over", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_the_writer_keeps_the_wal_that_a_reader_has_not_received(cluster: Cluster, fails_over: bool) -> None:
+    name = _instance(cluster, "reader")["id"]
+    if fails_over:
+        cluster.must("instances", "add", "--tier", "0")
+    cluster.until(lambda: _sql(cluster, "SELECT wal_status FROM pg_replication_slots") == [("reserved",)])
+    with cluster.instances_of()[name]() as session:
+        # While its replay is paused, PostgreSQL starts no new WAL receiver.
+        session.execute("SELECT pg_wal_replay_pause()")
+        cluster.until(
+            lambda: session.execute("SELECT pg_get_wal_replay_pause_state()").fetchone() == ("paused",)
+        )
+        _sql(
+            cluster,
+            f"SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_replication WHERE application_name = '{name}'",
+        )
+        _sql(cluster, *["SELECT pg_switch_wal()", "CHECKPOINT"] * 7, "CREATE TABLE kept ()")
+        if fails_over:
+            cluster.kill(old := cluster.status()["writer"])
+            cluster.until(lambda: _sql(cluster, "SELECT pg_switch_wal()", "CHECKPOINT") == [])
+            cluster.must("instances", "remove", old)
+        cluster.until(lambda: _instance(cluster, "writer").get("reader_wal_bytes", 0) > 20 << 20)
+        oldest = "SELECT min(name) FROM pg_ls_waldir() WHERE length(name) = 24"
+        kept = _sql(cluster, "CHECKPOINT", oldest)
+        session.execute("SELECT pg_wal_replay_resume()")
+        cluster.until(lambda: session.execute("SELECT 1 FROM pg_class WHERE relname = 'kept'").fetchone())
+    cluster.until(lambda: _sql(cluster, oldest) > kept)
+    _sql(cluster, "DROP TABLE kept")
+
+
+def test_vacuum_keeps_the_rows_of_a_report_on_a_reader(cluster: Cluster) -> None:
+    with psycopg.connect(cluster.dsn, port=cluster.port + 1) as report:
+        report.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+        before = report.execute("TABLE marks").fetchall()
+        _sql(cluster, "DELETE FROM marks")
+        cluster.until(lambda: _instance(cluster, "reader").get("holds_vacuum_s"))
+        _sql(cluster, "VACUUM marks")
+        _until_reader_has(cluster, "vacuumed")
+        assert report.execute("TABLE marks").fetchall() == before
+    cluster.until(lambda: _instance(cluster, "reader").get("holds_vacuum_s") == 0)
 
 
 def test_the_instance_finds_each_new_wal_receiver_to_batch_its_wal(cluster: Cluster) -> None:
@@ -179,10 +224,15 @@ def test_a_live_subscription_receives_nothing_in_a_clone(cluster: Cluster) -> No
         )
         cluster.must("snapshots", "create", "subscribed")
         inbox.execute("ALTER SUBSCRIPTION s DISABLE")  # the slot is free, so a clone could take the next row
-        cluster.until(lambda: _sql(cluster, "SELECT active FROM pg_replication_slots") == [(False,)])
+        cluster.until(
+            lambda: (
+                _sql(cluster, "SELECT active FROM pg_replication_slots WHERE slot_name = 's'") == [(False,)]
+            )
+        )
         _sql(cluster, "INSERT INTO news VALUES (1)")
         printed = cluster.must("restore", "subscribed", "dev")
         assert "Disabled subscription s in database inbox" in printed and "replication slot s" in printed
+        assert "sixfold_readers" not in printed
         url = printed.split()[-1]
         inbox.execute("ALTER SUBSCRIPTION s ENABLE")
         cluster.until(lambda: inbox.execute("TABLE news").fetchall() == [(1,)])

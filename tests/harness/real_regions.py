@@ -46,7 +46,9 @@ class Rows:
         ).rowcount
 
     def kept_logs(self) -> int:
-        return self._connection.execute("SELECT 1 FROM pg_replication_slots").rowcount
+        return self._connection.execute(
+            "SELECT 1 FROM pg_replication_slots WHERE slot_name <> 'sixfold_readers'"
+        ).rowcount
 
 
 class RealRegion(Cluster):

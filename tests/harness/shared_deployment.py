@@ -65,6 +65,7 @@ def _empty_database(cluster: Cluster) -> None:
     with cluster.connect() as session:
         session.execute(
             "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE NOT active"
+            " AND slot_name <> 'sixfold_readers'"
         )
         session.execute("ALTER SYSTEM RESET ALL")
         session.execute("SELECT pg_reload_conf()")

@@ -89,6 +89,7 @@ class Workload:
             f"shared_buffers={rng.choice((2, 8, 8))}MB",
             f"full_page_writes={rng.choice(('off', 'off', 'on'))}",
             "autovacuum=off",  # it would change the results of approximate searches at a quiet point
+            "hot_standby_feedback=off",  # so that VACUUM removes the rows that were just deleted
             "max_prepared_transactions=1",
             "max_standby_streaming_delay=-1",
             "wal_recycle=off",  # or the overlays would stop growing, and no rebase would be due

@@ -29,6 +29,7 @@ from db_instance.engines.postgres.configuration.settings import (
     requires_passwords,
 )
 from db_instance.engines.postgres.monitoring.monitor import MUST_LEAVE, Monitor
+from db_instance.engines.postgres.replication.feedback import feedback_defaults
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import Sessions, has_rows
 from runtime.clock import Clock
@@ -71,6 +72,7 @@ class PostgresParameters:
         """The settings that the parameters asked for at the server's start."""
         self.aurora_defaults: Final = AuroraDefaults(env)
         self._tokens = TokenServer(env.owner.uid, env.key_file, env.access_client)
+        self._env = env
         self._sandbox = sandbox
         self._sessions = sessions
         self._chosen = {name.lower(): value for name, value in chosen.items()}
@@ -158,6 +160,7 @@ class PostgresParameters:
     async def _take(self, desired: DesiredParameters) -> None:
         parameters = desired.parameters
         self._tokens.reached_at = desired.reached_at
+        feedback = await feedback_defaults(self._env, is_secondary=not desired.awaits_accounts)
         bind_port = await self._tokens.port() if parameters.tokens else 0
         self._desired = desired
         self._access = self._access._replace(
@@ -176,7 +179,7 @@ class PostgresParameters:
         settings, notes = of_parameters(parameters), list[str]()
         if "dynamic_library_path" not in self._chosen:
             settings, notes = without_missing_libraries(binaries, settings)
-        self._settings, self._without_effect = defaults | settings, tuple(notes)
+        self._settings, self._without_effect = {**feedback, **defaults, **settings}, tuple(notes)
 
     def _write(self) -> str:
         """Write the files if they have changed, and return their stamp."""

@@ -9,6 +9,7 @@ from cluster.settings.parameters import ListedSetting
 from cluster.settings.postgres_settings import FIXED, REQUIRE_PASSWORDS
 from db_instance.engines.postgres.configuration import aurora
 from db_instance.engines.postgres.configuration.settings import DEFAULTS
+from db_instance.engines.postgres.replication.feedback import FEEDBACK
 from db_instance.engines.setting_list import output_of, print_settings
 
 _TYPES: Final = {"BOOLEAN": "boolean", "INTEGER": "integer", "REAL": "float"}
@@ -30,7 +31,7 @@ def _of_server(bindir: Path) -> Iterator[ListedSetting]:
 
 
 def main(series: str, bindir: str) -> None:
-    ours = {**DEFAULTS, **aurora.DEFAULTS, **FIXED, **dict.fromkeys(_SWITCHES, "0")}
+    ours = {**DEFAULTS, **FEEDBACK, **aurora.DEFAULTS, **FIXED, **dict.fromkeys(_SWITCHES, "0")}
     print_settings(_of_server(Path(bindir)), ours)
 
 

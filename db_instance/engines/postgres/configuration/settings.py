@@ -53,12 +53,17 @@ HOLD_FILE: Final = "hold.conf"
 PARAMETERS_FILE: Final = "options.conf"
 """The file in LOCAL with the cluster's parameters."""
 
+READER_SLOT: Final = "sixfold_readers"
+"""The replication slot that keeps WAL for readers."""
+
 DEFAULTS: Final[Mapping[str, str]] = {
     # A block reaches the volume atomically, so WAL needs no full-page images.
     "full_page_writes": "off",
     "max_connections": "500",
     # Enough for 15 readers and some backups.
     "max_wal_senders": "20",
+    # Users keep PostgreSQL's ten, beside those for readers and regions.
+    "max_replication_slots": "20",
     # New WAL files are sparse, so that zeros are not sent to six disks.
     "wal_init_zero": "off",
     "wal_recycle": "on",
@@ -99,12 +104,20 @@ def of_parameters(chosen: ClusterParameters) -> dict[str, str]:
     return {**logical, **dict(chosen.settings)}
 
 
+def effective(name: str, parameters: Mapping[str, str], altered: str, chosen: Mapping[str, str]) -> str:
+    """Return the user's value of a setting; empty if there is none. `altered` is the file that ALTER SYSTEM writes."""
+    values = [value for key, value in parameters.items() if key.lower() == name]
+    values += re.findall(rf"^{name} = '(.*)'$", altered, re.MULTILINE)
+    values += [value for key, value in chosen.items() if key.lower() == name]
+    return values[-1] if values else ""
+
+
 def implied(chosen: Mapping[str, str], altered: str) -> dict[str, str]:
     """Return the settings that PostgreSQL requires together with the user's. `altered` is the file that ALTER
     SYSTEM writes."""
-    levels = ["replica", *re.findall(r"^wal_level = '(\w+)'", altered, re.MULTILINE)]
-    levels += [value for name, value in chosen.items() if name.lower() == "wal_level"]
-    return {"max_wal_senders": "0"} if levels[-1].lower() == "minimal" else {}
+    return (
+        {"max_wal_senders": "0"} if effective("wal_level", {}, altered, chosen).lower() == "minimal" else {}
+    )
 
 
 def alters_ssl(altered: str) -> bool:

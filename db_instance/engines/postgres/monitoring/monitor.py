@@ -9,6 +9,7 @@ from psycopg.rows import namedtuple_row
 from cluster.engine import Login
 from cluster.load import ACTIVE_S
 from db_instance.engines.engine import Activity, EngineError
+from db_instance.engines.postgres.configuration.settings import READER_SLOT
 from db_instance.engines.postgres.sessions import APPLICATION, IS_OPEN, MAINTENANCE, Sessions
 from runtime.clock import Clock
 from runtime.sql.postgres import disconnect
@@ -37,6 +38,9 @@ coalesce((SELECT min(CASE backend_type WHEN 'walsender' THEN 'replication' ELSE 
 (SELECT rolname FROM pg_authid WHERE rolsuper AND rolcanlogin ORDER BY oid LIMIT 1) AS superuser,
 (SELECT datname FROM pg_database WHERE {IS_OPEN}
   ORDER BY datname <> '{Login().database}', datistemplate, datname = '{MAINTENANCE}', oid LIMIT 1) AS database,
+(SELECT coalesce(restart_lsn - '0/0', 0)::bigint FROM pg_get_replication_slots()
+  WHERE slot_name = '{READER_SLOT}' AND slot_type = 'physical') AS kept_from,
+(SELECT current_setting('max_replication_slots')::int - count(*) FROM pg_get_replication_slots()) AS free_slots,
 {MUST_LEAVE}
 """
 
@@ -58,6 +62,11 @@ SELECT {_COMMON},
        (SELECT sum(pg_stat_get_db_sessions(oid))::bigint FROM pg_database) AS sessions,
        current_setting('recovery_min_apply_delay') <> '0' AS forbids_skipping,
        (pg_last_wal_replay_lsn() - '0/0')::bigint AS position,
+       coalesce(pg_last_wal_receive_lsn() - '0/0', 0)::bigint AS received,
+       current_setting('hot_standby_feedback')::bool AS sends_feedback,
+       -- A snapshot that is no older than a new one holds nothing back, or a transaction on the writer does so too.
+       ARRAY(SELECT backend_xmin::text FROM pg_stat_get_activity(NULL) WHERE pid <> pg_backend_pid()
+                AND age(backend_xmin) > age(pg_snapshot_xmin(pg_current_snapshot())::xid)) AS old_snapshots,
        coalesce(latest_end_lsn - '0/0', 0)::bigint AS known_end,
        greatest(0, extract(epoch FROM now() - pg_last_xact_replay_timestamp()))::float8 AS commit_age_s,
        CASE status WHEN 'streaming' THEN pid ELSE 0 END AS receiver,
@@ -81,6 +90,14 @@ class CheckpointSettings(NamedTuple):
     timeout_s: float
 
 
+class Slots(NamedTuple):
+    """The state of a server's replication slots."""
+
+    kept_from: int | None = None
+    """The position of READER_SLOT; None if it does not exist, and 0 if PostgreSQL has invalidated it."""
+    free: int = 0
+
+
 class Monitor:
     """Runs monitoring queries on one session, which stays open unless it would block users' statements."""
 
@@ -95,18 +112,23 @@ class Monitor:
         """Reader only: a hash that changes when a database is created, moved or dropped."""
         self.checkpoints = CheckpointSettings(0, 0.0)
         """Writer only: its settings, as of the last activity."""
+        self.slots = Slots()
         self.load_queries = 0
-        """The number of queries for the database load. They do not count as the cluster's transactions."""
+        """The number of queries for the database load and READER_SLOT. They do not count as the cluster's transactions."""
         self._sessions = sessions
         self._clock = clock
         self._session: psycopg.AsyncConnection | None = None
         self._lock = asyncio.Lock()
         self._position = 0
+        self._old_since_s: dict[str, float] = {}
+        self._current_s = clock.monotonic()
+        """When the reader last had no lag."""
         self._heard_s = clock.monotonic()
 
     async def of_writer(self) -> Activity:
         row = await self.query(_OF_WRITER)
         self.checkpoints = CheckpointSettings(row.max_wal_bytes, row.checkpoint_timeout_s)
+        self.slots = Slots(row.kept_from, row.free_slots)
         if row.superuser and row.database:
             self._sessions.hint = Login(row.superuser, row.database)
         return Activity(
@@ -132,6 +154,7 @@ class Monitor:
             self._heard_s = max(self._heard_s, now_s - row.message_age_s)
         self.paused, self.follows = bool(row.paused), bool(row.receiver or row.held_up)
         self.receiver, self.directories = row.receiver, row.directories
+        self.slots = Slots(row.kept_from, row.free_slots)
         lag_bytes = max(row.position, row.known_end, writer_position) - row.position
         return Activity(
             row.connections,
@@ -145,11 +168,25 @@ class Monitor:
             busy_with=row.busy_with,
             is_active=row.is_active,
             received_bytes=row.position,
+            needs_log_from=max(row.position, row.received),
+            holds_vacuum_s=self._holds_vacuum_s(row, now_s, lags=lag_bytes > 0),
             sessions=row.sessions,
             forbids_skipping=row.forbids_skipping,
             trouble=""
             if row.in_recovery
             else "a user promoted it manually; use `sixfold failover` to change the writer",
+        )
+
+    def _holds_vacuum_s(self, row: Any, now_s: float, *, lags: bool) -> float:
+        """Return the age of the oldest dead rows that the writer keeps for this reader's snapshots or its lag."""
+        self._old_since_s = {each: self._old_since_s.get(each, now_s) for each in row.old_snapshots}
+        if not lags:
+            self._current_s = now_s
+        since_s: float = max(self._current_s, now_s - row.commit_age_s)
+        return (
+            now_s - min([since_s, *self._old_since_s.values()])
+            if row.sends_feedback and row.receiver
+            else 0.0
         )
 
     async def query(self, query: str, values: tuple[object, ...] = ()) -> Any:

@@ -11,7 +11,7 @@ from typing import Any, Final
 from cluster.regions import Progress, receives_nothing
 from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import EngineError
-from db_instance.engines.postgres.configuration.settings import HOLD_FILE, configuration
+from db_instance.engines.postgres.configuration.settings import HOLD_FILE, READER_SLOT, configuration
 from db_instance.engines.postgres.files.data import DataDirectory
 from db_instance.engines.postgres.files.start import ClusterState, is_in_state, serves_readers
 from db_instance.engines.postgres.files.wal_files import lsn_bytes, lsn_text
@@ -21,7 +21,7 @@ from volume.limits import GIB, MIB
 
 _SLOT: Final = "sixfold_region_"
 DELETE_SLOTS_OF_USERS: Final = (
-    f"find pg_replslot -mindepth 1 -maxdepth 1 ! -name '{_SLOT}*' -exec rm -r {{}} +"
+    f"find pg_replslot -mindepth 1 -maxdepth 1 ! -name '{_SLOT}*' ! -name {READER_SLOT} -exec rm -r {{}} +"
 )
 
 _MARK: Final = "region"

@@ -17,6 +17,7 @@ import psycopg
 from cluster.imports import ID_PREFIX
 from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import DisabledLink
+from db_instance.engines.postgres.configuration.settings import READER_SLOT
 from db_instance.engines.postgres.files import copies
 from db_instance.engines.postgres.files.data import DataDirectory
 from db_instance.engines.postgres.replication.importing import END_IN_COPY
@@ -175,7 +176,11 @@ class Takeover:
 
     async def _slots(self) -> list[DisabledLink]:
         names = (await output_of("ls", self._data.path / "pg_replslot") or "").split()
-        return [copies.deleted_slot(name) for name in names if not is_of_region(name)]
+        return [
+            copies.deleted_slot(name)
+            for name in names
+            if not (is_of_region(name) or name.startswith(READER_SLOT))
+        ]
 
     async def _record(self, found: Iterable[DisabledLink]) -> None:
         """Record links before they are disabled: after an interruption, they could not be found any more."""

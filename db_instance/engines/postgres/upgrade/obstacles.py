@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 import psycopg
 
 from db_instance.engines.engine import EngineError
+from db_instance.engines.postgres.configuration.settings import READER_SLOT
 from db_instance.engines.postgres.sessions import Sessions
 
 _NAMES_MAX: Final = 10
@@ -29,7 +30,7 @@ _OF_CLUSTER: Final = (
         "the prepared transactions {} are open: end them with COMMIT PREPARED or ROLLBACK PREPARED",
     ),
     Check(
-        "SELECT slot_name FROM pg_replication_slots WHERE NOT temporary",
+        f"SELECT slot_name FROM pg_replication_slots WHERE NOT temporary AND slot_name <> '{READER_SLOT}'",
         "the replication slots {} would be lost: let their consumers catch up, drop them with"
         " pg_drop_replication_slot, and create them again after the upgrade",
     ),

@@ -22,7 +22,7 @@ from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.clients.topology import EDITION, INSTALL, INSTALLED
 from db_instance.engines.postgres.configuration import aurora
 from db_instance.engines.postgres.configuration.extensions import without_missing_libraries
-from db_instance.engines.postgres.configuration.settings import configuration
+from db_instance.engines.postgres.configuration.settings import configuration, effective
 from db_instance.engines.postgres.files.data import DataDirectory
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import Sessions
@@ -204,11 +204,7 @@ class PgUpgrade:
 
 def preloaded_libraries(parameters: Mapping[str, str], altered: str, chosen: Mapping[str, str]) -> str:
     """Return the effective `shared_preload_libraries`. Some extensions cannot be loaded otherwise."""
-    name = "shared_preload_libraries"
-    values = [value for key, value in parameters.items() if key.lower() == name]
-    values += re.findall(rf"^{name} = '(.*)'$", altered, re.MULTILINE)
-    values += [value for key, value in chosen.items() if key.lower() == name]
-    return values[-1] if values else ""
+    return effective("shared_preload_libraries", parameters, altered, chosen)
 
 
 def failure_in(output: str) -> str:
