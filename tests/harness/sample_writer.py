@@ -26,7 +26,7 @@ from tests.harness.waiting import wait_until
 
 STORED: Final = Path(__file__).parents[1] / "stored"
 
-_FORMAT_2, _FORMAT_4 = "03c5d28", "20b907d"
+_FORMAT_2, _FORMAT_3, _FORMAT_5 = "03c5d28", "e43732c", "9c14e26"
 _MAIN: Final = Database("127.0.0.1", 5440)
 """The default address, in the writer's own network."""
 _COMMAND_S_MAX: Final = 300
@@ -52,7 +52,7 @@ def write_sample(commit: str, archive: Path) -> dict[str, str]:
         (folder := work / "sample").mkdir()
         with _killed_at_the_end():
             writer = _SampleWriter(code, folder)
-            facts = writer.write_format_2() if commit == _FORMAT_2 else writer.write_format_3_or_4(commit)
+            facts = writer.write_format_2() if commit == _FORMAT_2 else writer.write_later_format(commit)
         subprocess.run(["tar", "--sparse", "-czf", archive, "-C", folder, *os.listdir(folder)], check=True)
     return facts
 
@@ -100,15 +100,15 @@ class _SampleWriter:
         self._write_encrypted_backup()
         return facts
 
-    def write_format_3_or_4(self, commit: str) -> dict[str, str]:
-        self._start_main()
+    def write_later_format(self, commit: str) -> dict[str, str]:
+        self._start_main(*(("--segment-size", "16MiB") if commit == _FORMAT_5 else ()))
         (script := self._folder.parent / "mask.sql").write_text("UPDATE item SET name = 'masked';")
         self._run("clone", "masked", "--prepare", str(script))
         self._run("create", "old", "--engine", "postgres", "--engine-version", "16")
         self._run("sql", "--cluster", "old", "CREATE TABLE v AS SELECT version()")
         self._run("snapshot", "before-upgrade", "--cluster", "old")
         self._run("upgrade", "17", "--cluster", "old")
-        if commit == _FORMAT_4:
+        if commit != _FORMAT_3:
             self._run("clusters", "set", "old", "--deletion-protection", "--set", "lock_timeout=77s")
         self._run("stop-cluster", "old")
         self._run("token", "make", "deploy", "--right", "operate", "--lifetime", "365 days")
@@ -117,8 +117,8 @@ class _SampleWriter:
         _MAIN.psql(_LAST_COMMITS)
         return facts | {"token_expires": f"{datetime.fromtimestamp(float(token['ends_s']), UTC):%Y-%m}"}
 
-    def _start_main(self) -> None:
-        self._run("up", "--detach", "--readers", "1", "--set", "work_mem=8MB")
+    def _start_main(self, *options: str) -> None:
+        self._run("up", "--detach", "--readers", "1", "--set", "work_mem=8MB", *options)
         self._run("window", "3650 days")
         _MAIN.psql((STORED / "fill.sql").read_text())
         self._run("snapshot", "monday")

@@ -1,4 +1,4 @@
-"""The data directories and backups that commits e43732c and 20b907d stored open whole, as tests/stored/README.md describes.
+"""The data directories and backups of format 3 and later open whole, as tests/stored/README.md describes.
 
 Every process was killed after the last commit, so the first start recovers the hot logs and PostgreSQL's WAL.
 """
@@ -30,7 +30,7 @@ pytestmark = [
 ]
 
 
-@pytest.fixture(scope="module", params=["e43732c", "20b907d"])
+@pytest.fixture(scope="module", params=["e43732c", "20b907d", "9c14e26"])
 def commit(request: pytest.FixtureRequest) -> str:
     return request.param
 
@@ -90,7 +90,7 @@ def test_the_upgraded_cluster_is_stopped_and_starts_with_the_new_version(
     assert old["stopped"]
     stored.must("clusters", "start", "old")
     assert _ask(stored, "old", _MAJOR_AND_TABLE) == "17|v\n"
-    if commit == "20b907d":
+    if commit != "e43732c":
         assert _ask(stored, "old", "SHOW lock_timeout") == "77s\n"
         refused = stored.run("clusters", "delete", "old", "--yes")
         assert refused.returncode and "deletion protection" in refused.stderr
