@@ -1,6 +1,7 @@
-"""`python -m tests.machines.chaos --minutes 5`: whole machines are killed, cut off and paused under load.
+"""`python -m tests.machines.chaos --minutes 5`: whole machines are killed, cut off and paused under load, and
+their disks stall and slow down.
 
-Three machines with TLS and etcd; clients and checkers are those of tests/harness/chaos. Needs root, `ip` and `tc`.
+Three machines with TLS and etcd; clients and checkers are those of tests/harness/chaos. Needs root, `ip`, `tc` and `cc`.
 """
 
 import argparse
@@ -13,6 +14,7 @@ from cluster.engine import EngineName
 from tests.harness.chaos.injector import FaultInjector, Faults
 from tests.harness.chaos.runner import read_options, run_chaos
 from tests.harness.chaos.setup import is_complete
+from tests.machines.disks import CLOUD_DISK, FAST_DISK, DiskLimits
 from tests.machines.hosts import Host
 from tests.machines.three_machines import ThreeMachines
 
@@ -27,6 +29,8 @@ _SEGMENT_SIZE: Final = "32MiB"
 _COMPLETE_S_MAX: Final = 90.0
 _RECOVERS_S_MAX: Final = 60.0
 _COMMITS: Final = 20
+_DISK_FAULT_S: Final = (2.0, 5.0, 15.0, 30.0)
+_SLOW_DISKS: Final = (CLOUD_DISK, DiskLimits(50, 6e6, 0.001), DiskLimits(latency_s=0.2))
 
 
 # Ways to lose machines, for the time of a block
@@ -112,6 +116,32 @@ def two_machines_do_not_hear_each_other(m: FaultInjector) -> bool:
     return m.for_a_while_then(one.cut_from([other]))
 
 
+def _stall_disk(m: FaultInjector, host: Host) -> bool:
+    m.about(host.name)
+    with host.disk.stalled():
+        m.wait(m.rng.choice(_DISK_FAULT_S))
+    return True
+
+
+def disk_stalls(m: FaultInjector) -> bool:
+    return _stall_disk(m, m.rng.choice(m.cluster.hosts))
+
+
+def writers_disk_stalls(m: FaultInjector) -> bool:
+    return _stall_disk(m, m.cluster.writers_host())
+
+
+def disks_are_slow(m: FaultInjector) -> bool:
+    victims, limits = m.rng.sample(m.cluster.hosts, m.rng.randint(1, 3)), m.rng.choice(_SLOW_DISKS)
+    m.about(*(host.name for host in victims), str(limits))
+    for host in victims:
+        host.disk.limit(limits)
+    m.wait(m.rng.choice(_DISK_FAULT_S))
+    for host in victims:
+        host.disk.limit(FAST_DISK)
+    return True
+
+
 def failover_is_asked_for(m: FaultInjector) -> bool:
     return m.cluster.fail_over() is not None
 
@@ -144,6 +174,9 @@ FAULTS: Final[Faults] = [
     (two_machines_are_lost, 1),
     (all_machines_are_lost, 1),
     (two_machines_do_not_hear_each_other, 2),
+    (disk_stalls, 2),
+    (writers_disk_stalls, 2),
+    (disks_are_slow, 3),
     (failover_is_asked_for, 1),
     (leader_and_writer_are_lost, 4),
 ]
@@ -155,7 +188,9 @@ def main() -> int:
     options = read_options(parser, FAULTS)
 
     def make(_prefix: str, undoing: ExitStack) -> ThreeMachines:
-        return ThreeMachines(undoing, options.engine, ("--segment-size", _SEGMENT_SIZE), options.encrypted)
+        return ThreeMachines(
+            undoing, options.engine, ("--segment-size", _SEGMENT_SIZE), options.encrypted, disk=FAST_DISK
+        )
 
     return run_chaos(make, FAULTS, [leader_and_writer_are_lost], options, _OUTPUTS)
 

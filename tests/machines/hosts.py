@@ -6,6 +6,7 @@
         ledger = Ledger(partial(connect, [a, b, c], password))
 
 The test runs outside the namespaces, and reaches every host that is not cut off. All hosts use the usual ports.
+`hosts(3, disk=CLOUD_DISK, memory_bytes=GIB)` also gives each host a disk (disks.py) and a memory limit.
 """
 
 import json
@@ -26,6 +27,8 @@ import pytest
 
 from tests.harness.chaos.network import FROM_HOST, TO_HOST, Network, Undo
 from tests.harness.waiting import wait_until
+from tests.machines.disks import Disk, DiskLimits, disks
+from tests.machines.memory_limit import MemoryLimit
 
 SQL_PORT: Final = 5440
 DEADLINE_S: Final = 200.0
@@ -33,6 +36,9 @@ DEADLINE_S: Final = 200.0
 
 _ROOT: Final = Path(__file__).parents[2]
 _NAMED: Final = ("unshare", "--uts", "sh", "-c", 'echo "$0" >/proc/sys/kernel/hostname; exec "$@"')
+_KILL_AT_EOF: Final = (
+    'read _; for signal in STOP KILL; do for it; do ip netns pids "$it" | xargs -r kill -$signal; done; done'
+)
 
 needs_root: Final = pytest.mark.skipif(
     os.geteuid() != 0 or not all(map(shutil.which, ("ip", "tc"))),
@@ -52,13 +58,19 @@ class Host:
         self.folder = home / ".sixfold"
         self.code = _ROOT
         """The source tree of the release that is installed here."""
+        self.disk: Disk | None = None
+        """The disk of `home`, if it has its own."""
+        self.memory: MemoryLimit | None = None
         self._network = network
         self._namespace = network.namespace(name)
         home.mkdir()
 
     def inside(self, *words: str) -> list[str]:
         """The command line that runs a program on this host."""
-        return ["ip", "netns", "exec", self._namespace, *_NAMED, self.name, *words]
+        enter = ["ip", "netns", "exec", self._namespace]
+        if self.memory:  # `ip` would hide /sys/fs/cgroup, where programs look up their limit
+            enter = [*self.memory.prefix(), "nsenter", f"--net=/run/netns/{self._namespace}"]
+        return [*enter, *_NAMED, self.name, *words]
 
     @property
     def runs_this_release(self) -> bool:
@@ -104,6 +116,8 @@ class Host:
     def kill(self) -> None:
         """kill -9 of all processes at once. The host's kernel closes their connections. `sixfold up` starts them again."""
         self._send(signal.SIGSTOP)
+        if self.disk:
+            self.disk.resume()  # a process cannot exit while it waits for the disk
         wait_until(
             lambda: not self._send(signal.SIGKILL), f"the end of {self.name}'s processes", interval_s=0.02
         )
@@ -139,16 +153,27 @@ class Host:
 
 
 @contextmanager
-def hosts(count: int, logs: Path | None = None) -> Iterator[list[Host]]:
+def hosts(
+    count: int, logs: Path | None = None, *, disk: DiskLimits | None = None, memory_bytes: int = 0
+) -> Iterator[list[Host]]:
     """Hosts called h1, h2 and so on. At the end their processes and folders go; their logs are copied to `logs`."""
     prefix, names = f"hs{secrets.token_hex(2)}", [f"h{number + 1}" for number in range(count)]
     with ExitStack() as undoing:
         path = Path(tempfile.mkdtemp(prefix=f"{prefix}-"))
         undoing.callback(shutil.rmtree, path, ignore_errors=True)
-        if logs is not None:
-            undoing.callback(keep_logs, path, logs)
         network = Network(prefix, names, undoing)
         made = [Host(name, network, path / name) for name in names]
+        for host in made if memory_bytes else ():
+            host.memory = MemoryLimit(network.namespace(host.name), memory_bytes, undoing)
+        if disk:
+            # If this process is killed, the hosts' processes would keep the disks mounted.
+            words = ["sh", "-c", _KILL_AT_EOF, "sh", *map(network.namespace, names)]
+            undoing.enter_context(subprocess.Popen(words, stdin=subprocess.PIPE, process_group=0))
+            mounted = undoing.enter_context(disks([host.home for host in made], disk))
+            for host, its in zip(made, mounted, strict=True):
+                host.disk = its
+        if logs is not None:
+            undoing.callback(keep_logs, path, logs)
         for host in made:
             undoing.callback(host.kill)
         yield made

@@ -19,6 +19,7 @@ from tests.harness.chaos.machine import Exit
 from tests.harness.chaos.setup import is_complete
 from tests.harness.waiting import wait_until
 from tests.machines import joining
+from tests.machines.disks import DiskLimits
 from tests.machines.hosts import Host, hosts, keep_logs
 
 _MACHINES: Final = 3
@@ -31,11 +32,18 @@ class ThreeMachines(BaseCluster):
     TARGET = "chaos-machines"
 
     def __init__(
-        self, undoing: ExitStack, engine: EngineName, up: Sequence[str] = (), encrypted: bool = False
+        self,
+        undoing: ExitStack,
+        engine: EngineName,
+        up: Sequence[str] = (),
+        encrypted: bool = False,
+        *,
+        disk: DiskLimits | None = None,
+        memory_bytes: int = 0,
     ) -> None:
-        """`up`: more options for the first machine."""
+        """`up`: more options for the first machine. Each machine gets such a `disk`, and this much memory."""
         super().__init__(engine, "", [], [])
-        self.hosts = undoing.enter_context(hosts(_MACHINES))
+        self.hosts = undoing.enter_context(hosts(_MACHINES, disk=disk, memory_bytes=memory_bytes))
         self._path = self.hosts[0].home.parent
         self._up = up
         self._key = ("--master-key-file", str(self._path / "master.key")) if encrypted else ()
