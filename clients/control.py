@@ -55,7 +55,17 @@ async def endpoints_after(
             for each in reply.endpoint
         ],
         [
-            Target(it.instance, it.sql, it.writes, it.serves, it.cluster, it.term, it.address, it.leaving)
+            Target(
+                it.instance,
+                it.sql,
+                it.writes,
+                it.serves,
+                it.cluster,
+                it.term,
+                it.address,
+                it.leaving,
+                it.unresponsive,
+            )
             for it in reply.target
         ],
         tuple(map(_cluster_route_from, reply.cluster)),

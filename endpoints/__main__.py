@@ -99,7 +99,7 @@ class Endpoints:
                 )
                 self.gateways.take(found)
                 await self._listen()
-                self._disconnect_old_writers()
+                self._disconnect_lost_instances()
         finally:
             for task in tasks:
                 task.cancel()
@@ -126,15 +126,18 @@ class Endpoints:
             for host in (self._host, "127.0.0.1")
         ]
 
-    def _disconnect_old_writers(self) -> None:
-        """Abort connections to former writers. Behind a relay, a client cannot detect that its writer's
-        machine is partitioned.
+    def _disconnect_lost_instances(self) -> None:
+        """Abort connections to former writers and unresponsive readers. Behind a relay, a client cannot detect
+        that its instance's machine is partitioned or frozen.
         """
+        unresponsive = {each.id for each in self._targets if each.unresponsive}
         for endpoint, relay in self._relays.items():
             writers = [each.id for each in self._targets if each.cluster == endpoint.cluster and each.writes]
             is_for_writes = endpoint.spread is BalancingPolicy.WRITER or endpoint.name == WRITER_ENDPOINT
             if is_for_writes and writers and isinstance(relay, Relay):
                 relay.keep_only(writers)
+            elif unresponsive and isinstance(relay, Relay):
+                relay.keep_only(relay.connections.keys() - unresponsive)
 
     async def _listen(self) -> None:
         """Open the desired endpoints and close all others. Existing connections stay open."""

@@ -1292,6 +1292,7 @@ class Target(_message.Message):
     TERM_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
     LEAVING_FIELD_NUMBER: _builtins.int
+    UNRESPONSIVE_FIELD_NUMBER: _builtins.int
     instance: _builtins.str
     sql: _builtins.str
     """where its engine listens"""
@@ -1303,6 +1304,8 @@ class Target(_message.Message):
     """its RPC address"""
     leaving: _builtins.bool
     """it is draining, and gets no new connections"""
+    unresponsive: _builtins.bool
+    """a reader that has not answered for as long as its lease lasts"""
     def __init__(
         self,
         *,
@@ -1314,10 +1317,11 @@ class Target(_message.Message):
         term: _builtins.int = ...,
         address: _builtins.str = ...,
         leaving: _builtins.bool = ...,
+        unresponsive: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster", b"cluster", "instance", b"instance", "leaving", b"leaving", "serves", b"serves", "sql", b"sql", "term", b"term", "writes", b"writes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster", b"cluster", "instance", b"instance", "leaving", b"leaving", "serves", b"serves", "sql", b"sql", "term", b"term", "unresponsive", b"unresponsive", "writes", b"writes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

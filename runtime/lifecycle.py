@@ -11,6 +11,7 @@ from typing import Final
 
 import uvloop
 
+from runtime.files.log_file import HASTY_EXIT_S, flush_logs
 from runtime.system.memory import release_when_idle
 
 _FILES_MAX: Final = 1 << 20
@@ -45,6 +46,7 @@ async def _main(main: Callable[[asyncio.Event], Awaitable[int]]) -> int:
 
     def on_signal() -> None:
         if stopping.is_set():
+            flush_logs(HASTY_EXIT_S)
             os._exit(130)
         stopping.set()
 

@@ -3,15 +3,16 @@
 It has a name "noun.verb", the message that log_events.py gives for that name, and fields.
 """
 
+import json
 import logging
 from collections.abc import Mapping
-from logging.handlers import RotatingFileHandler
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
+from runtime.files.log_file import LogFile
 from runtime.log_events import MESSAGES
 
-_FILE_BYTES_MAX: Final = 32 * 1024 * 1024
 _FILES_KEPT: Final = 3
 
 
@@ -19,11 +20,8 @@ def configure(path: Path) -> None:
     """Send this process's events to a file."""
     import structlog
 
-    path.parent.mkdir(parents=True, exist_ok=True)
-    handler = RotatingFileHandler(path, maxBytes=_FILE_BYTES_MAX, backupCount=_FILES_KEPT)
-    handler.setFormatter(logging.Formatter("%(message)s"))
     root = logging.getLogger()
-    root.handlers = [handler]
+    root.handlers = [_FileHandler(path)]
     root.setLevel(logging.INFO)
     structlog.configure(
         processors=[
@@ -36,6 +34,31 @@ def configure(path: Path) -> None:
         wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
         logger_factory=structlog.stdlib.LoggerFactory(),
     )
+
+
+class _FileHandler(logging.Handler):
+    """Appends each record to a LogFile, and so never waits for the disk."""
+
+    def __init__(self, path: Path) -> None:
+        super().__init__()
+        self._file = LogFile(path, _FILES_KEPT, _dropped_event)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            self._file.append(f"{self.format(record)}\n".encode(errors="backslashreplace"))
+        except Exception:
+            self.handleError(record)
+
+
+def _dropped_event(lines: int) -> bytes:
+    event = {
+        "event": "log.dropped",
+        "message": "Lines of this log were dropped, because its disk was stalled or full.",
+        "lines": lines,
+        "level": "warning",
+        "timestamp": datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ"),
+    }
+    return f"{json.dumps(event)}\n".encode()
 
 
 def _add_message(logger: object, level: str, fields: Mapping[str, Any]) -> dict[str, Any]:

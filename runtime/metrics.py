@@ -10,8 +10,9 @@ from pathlib import Path
 from typing import Final, cast
 
 from prometheus_client import CollectorRegistry, generate_latest
-from prometheus_client.core import GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
+from runtime.files.log_file import LogFile
 from runtime.rpc.admission import caller_at
 from runtime.rpc.pending_connections import PendingConnections
 
@@ -39,12 +40,18 @@ class DurationHistogram:
 
 
 def memory_metrics() -> Iterator[Metric]:
-    """Yield gauges for this process's memory and its number of asyncio tasks, which reveal leaks."""
+    """Yield gauges for this process's memory and its number of asyncio tasks, which reveal leaks, and the
+    number of log lines for which its memory had no room."""
     resident = int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     yield GaugeMetricFamily("sixfold_memory_bytes", "Memory used", value=resident)
     most = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
     yield GaugeMetricFamily("sixfold_memory_max_bytes", "Most memory used so far", value=most)
     yield GaugeMetricFamily("sixfold_tasks", "Tasks of the event loop", value=len(asyncio.all_tasks()))
+    yield CounterMetricFamily(
+        "sixfold_log_lines_dropped",
+        "Log lines dropped while the disk was stalled or full",
+        value=LogFile.dropped_lines,
+    )
 
 
 async def serve_metrics(host: str, port: int, registry: CollectorRegistry) -> asyncio.Server:

@@ -108,6 +108,8 @@ class Target:
     """The instance's RPC address (proto/instance.proto)."""
     leaving: bool = False
     """True while the instance drains: it gets no new connections, and stops when its sessions have left."""
+    unresponsive: bool = False
+    """True for a reader that has not answered for as long as its lease lasts. Relays close its sessions."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,6 +19,7 @@ from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.metadata.store import Conflict, Store
 from launcher.etcd_files import EtcdFiles, LocalEtcdMember
 from runtime.clock import Clock
+from runtime.files.log_file import HASTY_EXIT_S, flush_logs
 from runtime.logs import get_logger
 from runtime.tls.directory import Tls
 from volume.errors import VolumeBusy
@@ -38,6 +39,7 @@ def _exit_process() -> None:
 
     The machine restarts it as a standby.
     """
+    flush_logs(HASTY_EXIT_S)
     os._exit(1)
 
 

@@ -6,6 +6,7 @@ from typing import Final
 
 from clients.sql_certificate import SqlCertificate
 from cluster.routing.endpoint import label_of, wildcard_of
+from db_instance.engines.local_writes import write_in_thread
 from db_instance.engines.paths import LOCAL
 from runtime.tls.directory import Tls
 from volume.ids import MAIN_VOLUME
@@ -33,19 +34,27 @@ class Identity(SqlCertificate):
         return not self._tls.policy.accepts_plain
 
     def write(self, write: Write) -> None:
+        self._writer(write)()
+
+    def _writer(self, write: Write) -> Callable[[], None]:
+        """Return a function that writes the current files, even if the certificate is renewed meanwhile."""
         files = {
             "authority.crt": self._tls.authority,
             "server.key": self.key,
             "server.crt": self.certificate,
         }
-        for name, text in files.items():
-            write(name, text.encode())
-        self._written = self.certificate
+
+        def write_all() -> None:
+            for name, text in files.items():
+                write(name, text.encode())
+            self._written = files["server.crt"]
+
+        return write_all
 
     async def keep_written(self, write: Write, reload: Callable[[], Awaitable[None]]) -> None:
         """Install each renewed certificate in the running engine, until cancelled."""
         while True:
-            if self._written != self.certificate:
-                self.write(write)
+            while self._written != self.certificate:
+                await write_in_thread(self._writer(write))
                 await reload()
             await self._renewed.wait()

@@ -1,17 +1,19 @@
-"""The instance's lease, as a file of 8 bytes that the watchdog reads.
+"""The instance's lease, as a file of 8 bytes in memory that the watchdog reads.
 
     offset  size  field
     ------  ----  ---------------------------------------------------------
          0     8  end of the lease: seconds of CLOCK_BOOTTIME, little-endian double
 
 The file is mapped into memory, so a renewal needs no system call. The watchdog never sees half a value, because a processor
-writes 8 aligned bytes at once.
+writes 8 aligned bytes at once. On a disk, a renewal would wait whenever the kernel has written the page back.
 """
 
 import mmap
+import os
 import struct
-from pathlib import Path
 from typing import Final
+
+from runtime.system import linux
 
 _FORMAT: Final = struct.Struct("<d")
 
@@ -19,12 +21,15 @@ _FORMAT: Final = struct.Struct("<d")
 class LeaseFile:
     """The memory-mapped file through which an instance passes its lease's expiry time to the watchdog."""
 
-    def __init__(self, path: Path) -> None:
-        """Open the file, or create one with an expired lease."""
-        self.path = path
-        with path.open("a+b") as file:
-            file.truncate(_FORMAT.size)
-            self._memory = mmap.mmap(file.fileno(), _FORMAT.size)
+    def __init__(self, fd: int = -1) -> None:
+        """Use an inherited descriptor, or create a file with an expired lease."""
+        self.fd: Final = fd if fd >= 0 else linux.memfd_create("lease")
+        os.set_inheritable(self.fd, False)  # the engine must not extend its lease
+        os.ftruncate(self.fd, _FORMAT.size)
+        self._memory = mmap.mmap(self.fd, _FORMAT.size)
+
+    def __del__(self) -> None:
+        os.close(self.fd)
 
     @property
     def until_s(self) -> float:

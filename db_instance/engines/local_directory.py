@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from db_instance.engines.engine import EngineError
+from db_instance.engines.local_writes import WRITE_LOCK
 from db_instance.engines.owner import Owner
 from db_instance.engines.paths import LOCAL
 from runtime.files.user_files import UserFile
@@ -57,8 +58,9 @@ class LocalDirectory:
     def write(self, name: str, content: bytes) -> Path:
         """Replace a file atomically, so that a running server sees either the old content or the new."""
         draft = self.path / "draft"
-        draft.unlink(missing_ok=True)
-        draft.touch(mode=0o600)
-        os.chown(draft, *self._owner)
-        draft.write_bytes(content)
-        return draft.replace(self.path / name)
+        with WRITE_LOCK:
+            draft.unlink(missing_ok=True)
+            draft.touch(mode=0o600)
+            os.chown(draft, *self._owner)
+            draft.write_bytes(content)
+            return draft.replace(self.path / name)

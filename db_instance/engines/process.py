@@ -4,8 +4,9 @@ import asyncio
 import os
 import signal
 import subprocess
-from pathlib import Path
 
+from db_instance.engines.disconnecting import disconnecting
+from db_instance.engines.engine_log import EngineLog
 from db_instance.engines.watchdog import Launch
 from runtime.installation import IMPORT_ROOT
 from runtime.loops import until_readable
@@ -25,18 +26,18 @@ class EngineProcess:
         the mount exits only when the mount answers."""
 
     @classmethod
-    async def start(cls, launch: Launch, log: Path) -> "EngineProcess":
+    async def start(cls, launch: Launch, log: EngineLog) -> "EngineProcess":
         """Run a program, and append its output to this log."""
         running, held = os.pipe()
         try:
-            with log.open("ab") as output:
+            with os.fdopen(log.new_pipe(), "wb") as output:
                 watchdog = subprocess.Popen(  # noqa: ASYNC220 (see children.py)
                     launch.arguments(),
                     env={"PYTHONPATH": str(IMPORT_ROOT)},
                     stdin=subprocess.DEVNULL,
                     stdout=output,
                     stderr=output,
-                    pass_fds=(held, launch.device) if launch.device >= 0 else (held,),
+                    pass_fds=[each for each in (held, launch.lease, launch.device) if each >= 0],
                     start_new_session=True,
                 )
         except BaseException:
@@ -53,6 +54,12 @@ class EngineProcess:
     def kill(self) -> None:
         """Kill the watchdog. The kernel then kills everything in the namespace, even stopped processes."""
         self.signal(signal.SIGKILL)
+
+    def kill_and_disconnect(self) -> None:
+        """Like `kill`, but the clients notice it even if a thread of the engine waits for a stalled disk."""
+        if self._watchdog.returncode is None:
+            with disconnecting(self._watchdog.pid):
+                self.kill()
 
     async def _wait(self, running: int) -> int:
         """Wait for all processes. They inherit the write end of a pipe, which reports EOF when the last one has exited."""

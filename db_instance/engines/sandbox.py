@@ -3,7 +3,6 @@
 import asyncio
 import os
 import re
-import shutil
 import signal
 from collections.abc import Mapping
 from pathlib import Path
@@ -11,54 +10,17 @@ from typing import ClassVar, Final
 
 from db_instance.engines.admission import ClientAdmission, remove_placeholders, require_library
 from db_instance.engines.engine import EngineError, EngineExit, EngineKilled
+from db_instance.engines.engine_log import EngineLog
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.local_directory import LocalDirectory
 from db_instance.engines.owner import Owner
 from db_instance.engines.paths import LOCAL, VOLUME
 from db_instance.engines.process import EngineProcess
 from db_instance.engines.watchdog import Launch
-from runtime.clock import Clock
 from runtime.network.other_users import admission_library
-from volume.limits import MIB
 
-_LOG_CHECK_S: Final = 60.0
-_LOG_BYTES_MAX: Final = 32 * MIB
-_LINES_SHOWN: Final = 40
-_LINE_BYTES_MAX: Final = 1000
 _SOCKET_FAILED: Final = re.compile(r"bind (on )?unix", re.IGNORECASE)
 """Matches each engine's message that it cannot create its Unix socket."""
-
-
-class EngineLog:
-    """A log file of limited size, to which the engine appends."""
-
-    def __init__(self, path: Path) -> None:
-        self.path = path
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.touch()
-        self._start = 0
-
-    def mark(self) -> None:
-        """Mark the start of a new run of the engine."""
-        self._start = self.path.stat().st_size
-
-    def limit(self) -> None:
-        """Rotate the log to *.1 if it is too large.
-
-        The engine keeps the file open, so it is copied and truncated. A line that is written meanwhile may be lost.
-        """
-        if self.path.stat().st_size > _LOG_BYTES_MAX:
-            shutil.copyfile(self.path, f"{self.path}.1")
-            with self.path.open("r+b") as log:
-                log.truncate()
-            self._start = 0
-
-    def last_lines(self) -> list[str]:
-        """Return the last lines that were written since the last mark."""
-        with self.path.open("rb") as log:
-            size = log.seek(0, 2)
-            log.seek(max(min(self._start, size), size - _LINES_SHOWN * _LINE_BYTES_MAX))
-            return log.read().decode(errors="replace").splitlines()[-_LINES_SHOWN:]
 
 
 class Sandbox:
@@ -159,21 +121,14 @@ class Sandbox:
             user="sixfold",
             folders={path: str(folder) for path, folder in {**self._folders, **more_folders}.items()},
             root=str(self._root),
-            lease=str(self._lease.path),
+            lease=self._lease.fd,
             device=self._device,
             parent=os.getpid(),
             preload=preload,
             added_files=added_files,
             server=str(self._programs / self.server),
         )
-        self.log.mark()
-        return await EngineProcess.start(launch, self.log.path)
-
-    async def limit_log(self, clock: Clock) -> None:
-        """Rotate the log periodically, until cancelled."""
-        while True:
-            await clock.sleep(_LOG_CHECK_S)
-            await asyncio.to_thread(self.log.limit)
+        return await EngineProcess.start(launch, self.log)
 
     def last_error(self) -> str:
         """Return the last error that the most recent program has logged; empty if there is none."""

@@ -23,16 +23,22 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
+from db_instance.engines.disconnecting import disconnecting
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.merged_directory import MergedDirectory
 from runtime.files import engine_lock
 from runtime.system import linux
+from runtime.system.processor_time import children_of
 
 MARGIN_S: Final = 0.1
 """On a busy machine, the kernel needs a few milliseconds to kill a hundred processes."""
 
 _LAST_S: Final = 0.02
 """If the instance is stopped, the watchdog kills it this long before the timer fires."""
+
+_DISCONNECT_S: Final = 0.6
+"""If the instance waits for a disk this long before the timer fires, the watchdog closes the engine's connections and
+kills it. The engine's processes cannot exit while their mount is blocked."""
 
 _FORWARDED: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1)
 _HANDLED: Final = (*_FORWARDED, signal.SIGCHLD)
@@ -55,8 +61,9 @@ class Launch(NamedTuple):
     folders: Mapping[str, str]
     """The host's directories and files, by the path at which the engine sees them. The engine's user owns them."""
     root: str
-    """An empty directory, in which the engine's root directory is built."""
-    lease: str
+    """An empty directory in the instance's, in which the engine's root directory is built."""
+    lease: int
+    """The descriptor of the LeaseFile."""
     device: int
     """The /dev/fuse descriptor of the volume's mount, or -1."""
     parent: int
@@ -79,19 +86,21 @@ class Launch(NamedTuple):
 def main() -> NoReturn:
     launch = Launch(**json.loads(sys.argv[1]))
     signal.pthread_sigmask(signal.SIG_BLOCK, _HANDLED)
-    lease, deadline = LeaseFile(Path(launch.lease)), linux.Deadline()
+    lease, deadline = LeaseFile(fd=launch.lease), linux.Deadline()
 
     def renew() -> float:
         """Reset the timer to the lease's current expiry. Return the seconds until the next call."""
         end_s = lease.until_s - MARGIN_S
         deadline.set(end_s)
         left_s = end_s - time.clock_gettime(time.CLOCK_BOOTTIME)
-        if left_s < _LAST_S and _is_stopped(launch.parent):
+        if left_s < _LAST_S and _state_of(launch.parent) == "T":
             # The engine's processes may be blocked on the instance's mount, and then could not exit.
             os.kill(launch.parent, signal.SIGKILL)
+        if left_s < _DISCONNECT_S and _state_of(launch.parent) == "D":
+            _disconnect_and_exit()
         return max(0.0, left_s) / 2
 
-    engine_lock.hold(Path(launch.lease).parent)
+    engine_lock.hold(Path(launch.root).parent)
     renew()
     if os.geteuid() != 0:
         linux.map_own_user()
@@ -110,10 +119,19 @@ def main() -> NoReturn:
     os._exit(_supervise(init, renew))
 
 
-def _is_stopped(process: int) -> bool:
-    """Return True if SIGSTOP has stopped the process. A debugger does not count."""
+def _disconnect_and_exit() -> None:
+    try:
+        with disconnecting(os.getpid()):
+            for init in children_of(str(os.getpid())):
+                os.kill(int(init), signal.SIGKILL)
+    finally:
+        os.kill(os.getpid(), signal.SIGKILL)
+
+
+def _state_of(process: int) -> str:
+    """Return T if SIGSTOP has stopped the process, and D if its main thread waits for a disk."""
     # The state follows the program's name, which is in parentheses.
-    return Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[0] == "T"
+    return Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[0]
 
 
 def _init(launch: Launch) -> NoReturn:

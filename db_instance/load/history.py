@@ -1,15 +1,18 @@
 """An instance's load over time: the latest minutes in steps of five seconds in memory, and a day on disk."""
 
-import asyncio
 from collections import defaultdict, deque
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import Final
 
 from cluster.load import KEEP_S, LoadKey, LoadSummary, heaviest
 from db_instance.load.files import LoadFiles, LoadInterval
+from runtime.files.disk_threads import DiskThreads
 from runtime.loops import ErrorLog
 
 _STEP_S: Final = 5
+_WRITE_TIMEOUT_S: Final = 2.0
+"""Sampling continues after this time, and the write completes later."""
 _MINUTES_MAX: Final = 16
 _ENTRIES_MAX: Final = 50
 """A step or a minute keeps this many pairs of wait event and statement. The rest count only by wait event."""
@@ -22,6 +25,7 @@ class LoadHistory:
         self._files = files
         self._minutes: deque[list[LoadInterval]] = deque(maxlen=_MINUTES_MAX)
         """The steps of each minute. A minute without load has no entry."""
+        self._writer, self._readers = DiskThreads(1, _WRITE_TIMEOUT_S), DiskThreads(2)
         self._is_saved = True
         self._pruned_s = 0.0
         self._errors = ErrorLog("load.not_saved", OSError)
@@ -46,7 +50,7 @@ class LoadHistory:
         if not self._is_saved:
             self._is_saved = True
             with self._errors:
-                await asyncio.to_thread(self._write, list(self._minutes[-1]))
+                await self._writer.run(partial(self._write, list(self._minutes[-1])))
 
     def _write(self, steps: list[LoadInterval]) -> None:
         minute = _merged(steps)
@@ -57,7 +61,7 @@ class LoadHistory:
 
     async def summarize(self, summary: LoadSummary) -> None:
         """Add the load of the summary's time range to it. Raises OSError."""
-        await asyncio.to_thread(self._summarize, summary, [list(steps) for steps in self._minutes])
+        await self._readers.run(partial(self._summarize, summary, [list(steps) for steps in self._minutes]))
 
     def _summarize(self, summary: LoadSummary, minutes: list[list[LoadInterval]]) -> None:
         for steps in minutes:

@@ -6,6 +6,7 @@ from typing import Final, Protocol, runtime_checkable
 
 from cluster.imports import Import, ImportPhase, ImportStatus
 from db_instance.engines.engine import Engine, EngineError
+from db_instance.engines.local_writes import write_in_thread
 from runtime.logs import get_logger
 from runtime.loops import Signal
 
@@ -69,7 +70,7 @@ class ImportController:
 
     async def _follow(self, follower: SourceFollower, desired: Import | None) -> None:
         """Return when the desired state has changed."""
-        follower.prepare(desired)
+        await write_in_thread(lambda: follower.prepare(desired))
         if desired is None:
             self.status = None
             await self._changed.until(lambda: self._desired is not None)

@@ -39,7 +39,8 @@ def list_logs(local: Path) -> list[ListedLog]:
     for path in (local / each for each in _FILES):
         with suppress(FileNotFoundError):
             status = path.stat()
-            found.append(ListedLog(path.name, status.st_size, status.st_mtime))
+            if status.st_size or path.parent.name == "log":  # a query log exists even if it is off
+                found.append(ListedLog(path.name, status.st_size, status.st_mtime))
     return found
 
 

@@ -1,30 +1,16 @@
 """The pages of a reader's overlay on the instance's disk, each in a slot of one file."""
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from itertools import filterfalse
 from pathlib import Path
 from typing import Final
 
-from db_instance.volume_io.local_pages import LocalPages
+from db_instance.volume_io.local_pages import LocalPages, slot_runs
 from volume.ids import PageNumber
 
-_RUN_SLOTS_MAX: Final = 256
 _RELEASED_SLOTS: Final = 512
 """How many slots one step returns to the disk. The event loop waits meanwhile."""
-
-
-def _runs(slots: Iterable[int]) -> Iterator[range]:
-    """Join slots that follow each other."""
-    first = end = 0
-    for slot in slots:
-        if slot != end or end - first == _RUN_SLOTS_MAX:
-            if end > first:
-                yield range(first, end)
-            first = slot
-        end = slot + 1
-    if end > first:
-        yield range(first, end)
 
 
 class OverlayPages:
@@ -48,7 +34,7 @@ class OverlayPages:
         fresh = list(filterfalse(known.__contains__, pages))
         added = dict(zip(fresh, self._unused_slots(len(fresh)), strict=True))
         slots = [known[page] if page in known else added[page] for page in pages]
-        for run in _runs(slots):
+        for run in slot_runs(slots):
             self.local.put(run.start, *contents[at : at + len(run)])
             at += len(run)
         known.update(added)
@@ -67,6 +53,6 @@ class OverlayPages:
         """Return the space of some dropped pages to the disk. False if there are none."""
         slots = sorted(self._dropped.popleft() for _ in range(min(_RELEASED_SLOTS, len(self._dropped))))
         self._released += slots
-        for run in _runs(slots):
+        for run in slot_runs(slots):
             self.local.release(run)
         return bool(slots)

@@ -3,14 +3,31 @@
 import errno
 import os
 import tempfile
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from runtime.encryption.ciphers import AEAD_OVERHEAD_BYTES, AeadCipher, Key
 from runtime.fast_path import NO_PAGE_FILE, PageFile
 from runtime.files.closing import close_later
 from runtime.system.linux import punch_hole
 from volume.limits import PAGE_SIZE_BYTES
+
+_RUN_SLOTS_MAX: Final = 256
+
+
+def slot_runs(slots: Iterable[int]) -> Iterator[range]:
+    """Join slots that follow each other."""
+    first = end = 0
+    for slot in slots:
+        if slot != end or end - first == _RUN_SLOTS_MAX:
+            if end > first:
+                yield range(first, end)
+            first = slot
+        end = slot + 1
+    if end > first:
+        yield range(first, end)
 
 
 class LocalPages:
@@ -20,6 +37,7 @@ class LocalPages:
     def __init__(self, folder: Path, *, encrypted: bool = False) -> None:
         self._folder = folder
         self.file = NO_PAGE_FILE
+        self.is_closed = False
         self._cipher = AeadCipher(Key.random()) if encrypted else None
 
     def get(self, number: int) -> bytes:
@@ -54,6 +72,7 @@ class LocalPages:
             self.file = PageFile(fd, PAGE_SIZE_BYTES + AEAD_OVERHEAD_BYTES, self._cipher.open_chunk)
 
     def close(self) -> None:
+        self.is_closed = True
         if self.file.fd >= 0:
             close_later(self.file.fd)
             self.file = NO_PAGE_FILE

@@ -1,4 +1,4 @@
-"""Syncs and reads files with Linux AIO (io_submit(2)): it needs no thread, and signals completion on an eventfd.
+"""Syncs and reads files with Linux AIO (io_submit(2)): no thread waits for the result, which an eventfd signals.
 
 With a worker thread, both threads would acquire the GIL several times. Measured on a busy virtual machine: 150 instead
 of 450 us of CPU for each sync, and a quarter less time.
@@ -17,7 +17,10 @@ import struct
 import sys
 import weakref
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
+
+from runtime.files.disk_threads import DiskThreads
 
 _IOCB: Final = struct.Struct("<QIIHhIQQqQII")
 _EVENT: Final = struct.Struct("<QQqq")
@@ -54,6 +57,7 @@ class KernelIo:
         self._events = ctypes.create_string_buffer(_IN_FLIGHT_MAX * _EVENT.size)
         self._waiting: dict[int, Callable[[int], None]] = {}
         self._count = 0
+        self._submitter = DiskThreads(1)
         weakref.finalize(self, _release, self._syscall, destroy, self._context, self._eventfd)
         loop.add_reader(self._eventfd, self._on_done)
 
@@ -68,26 +72,44 @@ class KernelIo:
 
         Raises OSError if the kernel refuses the request. That does not indicate a fault of the file.
         """
-        self._begin(_FDATASYNC, 0, fd, (0, 0, 0), lambda result: done(_error(result) if result else None))
+        number = self._describe(self._iocb, _FDATASYNC, 0, fd, (0, 0, 0))
+        self._call(self._submit, self._context, 1, self._iocbs)
+        self._waiting[number] = lambda result: done(_error(result) if result else None)
 
     def read(self, fd: int, address: int, size: int, offset: int, done: Callable[[int], None]) -> None:
         """Start to read into memory from a file that was opened with O_DIRECT. Address, size and offset must be aligned.
 
-        `done` receives the number of bytes or a negative errno, and must not raise. The kernel refuses a read that
-        would block the caller, for example while the range has dirty pages. This function may then raise OSError, too.
+        `done` receives the number of bytes or a negative errno, and must not raise. The kernel refuses a read while the
+        range has dirty pages. A thread submits the read, because that blocks while the disk's queue is full.
+        Raises OSError if too many are in flight.
         """
-        self._begin(_PREAD, _NO_WAIT, fd, (address, size, offset), done)
+        iocb, loop = ctypes.create_string_buffer(_IOCB.size), asyncio.get_running_loop()
+        number = self._describe(iocb, _PREAD, _NO_WAIT, fd, (address, size, offset))
 
-    def _begin(
-        self, opcode: int, flags: int, fd: int, transfer: tuple[int, int, int], done: Callable[[int], None]
-    ) -> None:
+        def submit() -> None:
+            if self._syscall(self._submit, self._context, 1, ctypes.byref(ctypes.pointer(iocb))) < 0:
+                result = -ctypes.get_errno()
+                with suppress(RuntimeError):  # the event loop is closed
+                    loop.call_soon_threadsafe(lambda: self._waiting.pop(number)(result))
+
+        self._submitter.submit(submit)
+        self._waiting[number] = done
+
+    def _describe(
+        self,
+        iocb: "ctypes.Array[ctypes.c_char]",
+        opcode: int,
+        flags: int,
+        fd: int,
+        transfer: tuple[int, int, int],
+    ) -> int:
+        """Fill in a request, and return its number."""
         if len(self._waiting) >= _IN_FLIGHT_MAX:
             raise OSError(errno.EAGAIN, "too many requests are under way")
         self._count += 1
         fields = (self._count, 0, flags, opcode, 0, fd, *transfer, 0, _SIGNAL_EVENTFD, self._eventfd)
-        _IOCB.pack_into(self._iocb, 0, *fields)
-        self._call(self._submit, self._context, 1, self._iocbs)
-        self._waiting[self._count] = done
+        _IOCB.pack_into(iocb, 0, *fields)
+        return self._count
 
     def _on_done(self) -> None:
         os.eventfd_read(self._eventfd)

@@ -15,6 +15,7 @@ _timers: Final = _libc if hasattr(_libc, "timer_create") else ctypes.CDLL("librt
 _SYS_PIDFD_SEND_SIGNAL: Final = 424
 _SYS_PIDFD_OPEN: Final = 434
 _SYS_PIDFD_GETFD: Final = 438
+_SYS_CACHESTAT: Final = 451
 """x86-64 and arm64 use the same numbers."""
 
 _M_TRIM_THRESHOLD: Final = -1
@@ -35,6 +36,8 @@ _SLAVE: Final = 1 << 19
 _DETACH: Final = 2
 
 _PUNCH_HOLE_KEEP_SIZE: Final = 3
+_MFD_CLOEXEC: Final = 1
+_PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
 _PR_SET_PDEATHSIG: Final = 1
 _CLOCK_BOOTTIME: Final = 7
@@ -82,6 +85,18 @@ def punch_hole(file: int, offset: int, size: int) -> None:
     """Free a part of a file on the disk. It then reads as zeros."""
     result = _libc.fallocate(file, _PUNCH_HOLE_KEEP_SIZE, ctypes.c_int64(offset), ctypes.c_int64(size))
     _check(result, "punch a hole")
+
+
+def lacks_cached_pages(file: int, offset: int, size: int) -> bool:
+    """Return True if this part of a file is not all in the page cache. Always False before Linux 6.5."""
+    part, counts = (ctypes.c_uint64 * 2)(offset, size), (ctypes.c_uint64 * 5)()
+    pages = (offset + size - 1) // _PAGE_BYTES - offset // _PAGE_BYTES + 1
+    return bool(_libc.syscall(_SYS_CACHESTAT, file, part, counts, 0) == 0 and counts[0] < pages)
+
+
+def memfd_create(name: str) -> int:
+    """Create an unnamed file in memory. A Python that was built against an old glibc has no `os.memfd_create`."""
+    return _check(_libc.memfd_create(name.encode(), _MFD_CLOEXEC), "memfd_create")
 
 
 def pidfd_open(pid: int) -> int:

@@ -26,10 +26,12 @@ from typing import Final, Protocol
 
 from runtime.clock import until_tick
 from runtime.files.directories import sync_folder
+from runtime.files.disk_threads import DiskThreads
 from runtime.logs import get_logger
 from volume.errors import InvalidRequest
 
 events = get_logger("runtime.tls")
+_confirming: Final = DiskThreads(1)
 
 SHARED_NAME: Final = "sixfold"
 AUTHORITY_FILE: Final = "authority.crt"
@@ -231,8 +233,16 @@ def confirmation(folder: Path, process: str, installed: str) -> Path:
 
 
 def confirm(folder: Path, process: str, installed: str) -> None:
-    with suppress(OSError):  # the directory exists only during a rotation
-        confirmation(folder, process, installed).touch()
+    """Create the confirmation soon, without waiting for the disk."""
+    file = confirmation(folder, process, installed)
+
+    def create() -> None:
+        with suppress(OSError):
+            file.touch()
+
+    with suppress(OSError):
+        if file.parent.exists():  # only during a rotation
+            _confirming.submit(create)
 
 
 def write_identity(folder: Path, authority: str, certificate: str, key: str) -> None:

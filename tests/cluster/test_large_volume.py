@@ -132,4 +132,4 @@ def test_a_full_volume_fails_only_the_statement(cluster: Cluster) -> None:
         for statement in ("UPDATE kept SET n = 2", "DROP TABLE large", "CHECKPOINT"):
             connection.execute(statement)
         assert connection.execute("TABLE kept").fetchone() == (2,)
-    assert "volume.full" in cluster.logs()["db1"]
+    cluster.until(lambda: "volume.full" in cluster.logs()["db1"])

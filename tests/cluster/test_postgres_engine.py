@@ -18,6 +18,7 @@ import psycopg
 import pytest
 
 from db_instance.engines.engine import EngineError
+from db_instance.engines.engine_log import EngineLog
 from db_instance.engines.owner import engine_user
 from db_instance.engines.postgres import server
 from db_instance.engines.postgres.binaries import check_settings, find_binaries
@@ -290,13 +291,13 @@ async def test_the_engine_reaches_its_directories_where_only_root_may_enter(
         user="sixfold",
         folders={str(programs): str(programs)},
         root=str(host.local),
-        lease=str(host.lease.path),
+        lease=host.lease.fd,
         device=-1,
         parent=os.getpid(),
     )
-    process = await EngineProcess.start(launch, printed)
-    assert await process.ended == 0, printed.read_text()
-    assert printed.read_text() == "17"
+    process = await EngineProcess.start(launch, log := EngineLog(printed))
+    assert await process.ended == 0, log.last_lines()
+    assert log.last_lines() == ["17"]
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="everything above ran without root")

@@ -33,7 +33,7 @@ class EngineHost:
         self.volume, self.local = folder / "volume", folder / "local"
         for made in (self.volume, self.local):
             made.mkdir(exist_ok=True)
-        self.lease = LeaseFile(folder / "lease")
+        self.lease = LeaseFile()
         self.addresses = addresses
         self.binaries = find_binaries(None)
         self.engine = self.new_engine()

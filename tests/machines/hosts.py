@@ -6,7 +6,7 @@
         ledger = Ledger(partial(connect, [a, b, c], password))
 
 The test runs outside the namespaces, and reaches every host that is not cut off. All hosts use the usual ports.
-`hosts(3, disk=CLOUD_DISK, memory_bytes=GIB)` also gives each host a disk (disks.py) and a memory limit.
+`hosts(3, disk=CLOUD_DISK, memory_bytes=GIB)` also gives each host a disk (tests/harness/disks.py) and a memory limit.
 """
 
 import json
@@ -26,8 +26,8 @@ import psycopg
 import pytest
 
 from tests.harness.chaos.network import FROM_HOST, TO_HOST, Network, Undo
+from tests.harness.disks import Disk, DiskLimits, disks
 from tests.harness.waiting import wait_until
-from tests.machines.disks import Disk, DiskLimits, disks
 from tests.machines.memory_limit import MemoryLimit
 
 SQL_PORT: Final = 5440

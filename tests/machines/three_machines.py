@@ -17,9 +17,9 @@ from runtime.network.addresses import host_and_port
 from tests.harness.chaos.base_cluster import BaseCluster, health_problems
 from tests.harness.chaos.machine import Exit
 from tests.harness.chaos.setup import is_complete
+from tests.harness.disks import DiskLimits
 from tests.harness.waiting import wait_until
 from tests.machines import joining
-from tests.machines.disks import DiskLimits
 from tests.machines.hosts import Host, hosts, keep_logs
 
 _MACHINES: Final = 3

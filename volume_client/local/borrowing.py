@@ -7,7 +7,6 @@ is validated like the instance's own. A page that no longer has its hash comes f
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from itertools import filterfalse
 from operator import sub
 from typing import Final, cast
 
@@ -92,11 +91,8 @@ class BorrowedPages:
         """If the ascending pages form short runs, return those that need no wait. They are current and durable."""
         if self._files is None or not _are_scattered(listed := self.index.among(pages)):
             return {}
-        lent, found = self.index.lend()._replace(file=self._files.lent), dict[int, Version]()
-        for _ in range(2):  # the first attempt makes the kernel read the pages that it lacks
-            found |= read_versions(
-                filterfalse(found.__contains__, listed), self.index, lent, self._files.read_now
-            )
+        lent = self.index.lend()._replace(file=self._files.lent)
+        found = read_versions(listed, self.index, lent, self._files.read_now)
         return cast("dict[PageNumber, Version]", found)
 
     async def read(self, pages: Iterable[PageNumber], found: Callable[[range, Versions], None]) -> None:
@@ -113,7 +109,7 @@ class BorrowedPages:
                 found(part, versions)
             return bool(data)
 
-        # The kernel begins to read what `read_now` lacks, so the disk works on all runs at once.
+        # The first `read` begins to load what `read_now` has lacked, so the disk works on all runs at once.
         late = [
             run for run in index.runs_of(index.among(pages)) if not take(run, files.read_now(*place(run)))
         ]

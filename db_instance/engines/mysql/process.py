@@ -24,6 +24,7 @@ from db_instance.engines.mysql.configuration.settings import (
     with_defaults,
 )
 from db_instance.engines.mysql.files.data import repair_script
+from db_instance.engines.mysql.query_logs import QueryLogs
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import TOO_MANY_CONNECTIONS, SqlError, root_session
 from db_instance.engines.paths import DATA, LOCAL
@@ -79,6 +80,8 @@ class Mysqld:
         self._clock = clock
         self._init_fifo = sandbox.folder.path / INIT_FIFO
         self._process: EngineProcess | None = None
+        self._query_logs = QueryLogs()
+        self.ended.add_done_callback(lambda _: self._query_logs.close())
 
     async def start(
         self, chosen: Mapping[str, str], fixed: Mapping[str, str], *, listens: bool = True
@@ -122,10 +125,11 @@ class Mysqld:
         )
         if fixed is READER:
             script = f"export DISCARDS_FILES=1 && {script}"  # see engine_waits.h
-        self._process = await self._sandbox.launch_server(
-            script, {f"{LOCAL}/tmp": env.scratch} if env.scratch else {}, env.admission, folder, SOCKET
-        )
-        self.run_in_background(self._sandbox.limit_log(self._clock))
+        mounts = self._query_logs.open(folder.path, env.owner)
+        if env.scratch:
+            mounts[f"{LOCAL}/tmp"] = env.scratch
+        self._process = await self._sandbox.launch_server(script, mounts, env.admission, folder, SOCKET)
+        self.run_in_background(self._query_logs.run())
         if identity is not None:
             self.run_in_background(identity.keep_written(folder.write, self._reload_certificate))
         self._process.ended.add_done_callback(self._on_ended)
@@ -164,6 +168,7 @@ class Mysqld:
             with open(fifo, "w") as pipe:  # noqa: ASYNC230 (a few lines fit into a pipe)
                 pipe.write("".join(f"{each};\n" for each in (own_session(OF_ROOT), *statements)))
             self.is_open = True
+            self._query_logs.unlink()
             return
 
     async def until_answers(self) -> None:
@@ -208,7 +213,7 @@ class Mysqld:
 
     def kill(self) -> None:
         if self._process is not None:
-            self._process.kill()
+            self._process.kill_and_disconnect()  # its threads share all sockets
         elif not self.ended.done():
             self.ended.set_result(EngineExit(0, "it was not started"))
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -17,6 +17,7 @@ from db_instance.engines.engine import (
     EngineError,
     NotYet,
 )
+from db_instance.engines.local_writes import write_in_thread
 from db_instance.engines.postgres.clients.tokens import TokenServer
 from db_instance.engines.postgres.clients.topology import as_next_writer, topology_settings
 from db_instance.engines.postgres.configuration import admin, aurora, clone_login
@@ -181,18 +182,32 @@ class PostgresParameters:
             settings, notes = without_missing_libraries(binaries, settings)
         self._settings, self._without_effect = {**feedback, **defaults, **settings}, tuple(notes)
 
-    def _write(self) -> str:
-        """Write the files if they have changed, and return their stamp."""
+    def _files(self) -> tuple[str, Callable[[], None]]:
+        """Return the stamp of the wanted files, and a function that writes them."""
         settings, access = {**self._settings, **topology_settings(self._desired)}, self._access
         stamp = hashlib.sha256(repr((settings, access)).encode()).hexdigest()[:16]
+        folder = self._sandbox.folder
+        return stamp, lambda: folder.write_parameters(configuration({**settings, _STAMP: stamp}), access)
+
+    def _write(self) -> str:
+        """Write the files of a server that starts or stops, and return their stamp."""
+        stamp, write = self._files()
+        write()
+        self._stamp = stamp
+        return stamp
+
+    async def _write_in_thread(self) -> str:
+        """Write the files if they have changed, and return their stamp."""
+        stamp, write = self._files()
         if stamp != self._stamp:
-            self._sandbox.folder.write_parameters(configuration({**settings, _STAMP: stamp}), access)
+            self._stamp = ""  # unknown if this is cancelled
+            await write_in_thread(write)
             self._stamp = stamp
         return stamp
 
     async def _reload(self) -> None:
         """Reload the configuration, and return once new sessions use it."""
-        while (stamp := self._write()) != self._read_stamp:
+        while (stamp := await self._write_in_thread()) != self._read_stamp:
             async with await self._sessions.connect() as session:
                 if await has_rows(session, "SELECT 1 WHERE current_setting(%s, true) = %s", _STAMP, stamp):
                     self._read_stamp = stamp

@@ -129,7 +129,6 @@ class Postmaster:
         )
         self.shipping.server_runs = True
         self._process.ended.add_done_callback(self._on_ended)
-        self.run_in_background(self.sandbox.limit_log(self.clock))
         self._serve_s3()
         if env.identity is not None:
             self.run_in_background(env.identity.keep_written(folder.write, self._reload))

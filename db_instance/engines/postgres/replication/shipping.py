@@ -11,6 +11,7 @@ from typing import Any, Final
 from cluster.regions import Progress, receives_nothing
 from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import EngineError
+from db_instance.engines.local_writes import write_in_thread
 from db_instance.engines.postgres.configuration.settings import HOLD_FILE, READER_SLOT, configuration
 from db_instance.engines.postgres.files.data import DataDirectory
 from db_instance.engines.postgres.files.start import ClusterState, is_in_state, serves_readers
@@ -167,7 +168,7 @@ class WalShipping:
     async def hold_commits(self, regions: Sequence[str]) -> None:
         names = ", ".join(map(slot_of, regions))
         settings = {"synchronous_standby_names": f"ANY 1 ({names})"} if regions else {}
-        self._sandbox.folder.write(HOLD_FILE, configuration(settings).encode())
+        await write_in_thread(lambda: self._sandbox.folder.write(HOLD_FILE, configuration(settings).encode()))
         if self.server_runs:
             await self._query("pg_reload_conf()")
 

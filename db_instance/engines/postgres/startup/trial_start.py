@@ -51,6 +51,6 @@ def _sandbox(folder: Path, binaries: Binaries, files: Mapping[str, bytes]) -> Po
     for path in (volume, *volume.rglob("*")):
         path.chmod(0o700)
         os.chown(path, *owner)
-    lease = LeaseFile(folder / "lease")
+    lease = LeaseFile()
     lease.until_s = RealClock().monotonic() + _TRIAL_S_MAX
     return PostgresSandbox(binaries, volume, folder, owner, lease)

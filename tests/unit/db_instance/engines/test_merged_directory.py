@@ -2,6 +2,7 @@
 
 import os
 
+from db_instance.engines.engine_log import EngineLog
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.owner import engine_user
 from db_instance.engines.process import EngineProcess
@@ -18,7 +19,7 @@ async def test_files_are_merged_and_the_installation_is_unchanged(tmp_path):
         for name in names:
             (folder / name).write_text(f"{folder.name} ")
             (folder / name).chmod(0o644)
-    lease = LeaseFile(tmp_path / "lease")
+    lease = LeaseFile()
     lease.until_s = RealClock().monotonic() + 100
     script = f"cd {installed}; cat a b c; until [ -e d ] && ! [ -L a ]; do sleep 0.02; done"
     launch = Launch(
@@ -28,12 +29,12 @@ async def test_files_are_merged_and_the_installation_is_unchanged(tmp_path):
         "sixfold",
         {str(installed): str(installed)},
         str(root),
-        str(lease.path),
+        lease.fd,
         -1,
         os.getpid(),
         added_files=(str(installed), str(added)),
     )
-    process = await EngineProcess.start(launch, log)
+    process = await EngineProcess.start(launch, EngineLog(log))
     await wait_until_async(lambda: log.read_text().count(" ") >= 3)
     (installed / "a").rename(installed / "d")
     assert await process.ended == 0 and log.read_text() == "installed installed added "

@@ -22,7 +22,7 @@ from volume.limits import STALL_TOLERANCE_S
 from volume_client.local.cache import LocalCache
 
 
-def _start(world: World, tmp_path: Path, server: type[LogServer]) -> Process:
+def _start(world: World, tmp_path: Path, server: type[LogServer], lease=None) -> Process:
     site = SimEnvironment(world.rng, lambda _one, _other: True, lambda _task: None)
     config = InstanceConfig(
         id="w1",
@@ -40,7 +40,7 @@ def _start(world: World, tmp_path: Path, server: type[LogServer]) -> Process:
         password="",
     )
     process = Process("w1")
-    host, lease = world.network.host("w1", process), LeaseFile(tmp_path / "lease")
+    host = world.network.host("w1", process)
     context = InstanceContext(
         config,
         host,
@@ -49,7 +49,7 @@ def _start(world: World, tmp_path: Path, server: type[LogServer]) -> Process:
         site.kind._replace(new=server),
         Installations(config, site.kind),
         site.mount,
-        lease,
+        lease or LeaseFile(),
         LocalCache(SimCacheFiles(world.rng), 1 << 20),
         UsageCounters(SimClock(), lambda: 0.0),
         lambda: None,
@@ -82,7 +82,7 @@ def test_failed_starts_back_off(tmp_path: Path) -> None:
 
 def test_the_watchdog_gets_each_lease_extension_at_once(tmp_path: Path) -> None:
     async def scene(world: World) -> None:
-        process, lease = _start(world, tmp_path, LogServer), LeaseFile(tmp_path / "lease")
+        process = _start(world, tmp_path, LogServer, lease := LeaseFile())
         await asyncio.sleep(3.0)
         for _ in range(40):
             await asyncio.sleep(0.05)

@@ -13,6 +13,7 @@ If the caller is killed, the kernel frees mounts, loop devices and images once t
 import ctypes
 import math
 import os
+import shutil
 import struct
 import subprocess
 import tempfile
@@ -22,6 +23,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
+
+import pytest
 
 from runtime.system import linux
 from tests.harness.chaos.network import command
@@ -36,6 +39,13 @@ _QUEUE: Final = {
     "read_ahead_kb": "128",
 }
 _CLONE_FS: Final = 0x200
+
+needs_disks: Final = pytest.mark.skipif(
+    os.geteuid() != 0
+    or not all(os.access(each, os.W_OK) for each in ("/dev/fuse", "/dev/loop-control", "/sys/block"))
+    or not all(map(shutil.which, ("cc", "losetup", "mkfs.ext4"))),
+    reason="needs root, loop devices, FUSE, cc and mkfs.ext4",
+)
 
 
 class DiskLimits(NamedTuple):
@@ -103,7 +113,7 @@ class Disk:
             setting = Path("/sys/block", self.device.name, "queue", name)
             undoing.callback(setting.write_text, setting.read_text())
             setting.write_text(value)
-        linux.mount("ext4", str(folder), "noinit_itable", source=str(self.device))
+        linux.mount("ext4", str(folder), "noinit_itable,no_prefetch_block_bitmaps", source=str(self.device))
         undoing.callback(linux.unmount, str(folder))
         undoing.callback(self.limit, FAST_DISK)
         undoing.callback(self.resume)
