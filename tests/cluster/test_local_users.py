@@ -144,4 +144,4 @@ def _check_ports(cluster):
     for user_id in (_OTHER, _ENGINE):
         assert _outcomes(user_id, calls) == [{"NotTrusted"}, {"PeerUnavailable"}]
     assert _outcomes(_OTHER, control) == [{"NotAllowed"}, {"NotAllowed"}]
-    assert f'"user_id": {_OTHER}' in cluster.logs()["s1"]
+    cluster.until(lambda: f'"user_id": {_OTHER}' in cluster.logs()["s1"])
