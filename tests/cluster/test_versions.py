@@ -141,7 +141,9 @@ def test_extensions_of_the_distribution(new):
         session.execute("SET pgaudit.log = 'read'; TABLE events")
         changes = "SELECT string_agg(data, '') FROM pg_logical_slot_peek_changes('changes', NULL, NULL)"
         cluster.until(lambda: '"table":"events_p0"' in (session.execute(changes).fetchone()[0] or ""))
-    cluster.until(lambda: "AUDIT: SESSION" in (cluster.folder.data_dir("db2") / "log/postgresql.log").read_text())
+    cluster.until(
+        lambda: "AUDIT: SESSION" in (cluster.folder.data_dir("db2") / "log/postgresql.log").read_text()
+    )
     cluster.must("clusters", "create", "newer", "--engine-version", "18")
     assert _versions(cluster, "newer").pop().startswith("18.")
 
@@ -158,5 +160,7 @@ def test_debians_extensions_are_downloaded_and_preloaded(new):
         assert session.execute("SELECT create_parent('public.events', 'id', 'native', '10')").fetchone()[0]
         session.execute("SET pgaudit.log = 'read'; TABLE events")
     cluster.until(lambda: _value(cluster.connect, "SELECT count(*) FROM events"))
-    cluster.until(lambda: "AUDIT: SESSION" in (cluster.folder.data_dir("db1") / "log/postgresql.log").read_text())
+    cluster.until(
+        lambda: "AUDIT: SESSION" in (cluster.folder.data_dir("db1") / "log/postgresql.log").read_text()
+    )
     assert "pg_cron job 1" in cluster.must("clone", "copy")

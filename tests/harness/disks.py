@@ -28,7 +28,7 @@ import pytest
 
 from runtime.system import linux
 from tests.harness.chaos.network import command
-from volume.limits import GIB
+from volume.limits import GIB, MIB
 
 _SIZE_BYTES: Final = 64 * GIB
 _SECTOR_BYTES: Final = 512
@@ -135,7 +135,8 @@ class Disk:
         stalls, until_s = self._stalls, time.monotonic() + longest_s
         stalls.append(until_s)
         self._send()
-        read = f"dd if={self.device} of=/dev/null iflag=direct bs=16M count=1 status=none"
+        # At the disk's end, no dirty metadata must be written first.
+        read = f"dd if={self.device} skip={_SIZE_BYTES // (16 * MIB) - 1} of=/dev/null iflag=direct bs=16M count=1 status=none"
         with subprocess.Popen(read.split()):
             try:
                 yield

@@ -4,13 +4,16 @@ import asyncio
 import struct
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 
 import uvloop
 
-from cluster.routing.endpoint import Target
+from cluster.routing.endpoint import Endpoint, Target
+from endpoints.__main__ import Endpoints
 from endpoints.relay import RegionRelay, Relay, _ClientConnection
 from endpoints.sockets import host_of
 from runtime.network.keepalive import enable_fast_keepalive
+from runtime.rpc.socket_transport import SocketTransport
 from tests.harness.waiting import wait_until_async
 
 _RELAY = "127.0.0.1:23456"
@@ -161,6 +164,29 @@ def test_a_client_of_another_machine_never_reaches_an_instance_on_loopback() -> 
         client = _ClientConnection(relay)
         client.host, relay._clients[host] = host, set()
         assert relay._targets_for(client) == expected
+
+
+def test_only_the_sessions_of_an_unresponsive_reader_are_closed() -> None:
+    async def scene() -> None:
+        server, endpoints = await _server(b"db:"), Endpoints(SocketTransport(), "127.0.0.1:1")
+        db2, db3 = endpoints._targets = [replace(_target(id, server), writes=False) for id in ("db2", "db3")]
+        endpoints._desired = [Endpoint("reader", _RELAY)]
+        await endpoints._listen()
+        sessions = []
+        for _ in range(2):
+            sessions.append(await asyncio.open_connection("127.0.0.1", 23456))
+            assert await sessions[-1][0].readexactly(3) == b"db:"
+        endpoints._targets = [replace(db2, serves=False, unresponsive=True), replace(db3, serves=False)]
+        endpoints._disconnect_lost_instances()
+        assert await asyncio.wait_for(sessions[0][0].read(), 10) == b""
+        sessions[1][1].write(b"still here")
+        assert await sessions[1][0].readexactly(10) == b"still here"
+        endpoints._desired = []
+        await endpoints._listen()
+        for each in (server, *(writer for _, writer in sessions)):
+            each.close()
+
+    _run(scene)
 
 
 def test_sessions_end_when_their_instance_is_no_longer_wanted() -> None:

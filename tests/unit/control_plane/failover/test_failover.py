@@ -224,6 +224,22 @@ async def test_the_next_writer_gets_no_clients_while_it_still_serves_as_a_reader
     await cluster.until(lambda: serving(writes=True) == {"db2": True})
 
 
+async def test_a_reader_is_unresponsive_only_after_a_long_silence(cluster: Cluster, monkeypatch) -> None:
+    def unresponsive() -> list[str]:
+        return [each.id for each in cluster.directory.targets() if each.unresponsive]
+
+    limit = "control_plane.failover.instance_health._UNRESPONSIVE_S"
+    monkeypatch.setattr(limit, 600)
+    cluster.network.silent.add("db2")
+    cluster.network.instances["db3"].can_serve = False
+    await cluster.until(lambda: [each.serves for each in cluster.directory.targets()] == [True, False, False])
+    assert unresponsive() == []
+    monkeypatch.setattr(limit, 0)
+    await cluster.until(lambda: unresponsive() == ["db2"])
+    cluster.network.silent.clear()
+    await cluster.until(lambda: unresponsive() == [])
+
+
 async def _add_storage(cluster: Cluster) -> None:
     """Add six nodes that report whether they receive heartbeats from db1, which has opened the volume."""
     nodes = [Node(NodeId(f"s{slot}"), f"az{slot // 2 + 1}", f"s{slot}") for slot in range(6)]
