@@ -17,10 +17,10 @@ from tests.simulation.sim_clock import SimClock
 
 @pytest.fixture(autouse=True)
 def without_threads(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def at_once(function, *arguments):
-        return function(*arguments)
+    async def at_once(_threads, function):
+        return function()
 
-    monkeypatch.setattr(asyncio, "to_thread", at_once)
+    monkeypatch.setattr("runtime.files.disk_threads.DiskThreads.run", at_once)
 
 
 class _Engine:
