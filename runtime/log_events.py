@@ -156,7 +156,7 @@ MESSAGES: Final = {
     "reader.skips_load": "The unused reader stops during a bulk load, and restarts afterwards.",
     "reader.wal_not_batched": "The reader cannot receive WAL in batches, and may use more CPU.",
     "recovery.not_prefetched": "The blocks for crash recovery could not be prefetched, so the engine reads them on demand.",
-    "recovery.placeholders_written": "After a failed start, the instance wrote empty blocks of dropped relations, so that PostgreSQL's recovery passes their records.",
+    "recovery.placeholders_written": "The instance wrote empty blocks of dropped relations, so that PostgreSQL's recovery passes their records.",
     "recovery.prefetched": "The instance prefetched blocks that crash recovery reads.",
     "region.commits_go_on": "Commits no longer wait for a secondary region.",
     "region.commits_wait": "Commits wait, because every secondary region exceeds the lag limit.",

@@ -14,7 +14,7 @@ import psycopg
 from db_instance.engines.postgres.binaries import find_binaries
 from db_instance.engines.postgres.files.file_names import FILE_NAMES
 from db_instance.engines.postgres.replication.shipping import slot_of
-from db_instance.engines.postgres.startup import dropped_relations
+from db_instance.engines.postgres.startup import recovery_files
 from db_instance.files.file_names import Purpose
 from db_instance.mount.protocol import Operation
 from db_instance.scratch import MemoryStore
@@ -76,7 +76,7 @@ async def recorded(
         history.recorded.served.files._holds_tables = True  # as on a real volume
         yield history
     if options.without:
-        setattr(dropped_relations, f"_{options.without.replace('-', '_')}", lambda *_: ())
+        setattr(recovery_files, f"_{options.without.replace('-', '_')}", lambda *_: ())
 
 
 async def indexes(history: Driver) -> None:

@@ -95,7 +95,7 @@ async def test_a_start_is_unsafe_from_a_change_of_the_template_until_the_restart
             end = session.execute("SELECT pg_current_wal_flush_lsn()").fetchone()
         wait_until(lambda: standby.execute("SELECT pg_last_wal_replay_lsn() >= %s", end).fetchone()[0])
         data, binaries = DataDirectory(path, read), find_binaries(None)
-        return await unsafe_copy(data, binaries, await data.control_data(binaries))
+        return await unsafe_copy(data, await data.control_data(binaries))
 
     change = "CREATE TABLE t (); DROP TABLE t"  # its replay advances the minimum recovery point
     assert not await problem_after("postgres", "CREATE DATABASE shop STRATEGY file_copy OID 77777")
@@ -104,6 +104,6 @@ async def test_a_start_is_unsafe_from_a_change_of_the_template_until_the_restart
     standby.execute("CHECKPOINT")
     assert not await problem_after("template1", change)
 
-    control = await DataDirectory(path, read).control_data(binaries := find_binaries(None))
+    control = await DataDirectory(path, read).control_data(find_binaries(None))
     with pytest.raises(NotYet, match="cannot search the WAL"):
-        await unsafe_copy(DataDirectory(path / "missing", read), binaries, control)
+        await unsafe_copy(DataDirectory(path / "missing", read), control)

@@ -31,7 +31,7 @@ from db_instance.engines.postgres.replication.shipping import WalShipping
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import Sessions, has_rows
 from db_instance.engines.postgres.shutdown import FastShutdown
-from db_instance.engines.postgres.startup.dropped_relations import DroppedRelations
+from db_instance.engines.postgres.startup.recovery_files import RecoveryFiles
 from db_instance.engines.postgres.startup.two_phase import delete_unfinished_state_files
 from db_instance.engines.process import EngineProcess
 from db_instance.tasks import start
@@ -75,7 +75,7 @@ class Postmaster:
         """Closed when the server's processes have exited."""
         self.shipping: Final = WalShipping(self.data, self.sandbox, Monitor(self.sessions, clock))
         self.on_exit.callback(self.shipping.close)
-        self.dropped_relations: Final = DroppedRelations(self.sandbox, self.data)
+        self.recovery_files: Final = RecoveryFiles(self.sandbox, self.data)
         self.pid = 0
         """The postmaster's process id, once it has accepted a connection."""
         self._process: EngineProcess | None = None
@@ -107,7 +107,7 @@ class Postmaster:
         """Start the server. `fixed` are the settings of its role, which override all others."""
         env, folder = self.env, self.sandbox.folder
         await delete_unfinished_state_files(self.data, self.binaries)
-        await self.dropped_relations.before_start()
+        await self.recovery_files.before_start(await self.control())
         await until_free(ip_addresses_of(env.addresses), env.port)
         if env.identity is not None:
             env.identity.write(folder.write)

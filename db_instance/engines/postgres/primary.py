@@ -117,7 +117,7 @@ class Primary:
         """A refusal would make all other databases of a promoted region unavailable, too."""
         warn = self._server.env.progress.warn
         try:
-            if problem := await unsafe_copy(self._data, self._server.binaries, await self._server.control()):
+            if problem := await unsafe_copy(self._data, await self._server.control()):
                 warn(f"{problem}. That database is wrong: restore it from a backup")
         except NotYet as error:
             warn(f"{error}. Check each database that was copied with FILE_COPY just before the crash")

@@ -29,5 +29,5 @@ class PostgresSandbox(Sandbox):
         self.binaries: Final = binaries
         self.folder: Final = PostgresLocalDirectory(local / "postgres", owner)
         self.failed_start: Final = local / "failed-start"
-        """A marker file: the next start looks for records of dropped relations (dropped_relations.py)."""
+        """A marker file: the next start searches all WAL for dropped relations (recovery_files.py)."""
         super().__init__(binaries.folder, self.folder.path, volume, local, owner, lease, device)

@@ -68,7 +68,7 @@ class Standby:
         control = await self._server.control()
         if not serves_readers(control):
             raise NotYet("the writer has not written its first checkpoint after its promotion yet")
-        if problem := await unsafe_copy(self._data, self._server.binaries, control):
+        if problem := await unsafe_copy(self._data, control):
             raise NotYet(f"waiting for the writer's next restartpoint, because {problem}")
         if await self._server.has_new_icu():
             raise NotYet(
@@ -83,7 +83,7 @@ class Standby:
 
     async def start_secondary(self, primary: Upstream, region: str) -> None:
         control = await self._server.control()
-        if problem := await unsafe_copy(self._data, self._server.binaries, control):
+        if problem := await unsafe_copy(self._data, control):
             raise EngineError(
                 f"{problem}: run `sixfold regions follow` with an empty --dir and the same address"
             )

@@ -9,7 +9,6 @@ until then.
 from collections.abc import Mapping
 
 from db_instance.engines.engine import NotYet
-from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.files import file_records as wal
 from db_instance.engines.postgres.files.data import DataDirectory
 from db_instance.engines.postgres.files.replay_files import ReplayFiles
@@ -17,7 +16,7 @@ from db_instance.engines.postgres.files.start import ClusterState, is_in_state
 from db_instance.engines.postgres.files.wal_records import Record
 
 
-async def unsafe_copy(data: DataDirectory, binaries: Binaries, control: Mapping[str, str]) -> str:
+async def unsafe_copy(data: DataDirectory, control: Mapping[str, str]) -> str:
     """Describe a copy that recovery would repeat from a source that has changed; empty if there is none.
 
     Raises NotYet if the WAL cannot be read.

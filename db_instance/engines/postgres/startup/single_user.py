@@ -10,7 +10,7 @@ from db_instance.engines.postgres.files.catalog_files import DATABASES
 from db_instance.engines.postgres.files.data import DataDirectory
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import in_connection_order
-from db_instance.engines.postgres.startup.dropped_relations import DroppedRelations
+from db_instance.engines.postgres.startup.recovery_files import RecoveryFiles
 from db_instance.engines.postgres.startup.two_phase import delete_unfinished_state_files
 
 
@@ -20,7 +20,9 @@ async def run_single_user(
     """Recover, run one line of SQL in any database, and shut down cleanly. Raises EngineError."""
     await data.prepare(standby=False)
     await delete_unfinished_state_files(data, sandbox.binaries)
-    await (dropped_relations := DroppedRelations(sandbox, data)).before_start()
+    await (recovery_files := RecoveryFiles(sandbox, data)).before_start(
+        await data.control_data(sandbox.binaries)
+    )
     fixed = {**WRITER, **own_session(sandbox.binaries.major), "exit_on_error": "on"}
     del fixed["role"]  # it is no option of a server
     single = ["postgres", "--single", "-D", DATA, *sandbox.folder.write_settings((), 1, chosen, fixed), "--"]
@@ -34,6 +36,6 @@ async def run_single_user(
         except EngineKilled:
             raise
         except EngineError as error:
-            dropped_relations.on_failed_start(error)
+            recovery_files.on_failed_start(error)
             failure = error
     raise failure

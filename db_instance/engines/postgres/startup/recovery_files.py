@@ -30,7 +30,7 @@ _REPLAY_FAILED: Final = re.compile(
 _CAUSE: Final = re.compile(r"PANIC: .*|WAL redo at .*|page \d+ of relation .*")
 
 
-class DroppedRelations:
+class RecoveryFiles:
     """Writes the blocks that one start needs, and decides whether a second start can succeed."""
 
     def __init__(self, sandbox: PostgresSandbox, data: DataDirectory) -> None:
@@ -39,8 +39,8 @@ class DroppedRelations:
         self._has_failed_before = False
         self._checkpoint_time = ""
 
-    async def before_start(self) -> None:
-        control = await self._data.control_data(self._sandbox.binaries)
+    async def before_start(self, control: Mapping[str, str]) -> None:
+        """`control` is the output of `pg_controldata`."""
         self._has_failed_before = self._sandbox.failed_start.exists()
         self._checkpoint_time = control["Time of latest checkpoint"]
         files = await ReplayFiles.of(self._data, control)
