@@ -173,8 +173,14 @@ class Clusters:
         Returns the restore point and the instance's name.
         """
         async with self._creating(name, f"cannot copy {source}") as fork:
-            restore_point = await self.forks.fork(source, fork, bound)
+            restore_point = await self._fork(source, fork, bound)
             return restore_point, await start_cluster(self._metadata, self._machines, name, fork, start)
+
+    async def _fork(self, source: str, name: str, bound: Bound | None) -> RestorePoint:
+        controller, _ = self._running.get(source, (None, None))
+        if bound is None and isinstance(controller, FailoverController):
+            await controller.prepare_copy()
+        return await self.forks.fork(source, name, bound)
 
     async def create_empty(
         self, name: str, engine: EngineName, start: ClusterStartOptions = WITH_WRITER
@@ -192,7 +198,7 @@ class Clusters:
     ) -> RestorePoint:
         """Create a snapshot. `finish` is applied in the transaction in which the snapshot gets its name."""
         async with self._creating(name, f"cannot copy {source}") as fork:
-            restore_point = await self.forks.fork(source, fork, bound)
+            restore_point = await self._fork(source, fork, bound)
             await self._metadata.change(
                 lambda state: finish(inherit_networks(rename(state, fork, name), name))
             )
@@ -300,7 +306,7 @@ class Clusters:
         """
         controller, until_s = self.failover_of(name), math.ceil(self._clock.now())
         old_name, fork = volume_names.retired(name, until_s), volume_names.creating(name, str(until_s))
-        restore_point = await self.forks.fork(source, fork, bound)
+        restore_point = await self._fork(source, fork, bound)
         try:
             await self._metadata.change(
                 lambda now: finish(rules.replace_volume(now, name, fork, old_name, until_s))

@@ -5,7 +5,7 @@ that choice, and then sends each instance its assignment.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
@@ -295,6 +295,22 @@ class FailoverController:
 
     async def _warn(self, message: str) -> None:
         await self._metadata.change(with_warning, self._cluster, self._clock.now(), message)
+
+    async def prepare_copy(self) -> None:
+        """Make the writer write a checkpoint, if a copy of its volume could be wrong without one."""
+        state = await self._metadata.state()
+        report = self._instance_health.report_of(writer := state.writer_of(self._cluster))
+        if report is None or not (report.serves and report.copy_needs_checkpoint):
+            return
+        deadline_s = self._clock.monotonic() + _CHECKPOINT_S
+        with suppress(VolumeError):
+            await self._rpc_clients.checkpoint(state.instance(writer).address, _CHECKPOINT_S)
+            if self._clock.monotonic() < deadline_s:
+                return
+        await self._warn(
+            f"{writer} did not finish a checkpoint before the cluster was copied. In that copy, check the"
+            " databases that were created or moved just before"
+        )
 
     async def _repeat_checkpoint(self, writer: str, address: str, deadline_s: float) -> None:
         for _ in range(_REPEATED_CHECKPOINTS_MAX):

@@ -73,6 +73,22 @@ def test_schema_changes_survive_kills_as_on_an_ordinary_server(deployment):
     assert deployment.unequal_readers() == [] and deployment.damage("copy") == []
 
 
+@pytest.mark.parametrize("level", ["replica", "minimal"])
+def test_a_clone_has_working_unlogged_tables_right_after_their_creation(deployment, level):
+    deployment.up(
+        "--set", f"wal_level={level}", "--set", "checkpoint_timeout=1h", "--set", "max_wal_size=100GB"
+    )
+    with deployment.connect() as session:
+        session.execute(
+            "CREATE EXTENSION bloom; CREATE UNLOGGED TABLE u (id serial); CREATE INDEX ON u USING bloom (id)"
+        )
+        session.execute("CREATE DATABASE second TEMPLATE main")
+    url = deployment.must("clone", "copy").split()[-1]
+    for database in "main", "second":
+        with psycopg.connect(url, dbname=database) as session:
+            assert session.execute("INSERT INTO u DEFAULT VALUES RETURNING id").fetchall() == [(1,)]
+
+
 def test_logical_decoding_spills_and_decodes_again_after_a_kill(deployment):
     deployment.up("--set", "wal_level=logical", "--set", "logical_decoding_work_mem=64kB")
     peek = "SELECT data FROM pg_logical_slot_peek_changes('s', NULL, NULL) WHERE data LIKE 'table public.t:%'"

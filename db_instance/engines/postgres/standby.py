@@ -183,6 +183,7 @@ class Standby:
     async def activity(self) -> Activity:
         assert self.upstream is not None
         activity = await self._monitor.of_reader(self.upstream.position)
+        activity = activity._replace(copy_needs_checkpoint=self._is_secondary)  # see database_copies.py
         if self._directories != self._monitor.directories:
             self._directories = self._monitor.directories
             self._directories_changed.set()

@@ -138,6 +138,8 @@ class Monitor:
             position=row.position,
             login=self._sessions.hint,
             refuses_readers=row.refuses_readers,
+            # CREATE DATABASE then neither logs nor syncs the init forks that it copies.
+            copy_needs_checkpoint=row.refuses_readers == "wal_level=minimal",
             forbids_skipping=row.forbids_skipping,
             transactions=row.transactions - self.load_queries,
             busy_with=row.busy_with,
