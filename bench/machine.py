@@ -13,6 +13,7 @@ from bench.commands import run
 from bench.errors import BenchFailed
 from bench.processes import machine_cpu_seconds
 from bench.sixfold_side import REPOSITORY
+from native import has, missing
 
 BUSY_CORES: Final = 0.2
 BUSY_SAMPLE_S: Final = 1.5
@@ -48,8 +49,7 @@ def _python() -> str:
     # The build options of Debian's Python do not show its optimisations.
     of_debian = sys.base_prefix == "/usr" and Path("/etc/debian_version").exists()
     optimised = of_debian or "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
-    built = [any(source.parent.glob(f"{source.stem}.*.so")) for source in REPOSITORY.glob("[!.]*/_*.c")]
-    c = "with" if all(built) else "with only some of" if any(built) else "without"
+    c = "with" if not missing() else "with only some of" if has() else "without"
     return f"Python {platform.python_version()} ({'' if optimised else 'not '}optimised), {c} the C functions"
 
 

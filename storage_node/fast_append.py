@@ -20,7 +20,7 @@ from volume.limits import KIB
 
 WRITERS_MAX: Final = 16
 SEGMENTS_MAX: Final = 8
-"""The limits of one run, as in _fast_append.c: the number of writers, and of segments for each."""
+"""The limits of one run, as in native/storage/append.c: the number of writers, and of segments for each."""
 
 _RUN_BYTES_MAX: Final = 256 * KIB
 _BUSY_S: Final = 0.2

@@ -1,8 +1,9 @@
-"""Performs the runs of fast_append.py with _fast_append.c, on the real sockets and the real file."""
+"""Performs the runs of fast_append.py with native/storage/append.c, on the real sockets and the real file."""
 
 from collections.abc import Callable
 from typing import NamedTuple, cast
 
+from native import core, has
 from runtime.fast_path import Channel, FileEnd, LoopMonitor, LoopState
 from runtime.files.disk import QUICK_SYNC_S
 from runtime.rpc.socket_stream import SocketStream
@@ -24,11 +25,7 @@ class AppendRun(NamedTuple):
 
 def native_append() -> RunAppend | None:
     """Return the native implementation of a run, or None without the C extension or a suitable event loop."""
-    try:
-        from storage_node._fast_append import run_append  # type: ignore[import-not-found]
-    except ImportError:
-        return None
-    if (loop := LoopMonitor.of_running_loop()) is None:
+    if not has() or (loop := LoopMonitor.of_running_loop()) is None:
         return None
 
     def run(grant: AppendGrant, book: Callable[[AppendReport | Exception], None]) -> bool:
@@ -39,7 +36,7 @@ def native_append() -> RunAppend | None:
         lent = [index for index, channel in enumerate(channels) if channel is not None]
         writers, usable = [grant.writers[index] for index in lent], list(filter(None, channels))
         try:
-            result = run_append(
+            result = core.run_append(
                 AppendRun(
                     grant.message, writers, usable, end, loop.state(), grant.room, grant.frame_bytes_max
                 )

@@ -1,9 +1,9 @@
-"""Implements the read threads (rpc/read_stream.py) and their views with _page_search.c, on real sockets and files."""
+"""Implements the read threads (rpc/read_stream.py) and their views with native/storage/page_search.c, on real sockets and files."""
 
-import _hashlib
 import errno
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from native import core, has
 from runtime.fast_path import FileContent
 from runtime.files.disk import content_of
 from runtime.rpc.socket_stream import SocketStream
@@ -16,14 +16,6 @@ from storage_node.rpc.read_stream import ReadThread, ReadThreads
 from storage_node.rpc.read_thread import NativeReadThread
 from storage_node.store.read_views import ReadView
 from volume.ids import Lsn, PageNumber
-
-native: Any
-try:
-    from storage_node import _page_search as native  # type: ignore[attr-defined, no-redef, unused-ignore]
-except ImportError:
-    native = None
-else:
-    native.bind_aes(getattr(_hashlib, "__file__", None))  # without it, the event loop reads encrypted layers
 
 
 class LayerDescription(NamedTuple):
@@ -44,13 +36,13 @@ class NativeReads:
     """The `ReadThreads` of one node, in C."""
 
     def __init__(self, budget: NodeBudget = SMALLEST_BUDGET) -> None:
-        self.table: Final = native.new_view_table()
+        self.table: Final = core.new_view_table()
         self.layers_max = budget.open_layers
 
     async def start(self, stream: Stream, request: bytes) -> ReadThread | None:
         if not isinstance(stream, SocketStream):
             return None
-        thread = NativeReadThread(native, self.table, stream)
+        thread = NativeReadThread(self.table, stream)
         return thread if await thread.start(request) else None
 
     def share_layer(self, reader: LayerReader) -> object:
@@ -68,27 +60,27 @@ class NativeReads:
             first_page=reader.first_page,
             last_page=reader.last_page,
         )
-        return native.share_layer(description)
+        return core.share_layer(description)
 
     def share_log(self, frames: list[bytes]) -> object:
-        return native.share_log(frames)
+        return core.share_log(frames)
 
     def index_log(self, log: object) -> bool:
-        return bool(native.index_log(log))
+        return core.index_log(log)
 
     def publish(self, view: ReadView) -> object:
-        return native.publish_view(self.table, view)
+        return core.publish_view(self.table, view)
 
     def withdraw(self, handle: object) -> None:
-        native.withdraw_view(self.table, handle)
+        core.withdraw_view(self.table, handle)
 
     def take_page_count(self, handle: object) -> int:
-        return int(native.take_page_count(handle))
+        return core.take_page_count(handle)
 
     def pages_served(self) -> int:
-        return int(native.pages_served(self.table))
+        return core.pages_served(self.table)
 
 
 def native_reads(budget: NodeBudget = SMALLEST_BUDGET) -> ReadThreads | None:
     """Return the native read threads, or None without the C extension."""
-    return NativeReads(budget) if native else None
+    return NativeReads(budget) if has() else None

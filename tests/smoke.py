@@ -17,7 +17,7 @@ import warnings
 from pathlib import Path
 
 _PORT = int(os.environ.get("PORT", "7440"))
-_NOT_IMPORTED = ("sixfold.__main__", "sixfold.testing.", "sixfold._parts.db_instance._admission")
+_NOT_IMPORTED = ("sixfold.__main__", "sixfold.testing.", "sixfold._parts.native._preload")
 """The fixtures need the extra `testing`, and the last one is a library for the engines."""
 _COMPLAINT = re.compile(r"Traceback \(most recent call last\)|\b(Deprecation|Runtime|Syntax)Warning\b")
 

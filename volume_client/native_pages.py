@@ -1,22 +1,16 @@
-"""Loads _pages.c, which does the per-page work of reads and of the local cache. Without it, Python fallbacks do the same work.
+"""The C functions for the per-page work of reads and of the local cache. Without them, Python fallbacks do the same work."""
 
-The module calls lz4 and xxhash inside the Python packages of these names, so building it needs no system package.
-"""
-
-import os
 from collections.abc import Callable
-from typing import Protocol, cast
+from typing import Protocol
 
-from lz4.block import _block
-from xxhash import _xxhash  # type: ignore[attr-defined]
-
+from native import Capability, core, has
 from volume.ids import PageNumber
 from volume_client.places import LentCache
 from volume_client.versions import Version
 
 
 class NativePages(Protocol):
-    """The functions of the C module _pages.c."""
+    """The functions of native/instance/pages.c and cache_index.c."""
 
     def reply_id(self, message: bytes, /) -> int:
         """Return the `id` of an encoded ReadPagesReply, or 0 if the message does not begin with it."""
@@ -50,14 +44,5 @@ class NativePages(Protocol):
         """Write each piece at its offset. The Python fallback is `write_buffered` in local/page_writes.py."""
 
 
-def _load() -> NativePages | None:
-    try:
-        from volume_client import _pages  # type: ignore[attr-defined]
-    except ImportError:
-        return None
-    paths = (os.fsencode(module.__file__) for module in (_block, _xxhash))
-    return cast(NativePages, _pages) if _pages.bind_libraries(*paths) else None
-
-
-native = _load()
+native: NativePages | None = core if has(Capability.LZ4, Capability.XXHASH) else None
 """None if the installation has no C extension, or if a library hides its functions."""

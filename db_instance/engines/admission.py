@@ -1,6 +1,6 @@
 """Checks each TCP connection that an engine accepts, before the engine reads from it.
 
-The engine loads a library (db_instance/_admission.c), which sends the accepted socket here and waits for the answer.
+The engine loads a library (native/preload/admission.c), which sends the accepted socket here and waits for the answer.
 Without an answer it resets the connection. Afterwards the client talks to the engine directly.
 An engine that has not loaded the library cannot start (`require_library`).
 """

@@ -1,12 +1,13 @@
-"""Performs the reads of volume_io/remote_reads.py with remote_reads.h: one thread for each connection to a storage node."""
+"""Performs the reads of volume_io/remote_reads.py with native/instance/remote_reads.c: one thread for each connection to a storage node."""
 
 import mmap
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from db_instance.volume_io.remote_reads import REPORT_S, Report
+from native import core
 from runtime.rpc.link import OwnedSocket
 from runtime.rpc.socket_stream import PEER_TIMEOUT_S, SocketStream
 from runtime.rpc.transport import Stream
@@ -34,9 +35,8 @@ def _take_buffer(size: int) -> memoryview | None:
 class NativeReads:
     """The `ReadThreads` of a real mount. The descriptor `timer` is readable while a report is due."""
 
-    def __init__(self, native: Any, device: int) -> None:
-        self._native = native
-        self.capsule, self.timer = native.new_remote_reads(ReadSettings(device, REPORT_S, _take_buffer))
+    def __init__(self, device: int) -> None:
+        self.capsule, self.timer = core.new_remote_reads(ReadSettings(device, REPORT_S, _take_buffer))
 
     @asynccontextmanager
     async def connection(self, node: str, stream: Stream) -> AsyncIterator[object]:
@@ -51,9 +51,9 @@ class NativeReads:
     def serving(self, node: str, socket: OwnedSocket) -> Iterator[object]:
         """Serve the replies on this socket in a thread, and close it afterwards. Raises PeerUnavailable."""
         with closing(socket):
-            connection = self._native.new_read_connection(self.capsule, node, socket.link)
+            connection = core.new_read_connection(self.capsule, node, socket.link)
             thread = threading.Thread(
-                target=self._native.serve_read_connection,
+                target=core.serve_read_connection,
                 args=[connection],
                 name=f"reads from {node}",
                 daemon=True,
@@ -69,11 +69,11 @@ class NativeReads:
                 thread.join()  # it waits only for this socket
 
     def request_report(self) -> None:
-        self._native.request_report(self.capsule)
+        core.request_report(self.capsule)
 
     def collect(self, *, cancel: bool) -> Report:
-        return Report(**self._native.collect_reads(self.capsule, cancel))
+        return Report(**core.collect_reads(self.capsule, cancel))
 
     def close(self) -> None:
         """Close the timer. A mount is in reference cycles, and Python collects those rarely."""
-        self._native.close_report_timer(self.capsule)
+        core.close_report_timer(self.capsule)

@@ -39,7 +39,7 @@ Miss = tuple[int, int, int]
 
 
 class Route(NamedTuple):
-    """How a run reads the pages of one group. table_misses.h checks the types."""
+    """How a run reads the pages of one group. native/instance/table_misses.c checks the types."""
 
     group: GroupId
     first_page: int
@@ -58,7 +58,7 @@ class Route(NamedTuple):
 
 
 class Outcome(IntEnum):
-    """How a read has ended. It mirrors `ReadOutcome` in remote_reads.h."""
+    """How a read has ended. It mirrors `ReadOutcome` in native/instance/remote_reads.c."""
 
     ANSWERED = 0
     FAILED = 1

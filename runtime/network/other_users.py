@@ -5,12 +5,11 @@ and treat it like one from another machine (db_instance/engines/admission.py).
 """
 
 import os
-from importlib.util import find_spec
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
 
-from runtime.installation import module_name
+from native import admission_library as admission_library
 from runtime.network.addresses import address_at
 from runtime.network.socket_owner import owner_of
 
@@ -24,12 +23,6 @@ _FIRST_ROOT_ENGINE_USER: Final = 60_600
 """The same, on volumes that release 0.1.0 has created."""
 
 _owners: Final = {0, os.geteuid()} if os.geteuid() else {0, ROOT_ENGINE_USER, _FIRST_ROOT_ENGINE_USER}
-
-
-def admission_library() -> str:
-    """Return the path of db_instance/_admission.c's library; empty in an installation without a compiler."""
-    found = find_spec(module_name("db_instance._admission"))
-    return found.origin if found and found.origin and found.origin.endswith(".so") else ""
 
 
 def add_owners_of(folder: Path) -> None:

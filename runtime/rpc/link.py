@@ -1,4 +1,4 @@
-"""The socket of a stream, after SocketStream.hand_over has given it to a thread. runtime/include/link.h uses it.
+"""The socket of a stream, after SocketStream.hand_over has given it to a thread. native/sockets/link.c uses it.
 
 The new owner sends the pings, and notices a silent peer. The event loop keeps its transport open without reading it, so
 whatever aborts that transport, such as a revoked certificate, also shuts the thread's socket down.

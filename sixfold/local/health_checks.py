@@ -15,13 +15,13 @@ from cryptography import x509
 
 from cluster.states import ProcessState
 from launcher.data_directory import DataDirectory, DeploymentSpec
+from native import admission_library
 from operations.deployment.cluster_status import status_of
 from operations.deployment.rolling_upgrade import version_warning
 from operations.errors import CommandFailed
 from operations.times import format_time
 from proto import status_pb2 as pb
 from runtime.installation import module_name
-from runtime.network.other_users import admission_library
 from runtime.tls.directory import CERTIFICATE_FILE, Tls
 from sixfold.display.backup_status import backup_line
 from sixfold.display.clock_status import clock_warnings

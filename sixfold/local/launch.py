@@ -14,6 +14,7 @@ from cluster.processes import DesiredState
 from cluster.states import ProcessState
 from launcher import pids
 from launcher.data_directory import DataDirectory, DeploymentSpec
+from native import admission_library
 from operations.client_programs import shortest_invocation
 from operations.deployment.access import check_no_conflict, connect
 from operations.deployment.cluster_status import status_of
@@ -22,7 +23,6 @@ from operations.deployment.readiness import did_not_start, status_or_none
 from operations.reporting import command
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import Capacity
-from runtime.network.other_users import admission_library
 from sixfold.clusters.capacity import apply_capacity
 from sixfold.display.capacity_status import pause_lines
 from sixfold.display.output import console, print_lines

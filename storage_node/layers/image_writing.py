@@ -1,4 +1,4 @@
-"""Writes the image layer of a compaction step: with _image_blocks.c, or else in Python, with the same bytes."""
+"""Writes the image layer of a compaction step: with native/storage/image_blocks.c, or else in Python, with the same bytes."""
 
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence

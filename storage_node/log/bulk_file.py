@@ -81,7 +81,7 @@ class BulkFile:
 
 
 def index_frames(frames: list[bytes], starts: list[int]) -> BulkIndex:
-    """Index the frames, given the offset of each in the bulk file, or 0. This is the Python fallback for _bulk_log.c."""
+    """Index the frames, given the offset of each in the bulk file, or 0. This is the Python fallback for native/storage/bulk_log.c."""
     by_page: dict[PageNumber, list[bytes]] = {}
     offsets: dict[PageNumber, int] = {}
     for frame, start in zip(frames, starts, strict=True):

@@ -1,8 +1,7 @@
-"""Loads _bulk_log.c, which verifies and indexes large amounts of log.
+"""Calls native/storage/bulk_log.c, which verifies and indexes large amounts of log.
 If a function returns None, use its Python fallback."""
 
-from types import ModuleType
-
+from native import core, has
 from storage_node.layers import delta_writing
 from storage_node.layers.delta_writing import SortedRecords
 from storage_node.layers.layer_file import IndexedBlobs
@@ -11,11 +10,7 @@ from volume.ids import Lsn
 from volume.page import PACKED_ZEROS
 from volume.redo_record import Commit
 
-native: ModuleType | None
-try:
-    from storage_node import _bulk_log as native  # type: ignore[attr-defined, no-redef]
-except ImportError:
-    native = None
+native = core if has() else None
 
 
 def read_log(message: bytes) -> tuple[list[tuple[FrameHeader, bytes]], Lsn, Lsn] | None:

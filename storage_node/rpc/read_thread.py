@@ -1,4 +1,4 @@
-"""Runs storage_node/read_thread.h in a thread for one stream, and carries messages between it and the event loop.
+"""Runs native/storage/read_thread.c in a thread for one stream, and carries messages between it and the event loop.
 
 Neither waits for the other: the thread serves further requests while the event loop works on those that it has declined.
 """
@@ -10,8 +10,9 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import closing, suppress
 from queue import SimpleQueue
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from native import core
 from runtime.rpc.link import Link, OwnedSocket
 from runtime.rpc.socket_stream import PEER_TIMEOUT_S, PING_S, SocketStream
 from runtime.rpc.stream_format import HEAD, MESSAGE
@@ -20,7 +21,7 @@ from storage_node.rpc.read_stream import Declined
 from volume.limits import KIB, MIB
 
 _BATCH_MAX: Final = 64
-"""As in read_thread.h."""
+"""As in native/storage/read_thread.c."""
 
 _DECLINED_MAX: Final = 1024
 """While the event loop has this many requests, the thread takes no new ones. That applies backpressure to the client."""
@@ -60,8 +61,7 @@ class Turn(NamedTuple):
 class NativeReadThread:
     """A `ReadThread` in C."""
 
-    def __init__(self, native: Any, table: object, stream: SocketStream) -> None:
-        self._native = native
+    def __init__(self, table: object, stream: SocketStream) -> None:
         self._table = table
         self._stream = stream
         self._loop = asyncio.get_running_loop()
@@ -147,8 +147,8 @@ class NativeReadThread:
         self._tell_loop(self._on_stopped, failure)
 
     def _serve(self, link: Link) -> None:
-        server = self._native.new_server(ServerSettings(link, self._table, PING_S, PEER_TIMEOUT_S))
-        while (declined := self._native.serve_reads(server, self._next_turn())) is not None:
+        server = core.new_server(ServerSettings(link, self._table, PING_S, PEER_TIMEOUT_S))
+        while (declined := core.serve_reads(server, self._next_turn())) is not None:
             if declined:
                 with self._lock:
                     self._owed += len(declined)

@@ -1,15 +1,13 @@
 """Helpers that drive and observe the fast paths of a real cluster."""
 
 import urllib.request
-from importlib.util import find_spec
 
 import pytest
 
+from native import has
 from tests.harness.real_cluster import Cluster
 
-needs_fast_path = pytest.mark.skipif(
-    find_spec("db_instance._fast_commit") is None, reason="the C extensions are not built"
-)
+needs_fast_path = pytest.mark.skipif(not has(), reason="the C extensions are not built")
 
 
 def counter(cluster: Cluster, process: str, name: str) -> float:

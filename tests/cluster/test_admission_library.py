@@ -17,8 +17,8 @@ from db_instance.engines.engine import EngineError
 from db_instance.engines.listening import peer_process
 from db_instance.engines.mysql.binaries import check_settings, find_binaries
 from db_instance.engines.mysql.server import Mysql
+from native import admission_library
 from runtime.clock import RealClock
-from runtime.network.other_users import admission_library
 from sixfold.local.other_users import admits_other_users
 from tests.harness.engine_host import EngineHost, nothing
 from tests.harness.ports import free_ports

@@ -1,4 +1,4 @@
-"""PostgreSQL gets the sizes of its files from the kernel's cache (db_instance/file_sizes.h)."""
+"""PostgreSQL gets the sizes of its files from the kernel's cache (native/preload/file_sizes.c)."""
 
 import os
 import signal

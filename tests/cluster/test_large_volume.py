@@ -66,8 +66,8 @@ def _remove_c_extensions(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         if package.parent.name != "tests":
             ignored = shutil.ignore_patterns("*.so")
             shutil.copytree(package.parent, folder / package.parent.name, ignore=ignored)
-    for source in folder.glob("*/_*.c"):  # otherwise an editable installation finds its own modules
-        source.with_suffix(".py").write_text("raise ImportError\n")
+    # Otherwise an editable installation finds its own module.
+    (folder / "native/_core.py").write_text("raise ModuleNotFoundError\n")
     monkeypatch.setattr(real_cluster, "_ROOT", folder)
 
 

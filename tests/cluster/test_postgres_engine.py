@@ -25,7 +25,7 @@ from db_instance.engines.postgres.binaries import check_settings, find_binaries
 from db_instance.engines.process import EngineProcess
 from db_instance.engines.programs import POSTGRES
 from db_instance.engines.watchdog import Launch
-from runtime.network.other_users import admission_library
+from native import admission_library
 from runtime.tls.certificates import self_signed
 from tests.harness.engine_host import LEASE_S, EngineHost
 from tests.harness.ports import free_ports

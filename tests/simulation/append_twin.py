@@ -1,4 +1,4 @@
-"""The Python twin of storage_node/_fast_append.c: one run of a storage node's fast path, without I/O.
+"""The Python twin of native/storage/append.c: one run of a storage node's fast path, without I/O.
 
 The driver passes the first message to `begin`. After each `begin_sync` it calls `on_synced`, and nothing else before that.
 Otherwise it calls `on_readable` while the run `goes_on`, and it may end the run instead.

@@ -1,4 +1,4 @@
-"""The Python twin of db_instance/_fast_commit.c: one run of the writer's fast path, without I/O.
+"""The Python twin of native/instance/commit.c: one run of the writer's fast path, without I/O.
 
 While the run `goes_on`, the driver calls `on_request` with FUSE requests, and `on_readable` when one of the `watched` nodes
 has sent something. It ends the run at `deadline_s`, and may end it earlier.

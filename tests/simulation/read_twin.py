@@ -1,4 +1,4 @@
-"""The Python twin of a storage node's read threads (storage_node/read_thread.h), and of their table of views.
+"""The Python twin of a storage node's read threads (native/storage/read_thread.c), and of their table of views.
 
 It uses nothing of a segment but the views. tests/unit/storage_node/test_read_twin.py compares it with C.
 """

@@ -1,4 +1,4 @@
-"""The Python twin of db_instance/remote_reads.h and remote_reports.h: reads in flight to storage nodes, without threads."""
+"""The Python twin of native/instance/remote_reads.c and native/instance/remote_reports.c: reads in flight to storage nodes, without threads."""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""The Python twin of db_instance/table_io.h and table_misses.h: the fast path of tables, without I/O and without threads."""
+"""The Python twin of native/instance/table_io.c and native/instance/table_misses.c: the fast path of tables, without I/O and without threads."""
 
 from bisect import bisect_right
 from collections import Counter

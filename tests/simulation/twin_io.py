@@ -1,4 +1,4 @@
-"""What the twins of the fast paths (append_twin.py, commit_twin.py) share, as the C loops share runtime/include/fast_path.h."""
+"""What the twins of the fast paths (append_twin.py, commit_twin.py) share, as the C loops share native/sockets/fast_path.c."""
 
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol

@@ -11,6 +11,7 @@ import pytest
 
 _ROOT: Final = Path(__file__).parents[2]
 _PACKAGES: Final = (
+    "native",
     "volume",
     "cluster",
     "runtime",
@@ -132,11 +133,12 @@ PROTO_EDGES: Final = {
 }
 """Where messages of proto/ are made or translated, besides clients/, the API and the command line, which show them."""
 
-_SHARED: Final = {"volume", "cluster", "runtime", "proto", "clients"}
+_SHARED: Final = {"native", "volume", "cluster", "runtime", "proto", "clients"}
 MAY_IMPORT: Final = {
+    "native": set[str](),
     "volume": set[str](),
     "cluster": {"volume"},
-    "runtime": {"volume", "cluster", "proto"},
+    "runtime": {"native", "volume", "cluster", "proto"},
     "clients": {"volume", "cluster", "runtime", "proto"},
     "backup": {"volume", "cluster", "runtime"},
     "storage_node": {*_SHARED, "backup"},

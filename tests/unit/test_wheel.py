@@ -22,7 +22,7 @@ descriptor_pool.Default().Add(descriptor_pb2.FileDescriptorProto(name="proto/sto
 
 import sixfold
 for module in pkgutil.walk_packages(sixfold.__path__, "sixfold."):
-    if not module.name.endswith("._admission"):  # a library for the engines
+    if not module.name.endswith("._preload"):  # a library for the engines
         importlib.import_module(module.name)
 
 from sixfold._parts.control_plane.auth.actions import describe_request
@@ -78,8 +78,7 @@ def test_the_c_functions_are_built_without_a_warning_and_used(wheel: Path, tmp_p
         pytest.skip("this machine cannot compile them")
     with ZipFile(wheel) as files:
         files.extractall(tmp_path)
-    program = f"{_HAS_FAST_PATH}; import sixfold._parts.storage_node._fast_append"
-    program += "; from sixfold._parts.runtime.network.other_users import *; assert admission_library()"
+    program = f"{_HAS_FAST_PATH}; from sixfold._parts.native import *; assert not missing(), missing()"
     assert subprocess.check_output([sys.executable, "-Ec", program], cwd=tmp_path) == b"True\n"
 
 

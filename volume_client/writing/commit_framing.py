@@ -1,15 +1,13 @@
-"""Encodes the pages of a commit as frames: with _framing.c, or else with the Python fallback in redo.py and frames.py.
+"""Encodes the pages of a commit as frames: with native/instance/framing.c, or else with the Python fallback in redo.py and frames.py.
 
 The C module calls lz4 inside the Python package of that name, so both produce the same bytes.
 """
 
-import os
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import NamedTuple
 
-from lz4.block import _block
-
+from native import Capability, core, has
 from volume import frame
 from volume.ids import GroupId, Lsn, PageNumber
 from volume_client.versions import Version
@@ -19,7 +17,7 @@ from volume_client.writing.redo import Redo
 
 
 class FramingGrant(NamedTuple):
-    """The argument of _framing.c. Redo and Framer describe the fields."""
+    """The argument of native/instance/framing.c. Redo and Framer describe the fields."""
 
     pages: dict[PageNumber, bytes]
     versions: list[Version | None]
@@ -32,18 +30,7 @@ class FramingGrant(NamedTuple):
     large_change_bytes: int
 
 
-_FramePages = Callable[[FramingGrant], tuple[list[PageNumber], list[tuple[int, int, bytes]]]]
-
-
-def _load() -> _FramePages | None:
-    try:
-        from volume_client import _framing  # type: ignore[attr-defined]
-    except ImportError:
-        return None
-    return _framing.frame_pages if _framing.bind_lz4(os.fsencode(_block.__file__)) else None
-
-
-frame_pages = _load()
+frame_pages = core.frame_pages if has(Capability.LZ4) else None
 """None if the installation has no C extension, or if lz4 hides its functions."""
 
 

@@ -26,7 +26,7 @@ QUICK_COMMIT_S: Final = 0.02
 """While commits are slower, the event loop's other work does not wait for them, but ends their run."""
 
 _CHAINS_MAX: Final = 3
-"""As in _fast_commit.c. MySQL's redo log, its binary log and that file's inode may each lie in another group."""
+"""As in native/instance/commit.c. MySQL's redo log, its binary log and that file's inode may each lie in another group."""
 
 
 class Chain(NamedTuple):

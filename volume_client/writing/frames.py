@@ -93,7 +93,7 @@ class Framer:
         ]
         return SentCommit(Lsn(lsn - 1), tuple((group, ends[group]) for group in records)), frames
 
-    # For _framing.c, which does the work of `frames_of`
+    # For native/instance/framing.c, which does the work of `frames_of`
 
     @property
     def position(self) -> Position:

@@ -6,8 +6,9 @@ byte.
 
 import struct
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+
+from native import core, has
 
 HEAD: Final = struct.Struct("!BI")
 OPENING: Final = struct.Struct("!II")
@@ -113,10 +114,7 @@ def plain_skip(data: bytes, at: int, stops: bytes) -> int:
     return at
 
 
-skip = plain_skip
-if not TYPE_CHECKING:
-    with suppress(ImportError):  # the installation had no compiler
-        from endpoints._skipping import skip  # noqa: F401
+skip = core.skip if has() else plain_skip
 
 
 class Startup(NamedTuple):

@@ -45,7 +45,7 @@ from volume.page import PACKED_ZEROS, ZERO_PAGE
 from volume.redo_record import FLAG_WHOLE_PAGE, RedoRecord, apply_records, encode_record, only_page
 from volume_client.writing.fast_log import Chain, ChainReport, LogEnd, LogGrant, LogReport
 
-run_commits = pytest.importorskip("db_instance._fast_commit").run_commits
+run_commits = pytest.importorskip("native._core").run_commits
 
 _LOGS: Final = (7, 8)
 _OTHER: Final = 9

@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from cluster.routing.networks import OTHER_USER_HOST
-from runtime.network.other_users import admission_library
+from native import admission_library
 
 pytestmark = pytest.mark.skipif(not admission_library(), reason="needs the C library")
 

@@ -20,10 +20,11 @@ from db_instance.files.file import LentFile
 from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
 from db_instance.mount.native_reads import NativeReads
-from db_instance.mount.native_tables import TableCalls, native
+from db_instance.mount.native_tables import TableCalls
 from db_instance.mount.protocol import Operation
 from db_instance.volume_io.fast_tables import TableGrant
 from db_instance.volume_io.remote_reads import Outcome, Route
+from native import core, has
 from proto import storage_pb2 as pb
 from runtime.fast_path import PageFile
 from runtime.rpc import link
@@ -39,7 +40,7 @@ from volume.page_parts import PageParts
 from volume_client.places import NO_CACHE, NO_PLACES, LentCache, PagePlaces
 from volume_client.versions import Version
 
-pytestmark = pytest.mark.skipif(native is None, reason="no C extensions")
+pytestmark = pytest.mark.skipif(not has(), reason="no C extensions")
 
 _COMMON_FIELDS = pb.ReadPagesRequest(volume=7, epoch=3, takes_blocks=True).SerializeToString()
 _NEVER_S = 3600.0
@@ -87,7 +88,7 @@ class _InC:
 
     def __init__(self, stack, grant, route):
         self.device = Wire(stack, Link(), print)
-        self.reads = NativeReads(native, self.device.near.fileno())
+        self.reads = NativeReads(self.device.near.fileno())
         self._stack, self._loop = stack, EventLoop(stack, [self.device]).state._replace(idle_ms=0)
         self._calls = TableCalls(
             self.device.near.fileno(), -1, grant, lambda *_: None, self.reads.capsule, route
@@ -97,7 +98,7 @@ class _InC:
 
     def connect(self, node):
         wire = Wire(self._stack, Link(kind=socket.SOCK_STREAM), print)
-        connection = native.new_read_connection(self.reads.capsule, node, link.Link(wire.near.fileno()))
+        connection = core.new_read_connection(self.reads.capsule, node, link.Link(wire.near.fileno()))
         self._wires[connection] = wire
         return connection
 
@@ -105,7 +106,7 @@ class _InC:
         """Serve requests until one is refused, and return that one."""
         for request in others:
             self.device.feed(request)
-        unserved = native.run_tables(self._loop, self._calls, buffer := bytearray(first), len(first))
+        unserved = core.run_tables(self._loop, self._calls, buffer := bytearray(first), len(first))
         drain(self.device.near)
         return bytes(buffer[:unserved])
 
@@ -114,7 +115,7 @@ class _InC:
 
     def reply_and_close(self, connection, replies):
         self._wires[connection].feed(packet(b"", PING).join(map(packet, replies)))
-        native.serve_read_connection(connection)
+        core.serve_read_connection(connection)
         return self.device.sent()
 
 

@@ -18,9 +18,10 @@ from db_instance.files.extents import Extent
 from db_instance.files.file import LentFile
 from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
-from db_instance.mount.native_tables import TableCalls, native
+from db_instance.mount.native_tables import TableCalls
 from db_instance.mount.protocol import Operation
 from db_instance.volume_io.fast_tables import TableGrant
+from native import core, has
 from runtime.fast_path import NO_PAGE_FILE, PageFile
 from tests.harness.innodb_pages import INDEX, LOB, PAGE_BYTES, ROLLBACK_SEGMENT, UNDO_LOG, innodb_page
 from tests.harness.lent_sockets import EventLoop, Link, Wire, any_number, damaged, leaked_bytes
@@ -29,7 +30,7 @@ from tests.simulation.table_twin import TableTwin
 from volume_client.places import NO_CACHE, LentCache, PagePlaces
 from volume_client.versions import Version
 
-pytestmark = pytest.mark.skipif(native is None, reason="no C extensions")
+pytestmark = pytest.mark.skipif(not has(), reason="no C extensions")
 
 _BLOCKS = 24
 _SLOTS = 100
@@ -161,7 +162,7 @@ class _Machine:
 
 def _in_c(machine):
     calls = TableCalls(machine.device.near.fileno(), -1, machine.grant, machine.book)
-    return native.run_tables(machine.loop.state, calls, machine.buffer, machine.size)
+    return core.run_tables(machine.loop.state, calls, machine.buffer, machine.size)
 
 
 def _in_twin(machine):
@@ -268,14 +269,14 @@ class _ColdCache:
             lambda ino: self.grant,
             lambda *report: reports.append(report),
         )
-        unserved = native.run_tables(
+        unserved = core.run_tables(
             self.loop.state._replace(idle_ms=0), calls, bytearray(self.request), len(self.request)
         )
         if unserved or not reports[0][-1]:
             pytest.skip("the disk has answered without a wait")
 
     def take_back(self, timeout_s):
-        return native.take_back_reads(self.device.near.fileno(), timeout_s)
+        return core.take_back_reads(self.device.near.fileno(), timeout_s)
 
 
 @pytest.mark.parametrize("decrypt", [None, _unseal])

@@ -1,28 +1,19 @@
-"""The C modules pass the comparison with their twins under sanitizers, and when a newer Python has built them."""
+"""The C library passes its tests under sanitizers, and when a newer Python has built it."""
 
 import os
 import shutil
 import subprocess
 import sys
-import sysconfig
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
 import pytest
 
+from tests.harness.native_build import build_core, loading
 from tests.harness.wheel import newest_python
 
 _ROOT: Final = Path(__file__).parents[3]
-_MODULES: Final = (
-    "storage_node/_fast_append",
-    "db_instance/_fast_commit",
-    "storage_node/_page_search",
-    "storage_node/_image_blocks",
-    "storage_node/_bulk_log",
-    "volume_client/_pages",
-    "volume_client/_framing",
-)
 _TESTS: Final = (
     "tests/unit/storage_node/test_append_twin.py",
     "tests/unit/db_instance/test_commit_twin.py",
@@ -39,15 +30,6 @@ _THREAD_TESTS: Final = (
     "tests/unit/db_instance/test_remote_twin.py",
 )
 """The tests in which several threads run C. They also run under ThreadSanitizer."""
-
-_PYTEST_WITH_MODULES_OF: Final = f"""
-import importlib, sys, pytest, db_instance, storage_node, volume_client
-for package in (db_instance, storage_node, volume_client):
-    package.__path__.insert(0, sys.argv[1])
-for name in {_MODULES}:
-    assert importlib.import_module(name.replace("/", ".")).__file__.startswith(sys.argv[1])
-sys.exit(pytest.main(sys.argv[2:], plugins))
-"""
 
 # Since Python 3.12 these objects are immortal, and code from its headers may not count references to them.
 _COUNTING_REFERENCES: Final = """
@@ -72,14 +54,9 @@ plugins = [Counting()]
 """
 
 
-def _compile(folder: Path, headers: str, *flags: str) -> None:
-    for module in _MODULES:
-        words = ["gcc", "-shared", "-fPIC", *flags, "-Iruntime/include", f"-I{headers}", f"{module}.c"]
-        subprocess.run([*words, "-o", folder / f"{Path(module).name}.abi3.so"], cwd=_ROOT, check=True)
-
-
-def _run_twins(folder: Path, plugins: str, settings: dict[str, str], tests: Iterable[str]) -> None:
-    command = [sys.executable, "-c", plugins + _PYTEST_WITH_MODULES_OF, folder, "-x", "--capture=no", *tests]
+def _run_tests(library: Path, plugins: str, settings: dict[str, str], tests: Iterable[str]) -> None:
+    program = f"{loading(library)}{plugins}\nimport pytest; sys.exit(pytest.main(sys.argv[1:], plugins))"
+    command = [sys.executable, "-c", program, "-x", "--capture=no", *tests]
     ran = subprocess.run(command, cwd=_ROOT, env=os.environ | settings, capture_output=True, text=True)
     assert ran.returncode == 0, ran.stdout[-3000:] + ran.stderr[:5000]
 
@@ -90,19 +67,19 @@ def test_a_build_from_the_newest_python_loses_no_reference(tmp_path: Path) -> No
     if sys.version_info >= (3, 12) or newest_python() == sys.executable:
         pytest.skip("needs to run on Python 3.11, with a newer one installed")
     where = [newest_python(), "-c", "import sysconfig; print(sysconfig.get_path('include'))"]
-    _compile(tmp_path, subprocess.check_output(where, text=True).strip(), "-O1")
-    _run_twins(tmp_path, _COUNTING_REFERENCES, {}, _TESTS)
+    library = build_core(tmp_path, "-I" + subprocess.check_output(where, text=True).strip(), "-O1")
+    _run_tests(library, _COUNTING_REFERENCES, {}, _TESTS)
 
 
 @pytest.mark.long
 @pytest.mark.skipif(not shutil.which("gcc"), reason="needs gcc")
 def test_sanitizers_find_nothing(tmp_path: Path) -> None:
     flags = ["-O1", "-g", "-fsanitize=address,undefined", "-fno-sanitize-recover=all"]
-    _compile(tmp_path, sysconfig.get_path("include"), *flags)
+    library = build_core(tmp_path, *flags)
     libasan = subprocess.check_output(["gcc", "-print-file-name=libasan.so"], text=True).strip()
     # Python does not free everything at its exit. The tests look for leaks themselves.
     settings = {"LD_PRELOAD": libasan, "PYTHONMALLOC": "malloc", "ASAN_OPTIONS": "detect_leaks=0"}
-    _run_twins(tmp_path, "plugins = []", settings, dict.fromkeys(_TESTS + _THREAD_TESTS))
+    _run_tests(library, "plugins = []", settings, dict.fromkeys(_TESTS + _THREAD_TESTS))
 
 
 @pytest.mark.long
@@ -112,5 +89,5 @@ def test_threads_have_no_data_race(tmp_path: Path) -> None:
     settings = {"LD_PRELOAD": libtsan, "TSAN_OPTIONS": "halt_on_error=1 report_thread_leaks=0"}
     if subprocess.run([sys.executable, "-c", ""], env=os.environ | settings, capture_output=True).returncode:
         pytest.skip("this ThreadSanitizer does not support the kernel's address space layout")
-    _compile(tmp_path, sysconfig.get_path("include"), "-O1", "-g", "-fsanitize=thread")
-    _run_twins(tmp_path, "plugins = []", settings, _THREAD_TESTS)
+    library = build_core(tmp_path, "-O1", "-g", "-fsanitize=thread")
+    _run_tests(library, "plugins = []", settings, _THREAD_TESTS)

@@ -32,7 +32,7 @@ from tests.simulation.append_twin import AppendTwin
 from volume.frame import FRAME_FORMAT
 from volume.page import checksum
 
-run_append = pytest.importorskip("storage_node._fast_append").run_append
+run_append = pytest.importorskip("native._core").run_append
 
 
 class Case(NamedTuple):

@@ -30,7 +30,7 @@ from volume.redo_record import RedoRecord, encode_record
 from volume.timeline import Timeline
 from volume_client.segment_calls import SegmentCalls
 
-pytest.importorskip("storage_node._fast_append")
+pytest.importorskip("native._core")
 
 EPOCH, VOLUMES, GROUPS = Epoch(1), (1, 2), (0, 1)
 MEMBERS = quorum_set("n b c d e f")

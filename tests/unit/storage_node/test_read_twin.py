@@ -9,12 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from native import core, has
 from proto import storage_pb2 as pb
 from runtime.rpc.link import Link
 from runtime.rpc.stream_format import HEAD, MESSAGE
 from storage_node.layers import compressed_file, delta_writing, layer_file
 from storage_node.log import native_log
-from storage_node.native_reads import NativeReads, native
+from storage_node.native_reads import NativeReads
 from storage_node.rpc.read_stream import Declined
 from storage_node.rpc.read_thread import ServerSettings, Turn
 from storage_node.segment.memory_table import MemoryTable
@@ -22,7 +23,7 @@ from storage_node.store.read_views import ReadView, ReadViews
 from tests.simulation.read_twin import ReadTwin
 from tests.unit.storage_node.random_segment import RandomSegment, pages_in, versions_in
 
-pytestmark = pytest.mark.skipif(not native, reason="no C extensions")
+pytestmark = pytest.mark.skipif(not has(), reason="no C extensions")
 
 SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 40))]
 
@@ -45,7 +46,7 @@ class Both:
         self._tables = in_c, self._twin = NativeReads(), ReadTwin()
         self.views, self._near, self._turn = ReadViews(self), near, Turn(b"", (), always_readable, True)
         settings = ServerSettings(Link(far.fileno()), in_c.table, 3600, 3600, gap_bytes=100, read_bytes=500)
-        self._server = native.new_server(settings)
+        self._server = core.new_server(settings)
 
     def share_layer(self, reader) -> list:
         return [table.share_layer(reader) for table in self._tables]
@@ -71,8 +72,8 @@ class Both:
 
     def in_c(self, data: bytes) -> bytes | Declined:
         self._near.sendall(HEAD.pack(len(data), MESSAGE) + data)
-        assert native.serve_reads(self._server, self._turn) == []  # it receives the request, and is woken
-        declined = native.serve_reads(self._server, self._turn)
+        assert core.serve_reads(self._server, self._turn) == []  # it receives the request, and is woken
+        declined = core.serve_reads(self._server, self._turn)
         return (
             Declined(*declined[0]) if declined else self._near.recv(1 << 20, socket.MSG_DONTWAIT)[HEAD.size :]
         )

@@ -9,12 +9,13 @@ from pathlib import Path
 import pytest
 import uvloop
 
+from native import has
 from proto import storage_pb2 as pb
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Stream
 from runtime.tls.directory import Policy, write_policy
 from storage_node.metrics import registry_of
-from storage_node.native_reads import NativeReads, native
+from storage_node.native_reads import NativeReads
 from storage_node.rpc import read_stream, read_thread
 from storage_node.rpc.server import StorageService
 from storage_node.store import layer_changes, read_views
@@ -28,7 +29,7 @@ from volume.errors import PeerUnavailable
 from volume.page import pack_page
 from volume.redo_record import FLAG_WHOLE_PAGE
 
-pytestmark = pytest.mark.skipif(not native, reason="no C extensions")
+pytestmark = pytest.mark.skipif(not has(), reason="no C extensions")
 
 also_secure = pytest.mark.parametrize("node", ["plain", "secure"], indirect=True)
 

@@ -1,0 +1,94 @@
+"""Sixfold's C, and its only loader.
+
+    python/     the extension module `_core`, and the conversion of its arguments
+    format/     frames, records, replies and checksums, without Python and without I/O
+    sockets/    the connections that an event loop lends to a run, or gives to a thread
+    instance/   commits, tables, reads and the local cache
+    storage/    appends, bulk log, layer search and read threads
+    gateway/    skipping of result rows
+    preload/    the separate library `_preload`, which the engines load
+
+Use a function of `core` only if `has` confirms what it needs. Otherwise Python code does the same work.
+"""
+
+import ctypes
+import os
+from enum import StrEnum
+from functools import cache
+from importlib import import_module
+from pathlib import Path
+from typing import Final
+
+__all__ = ["Capability", "admission_library", "core", "has", "libuv", "missing"]
+
+
+class Capability(StrEnum):
+    """A part of the native code that an installation may lack. `status` shows these names."""
+
+    CORE = "core"
+    ADMISSION = "admission"
+    LZ4 = "lz4"
+    XXHASH = "xxhash"
+    LIBCRYPTO = "libcrypto"
+    LIBUV = "libuv"
+
+
+_NOT_BUILT: Final = "it was not built"
+_MODULES: Final = {
+    Capability.LZ4: "lz4.block._block",
+    Capability.XXHASH: "xxhash._xxhash",
+    Capability.LIBCRYPTO: "_hashlib",
+}
+"""The extension modules in which `core` finds these libraries."""
+
+
+def _bind_libraries() -> dict[Capability, str]:
+    failures = {}
+    for name, module in _MODULES.items():
+        try:
+            core.bind_library(name, os.fsencode(getattr(import_module(module), "__file__", "")))
+        except ImportError as error:
+            failures[name] = str(error)
+    return failures
+
+
+try:
+    import_module(f"{__name__}._core")  # the statement below would report a missing file as a circular import
+    from native import _core as core
+except ImportError as error:
+    core = None  # type: ignore[assignment]
+    _failures = {Capability.CORE: _NOT_BUILT if isinstance(error, ModuleNotFoundError) else str(error)}
+else:
+    _failures = _bind_libraries()
+
+
+def has(*libraries: Capability) -> bool:
+    """Return whether `core` is loaded, and has bound these libraries."""
+    assert _MODULES.keys() >= set(libraries)
+    return _failures.keys().isdisjoint((Capability.CORE, *libraries))
+
+
+def admission_library() -> str:
+    """Return the path of the library that the engines preload; empty if it was not built."""
+    path = Path(__file__).with_name("_preload.abi3.so")
+    return str(path) if path.exists() else ""
+
+
+@cache
+def libuv() -> ctypes.PyDLL | None:
+    """Return the libuv inside uvloop, or None if it hides a function that the fast paths need."""
+    loop = import_module("uvloop.loop")
+    library = ctypes.PyDLL(loop.__file__)
+    found = [hasattr(library, name) for name in ("uv_backend_fd", "uv_backend_timeout", "uv_update_time")]
+    return library if all(found) and hasattr(loop, "libuv_get_loop_t_ptr") else None
+
+
+@cache
+def missing() -> dict[str, str]:
+    """Return the name of each missing capability, with the reason."""
+    found = dict(_failures)
+    if not admission_library():
+        found[Capability.ADMISSION] = _NOT_BUILT
+    if libuv() is None:
+        found[Capability.LIBUV] = "this build of uvloop does not export its C functions"
+    return {name.value: reason for name, reason in found.items()}

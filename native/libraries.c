@@ -1,0 +1,77 @@
+#include "libraries.h"
+
+#include <dlfcn.h>
+
+Lz4 lz4;
+Aes aes;
+u64 (*xxh3)(const void *data, size_t size);
+
+static const char HIDDEN[] = "this build of it does not export its C functions";
+static const char WRONG[] = "its C functions fail a known-answer test";
+
+static bool is_lz4_correct(const Lz4 *it) {
+    /* Eight bytes of the dictionary, and twelve literals */
+    static const u8 known[] = "\x04\x08\x00\xC0ijklmnopqrst", text[] = "abcdefghijklmnopqrst";
+    enum { SIZE = sizeof text - 1 };
+    u8 packed[64], first[SIZE], second[SIZE];
+    int size = it->compress(it->stream, text, packed, SIZE, sizeof packed, 1);
+    return it->decompress(known, first, sizeof known - 1, SIZE, text, 8) == SIZE && !memcmp(first, text, SIZE) &&
+           it->decompress(packed, second, size, SIZE, NULL, 0) == SIZE && !memcmp(second, text, SIZE);
+}
+
+static const char *bind_lz4(void *library) {
+    void *(*create)(void) = dlsym(library, "LZ4_createStream");
+    Lz4 it = {
+        .reset = dlsym(library, "LZ4_resetStream"),
+        .load_dictionary = dlsym(library, "LZ4_loadDict"),
+        .compress = dlsym(library, "LZ4_compress_fast_continue"),
+        .decompress = dlsym(library, "LZ4_decompress_safe_usingDict"),
+    };
+    if (!create || !it.reset || !it.load_dictionary || !it.compress || !it.decompress) return HIDDEN;
+    if (!(it.stream = create()) || !is_lz4_correct(&it)) return WRONG;
+    lz4 = it;
+    return NULL;
+}
+
+/* The first function exists only on x86-64, where it selects the widest SIMD instructions of the CPU. */
+static const char *bind_xxhash(void *library) {
+    static const u8 zeros[4096];
+    u64 (*hash)(const void *, size_t) = dlsym(library, "XXH3_64bits_dispatch") ?: dlsym(library, "XXH3_64bits");
+    if (!hash) return HIDDEN;
+    if (hash(zeros, sizeof zeros) != 0x93D76FE148C689BAULL) return WRONG;
+    xxh3 = hash;
+    return NULL;
+}
+
+static bool is_aes_correct(const Aes *it) {
+    static const u8 zeros[AES_KEY_BYTES], known[] = {0xDC, 0x95, 0xC0, 0x78, 0xA2, 0x40, 0x89, 0x89};
+    u8 found[AES_BLOCK_BYTES];
+    int size;
+    void *context = it->create();
+    bool is_done = context && it->begin(context, it->cipher(), NULL, zeros, zeros) &&
+                   it->update(context, found, &size, zeros, sizeof found);
+    it->destroy(context);
+    return is_done && !memcmp(found, known, sizeof known);
+}
+
+static const char *bind_libcrypto(void *library) {
+    Aes it = {
+        .cipher = dlsym(library, "EVP_aes_256_ctr"),
+        .create = dlsym(library, "EVP_CIPHER_CTX_new"),
+        .destroy = dlsym(library, "EVP_CIPHER_CTX_free"),
+        .begin = dlsym(library, "EVP_EncryptInit_ex"),
+        .update = dlsym(library, "EVP_EncryptUpdate"),
+    };
+    if (!it.cipher || !it.create || !it.destroy || !it.begin || !it.update) return HIDDEN;
+    if (!is_aes_correct(&it)) return WRONG;
+    aes = it;
+    return NULL;
+}
+
+const char *bind_functions(const char *name, const char *path) {
+    void *library = dlopen(path, RTLD_NOW | RTLD_NOLOAD);
+    if (!library) return "it is not a loaded shared library";
+    if (!strcmp(name, "lz4")) return bind_lz4(library);
+    if (!strcmp(name, "xxhash")) return bind_xxhash(library);
+    return strcmp(name, "libcrypto") ? "it is unknown" : bind_libcrypto(library);
+}

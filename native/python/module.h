@@ -1,0 +1,70 @@
+/* The functions of the module native._core. _core.pyi has their Python signatures. */
+#pragma once
+#include "python/api.h"
+
+/* gateway/skipping.c */
+PyObject *skip(PyObject *module, PyObject *const *arguments, Py_ssize_t count);
+
+/* instance/cache_index.c */
+PyObject *read_versions(PyObject *module, PyObject *args);
+PyObject *forget_pages(PyObject *module, PyObject *args);
+PyObject *admit_pages(PyObject *module, PyObject *args);
+
+/* instance/commit.c */
+PyObject *run_commits(PyObject *module, PyObject *tuple);
+
+/* instance/framing.c */
+PyObject *frame_pages(PyObject *module, PyObject *grant);
+
+/* instance/local_reads.c */
+PyObject *take_back_reads(PyObject *module, PyObject *args);
+
+/* instance/pages.c */
+PyObject *reply_id(PyObject *module, PyObject *message);
+PyObject *unpack_reply(PyObject *module, PyObject *args);
+PyObject *hash_pages(PyObject *module, PyObject *data);
+PyObject *write_pieces(PyObject *module, PyObject *args);
+
+/* instance/remote_reports.c */
+PyObject *new_remote_reads(PyObject *module, PyObject *settings);
+PyObject *new_read_connection(PyObject *module, PyObject *args);
+PyObject *serve_read_connection(PyObject *module, PyObject *capsule);
+PyObject *request_report(PyObject *module, PyObject *capsule);
+PyObject *close_report_timer(PyObject *module, PyObject *capsule);
+PyObject *collect_reads(PyObject *module, PyObject *args);
+
+/* instance/table_io.c */
+PyObject *run_tables(PyObject *module, PyObject *args);
+
+/* storage/append.c */
+PyObject *run_append(PyObject *module, PyObject *tuple);
+
+/* storage/bulk_log.c */
+PyObject *read_log(PyObject *module, PyObject *args);
+PyObject *extend_over_frame(PyObject *module, PyObject *args);
+PyObject *sort_frames(PyObject *module, PyObject *args);
+PyObject *next_blobs(PyObject *module, PyObject *args);
+
+/* storage/image_blocks.c */
+PyObject *pack_blocks(PyObject *module, PyObject *grant);
+
+/* storage/page_search.c */
+PyObject *find_pages(PyObject *module, PyObject *grant);
+
+/* storage/read_thread.c */
+PyObject *serve_reads(PyObject *module, PyObject *args);
+PyObject *new_server(PyObject *module, PyObject *settings);
+
+/* storage/shared_layer.c */
+PyObject *share_layer(PyObject *module, PyObject *description);
+
+/* storage/shared_log.c */
+PyObject *index_log(PyObject *module, PyObject *capsule);
+PyObject *share_log(PyObject *module, PyObject *frames);
+
+/* storage/view_table.c */
+PyObject *new_view_table(PyObject *module, PyObject *none);
+PyObject *publish_view(PyObject *module, PyObject *args);
+PyObject *withdraw_view(PyObject *module, PyObject *args);
+PyObject *take_page_count(PyObject *module, PyObject *capsule);
+PyObject *pages_served(PyObject *module, PyObject *capsule);
