@@ -1,14 +1,11 @@
 """Where a fast path finds the newest committed content of pages (db_instance/volume_io/fast_tables.py)."""
 
 from collections.abc import Mapping, MutableSequence, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from runtime.fast_path import NO_PAGE_FILE, PageFile
 from volume.ids import PageNumber
 from volume_client.versions import Version
-
-if TYPE_CHECKING:
-    from volume_client.reading.storage_access import StorageAccess
 
 
 class LentCache(NamedTuple):
@@ -36,8 +33,8 @@ class PagePlaces(NamedTuple):
     shared: Sequence[tuple[int, int, int]] | None = None
     """For a reader: a sorted list of runs of its pages (the first one, its number in memory and the cache, the length).
     A page that is neither there nor in the overlay holds zeros."""
-    storage: "StorageAccess | None" = None
-    """None if only the general path may read from storage."""
+    storage: object = None
+    """A handle that C only passes back (`StorageAccess.of`). None if only the general path may read from storage."""
 
 
 NO_PLACES: Final = PagePlaces({}, {}, NO_PAGE_FILE, NO_CACHE)

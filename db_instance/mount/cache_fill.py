@@ -10,6 +10,7 @@ from db_instance.volume_io.remote_reads import Miss
 from db_instance.volume_io.volume_files import VolumeFiles
 from runtime.system.idle_cpu import idle_cpu_s
 from volume.limits import READ_PAGES_MAX
+from volume_client.reading.storage_access import StorageAccess
 
 _STEP_S: Final = 0.02
 
@@ -66,7 +67,7 @@ class CacheFill:
 
     def _fetch(self, parts: int) -> None:
         """Begin to fetch waiting parts, until this many are in flight."""
-        if (storage := self._files.volume.runs.places().storage) is None:
+        if (storage := StorageAccess.of(self._files.volume.runs.places())) is None:
             self._waiting.clear()  # a rebase is under way
             return
         for _ in range(_ATTEMPTS_MAX):

@@ -123,7 +123,7 @@ class RemoteReads:
         self._serve = serve
         self._on_misses = on_misses
         self._loop = asyncio.get_running_loop()
-        self._storage = files.volume.runs.places().storage
+        self._storage = StorageAccess.of(files.volume.runs.places())
         """All unreported reads are from this volume or read snapshot."""
         self._choices: dict[GroupId, _Choice] = {}
         self._chosen_s = 0.0
@@ -160,7 +160,7 @@ class RemoteReads:
 
     def book(self, *, cancel: bool = False) -> None:
         """Apply a report. With `cancel`, all reads in flight return to the general path. Never call this during a run."""
-        storage, current = self._storage, self._files.volume.runs.places().storage
+        storage, current = self._storage, StorageAccess.of(self._files.volume.runs.places())
         report = self._threads.collect(cancel=cancel or current is not storage)
         if current is not storage or report.returned:
             self._storage = current

@@ -9,9 +9,9 @@ instead be in the node's epoch file (epoch_file.py).
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from math import inf
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from runtime.files.disk import Disk
 from runtime.logs import get_logger
@@ -26,6 +26,7 @@ from storage_node.segment.group_slot import GroupMembership
 from storage_node.segment.memory_table import MemoryTable
 from storage_node.store.compaction_planner import CompactionPlanner
 from storage_node.store.condition_monitor import ConditionMonitor
+from storage_node.store.deferred_list import DeferredEntry
 from storage_node.store.manifest import Manifest, ManifestFile
 from storage_node.store.peer_log import PeerLog
 from storage_node.store.retention import Retention
@@ -36,10 +37,26 @@ from volume.quorum_set import QuorumSet
 from volume.segment_state import SegmentState
 from volume.timeline import Timeline
 
-if TYPE_CHECKING:
-    from storage_node.store.deferral import Deferral
-
 events = get_logger("storage_node.segment")
+
+
+class DeferredState(Protocol):
+    """What a segment has in place of a directory. `Deferral` in deferral.py implements and describes it."""
+
+    entry: DeferredEntry
+    source: "SegmentStore | None"
+
+    @property
+    def may_have_files(self) -> bool: ...
+    @property
+    def layers(self) -> Sequence[LayerInfo]: ...
+    def files(self) -> list[tuple[int, int]]: ...
+    def depend_on(self, source: "SegmentStore | None") -> None: ...
+    def survives_flush(self, last_lsn: Lsn) -> bool: ...
+    def check_source(self) -> None: ...
+    async def materialize(self) -> None: ...
+    async def unlist(self) -> None: ...
+    async def cancel(self) -> None: ...
 
 
 class SegmentStore:
@@ -72,9 +89,9 @@ class SegmentStore:
         """The layers that could not be opened. The manifest lists them until a peer's layers replace them; otherwise
         the segment would appear complete after the next restart."""
         self.lock = asyncio.Lock()
-        self.deferral: Deferral | None = None
+        self.deferral: DeferredState | None = None
         """Set while the segment has no directory, and so no layers (deferral.py)."""
-        self.dependents: tuple[Deferral, ...] = ()
+        self.dependents: tuple[DeferredState, ...] = ()
         """The deferred segments of forks that still need this segment's layers and log."""
 
     @property
@@ -107,7 +124,7 @@ class SegmentStore:
 
     # The manifest
 
-    def defer(self, deferral: "Deferral") -> None:
+    def defer(self, deferral: DeferredState) -> None:
         """Record that a list of deferred segments stands in for the manifest."""
         self.deferral, self.manifest.timeline_epoch = deferral, self.chain.timeline.epoch
 

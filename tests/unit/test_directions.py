@@ -411,10 +411,11 @@ def test_only_the_table_of_kinds_knows_an_engine(engine: str, driver: str) -> No
             ], file
 
 
-def test_no_files_of_the_runtime_import_each_other() -> None:
-    """Imports inside functions count, too."""
+@pytest.mark.parametrize("package", ["runtime", "storage_node", "volume_client"])
+def test_no_files_import_each_other(package: str) -> None:
+    """Imports inside functions and imports for type checking count, too."""
     modules = {
-        file.removesuffix(".py").replace("/", "."): file for file in _FILES if file.startswith("runtime/")
+        file.removesuffix(".py").replace("/", "."): file for file in _FILES if file.startswith(f"{package}/")
     }
     needs = {
         module: {

@@ -5,11 +5,12 @@ its LSN is above the read's. So the page is then in memory, or else `PageCache.e
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final
+from typing import Final, Self
 
 from volume.ids import GroupId, Lsn, PageNumber
 from volume.limits import PAGE_SIZE_BYTES
 from volume_client.lifetime import Lifetime
+from volume_client.places import PagePlaces
 from volume_client.reading.read_batcher import ReadBatcher
 from volume_client.reading.read_plan import GroupRead
 from volume_client.reading.segment_chooser import SegmentChooser
@@ -34,6 +35,11 @@ class StorageAccess:
         self._cache = batcher.cache
         self._group_read = group_read
         self._ended = lifetime.ended
+
+    @classmethod
+    def of(cls, places: PagePlaces) -> Self | None:
+        assert places.storage is None or isinstance(places.storage, cls)
+        return places.storage
 
     def read_of_absent(self, group: GroupId) -> GroupRead | None:
         """Return the LSNs for reading any of the group's pages that are not in memory; None if the volume is closed or lost."""
