@@ -18,7 +18,8 @@ enum {
     FRAME_CRC = 68,
     FRAME_HEADER = 72,
 };
-static const u8 FRAME_BEGIN[8] = {'S', 'X', 'F', 'R', 2, 0, 0, 0};
+enum { FRAME_FORMAT = 2 };
+static const u8 FRAME_BEGIN[8] = {'S', 'X', 'F', 'R', FRAME_FORMAT, 0, 0, 0};
 
 static inline u32 frame_checksum(const u8 *frame) {
     return extend_checksum(extend_checksum(0, frame, FRAME_CRC), frame + FRAME_HEADER, get32(frame + FRAME_BODY_SIZE));

@@ -16,6 +16,7 @@ static inline bool take_message(Input *input, Input *message) {
 
 /* Writes the header of the packet that begins at `packet` and ends at `end`. Returns the packet's size. */
 static inline size_t finish_packet(u8 *packet, const u8 *end) {
+    ASSERT(end - packet >= PACKET_HEAD);
     *put32(packet, (u32)(end - packet - PACKET_HEAD)) = PACKET_MESSAGE;
     return (size_t)(end - packet);
 }

@@ -91,6 +91,7 @@ static bool unpack_singles(Reply reply, Result *result) {
 }
 
 bool unpack_pages(Input message, Result *result) {
+    ASSERT(result->pages.count > 0 && result->pages.count <= READ_PAGES_MAX);
     Reply reply = {.parts = {message.at, 0}};
     size_t count = (size_t)result->pages.count;
     memset(result->is_found, false, count);

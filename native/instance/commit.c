@@ -124,11 +124,13 @@ static u8 *put_change(u8 *to, const u8 *before, const u8 *after, bool *is_whole)
 /* Committing */
 
 static u8 *put_record(Run *run, Chain *chain, u8 *record, Page *page, bool is_last) {
+    ASSERT(page->written && (page->committed || !page->lsn));
     const u8 *after = data_of(page->written);
     u32 crc = extend_checksum(0, after, PAGE);
     u8 *payload = record + RECORD_HEADER, *end = is_last ? put32(put64(payload, run->stamp), run->size_pages) : payload;
     bool is_whole, has_base = page->lsn && crc % WHOLE_ONE_IN;
     end = put_change(end, has_base ? data_of(page->committed) : NULL, after, &is_whole);
+    ASSERT(end - record <= RECORD_BYTES_MAX);
     u8 *to = put64(put64(put64(record, run->next_lsn), chain->last_lsn), page->lsn);
     to = put32(put32(put32(to, (u32)(page->number - chain->page_base)), crc),
                (is_last ? FLAG_CPL : 0) | (is_whole ? FLAG_WHOLE_PAGE : 0));
@@ -168,10 +170,13 @@ static Chain *chain_of(Run *run, const Page *page) {
 
 /* Adds a commit of these pages to the log, with one frame for each of their groups. */
 static bool put_commit(Run *run, Page **pages, int count) {
+    ASSERT(count > 0 && count <= PAGES_MAX);
+    ASSERT(run->durable_bytes == run->log_bytes);
     long long stamp = clock_us(CLOCK_REALTIME) + run->stamp_offset_us;
     if (stamp > (long long)run->stamp) run->stamp = (u64)stamp;
     int left = count;
     for (Chain *chain = run->chains; left; chain++) {
+        ASSERT(chain < run->chains + run->chain_count);
         Page *own[PAGES_MAX];
         int found = 0;
         for (int i = 0; i < count; i++)
@@ -277,12 +282,14 @@ static u8 *begin_answer(Run *run, size_t size) {
 }
 
 static void send_answer(Run *run, u64 unique, size_t size) {
+    ASSERT(ANSWER_HEADER + size <= run->scratch.capacity);
     answer_with(run->device, run->scratch.data, unique, size);
 }
 
 /* Returns the content of a page as programs see it; NULL if it is unknown. */
 static const u8 *content_of(Window *window, u64 index) {
     static const u8 zeros[PAGE];
+    ASSERT(index < (u64)window->page_count);
     Page *page = &window->pages[index];
     if (page->written || page->committed) return data_of(page->written ?: page->committed);
     return window->offset + index * PAGE >= window->size ? zeros : NULL;
@@ -399,6 +406,7 @@ static int awaited_node(Run *run) {
 /* Answers the waiting sync, and advances the VDL. Call this only when no node is awaited.
  * Returns false if the run must stop, because Python may wait for earlier commits. */
 static bool on_durable(Run *run) {
+    ASSERT(awaited_node(run) < 0);
     if (run->waiting_sync) {
         if (!begin_answer(run, 0)) return false;
         send_answer(run, run->waiting_sync, 0);

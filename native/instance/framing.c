@@ -80,6 +80,7 @@ static size_t put_record(const Commit *commit, Py_ssize_t index, u64 prev_lsn, u
 
 /* Adds a header to the records in `commit->frame`, and appends the frame to the result. */
 static bool finish_frame(Commit *commit, u64 group, u32 records, size_t body_size, u64 last_lsn) {
+    ASSERT(records && body_size >= records * RECORD_HEADER);
     u8 *frame = commit->frame, *first = frame + FRAME_HEADER;
     memcpy(frame, FRAME_BEGIN, sizeof FRAME_BEGIN);
     u8 *to = put64(put32(put32(put64(frame + FRAME_VOLUME, commit->volume), (u32)group), records), commit->epoch);

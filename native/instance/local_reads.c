@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 Load load_slots(PageFile file, u64 slot, int count, u8 *to, int flags) {
+    ASSERT(count > 0 && count <= SMALL_READ_PAGES);
     u8 stored[SMALL_READ_PAGES * SLOT_BYTES_MAX];
     if (!read_slots(file, slot, count, file.decrypt == Py_None ? to : stored, flags))
         return flags ? WOULD_WAIT : FAILED;
@@ -55,6 +56,7 @@ static Read **link_to(Read *read) {
 }
 
 static void unlist(Read *read) {
+    ASSERT(waiting.count > 0 && read->state != TAKEN_BACK);
     *link_to(read) = read->next;
     waiting.count--;
 }

@@ -24,6 +24,7 @@ static void append_read(ReadList *list, RemoteRead *read) {
 RemoteRead *take_sent(RemoteReads *all, RemoteRead **link) {
     RemoteRead *read = *link;
     if (!(*link = read->next)) all->sent.end = link;
+    ASSERT(read->connection->in_flight > 0);
     read->connection->in_flight--;
     read->ended_us = now_us();
     return read;
@@ -68,6 +69,7 @@ void free_read(RemoteRead *read) {
 }
 
 bool assign_read(Connection *connection, RemoteRead *read) {
+    ASSERT(!read->connection);
     RemoteReads *all = connection->all;
     pthread_mutex_lock(&all->lock);
     bool is_usable = !connection->is_closed && !connection->is_stalled && connection->in_flight < CONNECTION_READS_MAX;
@@ -167,6 +169,7 @@ static void serve_reply(Connection *connection, Input message) {
     pthread_mutex_lock(&all->lock);
     end_read(all, read, is_verified ? READ_ANSWERED : READ_FAILED);
     postpone_timer(all, read);
+    ASSERT(all->answering > 0);
     if (!--all->answering) pthread_cond_signal(&all->has_answered);
     pthread_mutex_unlock(&all->lock);
 }

@@ -197,6 +197,7 @@ PyObject *collect_reads(PyObject *Py_UNUSED(module), PyObject *args) {
     for (RemoteRead *next; read; read = next) {
         next = read->next;
         if (fields || read->outcome == READ_ANSWERED) {
+            ASSERT(all->unreported_pages >= read->blocks);
             all->unreported_pages -= read->blocks;
             free_read(read);
         } else { /* a program waits for this read, so the next report must have it */

@@ -139,6 +139,7 @@ Place place_of(const Table *file, u64 block) {
 }
 
 bool copy_block(const Table *file, Place place, u8 *to) {
+    ASSERT(!place.page);
     if (place.overlay_slot) {
         u64 slot = PyLong_AsUnsignedLongLong(place.overlay_slot);
         return !PyErr_Occurred() && load_slots(file->overlay_file, slot, 1, to, 0) == LOADED;

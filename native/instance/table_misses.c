@@ -18,6 +18,7 @@ typedef struct {
 /* Returns false unless one request can fetch the pages. A large read is also left to the general path if the local
  * cache has half of its pages, or the first one, which spares a cached scan the search for the others. */
 static bool plan_miss(const Table *file, u64 first, int blocks, Miss *miss) {
+    ASSERT(blocks > 0 && blocks <= READ_PAGES_MAX);
     int cached = 0;
     miss->blocks = blocks;
     miss->count = 0;
@@ -134,6 +135,7 @@ static u8 *put_field(u8 *to, int field, u64 value) { return put_varint(put_varin
 
 /* Adds the read's ReadPagesRequest to the batch. */
 static void queue_request(RemoteReads *all, const Route *route, const RemoteRead *read) {
+    ASSERT(all->batch_size < BATCH_READS_MAX);
     Connection *connection = read->connection;
     u8 numbers[5 * READ_PAGES_MAX], *end = numbers, *packet = connection->unsent + connection->unsent_size;
     for (int i = 0; i < read->count; i++) end = put_varint(end, read->numbers[i]);
@@ -143,6 +145,7 @@ static void queue_request(RemoteReads *all, const Route *route, const RemoteRead
     to = put_field(to, ASK_REQUIRED, route->required);
     to = put_varint(put_varint(to, ASK_PAGES << 3 | 2), (u64)(end - numbers));
     to = put_field(mempcpy(to, numbers, (size_t)(end - numbers)), ASK_ID, read->id);
+    ASSERT(to - packet <= ASK_BYTES_MAX);
     connection->unsent_size += finish_packet(packet, to);
     all->batch[all->batch_size++] = connection;
     if (all->batch_size == BATCH_READS_MAX) send_batch(all);

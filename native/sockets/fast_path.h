@@ -54,7 +54,10 @@ typedef struct {
 /* fast_path.LoopState */
 int parse_loop(PyObject *tuple, void *into);
 
-static inline void watch(Loop *loop, int fd) { loop->lent[loop->count++] = (struct pollfd){fd, POLLIN, 0}; }
+static inline void watch(Loop *loop, int fd) {
+    ASSERT(loop->count < DESCRIPTORS_MAX && !loop->is_muted);
+    loop->lent[loop->count++] = (struct pollfd){fd, POLLIN, 0};
+}
 
 /* Input on this descriptor waits until the run is over. poll skips a negative descriptor. */
 static inline void ignore(Loop *loop, int fd) { watch(loop, ~fd); }

@@ -10,6 +10,7 @@ enum { LINK_READ_BYTES = 64 * 1024, TLS_READ_BYTES = 256 * 1024, TLS_RECORD_BYTE
 
 /* Drops the consumed bytes, and makes room for `more`. */
 static bool reserve_on_link(Link *link, size_t more) {
+    ASSERT(link->at <= link->size && link->size <= link->capacity);
     link->size -= link->at;
     if (link->at) memmove(link->data, link->data + link->at, link->size);
     link->at = 0;

@@ -87,6 +87,7 @@ static bool accept_message(void *context, Input message) {
         size_t size = FRAME_HEADER + get32(frames.at + FRAME_BODY_SIZE);
         const u8 *frame = take(&frames, size);
         Segment *segment = segment_of(writer, get32(frame + FRAME_GROUP));
+        ASSERT(segment && segment->scl == get64(frame + FRAME_PREV));
         segment->scl = get64(frame + FRAME_LAST);
         segment->records += get32(frame + FRAME_RECORDS);
         if (vdl > segment->vdl) segment->vdl = vdl;
@@ -171,12 +172,14 @@ static u8 *put_single(u8 *to, u8 key, u64 value) {
     return end;
 }
 
-/* Sends one AppendReply for each segment that has received frames. The frames must already be synced. */
+/* Sends one AppendReply for each segment that has received frames. */
 static bool acknowledge(Writer *writer) {
+    ASSERT(!writer->run->unsynced.size);
     u8 packets[SEGMENTS_MAX * ACK_BYTES_MAX];
     size_t size = 0;
     for (Segment *segment = writer->segments; segment < writer->segments + writer->segment_count; segment++) {
         if (segment->acknowledged == segment->scl) continue;
+        ASSERT(segment->acknowledged < segment->scl);
         segment->acknowledged = segment->scl;
         u8 *packet = packets + size;
         size += finish_packet(
@@ -256,6 +259,7 @@ static bool parse_run(PyObject *tuple, Run *run) {
 }
 
 static PyObject *report(Run *run) {
+    ASSERT(!run->unsynced.size);
     PyObject *appended = PyList_New(0), *leftovers = PyList_New(0), *found = NULL;
     bool is_complete = appended && leftovers;
     for (int i = 0; is_complete && i < run->writer_count; i++) {

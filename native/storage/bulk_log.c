@@ -141,6 +141,7 @@ typedef struct {
 } Blob;
 
 static Blob blob_at(const Records *records, size_t at) {
+    ASSERT(at < records->count);
     Blob blob = {.first = &records->items[at]};
     while (at + blob.count < records->count && blob.first[blob.count].page == blob.first->page)
         blob.size += blob.first[blob.count++].size;

@@ -5,6 +5,7 @@
 #include "format/records.h"
 
 void begin_search(Search *search) {
+    ASSERT(search->asked.count > 0 && search->asked.count <= READ_PAGES_MAX);
     memset(search->pages, 0, (size_t)search->asked.count * sizeof(Page));
     search->change_count = search->block_count = 0;
 }
@@ -23,6 +24,7 @@ Page *wanted_page(Search *search, u64 number) {
 /* Collecting a page's records and base image from blobs */
 
 void add_changes(Search *search, Page *page, Input records, u64 last_lsn) {
+    ASSERT(page->state == WANTED);
     page->records_size += records.left;
     if (records.left < RECORD_HEADER || (page->oldest && last_lsn >= page->first_lsn) ||
         page->records_size > search->records_bytes_max || search->change_count == CHANGES_MAX) {
@@ -38,6 +40,7 @@ void add_changes(Search *search, Page *page, Input records, u64 last_lsn) {
 
 /* Completes the page with its base version, which is an image or is in a block. */
 static void add_base(Page *page, u64 lsn) {
+    ASSERT(page->state == WANTED);
     page->state = page->oldest && page->first_lsn <= lsn ? UNUSUAL : COMPLETE;
     if (!page->oldest) page->lsn = lsn;
 }
@@ -65,6 +68,7 @@ static bool take_block(Search *search, const Entry *entry) {
         add_base(page, get64(entry->blob.at + BLOCK_LSNS + 8 * place));
         page->is_in_block = is_used = true;
     }
+    ASSERT(!is_used || search->block_count < READ_PAGES_MAX);
     if (is_used) search->blocks[search->block_count++] = *entry;
     return true;
 }

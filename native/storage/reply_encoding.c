@@ -1,6 +1,7 @@
 #include "storage/reply_encoding.h"
 
 static void add_part(Output *output, const void *data, size_t size) {
+    ASSERT(output->part_count && output->part_count <= PARTS_MAX);
     struct iovec *last = &output->parts[output->part_count - 1];
     if ((u8 *)last->iov_base + last->iov_len == data)
         last->iov_len += size;

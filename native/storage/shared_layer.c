@@ -71,6 +71,7 @@ PyObject *share_layer(PyObject *Py_UNUSED(module), PyObject *description) {
 /* The index */
 
 bool read_index(FileReader *reader, SharedLayer *layer, size_t first, size_t count, u8 *to) {
+    ASSERT(first + count <= block_count(layer));
     size_t size = layer->block_bytes;
     if (!read_content(reader, &layer->file, layer->index_offset + first * size, count * size, to)) return false;
     for (const u8 *block = to; count--; block += size)
@@ -98,6 +99,7 @@ static void add_to_filter(SharedLayer *layer, Input entries) {
 }
 
 static FilterState filter_more_blocks(FileReader *reader, SharedLayer *layer, u8 *scratch) {
+    ASSERT(layer->filter_state == FILTER_GROWING);
     size_t left = block_count(layer) - layer->filtered_blocks,
            count = left < FILTER_STEP_BLOCKS ? left : FILTER_STEP_BLOCKS;
     if (!layer->filter && !(layer->filter = allocate_within(&filters_used, ALL_FILTERS_BYTES, 8 * layer->filter_words)))

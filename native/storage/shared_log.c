@@ -6,6 +6,7 @@
 enum { LOG_CAPACITY_MIN = 64 };
 
 LogSlot *log_slot_of(const SharedLog *log, u32 page) {
+    ASSERT(log->page_count < log->slot_count);
     size_t mask = log->slot_count - 1, at = page * 0x9E3779B97F4A7C15ULL >> 32 & mask;
     while (log->slots[at].newest && log->slots[at].page != page) at = (at + 1) & mask;
     return &log->slots[at];

@@ -23,6 +23,7 @@ View *hold_view(ViewTable *table, const u64 *ask) {
 }
 
 void release_view(View *view) {
+    ASSERT(view->holders > 0);
     if (--view->holders) return;
     PyGILState_STATE gil = PyGILState_Ensure();
     Py_DECREF(view->capsule);
