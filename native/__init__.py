@@ -1,6 +1,7 @@
 """Sixfold's C, and its only loader.
 
     python/     the extension module `_core`, and the conversion of its arguments
+    io.h        the system calls of the loops, which the simulation replaces
     format/     frames, records, replies and checksums, without Python and without I/O
     sockets/    the connections that an event loop lends to a run, or gives to a thread
     instance/   commits, tables, reads and the local cache

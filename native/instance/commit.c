@@ -8,8 +8,6 @@
 #include "format/frames.h"
 #include "io.h"
 
-#include <poll.h>
-
 enum { WINDOWS_MAX = 2, WINDOW_PAGES_MAX = 128, CHAINS_MAX = 3, QUORUM = 4, NODES_MAX = CHAINS_MAX * QUORUM };
 enum { PAGES_MAX = WINDOWS_MAX * (WINDOW_PAGES_MAX + 1) };
 enum { WHOLE_ONE_IN = 256 };
@@ -457,7 +455,7 @@ static void serve(Run *run) {
         if (awaited >= 0 && nodes[awaited].revents && !receive_acknowledgements(run)) return;
         if (awaited >= 0 && awaited_node(run) < 0 && !on_durable(run)) return;
         if (device->revents) {
-            ssize_t size = read(run->device, run->request.buf, (size_t)run->request.len);
+            ssize_t size = io->read(run->device, run->request.buf, (size_t)run->request.len);
             if (size <= 0) return;
             run->request_size = (size_t)size;
         }

@@ -1,7 +1,6 @@
 #include "instance/page_file.h"
 #include "python/fields.h"
-
-#include <sys/uio.h>
+#include "io.h"
 
 bool parse_page_file(PyObject *tuple, PageFile *file) {
     if (!(GET_FIELD(tuple, file, fd) && GET_FIELD(tuple, file, slot_bytes) && GET_FIELD(tuple, file, decrypt)))
@@ -12,7 +11,7 @@ bool parse_page_file(PyObject *tuple, PageFile *file) {
 
 bool read_slots(PageFile file, u64 slot, int count, u8 *to, int flags) {
     struct iovec part = {to, (size_t)count * file.slot_bytes};
-    return preadv2(file.fd, &part, 1, (off_t)(slot * file.slot_bytes), flags) == (ssize_t)part.iov_len;
+    return io->preadv2(file.fd, &part, 1, (off_t)(slot * file.slot_bytes), flags) == (ssize_t)part.iov_len;
 }
 
 bool decrypt_page(PageFile file, u64 slot, const u8 *stored, u8 *to) {

@@ -3,10 +3,6 @@
 #include "io.h"
 
 #include <errno.h>
-#include <poll.h>
-#include <sys/socket.h>
-#include <sys/timerfd.h>
-#include <sys/uio.h>
 
 enum { CONNECTION_READS_MAX = 64 }; /* in flight */
 enum { REPORT_PAGES = 2048 }; /* this many are reported at once, without a delay */
@@ -33,7 +29,7 @@ RemoteRead *take_sent(RemoteReads *all, RemoteRead **link) {
 void set_timer(RemoteReads *all, long long due_us) {
     all->due_us = due_us;
     struct itimerspec setting = {.it_value = {due_us / 1000000, due_us % 1000000 * 1000}};
-    timerfd_settime(all->timer, TFD_TIMER_ABSTIME, &setting, NULL);
+    io->timerfd_settime(all->timer, TFD_TIMER_ABSTIME, &setting, NULL);
 }
 
 static void expire_by(RemoteReads *all, long long due_us) {
@@ -105,7 +101,7 @@ void send_batch(RemoteReads *all) {
 
 void send_batch_if_due(RemoteReads *all) {
     if (!all || !all->batch_size) return;
-    if (++all->batch_age >= BATCH_READS_MAX || poll(&(struct pollfd){all->device, POLLIN, 0}, 1, 0) <= 0)
+    if (++all->batch_age >= BATCH_READS_MAX || io->poll(&(struct pollfd){all->device, POLLIN, 0}, 1, 0) <= 0)
         send_batch(all);
 }
 
@@ -121,7 +117,7 @@ static void answer_remote_read(int device, const RemoteRead *read) {
         last->iov_len += PAGE;
         next[read->is_remote[i]] += PAGE;
     }
-    while (writev(device, parts, (int)(last - parts) + 1) < 0 && errno == EINTR) {
+    while (io->writev(device, parts, (int)(last - parts) + 1) < 0 && errno == EINTR) {
     } /* `answer_with` explains other errors */
 }
 

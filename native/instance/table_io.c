@@ -5,8 +5,7 @@
 #include "sockets/fast_path.h"
 #include "format/innodb_pages.h"
 #include "libraries.h"
-
-#include <sys/uio.h>
+#include "io.h"
 
 enum { LAST_REQUESTS = 16 };
 
@@ -149,7 +148,8 @@ PyObject *run_tables(PyObject *Py_UNUSED(module), PyObject *args) {
     for (int last = 0; size > 0 && serve_table(&tables, request.buf, (size_t)size) != REFUSED;) {
         send_batch_if_due(tables.remote);
         if (last || PyErr_Occurred() || !wait_for_input(&loop, loop.until_us, 0)) last++;
-        size = !PyErr_Occurred() && last <= LAST_REQUESTS ? read(tables.device, request.buf, (size_t)request.len) : 0;
+        size =
+            !PyErr_Occurred() && last <= LAST_REQUESTS ? io->read(tables.device, request.buf, (size_t)request.len) : 0;
     }
     set_muted(&loop, false);
     PyBuffer_Release(&request);

@@ -1,12 +1,21 @@
 #include "python/module.h"
 #include "format/crc32c.h"
 #include "libraries.h"
+#include "io.h"
 
 static PyObject *bind_library(PyObject *Py_UNUSED(module), PyObject *args) {
     const char *name, *path;
     if (!PyArg_ParseTuple(args, "sy", &name, &path)) return NULL;
     const char *failure = bind_functions(name, *path ? path : NULL);
     return failure ? PyErr_Format(PyExc_ImportError, "%s", failure) : Py_NewRef(Py_None);
+}
+
+/* Takes the address of the Io for this thread, or 0 for Linux. */
+static PyObject *use_io(PyObject *Py_UNUSED(module), PyObject *address) {
+    const Io *given = PyLong_AsVoidPtr(address);
+    if (PyErr_Occurred()) return NULL;
+    io = given ?: &linux_io;
+    return Py_NewRef(Py_None);
 }
 
 static PyMethodDef functions[] = {
@@ -44,6 +53,7 @@ static PyMethodDef functions[] = {
     {"take_back_reads", take_back_reads, METH_VARARGS, NULL},
     {"take_page_count", take_page_count, METH_O, NULL},
     {"unpack_reply", unpack_reply, METH_VARARGS, NULL},
+    {"use_io", use_io, METH_O, NULL},
     {"withdraw_view", withdraw_view, METH_VARARGS, NULL},
     {"write_pieces", write_pieces, METH_VARARGS, NULL},
     {NULL, NULL, 0, NULL},

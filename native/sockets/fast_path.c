@@ -4,8 +4,6 @@
 #include "io.h"
 
 #include <errno.h>
-#include <sys/epoll.h>
-#include <sys/socket.h>
 
 u8 *reserve(Buffer *buffer, size_t more) {
     if (buffer->size + more > buffer->capacity) {
@@ -26,7 +24,7 @@ bool parse_channel(PyObject *tuple, Channel *channel) {
 
 bool receive(Channel *channel, bool (*handle)(void *, Input), void *context) {
     u8 buffer[RECEIVE_BYTES];
-    ssize_t size = recv(channel->fd, buffer, sizeof buffer, MSG_DONTWAIT);
+    ssize_t size = io->recv(channel->fd, buffer, sizeof buffer, MSG_DONTWAIT);
     if (size <= 0) return size < 0 && errno == EAGAIN;
     Input input = {buffer, (size_t)size}, rest, message;
     PyObject *plain = NULL;
@@ -54,7 +52,7 @@ bool send_packets(Channel *channel, const u8 *data, size_t size) {
             return false;
         }
     }
-    ssize_t sent = send(channel->fd, output.at, output.left, MSG_DONTWAIT | MSG_NOSIGNAL);
+    ssize_t sent = io->send(channel->fd, output.at, output.left, MSG_DONTWAIT | MSG_NOSIGNAL);
     if (sent > 0) take(&output, (u64)sent);
     if (output.left) channel->unsent = PyBytes_FromStringAndSize((const char *)output.at, (Py_ssize_t)output.left);
     Py_XDECREF(encrypted);
@@ -85,7 +83,7 @@ void set_muted(Loop *loop, bool is_muted) {
     for (int i = 0; is_muted != loop->is_muted && i < loop->count; i++) {
         struct epoll_event event = {.events = is_muted ? 0 : EPOLLIN};
         event.data.fd = loop->lent[i].fd < 0 ? ~loop->lent[i].fd : loop->lent[i].fd;
-        epoll_ctl(loop->epoll_fd, EPOLL_CTL_MOD, event.data.fd, &event);
+        io->epoll_ctl(loop->epoll_fd, EPOLL_CTL_MOD, event.data.fd, &event);
     }
     loop->is_muted = is_muted;
 }
@@ -100,7 +98,7 @@ bool wait_for_input(Loop *loop, long long until_us, long long yield_from_us) {
     loop->lent[loop->count] = (struct pollfd){yields ? loop->epoll_fd : -1, POLLIN, 0};
     int ready;
     Py_BEGIN_ALLOW_THREADS
-    ready = poll(loop->lent, (nfds_t)loop->count + 1, (int)((left_us + 999) / 1000));
+    ready = io->poll(loop->lent, (nfds_t)loop->count + 1, (int)((left_us + 999) / 1000));
     Py_END_ALLOW_THREADS
     if (!ready && !yields) return wait_for_input(loop, until_us, 0);
     return ready > 0 && !loop->lent[loop->count].revents;

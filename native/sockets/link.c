@@ -1,9 +1,9 @@
 #include "sockets/link.h"
 #include "python/fields.h"
 #include "format/packets.h"
+#include "io.h"
 
 #include <errno.h>
-#include <sys/socket.h>
 
 enum { LINK_MESSAGE_BYTES_MAX = 16 << 20 }; /* volume/limits.py */
 enum { LINK_READ_BYTES = 64 * 1024, TLS_READ_BYTES = 256 * 1024, TLS_RECORD_BYTES = 16 * 1024 };
@@ -92,8 +92,8 @@ bool fill_link(Link *link) {
     /* The new bytes may complete a TLS record that began earlier. */
     if (!link->has_ended && reserve_on_link(link, wanted + TLS_RECORD_BYTES)) {
         do
-            size = recv(link->fd, is_plain ? link->data + link->size : link->encrypted, wanted,
-                        waits_for_all ? MSG_WAITALL : 0);
+            size = io->recv(link->fd, is_plain ? link->data + link->size : link->encrypted, wanted,
+                            waits_for_all ? MSG_WAITALL : 0);
         while (size < 0 && errno == EINTR);
         if (size < 0 && errno == EAGAIN) return false;
     }
@@ -105,10 +105,10 @@ bool fill_link(Link *link) {
 bool send_parts(int fd, struct iovec *parts, size_t count, int flags) {
     while (count) {
         ssize_t sent = count == 1
-                           ? send(fd, parts->iov_base, parts->iov_len, flags | MSG_NOSIGNAL)
+                           ? io->send(fd, parts->iov_base, parts->iov_len, flags | MSG_NOSIGNAL)
                            : sendmsg(fd, &(struct msghdr){.msg_iov = parts, .msg_iovlen = count}, flags | MSG_NOSIGNAL);
         if (sent < 0 && errno == EINTR) continue;
-        if (sent < 0) return shutdown(fd, SHUT_RDWR), false;
+        if (sent < 0) return io->shutdown(fd, SHUT_RDWR), false;
         for (; count && (size_t)sent >= parts->iov_len; count--) sent -= (ssize_t)parts++->iov_len;
         if (count) *parts = (struct iovec){(u8 *)parts->iov_base + sent, parts->iov_len - (size_t)sent};
     }
@@ -128,7 +128,7 @@ static bool send_encrypted(Link *link, const u8 *data, size_t size, int flags) {
         Py_CLEAR(encrypted);
     }
     PyGILState_Release(gil);
-    if (!output.at) return shutdown(link->fd, SHUT_RDWR), false;
+    if (!output.at) return io->shutdown(link->fd, SHUT_RDWR), false;
     bool is_sent = send_parts(link->fd, &(struct iovec){(void *)output.at, output.left}, 1, flags);
     if (encrypted) {
         gil = PyGILState_Ensure();

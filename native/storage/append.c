@@ -7,7 +7,6 @@
 #include "io.h"
 
 #include <errno.h>
-#include <unistd.h>
 
 enum { BLOCK_BYTES = 4096, SEGMENTS_MAX = 8, ACK_BYTES_MAX = PACKET_HEAD + 2 * (2 + VARINT_BYTES_MAX) };
 
@@ -103,7 +102,7 @@ static bool accept_message(void *context, Input message) {
 
 static int write_all(int file, Input data, long long offset) {
     while (data.left) {
-        ssize_t written = pwrite(file, data.at, data.left, offset);
+        ssize_t written = io->pwrite(file, data.at, data.left, offset);
         if (written < 0 && errno == EINTR) continue;
         if (written <= 0) return written ? errno : EIO;
         take(&data, (u64)written);
@@ -132,7 +131,7 @@ static int append_directly(Run *run, Input data) {
 static int write_and_sync(Run *run, Input data) {
     int error = run->blocks.buf ? append_directly(run, data) : write_all(run->file, data, run->offset);
     run->offset += (long long)data.left;
-    while (!error && fdatasync(run->file))
+    while (!error && io->fdatasync(run->file))
         if (errno != EINTR) error = errno;
     return error;
 }
