@@ -1,4 +1,4 @@
-"""Sockets for the tests that compare the C loops of the fast paths with their twins.
+"""Sockets for the tests of the C loops of the fast paths.
 
 All input waits in the sockets before a run begins, or a callback of the run adds it. SOCK_SEQPACKET delivers it in the pieces
 in which it was sent. So a run is deterministic, and needs neither threads nor timeouts.
@@ -16,7 +16,6 @@ from typing import Final, NamedTuple
 from runtime.fast_path import Channel, LoopState
 from runtime.rpc.stream_format import END, ERROR, HEAD, MESSAGE, PING
 
-_RECEIVE_BYTES: Final = 64 * 1024
 _SEND_BUFFER_BYTES: Final = 200_000
 _INVERTED: Final = bytes(reversed(range(256)))
 
@@ -38,7 +37,7 @@ class Link(NamedTuple):
 
 
 class Wire:
-    """A socket pair. The C loop gets its `channel`; for a twin it is a twin_io.Channel."""
+    """A socket pair. The C loop gets its `channel`."""
 
     def __init__(self, stack: ExitStack, link: Link, on_call: Callable[[str, bytes], None]) -> None:
         self.near, self.far = map(stack.enter_context, socket.socketpair(socket.AF_UNIX, link.kind))
@@ -48,7 +47,6 @@ class Wire:
         if link.fault == "deaf":
             self.far.shutdown(socket.SHUT_RD)
         self.channel = Channel(self.near.fileno(), *((self._decrypt, self._encrypt) if link.has_tls else ()))
-        self.unread = self.unsent = b""
         self._link = link
         self._on_call = on_call
         self._calls = 0
@@ -81,33 +79,6 @@ class Wire:
             raise LookupError(name)
         return "text" if self._calls > 1 and self._link.fault == "text" else data.translate(_INVERTED)
 
-    # twin_io.Channel
-
-    def receive(self, accept: Callable[[bytes], bool]) -> bool:
-        try:
-            data = self.near.recv(_RECEIVE_BYTES)
-        except BlockingIOError:
-            return True
-        if not data or (self._link.has_tls and (data := self._decrypt(data)) is None):
-            return False
-        data = b"" + data
-        while len(data) >= HEAD.size:
-            size, kind = HEAD.unpack_from(data)
-            end = HEAD.size + size
-            if kind != MESSAGE or end > len(data) or not accept(data[HEAD.size : end]):
-                break
-            data = data[end:]
-        self.unread = data
-        return not data
-
-    def send(self, messages: Sequence[bytes]) -> bool:
-        data = b"".join(map(packet, messages))
-        data = b"" + self._encrypt(data) if self._link.has_tls else data
-        with suppress(BlockingIOError, BrokenPipeError):
-            data = data[self.near.send(data) :]
-        self.unsent = data
-        return not data
-
 
 class EventLoop:
     """The epoll set of an event loop that reads these connections."""
@@ -119,11 +90,6 @@ class EventLoop:
         for wire in self._wires:
             self._epoll.register(wire.near, select.EPOLLIN)
         self.state = LoopState(self._epoll.fileno(), 60_000)
-
-    @property
-    def has_work(self) -> bool:
-        """Whether the loop would wake up. Epoll reports a hang-up even for a muted connection."""
-        return self._other.is_readable or any(events & select.EPOLLHUP for _, events in self._epoll.poll(0))
 
     def add_work(self) -> None:
         self._other.feed(b"work")
@@ -144,6 +110,16 @@ def drain(end: socket.socket) -> list[bytes]:
 
 def packet(payload: bytes, kind: int = MESSAGE) -> bytes:
     return HEAD.pack(len(payload), kind) + payload
+
+
+def messages_in(packets: bytes) -> list[bytes]:
+    found = []
+    while packets:
+        size, kind = HEAD.unpack_from(packets)
+        assert kind == MESSAGE and HEAD.size + size <= len(packets)
+        found.append(packets[HEAD.size : HEAD.size + size])
+        packets = packets[HEAD.size + size :]
+    return found
 
 
 def varint(value: int, padding: int = 0) -> bytes:

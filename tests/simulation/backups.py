@@ -334,7 +334,7 @@ def simulate(seed: int, *, echo: bool = False, faults: Sequence[Fault] = ()) -> 
     trace = Trace(echo=echo)
     trace.capture_events()
     try:
-        with small_limits(), replaced(_SMALL):
+        with small_limits(seed), replaced(_SMALL):
             return run(_run_seed(seed, trace, faults))
     except Exception as error:
         again = f"python -m tests.simulation.backups --seed {seed}{fault_options(faults)}"

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any, Final
 
 from tests.simulation import faults
+from tests.simulation.c_bugs import replace_in_c
 from tests.simulation.mutation_runner import run_all_bugs
 from tests.simulation.simulation import simulate
 
@@ -646,15 +647,12 @@ def new_view_has_the_log_from_before_a_flush() -> None:
 
 
 def fast_path_acknowledges_before_the_sync() -> None:
-    from tests.simulation.append_twin import AppendTwin
+    sync = "double took_s = sync_log(run);"
+    replace_in_c("storage/append.c", sync, f"acknowledge(run->writers); {sync}")
 
-    sync = AppendTwin._sync
 
-    def acknowledge_first(self: Any) -> None:
-        self._acknowledge()
-        sync(self)
-
-    AppendTwin._sync = acknowledge_first  # type: ignore[method-assign]
+def fast_path_skips_the_epoch_check() -> None:
+    replace_in_c("storage/append.c", "get64(frame + FRAME_EPOCH) != writer->epoch", "false")
 
 
 def grant_outlives_a_promise() -> None:
@@ -671,10 +669,7 @@ def grant_outlives_a_promise() -> None:
 
 def three_acknowledgements_counted_as_four() -> None:
     """The run does not wait for the first of its nodes."""
-    from tests.simulation.commit_twin import CommitTwin
-
-    awaited = CommitTwin._awaited
-    CommitTwin._awaited = lambda self: awaited(self) or None  # type: ignore[method-assign]
+    replace_in_c("instance/commit.c", "node >= 0; node--", "node > 0; node--")
 
 
 def fast_path_overtakes_another_group() -> None:
@@ -767,12 +762,12 @@ def fast_path_writes_a_checkpoint() -> None:
 
 
 def fast_path_reads_past_the_write_buffer() -> None:
-    from tests.simulation.table_twin import TableTwin
+    replace_in_c("instance/table_grants.c", "dict_item(file->written, block) ?: ", "")
 
-    find = TableTwin._find
-    TableTwin._find = lambda self, grant, block: find(  # type: ignore[method-assign]
-        self, grant._replace(file=grant.file._replace(written={})), block
-    )
+
+def fast_path_reads_a_stale_cached_page() -> None:
+    """A slot of the local cache still counts after its page was invalidated or replaced."""
+    replace_in_c("instance/table_grants.c", "tag == page / file->slots + 1", "true")
 
 
 BUGS: Final[tuple[Callable[[], None], ...]] = (
@@ -850,6 +845,8 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     log_overtakes_an_unfinished_index,
     fast_path_writes_a_checkpoint,
     fast_path_reads_past_the_write_buffer,
+    fast_path_reads_a_stale_cached_page,
+    fast_path_skips_the_epoch_check,
 )
 
 _NEEDED_FAULTS: Final = {

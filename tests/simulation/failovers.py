@@ -432,7 +432,7 @@ def simulate(
     trace = Trace(echo=echo)
     trace.capture_events()
     try:
-        with small_limits(), replaced(_SMALL):
+        with small_limits(seed), replaced(_SMALL):
             return run(_run_seed(seed, trace, seconds, faults))
     except Exception as error:
         again = f"python -m tests.simulation.failovers --seed {seed}{fault_options(faults)}"

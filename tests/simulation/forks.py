@@ -753,7 +753,7 @@ def simulate(
     trace = Trace(echo=echo)
     trace.capture_events()
     try:
-        with small_limits(), replaced({segment_calls: {"CALL_TIMEOUT_S": PIN_S / 3}}):
+        with small_limits(seed), replaced({segment_calls: {"CALL_TIMEOUT_S": PIN_S / 3}}):
             return run(_run_seed(seed, trace, seconds, faults))
     except Exception as error:
         again = f"python -m tests.simulation.forks --seed {seed}{fault_options(faults)}"

@@ -141,8 +141,6 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "_GAP_BYTES": 300,
         "_READ_BYTES": 2_000,
     },
-    storage_node.layers.native_search: {"find_pages": None, "pack_blocks": None},
-    storage_node.log.native_log: {"native": None},
     storage_node.segment.chain: {"WAITING_BYTES_MAX": 20_000},
     storage_node.segment.hot_pages: {"_PAGES_MAX": 4},
     storage_node.segment.memory_table: {"_FRAMES_PER_STEP": 3},
@@ -178,13 +176,11 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     control_plane.state.rules: {"WINDOW_S": WINDOW_S},
     control_plane.state.volumes.retention: {"_NOTE_EVERY_S": 0.2},
     volume_client.local.cache: {"_SAVE_S": 0.5},
-    volume_client.native_pages: {"native": None},
     volume_client.page_cache: {"_SCAN_PAGES": 3},
     volume_client.pins: {"PIN_S": PIN_S, "_RENEW_S": PIN_S / 4, "_RETRY_S": PIN_S / 20},
     volume_client.segment_calls: {"_SEGMENTS_PER_CALL": 4, "_CALLS_AT_ONCE": 2},
     volume_client.writing.lease: {"LEASE_S": LEASE_S},
     volume_client.writing.lease_renewal: {"LEASE_S": LEASE_S, "HEARTBEAT_S": 0.5, "STALL_TOLERANCE_S": 0.25},
-    volume_client.writing.commit_framing: {"frame_pages": None},
     volume_client.writing.frames: {"LSN_ALLOCATION_LIMIT": _LSN_ALLOCATION_LIMIT},
     volume_client.writing.log_writer: {
         "LSN_ALLOCATION_LIMIT": _LSN_ALLOCATION_LIMIT,
@@ -200,14 +196,24 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     },
 }
 
+_WITHOUT_C: Final[dict[Any, dict[str, Any]]] = {
+    storage_node.layers.native_search: {"find_pages": None, "pack_blocks": None},
+    storage_node.log.native_log: {"native": None},
+    volume_client.native_pages: {"native": None},
+    volume_client.writing.commit_framing: {"frame_pages": None},
+}
 
-def small_limits() -> AbstractContextManager[None]:
+
+def has_fast_paths(seed: int) -> bool:
+    """Every fifth seed runs no C, but only the general paths and the Python fallbacks."""
+    return seed % 5 != 0
+
+
+def small_limits(seed: int) -> AbstractContextManager[None]:
     """Lower the limits, so that every run has layers, compaction, hot log rotation and transactions that
     spill.
-
-    Reads use the Python twins of the C functions, so that injected bugs reach them.
     """
-    return replaced(_SMALL)
+    return replaced(_SMALL if has_fast_paths(seed) else _SMALL | _WITHOUT_C)
 
 
 @contextmanager

@@ -20,11 +20,6 @@ Bug = Callable[[], None]
 
 _ROOT: Final = Path(__file__).parents[2]
 _PACKAGES: Final = {file.parent.name for file in _ROOT.glob("*/__init__.py")} - {"tests", "bench", "proto"}
-_TWINS: Final = {
-    f"tests.simulation.{name}": _ROOT / f"tests/simulation/{name}.py"
-    for name in ("append_twin", "commit_twin", "table_twin", "remote_twin")
-}
-"""They replace the C loops, so bugs of those loops are injected into them."""
 _ABSENT: Final = object()
 
 
@@ -60,7 +55,7 @@ def applied(bug: Bug) -> Iterator[None]:
 
 def _modules_and_classes() -> Iterator[Any]:
     for name, module in list(sys.modules.items()):
-        if name.partition(".")[0] in _PACKAGES or name in _TWINS:
+        if name.partition(".")[0] in _PACKAGES:
             yield module
             yield from (
                 each for each in vars(module).values() if isinstance(each, type) and each.__module__ == name
@@ -106,4 +101,4 @@ def _check_attributes(bug: Bug) -> None:
 @cache
 def _words() -> set[str]:
     files = (file for package in _PACKAGES for file in (_ROOT / package).rglob("*.py"))
-    return {word for file in (*files, *_TWINS.values()) for word in re.findall(r"\w+", file.read_text())}
+    return {word for file in files for word in re.findall(r"\w+", file.read_text())}

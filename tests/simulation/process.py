@@ -34,11 +34,11 @@ class Process:
         self.deferred: list[asyncio.Handle] = []
         """The callbacks that became due while it was frozen."""
         self.run: Callable[[], None] | None = None
-        """During a run of a fast path: the function that books it."""
+        """During a run of a fast path: the function that ends and books it."""
         self.is_blocked = False
-        """The run is in a sync, so it cannot end."""
+        """The run waits for a sync or a commit, so it cannot end."""
         self.held: list[asyncio.Handle] = []
-        """The callbacks that wait for the end of that sync."""
+        """The callbacks that wait for the end of the run."""
         self._inside = copy_context()
         self._inside.run(current_process.set, self)
         self._inside.run(is_outside.set, False)
@@ -72,21 +72,20 @@ class Process:
         """Call this in the process's event loop."""
         asyncio.get_running_loop().call_later(0, callback, context=self._inside.copy())
 
-    def begin_run(self, book: Callable[[], None]) -> None:
+    def begin_run(self, finish: Callable[[], None]) -> None:
         assert self.run is None
-        self.run = book
+        self.run = finish
         asyncio.get_running_loop().runs += 1  # type: ignore[attr-defined]
 
     def end_run(self) -> None:
         """End the run if there is one. A dead process does not book it."""
         if self.run is None:
             return
-        book, held = self.run, self.held
+        finish, held = self.run, self.held
         self.run, self.held = None, []
         asyncio.get_running_loop().on_run_ended(held)  # type: ignore[attr-defined]
-        if self.alive:
-            assert not self.is_blocked
-            self._inside.copy().run(book)
+        assert not (self.alive and self.is_blocked)
+        self._inside.copy().run(finish)
 
     def pause(self) -> None:
         assert not self.paused

@@ -1,4 +1,4 @@
-"""Serves the requests of log_programs.py: on the writer's fast paths with the twins, or else on the general path.
+"""Serves the requests of log_programs.py: on the writer's fast paths with the C loops, or else on the general path.
 
 This is the simulation's counterpart of db_instance/mount/server.py and native_commit.py. Its callers run outside the
 instance's event loop (`Process.outside`), as programs do.
@@ -11,30 +11,37 @@ import struct
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
+from types import SimpleNamespace
 from typing import Any, Final
 
 from db_instance.files import PagesMissing, VolumeTooSmall
 from db_instance.files.file_names import Purpose
 from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
+from db_instance.mount.native_commit import CommitRun
+from db_instance.mount.native_commit import _Outcome as Outcome
+from db_instance.mount.native_tables import TableCalls
 from db_instance.mount.protocol import ANSWER_HEADER_BYTES, HEADER_BYTES, Operation
 from db_instance.volume_io.fast_commit import CommitGrant, FastCommit
 from db_instance.volume_io.fast_tables import FastTables, TableGrant
 from db_instance.volume_io.remote_reads import RemoteReads
+from native import core
 from runtime.clock import Clock
-from runtime.fast_path import PageFile
-from tests.simulation.commit_twin import CommitTwin, Outcome, fuse_request
+from runtime.fast_path import Channel, PageFile
+from runtime.rpc.log_messages import read_log
+from tests.harness.fuse_requests import fuse_request
 from tests.simulation.open_files import OpenFiles
 from tests.simulation.process import Process
-from tests.simulation.sim_reads import SimReads
+from tests.simulation.sim_io import LOOP, FastRun, SimIo
+from tests.simulation.sim_reads import SimDevice, SimReads, serve_table
 from tests.simulation.sim_transport import LentStream
-from tests.simulation.table_twin import TableTwin
 from volume.ids import Lsn
 from volume_client.local.cache import LocalCache
 from volume_client.local.index import hash_pages
 from volume_client.page_cache import BYTES_PER_PAGE
 from volume_client.places import NO_CACHE
 from volume_client.writing import send_queue
+from volume_client.writing.fast_log import LogReport
 
 _ENDS: Final = 0.03
 """The chance that a run ends after a step."""
@@ -45,7 +52,8 @@ _WITHOUT_CACHE: Final = 0.6
 _SPLITS: Final = 0.05
 _PIECE_BYTES: Final = 512
 _REQUEST_S: Final = 0.0002
-_HEDGE_SLACK_S: Final = 0.001
+_HEDGE_SLACK_S: Final = 0.002
+"""C rounds its timeouts up to whole milliseconds."""
 
 
 def _hash_in(local: LocalCache, page: int) -> bytes:
@@ -75,28 +83,36 @@ class SimMount:
         self._tree = files.volume_files.tree
         self._volume = files.volume_files.volume
         self._process = process
-        self._clock = clock
         self._rng = rng
         self._counts = counts
         self._check_durable = check_durable
         self._fast = FastCommit(self._tree, self._volume.fast_log) if has_fast_path else None
         self._fast_tables = FastTables(self._volume_files)
-        threads = SimReads(process, self._answer, self._book_remote)
+        self._io = SimIo(process, clock)
+        self._device = SimDevice(self._io, self._answer)
+        threads = SimReads(self._io, self._device, self._book_remote)
         self._remote = RemoteReads(
             self._volume_files, threads, self._take_back, lambda _: None, misses_to_connect=1
         )
-        self._tables = TableTwin(
-            self._grant_table, self._book_tables, self._load, self._answer, threads, self._remote.route
+        self._tables = TableCalls(
+            self._device.fd, -1, self._grant_table, self._book_tables, threads.capsule, self._remote.route
         )
+        self._cache_file = PageFile(self._io.open(SimpleNamespace(read_at=self._read_cache)))
         self._loop = asyncio.get_running_loop()
         self._uniques = itertools.count(1)
         self._answers: dict[int, asyncio.Future[bytes | Lsn | None]] = {}
         """By `unique`. An LSN means that the run has ended, and the fdatasync must wait for that LSN.
         None returns a read to the general path."""
         self._request = b""
-        self._twin: CommitTwin | None = None
+        self._buffer = bytearray(protocol.REQUEST_BYTES_MAX)
+        self._log_syncs: set[int] = set()
+        self._run: FastRun | None = None
         self._grant: CommitGrant
-        self._streams: list[LentStream] = []
+        self._channels: list[Channel] = []
+        self._last_lsn = 0
+        self._is_unserved = False
+        self._sent_groups: set[int] = set()
+        """The groups of the commit that the last request has caused."""
         self._opened: set[int] = set()
         self._logged_bytes = Counter[int]()
         """By table: how many of its first bytes a log may overtake."""
@@ -175,11 +191,9 @@ class SimMount:
         unique = next(self._uniques)
         self._request = fuse_request(operation, unique, ino, body)
         answer = self._answers[unique] = self._loop.create_future()
-        if not (
-            self._offer()
-            or self._offer_to_tables()
-            or (self._begin_run(operation, ino, body) and self._offer())
-        ):
+        if operation == Operation.FSYNC and self._tree.is_log(ino):
+            self._log_syncs.add(unique)
+        if not (self._offer() or self._offer_to_tables() or self._begin_run(operation, ino, body)):
             del self._answers[unique]
             return await self._process.spawn(general)
         if isinstance(found := await answer, bytes):
@@ -203,15 +217,17 @@ class SimMount:
 
     def _offer_to_tables(self) -> bool:
         """Serve the request in a run of the fast path of tables."""
-        is_served = self._fast is not None and self._tables.serve(self._request) != Outcome.REFUSED
-        self._tables.book()
-        return is_served
+        return self._fast is not None and serve_table(self._io, self._tables, self._request)
 
     def _grant_table(self, ino: int) -> TableGrant | None:
-        grant = self._fast_tables.grant(ino)
-        if grant is None or self._rng.random() >= _WITHOUT_CACHE:
-            return grant
-        return grant._replace(places=grant.places._replace(cache=NO_CACHE))
+        if (grant := self._fast_tables.grant(ino)) is None:
+            return None
+        cache = (
+            NO_CACHE
+            if self._rng.random() < _WITHOUT_CACHE
+            else grant.places.cache._replace(file=self._cache_file)
+        )
+        return grant._replace(places=grant.places._replace(cache=cache))
 
     def _book_remote(self) -> None:
         before = self._volume_files.remote_reads
@@ -221,16 +237,17 @@ class SimMount:
     def _take_back(self, request: bytes) -> None:
         self._resolve(protocol.decode_header(request).unique, None)
 
-    def _resolve(self, unique: int, result: bytes | None) -> None:
+    def _resolve(self, unique: int, result: bytes | Lsn | None) -> None:
         if not (answer := self._answers.pop(unique)).cancelled():  # else its program was killed
             answer.set_result(result)
 
-    def _book_tables(self, written: list, reads: int, writes: int, cached_pages: int) -> None:
+    def _book_tables(self, written: list, reads: int, writes: int, cached_pages: int, waits: int) -> None:
         self._fast_tables.book(written, reads, writes, cached_pages)
         self._counts.update(fast_table_writes=writes, fast_cached_pages=cached_pages)
 
-    def _load(self, file: PageFile, slot: int) -> bytes | None:
-        return self._volume.runs.local._files.read_now(slot * PAGE, PAGE) or None
+    def _read_cache(self, offset: int, size: int) -> bytes:
+        """A read that would wait returns corrupt pages instead, which C leaves to the general path."""
+        return bytes(self._volume.runs.local._files.read_now(offset, size)).ljust(size, b"?")
 
     def _begin_run(self, operation: int, ino: int, body: bytes) -> bool:
         if self._fast is None or operation == Operation.READ or not self._tree.is_log(ino):
@@ -243,32 +260,42 @@ class SimMount:
             self._fast.on_written(ino, offset + size)
         if grant is None or not all(stream.can_lend for stream in grant.log.streams):
             return False
-        self._grant, self._streams = grant, [LentStream(stream) for stream in grant.log.streams]
-        for stream in self._streams:
-            stream.lend(self._on_readable, self._process)
+        run = self._run = FastRun(self._io, self._rng, _ENDS, self._finish)
+        self._grant, self._last_lsn = grant, max(chain.last_lsn for chain in grant.log.end.chains)
+        streams = (LentStream(each, self._process, run.resume, self._on_send) for each in grant.log.streams)
+        self._channels = [Channel(self._io.open(stream)) for stream in streams]
+        self._buffer[: len(self._request)] = self._request
+        request = self._device.fd, self._buffer, len(self._request)
         attributes = [None] * len(grant.windows)
-        self._twin = CommitTwin(
-            grant, attributes, self._streams, self._answer, self._serve_other, self._clock
+        argument = CommitRun(
+            grant, attributes, self._channels, LOOP, *request, self._serve_other, self._tables, []
         )
-        self._process.begin_run(self._finish)
-        return True
+        return self._step(partial(run.start, core.run_commits, argument))
 
     def _offer(self) -> bool:
-        """Let the run serve the request. If it does not, it has ended."""
-        if (twin := self._twin) is None:
+        if self._run is None:
             return False
-        lsn = twin.last_lsn
-        is_served = twin.on_request(self._request)
-        if twin.last_lsn != lsn:
-            self.check_no_table_waits()
-            if twin.goes_on:  # it will then count this commit as durable by itself
+        self._device.request = self._request
+        return self._step(self._run.resume)
+
+    def _step(self, resume: Callable[[], None]) -> bool:
+        """Let the run serve the request. If it does not, it has ended."""
+        self._is_unserved = False
+        self._sent_groups.clear()
+        resume()
+        if self._sent_groups:
+            if self._run is not None:  # it will count this commit as durable by itself
                 self._check_no_other_group_waits()
-        if twin.last_lsn != lsn and (deadline_s := twin.deadline_s) is not None:
-            self._loop.call_at(deadline_s, self._on_deadline, twin, deadline_s)
-            check_s = deadline_s + _HEDGE_SLACK_S
-            self._loop.call_at(check_s, self._check_hedge, twin.last_lsn, check_s)
-        self._after_step(twin)
-        return is_served
+            check_s = self._loop.time() + self._grant.log.hedge_s + _HEDGE_SLACK_S
+            self._loop.call_at(check_s, self._check_hedge, self._last_lsn, check_s)
+        return not self._is_unserved
+
+    def _on_send(self, message: bytes) -> None:
+        if not self._sent_groups:
+            self.check_no_table_waits()
+        for header, _ in read_log(message)[0]:
+            self._sent_groups.add(header.group)
+            self._last_lsn = max(self._last_lsn, header.last_lsn)
 
     def check_no_table_waits(self, *, is_checkpoint: bool = False) -> None:
         """Check the commit order when a log is committed. A crash at just that time would show it too rarely."""
@@ -281,38 +308,18 @@ class SimMount:
     def _check_no_other_group_waits(self) -> None:
         """The same nodes usually get both groups' frames in order, so a crash would show this too rarely."""
         log = self._volume._log
-        changed = {chain.granted.group for chain in self._twin.chains if chain.in_flight}
-        for group in log.frontier.groups.keys() - changed:
+        for group in log.frontier.groups.keys() - self._sent_groups:
             assert not list(log.unacknowledged.of(group)), f"a run has overtaken a commit of pg{group}"
-
-    def _on_readable(self) -> None:
-        twin = self._twin
-        if twin is not None and (ready := [i for i in twin.watched if self._streams[i].is_readable]):
-            twin.on_readable(ready)
-            self._after_step(twin)
-
-    def _after_step(self, twin: CommitTwin) -> None:
-        if not twin.goes_on or self._rng.random() < _ENDS:
-            self._process.end_run()
-        elif any(self._streams[index].is_readable for index in twin.watched):
-            self._loop.call_later(0, self._on_readable)
-
-    def _on_deadline(self, twin: CommitTwin, deadline_s: float) -> None:
-        if twin is self._twin and twin.deadline_s == deadline_s:
-            self._process.end_run()
 
     def _answer(self, message: bytes) -> None:
         payload = message[ANSWER_HEADER_BYTES:]
         (unique,) = protocol.NUMBER.unpack_from(message, 8)
-        if self._twin is not None and unique == self._twin.waiting_sync:
-            self._check_durable(self._twin.last_lsn)
+        if unique in self._log_syncs:
+            self._check_durable(self._last_lsn)
         self._resolve(unique, payload)
 
     def _serve_other(self) -> Outcome:
-        """Serve a table on its fast path, or else write to a file that is not a log, if that needs no waiting."""
-        if (outcome := self._tables.serve(self._request)) != Outcome.REFUSED:
-            return outcome
-        self._tables.book()
+        """Write to a file that is not a log, if that needs no waiting."""
         header = protocol.decode_header(self._request)
         if (
             header.operation != Operation.WRITE
@@ -327,16 +334,16 @@ class SimMount:
         self._answers.pop(header.unique).set_result(b"")
         return Outcome.DONE if self._fast.holds(self._grant) else Outcome.DONE_AND_STOP
 
-    def _finish(self) -> None:
-        twin, self._twin = self._twin, None
-        self._tables.book()
-        log, windows = twin.report()
-        self._fast.book(self._grant, log, windows)
+    def _finish(self, result: Any) -> None:
+        log, windows, waiting_sync, unserved, leftovers = result
+        self._is_unserved = bool(unserved or self._device.request)
+        self._run, self._device.request = None, b""
+        self._fast.book(self._grant, log := LogReport(*log), windows)
         self._counts["fast_commits"] += len(log.commit_sizes)
-        for stream in self._streams:
-            stream.take_back()
-        if twin.waiting_sync:
-            self._answers.pop(twin.waiting_sync).set_result(self._volume.last_lsn)
+        for channel, leftover in zip(self._channels, leftovers, strict=True):
+            self._io.files.pop(channel.fd).take_back(*leftover)
+        if waiting_sync:
+            self._resolve(waiting_sync, self._volume.last_lsn)
 
     def _check_hedge(self, lsn: Lsn, due_s: float) -> None:
         """Check that a late commit was sent to every node that can accept it. A frozen writer is exempt."""

@@ -7,6 +7,7 @@ their streams after the keep-alive timeout.
 """
 
 import asyncio
+import errno
 import random
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -15,6 +16,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from runtime.rpc.transport import Handlers, InlineHandler, Server, Stream
+from tests.harness.lent_sockets import messages_in, packet
 from tests.simulation.process import Process, current_process
 from volume.errors import (
     DeadlineExceeded,
@@ -417,35 +419,50 @@ class _End:
 
 
 class LentStream:
-    """One end of a stream, as the twin of a fast path uses it (twin_io.Channel)."""
+    """One end of a stream, as the non-blocking socket of a fast path (sim_io.py)."""
 
-    def __init__(self, end: _End) -> None:
+    def __init__(
+        self, end: _End, process: Process, on_readable: Callable[[], None], on_send: Callable[[bytes], None]
+    ) -> None:
         self._end = end
-
-    def lend(self, on_readable: Callable[[], None], process: Process) -> None:
+        self._on_send = on_send
+        self._received = b""
         loop = asyncio.get_running_loop()
-        self._end.on_lent_readable = lambda: loop.call_later(0, on_readable, context=process.outside)
+        end.on_lent_readable = lambda: loop.call_later(0, on_readable, context=process.outside)
 
-    def take_back(self) -> None:
+    def take_back(self, unread: bytes, unsent: bytes) -> None:
         self._end.on_lent_readable = None
+        self._end._arrived.extendleft(reversed(messages_in(unread + self._received)))
+        self._send(messages_in(unsent))
         if self.is_readable:
             self._end._tell_receiver()
 
     @property
     def is_readable(self) -> bool:
-        return bool(self._end._arrived) or self._end.broken is not None
+        return bool(self._received or self._end._arrived) or self._end.broken is not None
 
-    def receive(self, accept: Callable[[bytes], bool]) -> bool:
-        self._end._offer(lambda message, _: accept(message))
-        return not self.is_readable
+    def read(self, size: int) -> bytes:
+        if not self.is_readable:
+            raise OSError(errno.EAGAIN, "nothing has arrived")
+        self._end._offer(self._take)
+        data, self._received = self._received[:size], self._received[size:]
+        return data
 
-    def send(self, messages: Sequence[bytes]) -> bool:
-        """Messages that do not fit are buffered in the stream, as after SocketStream.take_back."""
-        end, had_room = self._end, self._end.has_room
+    def _take(self, message: bytes, has_more: bool) -> bool:
+        self._received += packet(message)
+        return True
+
+    def write(self, data: bytes) -> None:
+        for message in (messages := messages_in(data)):
+            self._on_send(message)
+        if not self._end.has_room:
+            raise OSError(errno.EAGAIN, "the socket is full")
+        self._send(messages)
+
+    def _send(self, messages: Sequence[bytes]) -> None:
         for message in messages:
-            if end.broken is None and end._connection.open:
-                end._write(message)
-        return had_room
+            if self._end.broken is None and self._end._connection.open:
+                self._end._write(message)
 
 
 class _Connection:

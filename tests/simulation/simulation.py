@@ -5,7 +5,7 @@ part. After the faults the cluster serves again, and its six copies are identica
 
 Method: the real storage nodes, control plane, volume client and file system run in virtual time
 (virtual_loop.py). Instead of PostgreSQL, SQLite (sqlite_engine.py) and small programs (programs.py,
-append_only_file.py, log_programs.py) use the files. Python twins replace the C loops of the fast paths. Every
+append_only_file.py, log_programs.py) use the files. The C loops get their system calls from sim_io.py. Every
 disk, message and clock is simulated, and all randomness comes from one Random, so a seed replays a run
 exactly.
 """
@@ -104,7 +104,7 @@ def simulate(
     trace.capture_events()
     seed_sqlite(seed)
     try:
-        with small_limits():
+        with small_limits(seed):
             return run(_run_seed(seed, trace, seconds, faults))
     except Exception as error:
         repeat = f"make sim SEED={seed}"

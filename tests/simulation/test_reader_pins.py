@@ -23,7 +23,7 @@ def test_a_reader_moves_to_a_newer_snapshot(rebases):
         db_instance.roles.rebasing: {"GROWTH_BYTES": 2**40, "_GROWTH_BYTES_MIN": math.inf},
         volume_client.pins: {"LIFETIME_S_MIN": 0, "_RENEW_S": 1},
     }
-    with small_limits(), replaced(failovers._SMALL), replaced(limits):
+    with small_limits(seed=1), replaced(failovers._SMALL), replaced(limits):
         run(_scene(rebases))
 
 

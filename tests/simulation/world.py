@@ -23,7 +23,7 @@ from tests.simulation.histories import Histories
 from tests.simulation.idle_checker import IdleChecker
 from tests.simulation.instance import Instance, volume_files
 from tests.simulation.log_programs import MYSQL, POSTGRES, LogModel, LogPrograms
-from tests.simulation.nodes import start_node
+from tests.simulation.nodes import has_fast_paths, start_node
 from tests.simulation.open_files import OpenFiles
 from tests.simulation.process import Process
 from tests.simulation.programs import Model, Programs
@@ -132,11 +132,6 @@ def is_encrypted(seed: int) -> bool:
     Lower seeds are selected for their coverage, which other file sizes would change.
     """
     return seed >= 1000 and seed % 3 == 0
-
-
-def has_fast_paths(seed: int) -> bool:
-    """Every fifth seed is an installation without a compiler."""
-    return seed % 5 != 0
 
 
 def has_many_groups(seed: int) -> bool:

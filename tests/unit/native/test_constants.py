@@ -20,6 +20,7 @@ from storage_node import fast_append
 from storage_node.layers import compressed_file, layer_file
 from storage_node.rpc import read_thread
 from tests.harness.native_build import FLAGS, NATIVE
+from tests.simulation.sim_io import SIGNATURES
 from volume import frame, limits, page_block, quorum, redo_record
 from volume_client.reading import segment_chooser
 from volume_client.writing import fast_log, redo
@@ -101,6 +102,10 @@ _BY_FILES = {
         "SCAN_BLOCKS_MAX * PAGE": read_ahead._CLOSE_BYTES,
         "SCAN_CONTINUATIONS": read_ahead._CLOSE_READS,
         **{f"READ_{it.name}": it for it in remote_reads.Outcome},
+    },
+    "io.h": {
+        "sizeof(Io)": 8 * len(SIGNATURES),
+        **{f"offsetof(Io, {name})": 8 * at for at, name in enumerate(SIGNATURES)},
     },
     "sockets/link.c": {"LINK_MESSAGE_BYTES_MAX": limits.MESSAGE_BYTES_MAX},
     "storage/append.c": {

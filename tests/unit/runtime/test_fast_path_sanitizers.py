@@ -15,9 +15,9 @@ from tests.harness.wheel import newest_python
 
 _ROOT: Final = Path(__file__).parents[3]
 _TESTS: Final = (
-    "tests/unit/storage_node/test_append_twin.py",
-    "tests/unit/db_instance/test_commit_twin.py",
-    "tests/unit/db_instance/test_table_twin.py",
+    "tests/unit/native/test_append.py",
+    "tests/unit/native/test_commit.py",
+    "tests/unit/native/test_tables.py",
     "tests/unit/test_native_reads.py",
     "tests/unit/test_native_writes.py",
     "tests/unit/volume_client/local/test_native_index.py",
@@ -26,8 +26,8 @@ _TESTS: Final = (
 
 _THREAD_TESTS: Final = (
     "tests/unit/storage_node/rpc/test_read_thread.py",
-    "tests/unit/db_instance/test_table_twin.py",
-    "tests/unit/db_instance/test_remote_twin.py",
+    "tests/unit/native/test_tables.py",
+    "tests/unit/native/test_remote_reads.py",
 )
 """The tests in which several threads run C. They also run under ThreadSanitizer."""
 

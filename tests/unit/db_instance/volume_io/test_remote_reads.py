@@ -1,4 +1,4 @@
-"""The decisions about the fast path's reads from storage, with the twins and real storage nodes in virtual time."""
+"""The decisions about the fast path's reads from storage, with the C loop and real storage nodes in virtual time."""
 
 import asyncio
 import itertools
@@ -12,16 +12,17 @@ from db_instance.files import ROOT
 from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
 from db_instance.mount.cache_fill import CacheFill
+from db_instance.mount.native_tables import TableCalls
 from db_instance.mount.read_ahead import MissedParts
 from db_instance.volume_io.fast_tables import FastTables
 from db_instance.volume_io.remote_reads import RemoteReads
-from tests.simulation.commit_twin import Outcome, fuse_request
+from tests.harness.fuse_requests import fuse_request
 from tests.simulation.instance import volume_files
 from tests.simulation.process import Process
 from tests.simulation.sim_cache import SimCacheFiles, until_checked
 from tests.simulation.sim_clock import SimClock
-from tests.simulation.sim_reads import SimReads
-from tests.simulation.table_twin import TableTwin
+from tests.simulation.sim_io import SimIo
+from tests.simulation.sim_reads import SimDevice, SimReads, serve_table
 from tests.unit.volume_client.volume_world import in_world, page
 from volume.limits import MIB
 from volume_client.local.cache import LocalCache
@@ -49,10 +50,17 @@ class _Writer:
             )
         await files.read(self.ino, 0, 1)
         self._answers, fast = asyncio.Queue(), FastTables(files)
-        threads = SimReads(Process("w"), self._answers.put_nowait, lambda: self.remote.book())
+        self._io = SimIo(Process("w"), SimClock())
+        device = SimDevice(self._io, self._answers.put_nowait)
+        threads = SimReads(self._io, device, lambda: self.remote.book())
         self.remote = RemoteReads(files, threads, lambda _: self._answers.put_nowait(None), len)
-        self._tables = TableTwin(
-            fast.grant, fast.book, lambda *_: None, self._answers.put_nowait, threads, self.remote.route
+        self._tables = TableCalls(
+            device.fd,
+            -1,
+            fast.grant,
+            lambda *report: fast.book(*report[:-1]),
+            threads.capsule,
+            self.remote.route,
         )
         return self
 
@@ -69,10 +77,9 @@ class _Writer:
 
     async def read(self, block, count):
         body = protocol.READ.pack(0, block * PAGE, count * PAGE)
-        is_served = (
-            self._tables.serve(fuse_request(protocol.Operation.READ, 1, self.ino, body)) != Outcome.REFUSED
+        is_served = serve_table(
+            self._io, self._tables, fuse_request(protocol.Operation.READ, 1, self.ino, body)
         )
-        self._tables.book()
         if is_served and (answer := await self._answers.get()):
             return answer[protocol.ANSWER_HEADER_BYTES :]
         return await self.files.read(self.ino, block * PAGE, count * PAGE)
@@ -162,7 +169,8 @@ def test_a_frozen_node_delays_one_read_briefly(count):
 def test_a_route_leaves_out_a_node_as_soon_as_it_is_behind():
     async def scenario(world, writer):
         def nodes():
-            return [each.node for each in writer.remote.route(writer.volume.runs.storage, 1).connections]
+            names = {each: address[0] for address, each in writer.remote._connections.by_address.items()}
+            return [names[each] for each in writer.remote.route(writer.volume.runs.storage, 1).connections]
 
         await writer.connect()
         world.cut("w", "a")

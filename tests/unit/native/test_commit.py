@@ -1,6 +1,6 @@
-"""_fast_commit.c matches its twin: the same bytes in sockets and device, the same calls, and the same report.
+"""The commit loop on real sockets, with sound and damaged input.
 
-Storage's own decoders check the frames too. The nodes respond while Python serves a request for another file.
+Storage's own decoders check the frames. The nodes respond while Python serves a request for another file.
 """
 
 import random
@@ -8,10 +8,8 @@ import socket
 import struct
 import time
 from collections import Counter
-from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
-from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 
 import pytest
@@ -21,12 +19,14 @@ from hypothesis import strategies as st
 from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
 from db_instance.mount.native_commit import CommitRun
+from db_instance.mount.native_commit import _Outcome as Outcome
 from db_instance.mount.native_tables import TableCalls
 from db_instance.mount.protocol import Operation
 from db_instance.volume_io.fast_commit import CommitGrant, KnownPage, Window
 from proto.storage_pb2 import AppendReply
 from runtime.rpc.log_messages import encode_ack, read_log
 from runtime.rpc.stream_format import HEAD
+from tests.harness.fuse_requests import fuse_request
 from tests.harness.lent_sockets import (
     EventLoop,
     Link,
@@ -39,7 +39,6 @@ from tests.harness.lent_sockets import (
     packet,
     varint,
 )
-from tests.simulation.commit_twin import CommitTwin, Outcome, fuse_request
 from volume.frame import frame_records, split_frames
 from volume.page import PACKED_ZEROS, ZERO_PAGE
 from volume.redo_record import FLAG_WHOLE_PAGE, RedoRecord, apply_records, encode_record, only_page
@@ -56,7 +55,7 @@ _END: Final = LogEnd(1, 1, [_CHAIN], 1001, 1000, 2**62, 0, 512)
 
 
 class Case(NamedTuple):
-    """The inputs of one comparison."""
+    """The inputs of one run."""
 
     grant: CommitGrant
     requests: list[bytes]
@@ -239,29 +238,11 @@ def _in_c(case: Case, machine: _Machine) -> Any:
     return run_commits(run)
 
 
-def _in_twin(case: Case, machine: _Machine) -> Any:
-    clock = SimpleNamespace(now=time.time, monotonic=time.monotonic)
-    device, nodes = machine.device, machine.nodes
-    twin = CommitTwin(case.grant, case.attributes, nodes, device.near.send, machine.serve_other, clock)
-    size = len(case.requests[0])
-    while size and twin.on_request(bytes(machine.buffer[:size])):
-        size = 0
-        is_late = twin.deadline_s is not None and twin.deadline_s <= clock.monotonic()
-        blocks = twin.deadline_s is not None and case.grant.log.blocking_s
-        if not twin.goes_on or is_late or (machine.loop.has_work and not blocks):
-            break
-        if ready := [index for index in twin.watched if nodes[index].is_readable]:
-            twin.on_readable(ready)
-        if twin.goes_on:
-            size = device.near.recv_into(machine.buffer)
-    return *twin.report(), twin.waiting_sync, size, [(node.unread, node.unsent) for node in nodes]
-
-
-def _observe(case: Case, run: Callable[[Case, _Machine], Any]) -> dict[str, Any]:
+def _observe(case: Case) -> dict[str, Any]:
     with ExitStack() as stack:
         machine = _Machine(stack, case)
         try:
-            log, *rest = run(case, machine)
+            log, *rest = _in_c(case, machine)
             log = LogReport(*log)
             seen = dict(zip(("windows", "waiting_sync", "unserved", "leftovers"), rest, strict=True))
             seen["log"] = log._replace(commit_times=len(log.commit_times), waited_s=0)
@@ -307,12 +288,11 @@ def _stored(grant: CommitGrant, log: LogReport) -> dict[int, tuple[int, bytes]]:
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seeds", [800, pytest.param(30_000, marks=pytest.mark.long)])
-def test_c_and_twin_agree(seeds: int) -> None:
+def test_storage_computes_the_reported_pages(seeds: int) -> None:
     met = Counter[str]()
     for seed in range(seeds):
         case = _case(seed)
-        seen = _observe(case, _in_c)
-        assert seen == _observe(case, _in_twin), f"seed {seed}"
+        seen = _observe(case)
         met["failed"] += "error" in seen
         if log := seen.get("log"):
             assert _stored(case.grant, log) == {page: (lsn, data) for page, lsn, data in log.pages}, (
@@ -360,9 +340,8 @@ def test_storage_decodes_the_written_page(first: list[Any], second: list[Any], i
     before = _edited(_NOISE[:PAGE], first)
     after = _edited(before, second)
     case = _one_commit(before if is_known else None, after)
-    seen = _observe(case, _in_c)
+    seen = _observe(case)
     assert _stored(case.grant, seen["log"]) == ({} if is_known and before == after else {700: (1001, after)})
-    assert seen == _observe(case, _in_twin)
 
 
 def test_a_record_names_a_high_page_by_its_place_in_the_group() -> None:
@@ -373,17 +352,16 @@ def test_a_record_names_a_high_page_by_its_place_in_the_group() -> None:
     grant = CommitGrant(log, [Window(ino, 0, [page, page + 1], known, 0, 0, ZERO_PAGE)], 0, 15, 2**17)
     content = _NOISE[:PAGE]
     case = Case(grant, [_write(2, ino, 0, content), _sync(3, ino), _NODES_ANSWER])
-    seen = _observe(case, _in_c)
+    seen = _observe(case)
     assert [record.page_number for record in _records(seen["log"].chains[0])] == [700, 2]
     assert {each[0] for each in seen["log"].pages} == {page, ino}
     assert _stored(grant, seen["log"])[page] == (1001, content)
-    assert seen == _observe(case, _in_twin)
 
 
 @pytest.mark.parametrize("silent", [None, *range(4)])
 def test_a_sync_is_answered_only_after_all_four_nodes(silent: int | None) -> None:
     links = tuple(Link(True, fault="ends" * (index == silent)) for index in range(4))
-    seen = _observe(_one_commit(None, ZERO_PAGE)._replace(links=links), _in_c)
+    seen = _observe(_one_commit(None, ZERO_PAGE)._replace(links=links))
     assert (protocol.answer_header(3, 0) in seen["answers"]) == (silent is None)
 
 
@@ -394,7 +372,7 @@ def test_a_commit_in_two_groups_waits_for_the_nodes_of_both(silent: int | None) 
     )
     grant = case.grant._replace(windows=[Window(7, 0, [700], [], 0, 0, ZERO_PAGE)])
     links = tuple(Link(True, fault="ends" * (index == silent)) for index in range(6))
-    seen = _observe(case._replace(grant=grant, links=links), _in_c)
+    seen = _observe(case._replace(grant=grant, links=links))
     assert (protocol.answer_header(3, 0) in seen["answers"]) == (silent is None)
 
 
@@ -402,16 +380,13 @@ def test_a_commit_in_two_groups_waits_for_the_nodes_of_both(silent: int | None) 
 def test_invalid_chains_are_refused(quorums: list[int]) -> None:
     end = _END._replace(chains=[_CHAIN._replace(quorum=each) for each in quorums])
     with pytest.raises(ValueError, match="expected"):
-        _observe(_one_commit(None, ZERO_PAGE, end), _in_c)
+        _observe(_one_commit(None, ZERO_PAGE, end))
 
 
-@pytest.mark.parametrize("run", [_in_c, _in_twin])
-def test_a_commit_is_stamped_with_the_corrected_wall_clock(run: Callable[..., Any]) -> None:
+def test_a_commit_is_stamped_with_the_corrected_wall_clock() -> None:
     offset_us = 2**53
     before_us = time.time_ns() // 1000
-    log = _observe(_one_commit(None, ZERO_PAGE, _END._replace(stamp=5, stamp_offset_us=offset_us)), run)[
-        "log"
-    ]
+    log = _observe(_one_commit(None, ZERO_PAGE, _END._replace(stamp=5, stamp_offset_us=offset_us)))["log"]
     assert _records(log.chains[0])[0].commit_stamp == (log.stamp, _END.size_pages)
     assert before_us - 1 <= log.stamp - offset_us <= time.time_ns() // 1000 + 1
 
@@ -433,27 +408,25 @@ def test_an_invalid_window_is_refused(changes: dict[str, Any]) -> None:
     case = _one_commit(None, ZERO_PAGE)
     grant = case.grant._replace(windows=[case.grant.windows[0]._replace(**changes)])
     with pytest.raises(ValueError, match=r"window|expected"):
-        _observe(case._replace(grant=grant), _in_c)
+        _observe(case._replace(grant=grant))
 
 
 def test_no_memory_leaks() -> None:
-    assert leaked_bytes(lambda seed: _observe(_case(seed), _in_c), range(100)) < 500
+    assert leaked_bytes(lambda seed: _observe(_case(seed)), range(100)) < 500
 
 
-@pytest.mark.parametrize("run", [_in_c, _in_twin])
 @pytest.mark.parametrize("has_changed", [False, True])
-def test_behind_commits_in_flight_a_sync_is_answered_only_after_a_commit_of_the_run(run, has_changed):
+def test_behind_commits_in_flight_a_sync_is_answered_only_after_a_commit_of_the_run(has_changed):
     case = _one_commit(ZERO_PAGE, _NOISE[:PAGE] if has_changed else ZERO_PAGE, _END._replace(vdl=800))
-    seen = _observe(case, run)
+    seen = _observe(case)
     assert (protocol.answer_header(3, 0) in seen["answers"]) == has_changed
     assert seen["log"].commit_times == has_changed
 
 
-@pytest.mark.parametrize("run", [_in_c, _in_twin])
 @pytest.mark.parametrize("has_changed", [False, True])
-def test_behind_other_groups_a_commit_is_sent_and_its_sync_is_left_to_python(run, has_changed):
+def test_behind_other_groups_a_commit_is_sent_and_its_sync_is_left_to_python(has_changed):
     end = _END._replace(follows_other_groups=True)
-    seen = _observe(_one_commit(ZERO_PAGE, _NOISE[:PAGE] if has_changed else ZERO_PAGE, end), run)
+    seen = _observe(_one_commit(ZERO_PAGE, _NOISE[:PAGE] if has_changed else ZERO_PAGE, end))
     assert protocol.answer_header(3, 0) not in seen["answers"]
     assert not seen["log"].commit_times
     assert all(seen["sent"]) == bool(seen["waiting_sync"]) == has_changed

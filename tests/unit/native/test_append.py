@@ -1,4 +1,4 @@
-"""_fast_append.c matches its twin: the same bytes in sockets and file, the same calls, and the same report."""
+"""The append loop on real sockets and files, with sound and damaged input."""
 
 import mmap
 import os
@@ -28,15 +28,14 @@ from tests.harness.lent_sockets import (
     packet,
     varint,
 )
-from tests.simulation.append_twin import AppendTwin
-from volume.frame import FRAME_FORMAT
+from volume.frame import FRAME_FORMAT, split_frames
 from volume.page import checksum
 
 run_append = pytest.importorskip("native._core").run_append
 
 
 class Case(NamedTuple):
-    """The inputs of one comparison."""
+    """The inputs of one run."""
 
     writers: list[GrantedWriter]
     links: list[Link]
@@ -114,22 +113,7 @@ def _in_c(case: Case, loop: EventLoop, wires: list[Wire], end: FileEnd) -> Any:
     return run_append(AppendRun(case.message, case.writers, channels, end, loop.state, *limits))
 
 
-def _in_twin(case: Case, loop: EventLoop, wires: list[Wire], end: FileEnd) -> Any:
-    unsynced, offset = list[bytes](), end.offset
-    twin = AppendTwin(case.writers, wires, unsynced.append, case.room, case.frame_bytes_max, case.slow_sync_s)
-    if not twin.begin(case.message):
-        return None
-    while True:
-        if unsynced:
-            offset += os.pwrite(end.fd, (end.encrypt or bytes)(unsynced.pop()), offset)
-            os.fdatasync(end.fd)
-            twin.on_synced(0.0)
-        if not twin.goes_on or loop.has_work:
-            return *twin.report(), [(wire.unread, wire.unsent) for wire in wires]
-        twin.on_readable([index for index, wire in enumerate(wires) if wire.is_readable])
-
-
-def _observe(case: Case, run: Callable[..., Any]) -> dict[str, Any]:
+def _observe(case: Case) -> dict[str, Any]:
     """Record each call with the file's size at that time."""
     calls, seen = [], {}
     with ExitStack() as stack:
@@ -158,7 +142,7 @@ def _observe(case: Case, run: Callable[..., Any]) -> dict[str, Any]:
             end = FileEnd(fd, 16, encrypt if case.file in ("encrypted", "raises") else None)
             if len(case.message) % 2:  # as with direct I/O, but in memory of only one block
                 end = end._replace(blocks=mmap.mmap(-1, 4096))
-            if (report := run(case, loop, wires, end)) is not None:
+            if (report := _in_c(case, loop, wires, end)) is not None:
                 seen = {"appended": report[0], "syncs": len(report[1]), "leftovers": report[2]}
         except (OSError, LookupError, TypeError) as error:
             seen = {"error": (type(error), getattr(error, "errno", None))}
@@ -167,14 +151,26 @@ def _observe(case: Case, run: Callable[..., Any]) -> dict[str, Any]:
         return seen | sockets | {"calls": calls, "file": os.pread(file, 1 << 20, 0).rstrip(b"\0")}
 
 
+def _check_appended(case: Case, seen: dict[str, Any]) -> None:
+    for index, group, frames, last_lsns, *_ in seen.get("appended", ()):
+        writer = case.writers[index]
+        scl = dict(writer.scls)[group]
+        for (head, frame), last_lsn in zip(split_frames(b"".join(frames)), last_lsns, strict=True):
+            assert (head.volume, head.group, head.epoch) == (writer.volume, group, writer.epoch)
+            assert (head.prev_lsn, head.last_lsn) == (scl, last_lsn) and len(frame) <= case.frame_bytes_max
+            assert (frame[::-1] if case.file == "encrypted" else frame).rstrip(b"\0") in seen["file"]
+            scl = last_lsn
+        assert case.links[index].fault or packet(encode_ack(group, scl)) in b"".join(seen["sent"][index])
+
+
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seeds", [800, pytest.param(30_000, marks=pytest.mark.long)])
-def test_c_and_twin_agree(seeds: int) -> None:
+def test_only_valid_frames_are_appended_and_acknowledged(seeds: int) -> None:
     met = Counter[str]()
     for seed in range(seeds):
         case = _case(seed)
-        seen = _observe(case, _in_c)
-        assert seen == _observe(case, _in_twin), f"seed {seed}"
+        seen = _observe(case)
+        _check_appended(case, seen)
         leftovers = seen.get("leftovers", ())
         met.update(
             refused=not seen.keys() & {"error", "syncs"},
@@ -194,28 +190,28 @@ def _one_frame(**changes: Any) -> Case:
 
 
 def test_a_message_of_our_writer_is_appended_and_acknowledged() -> None:
-    seen = _observe(_one_frame(), _in_c)
+    seen = _observe(_one_frame())
     assert (seen["file"][16:], seen["sent"]) == (_frame(), [[packet(encode_ack(0, 1))]])
 
 
 @pytest.mark.parametrize("file", ["refuses_writes", "refuses_syncs"])
 def test_nothing_is_acknowledged_without_a_sync(file: str) -> None:
-    seen = _observe(_one_frame(file=file), _in_c)
+    seen = _observe(_one_frame(file=file))
     assert (seen["error"][0], seen["sent"]) == (OSError, [[]])
 
 
 @pytest.mark.parametrize(("room", "frame_bytes_max", "syncs"), [(76, 76, 1), (75, 76, None), (76, 75, None)])
 def test_the_limits_are_exact(room: int, frame_bytes_max: int, syncs: int | None) -> None:
     case = _one_frame(room=room, frame_bytes_max=frame_bytes_max)
-    assert _observe(case, _in_c).get("syncs") == _observe(case, _in_twin).get("syncs") == syncs
+    assert _observe(case).get("syncs") == syncs
 
 
 @pytest.mark.parametrize(("writers", "segments"), [(WRITERS_MAX + 1, 1), (1, SEGMENTS_MAX + 1)])
 def test_a_grant_that_is_too_large_is_refused(writers: int, segments: int) -> None:
     writer = GrantedWriter(None, 1, 1, [(group, 0) for group in range(segments)])
     with pytest.raises(ValueError, match="too many"):
-        _observe(Case([writer] * writers, [Link()] * writers, b"", [[]] * writers), _in_c)
+        _observe(Case([writer] * writers, [Link()] * writers, b"", [[]] * writers))
 
 
 def test_no_memory_leaks() -> None:
-    assert leaked_bytes(lambda seed: _observe(_case(seed), _in_c), range(100)) < 500
+    assert leaked_bytes(lambda seed: _observe(_case(seed)), range(100)) < 500

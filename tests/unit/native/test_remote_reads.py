@@ -1,4 +1,4 @@
-"""The fast path's reads from storage: C matches its twin, and its threads answer each read at most once."""
+"""The fast path's reads from storage: its threads answer each read at most once, and only with verified pages."""
 
 import os
 import random
@@ -6,12 +6,11 @@ import select
 import socket
 import tempfile
 import threading
-import time
 from array import array
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from functools import cache, partial
+from functools import cache
 
 import pytest
 
@@ -30,10 +29,8 @@ from runtime.fast_path import PageFile
 from runtime.rpc import link
 from runtime.rpc.storage_messages import pages_message
 from runtime.rpc.stream_format import HEAD, PING
-from tests.harness.lent_sockets import EventLoop, Link, Wire, drain, leaked_bytes, packet
-from tests.simulation import commit_twin
-from tests.simulation.remote_twin import RemoteTwin, TwinConnection
-from tests.simulation.table_twin import TableTwin
+from tests.harness.fuse_requests import fuse_request
+from tests.harness.lent_sockets import EventLoop, Link, Wire, drain, leaked_bytes, messages_in, packet
 from volume.packed_pages import PackedPages
 from volume.page import checksum, pack_page
 from volume.page_parts import PageParts
@@ -54,9 +51,7 @@ def _content(number):
 
 
 def _read(unique, block, count, ino=1):
-    return commit_twin.fuse_request(
-        Operation.READ, unique, ino, protocol.READ.pack(0, block * PAGE, count * PAGE)
-    )
+    return fuse_request(Operation.READ, unique, ino, protocol.READ.pack(0, block * PAGE, count * PAGE))
 
 
 @cache
@@ -70,13 +65,6 @@ def _reply(asked, fault=""):
     reply = pages_message(asked.id + 1000 * (fault == "other id"), PackedPages([], [], singles), asked.page)
     reply.image_crc[-1] ^= fault == "corrupt"
     return (pb.ReadPagesReply(id=asked.id, error="behind") if fault == "error" else reply).SerializeToString()
-
-
-def _messages(data):
-    while data:
-        end = HEAD.size + HEAD.unpack_from(data)[0]
-        yield data[HEAD.size : end]
-        data = data[end:]
 
 
 def _grant(extents, places, written=None):
@@ -111,45 +99,12 @@ class _InC:
         return bytes(buffer[:unserved])
 
     def asked(self, connection):
-        return list(_messages(b"".join(self._wires[connection].sent())))
+        return messages_in(b"".join(self._wires[connection].sent()))
 
     def reply_and_close(self, connection, replies):
         self._wires[connection].feed(packet(b"", PING).join(map(packet, replies)))
         core.serve_read_connection(connection)
         return self.device.sent()
-
-
-class _InTwin:
-    """The same interface for the twin."""
-
-    def __init__(self, stack, grant, route):
-        self._answers, self._asked = [], {}
-        self.reads = RemoteTwin(self._answers.append, time.monotonic, float)
-        self._tables = TableTwin(grant, lambda *_: None, self._load, self._answers.append, self.reads, route)
-
-    def _load(self, file, slot):
-        return os.pread(file.fd, PAGE, slot * PAGE) or None
-
-    def connect(self, node):
-        self._asked[node] = []
-        return TwinConnection(node, self._asked[node].append)
-
-    def run(self, *requests):
-        refused = next(
-            (each for each in requests if self._tables.serve(each) == commit_twin.Outcome.REFUSED), b""
-        )
-        self._tables.book()
-        return refused
-
-    def asked(self, connection):
-        return self._asked[connection.node]
-
-    def reply_and_close(self, connection, replies):
-        for reply in replies:
-            self.reads.on_reply(connection, reply)
-        self.reads.on_closed(connection)
-        answers, self._answers[:] = list(self._answers), []
-        return answers
 
 
 def _random_grant(stack, rng, base):
@@ -195,12 +150,11 @@ def _without_times(report):
     return report._replace(answered=answered, returned=returned, large=large)
 
 
-def _observe(seed, kind):
-    rng, seen = random.Random(seed), []
+def _observe(seed):
+    rng, sent = random.Random(seed), 0
     base = rng.choice([0, 2**21 * _GROUP_PAGES])
 
     def route(storage, page):
-        seen.append((storage, page))
         group, hedge_s = (page - 1) // _GROUP_PAGES, rng.choice([0.0, *[_NEVER_S] * 6])
         before, lsn = group * _GROUP_PAGES, rng.getrandbits(60)
         expects = rng.choice([None, lambda page: page % 9 == 0])
@@ -210,14 +164,14 @@ def _observe(seed, kind):
 
     with ExitStack() as stack:
         grant = _random_grant(stack, rng, base)
-        mount = kind(stack, lambda ino: grant, route)
+        mount = _InC(stack, lambda ino: grant, route)
         connections, reports = (mount.connect("a"), mount.connect("b")), []
         requests = list(
             _random_reads(rng, [1, 2, 2, 2, 4, 4, 16, 30] if grant.places.cache is NO_CACHE else [17, 26])
         )
         while requests:
             count = rng.choice([1, 1, 3, 12])
-            seen.append(mount.run(*requests[:count]))
+            mount.run(*requests[:count])
             reports.append(mount.reads.collect(cancel=rng.random() < 0.05))
             del requests[:count]
         for connection in connections:
@@ -226,19 +180,24 @@ def _observe(seed, kind):
             replies = [
                 _reply(each, rng.choice(faults)) for each in rng.sample(asked * 2, 3 * len(asked) // 2)
             ]
-            seen += asked, mount.reply_and_close(connection, replies)
+            sent += len(asked)
+            mount.reply_and_close(connection, replies)
         reports.append(mount.reads.collect(cancel=False))
-        return seen, list(map(_without_times, reports))
+        assert sum(len(report.answered) + len(report.returned) for report in reports) == sent
+        for report in reports:
+            for pages, lsns, data in (*report.large, (report.pages, report.lsns, b"".join(report.contents))):
+                numbers = [(page - 1) % _GROUP_PAGES + 1 if base else page for page in pages]
+                assert lsns == [_parts(number).lsn for number in numbers]
+                assert bytes(data) == b"".join(map(_content, numbers))
+        return list(map(_without_times, reports))
 
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seeds", [150, pytest.param(5000, marks=pytest.mark.long)])
-def test_c_and_twin_agree(seeds):
+def test_each_sent_read_is_reported_once_with_the_pages_of_its_reply(seeds):
     met = Counter()
     for seed in range(seeds):
-        seen = _, reports = _observe(seed, _InC)
-        assert seen == _observe(seed, _InTwin), f"seed {seed}"
-        for report in reports:
+        for report in _observe(seed):
             met.update(Outcome(outcome).name for _, _, outcome, _ in report.returned)
             met.update(small=bool(report.pages), large=bool(report.large))
             met.update(mixed=any(pages * PAGE < size for _, pages, (_, _, size) in report.answered))
@@ -246,7 +205,7 @@ def test_c_and_twin_agree(seeds):
 
 
 def test_no_memory_leaks():
-    assert leaked_bytes(partial(_observe, kind=_InC), range(20)) < 500
+    assert leaked_bytes(_observe, range(20)) < 500
 
 
 class _OneFile(_InC):

@@ -1,4 +1,4 @@
-"""table_io.h matches its twin: the same answers, the same changes of what was lent, and the same reports."""
+"""The table loop on real files and threads, with sound and damaged input."""
 
 import os
 import random
@@ -23,10 +23,9 @@ from db_instance.mount.protocol import Operation
 from db_instance.volume_io.fast_tables import TableGrant
 from native import core, has
 from runtime.fast_path import NO_PAGE_FILE, PageFile
+from tests.harness.fuse_requests import fuse_request
 from tests.harness.innodb_pages import INDEX, LOB, PAGE_BYTES, ROLLBACK_SEGMENT, UNDO_LOG, innodb_page
 from tests.harness.lent_sockets import EventLoop, Link, Wire, any_number, damaged, leaked_bytes
-from tests.simulation.commit_twin import Outcome, fuse_request
-from tests.simulation.table_twin import TableTwin
 from volume_client.places import NO_CACHE, LentCache, PagePlaces
 from volume_client.versions import Version
 
@@ -50,11 +49,6 @@ def _page_file(stack, pages, decrypt=None):
     prefix = _TAG if decrypt else b""
     os.write(file.fileno(), b"".join(prefix + page for page in pages))
     return PageFile(file.fileno(), len(prefix) + PAGE, decrypt)
-
-
-def _load(file, slot):
-    stored = os.pread(file.fd, file.slot_bytes, slot * file.slot_bytes)
-    return file.decrypt(stored, slot) if file.decrypt else stored
 
 
 def _read(unique, ino, offset, size):
@@ -90,7 +84,7 @@ class _Machine:
         )
         self.calls = []
         self.grants = {ino: self._grant() for ino in range(1, 1 + rng.choice([1, 2, 12, 20]))}
-        first, *others = [self._request(unique) for unique in range(1, rng.randint(2, 26))]
+        first, *others = self.requests = [self._request(unique) for unique in range(1, rng.randint(2, 26))]
         self.size, self.buffer = len(first), bytearray(first.ljust(20 * PAGE, b"\xee"))
         self.device = Wire(stack, Link(), print)
         self.device.near.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 20)
@@ -151,6 +145,9 @@ class _Machine:
             request = fuse_request(Operation.WRITE, unique, ino, body)
         return damaged(rng, request) or b"\0" if rng.random() < 0.03 else request
 
+    def buffers(self):
+        return {ino: grant.file.frozen | grant.file.written for ino, grant in self.grants.items()}
+
     def grant(self, ino):
         self.calls.append(("grant", ino))
         return self.grants.get(ino)
@@ -165,21 +162,57 @@ def _in_c(machine):
     return core.run_tables(machine.loop.state, calls, machine.buffer, machine.size)
 
 
-def _in_twin(machine):
-    twin, size = TableTwin(machine.grant, machine.book, _load, machine.device.near.send), machine.size
-    while size and twin.serve(bytes(machine.buffer[:size])) != Outcome.REFUSED:
-        size = machine.device.near.recv_into(machine.buffer)
-    twin.book()
-    return size
+def _mapped(runs, number):
+    return next((to + number - first for first, to, count in runs if 0 <= number - first < count), 0)
 
 
-def _observe(seed, run):
+def _stored(file, slot):
+    return os.pread(file.fd, file.slot_bytes, slot * file.slot_bytes)[-PAGE:]
+
+
+def _committed(grant, block):
+    places, page = grant.places, _mapped(grant.file.extents, block)
+    if page in places.overlay:
+        return _stored(places.overlay_file, places.overlay[page])
+    if not (page := page if places.shared is None else _mapped(places.shared, page)):
+        return bytes(PAGE)
+    if page in places.memory:
+        return places.memory[page].data
+    content, slot = _stored(places.cache.file, page % _SLOTS), page % _SLOTS
+    assert (places.cache.tags[slot], places.cache.hashes[slot]) == (
+        page // _SLOTS + 1,
+        xxh3_64_intdigest(content),
+    )
+    return content
+
+
+def _check_answers(machine, buffers):
+    """Apply the answered writes to `buffers`, and compare each answered read."""
+    for request, answer in zip(machine.requests, machine.device.sent(), strict=False):
+        header, payload = protocol.decode_header(request), b""
+        grant, buffer = machine.grants[header.node], buffers[header.node]
+        if header.operation == Operation.FSYNC:
+            assert grant.skips_sync
+        else:
+            _, offset, size = protocol.READ.unpack_from(request, protocol.HEADER_BYTES)
+            assert offset + size <= grant.file.size
+            blocks = range(offset // PAGE, (offset + size) // PAGE)
+            if header.operation == Operation.READ:
+                payload = b"".join(buffer.get(block) or _committed(grant, block) for block in blocks)
+            else:
+                buffer.update((block, request[-size:][at * PAGE :][:PAGE]) for at, block in enumerate(blocks))
+                payload = protocol.WRITTEN.pack(size)
+        assert answer == protocol.answer_header(header.unique, len(payload)) + payload
+    assert buffers == machine.buffers()
+
+
+def _observe(seed):
     with ExitStack() as stack:
         machine = _Machine(stack, seed)
-        unserved = run(machine)
+        before, unserved = machine.buffers(), _in_c(machine)
         assert machine.loop.hears_all()
-        written = [grant.file.written for grant in machine.grants.values()]
-        return unserved, machine.calls, machine.device.sent(), written, machine.places.cache.used
+        _check_answers(machine, before)
+        return unserved, machine.calls
 
 
 @pytest.fixture
@@ -194,11 +227,10 @@ def reads_without_waiting():
 @pytest.mark.timeout(600)
 @pytest.mark.usefixtures("reads_without_waiting")
 @pytest.mark.parametrize("seeds", [400, pytest.param(10_000, marks=pytest.mark.long)])
-def test_c_and_twin_agree(seeds):
+def test_reads_return_the_newest_content_and_refused_writes_change_nothing(seeds):
     met = Counter()
     for seed in range(seeds):
-        seen = unserved, calls, _, _, _ = _observe(seed, _in_c)
-        assert seen == _observe(seed, _in_twin), f"seed {seed}"
+        unserved, calls = _observe(seed)
         reports = [call[1:] for call in calls if call[0] == "book"]
         met.update(
             served_all=not unserved,
@@ -215,7 +247,7 @@ def test_c_and_twin_agree(seeds):
 
 @pytest.mark.usefixtures("reads_without_waiting")
 def test_no_memory_leaks():
-    assert leaked_bytes(partial(_observe, run=_in_c), range(60)) < 500
+    assert leaked_bytes(_observe, range(60)) < 500
 
 
 @pytest.mark.parametrize(
