@@ -849,6 +849,26 @@ class Node(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class MissingNativeEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     ID_FIELD_NUMBER: _builtins.int
     AZ_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
@@ -860,6 +880,7 @@ class Node(_message.Message):
     FREE_BYTES_FIELD_NUMBER: _builtins.int
     SYNC_US_FIELD_NUMBER: _builtins.int
     LACKS_FAST_PATH_FIELD_NUMBER: _builtins.int
+    MISSING_NATIVE_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     az: _builtins.str
     address: _builtins.str
@@ -875,6 +896,10 @@ class Node(_message.Message):
     def stuck(self) -> _containers.RepeatedCompositeFieldContainer[Global___Node.Slot]:
         """segments that must move, and that no other node has space for"""
 
+    @_builtins.property
+    def missing_native(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """the native capabilities that it lacks, each with the reason"""
+
     def __init__(
         self,
         *,
@@ -889,10 +914,11 @@ class Node(_message.Message):
         free_bytes: _builtins.int | None = ...,
         sync_us: _builtins.int | None = ...,
         lacks_fast_path: _builtins.bool | None = ...,
+        missing_native: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "_lacks_fast_path", b"_lacks_fast_path", "_sync_us", b"_sync_us", "free_bytes", b"free_bytes", "lacks_fast_path", b"lacks_fast_path", "sync_us", b"sync_us"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "_lacks_fast_path", b"_lacks_fast_path", "_sync_us", b"_sync_us", "address", b"address", "az", b"az", "draining", b"draining", "free_bytes", b"free_bytes", "health", b"health", "id", b"id", "lacks_fast_path", b"lacks_fast_path", "segments", b"segments", "stuck", b"stuck", "sync_us", b"sync_us", "why", b"why"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "_lacks_fast_path", b"_lacks_fast_path", "_sync_us", b"_sync_us", "address", b"address", "az", b"az", "draining", b"draining", "free_bytes", b"free_bytes", "health", b"health", "id", b"id", "lacks_fast_path", b"lacks_fast_path", "missing_native", b"missing_native", "segments", b"segments", "stuck", b"stuck", "sync_us", b"sync_us", "why", b"why"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__free_bytes: _TypeAlias = _typing.Literal["free_bytes"]  # noqa: Y015
     _WhichOneofArgType__free_bytes: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes"]  # noqa: Y015

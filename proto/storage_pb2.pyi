@@ -2152,6 +2152,26 @@ class NodeStatusReply(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class MissingNativeEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     NODE_FIELD_NUMBER: _builtins.int
     AZ_FIELD_NUMBER: _builtins.int
     SEGMENT_FIELD_NUMBER: _builtins.int
@@ -2166,6 +2186,7 @@ class NodeStatusReply(_message.Message):
     DROPPED_FIELD_NUMBER: _builtins.int
     VOLUME_FIELD_NUMBER: _builtins.int
     ROWS_FIELD_NUMBER: _builtins.int
+    MISSING_NATIVE_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     az: _builtins.str
     free_bytes: _builtins.int
@@ -2197,6 +2218,10 @@ class NodeStatusReply(_message.Message):
         the numbers that STATUS_ROW in runtime/rpc/storage_messages.py lists.
         """
 
+    @_builtins.property
+    def missing_native(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """the native capabilities that it lacks, each with the reason"""
+
     def __init__(
         self,
         *,
@@ -2214,10 +2239,11 @@ class NodeStatusReply(_message.Message):
         dropped: _abc.Iterable[Global___DroppedSegment] | None = ...,
         volume: _abc.Iterable[Global___VolumeStatus] | None = ...,
         rows: _abc.Iterable[_builtins.int] | None = ...,
+        missing_native: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "clock_s", b"clock_s", "cursor", b"cursor", "dropped", b"dropped", "failed", b"failed", "free_bytes", b"free_bytes", "is_partial", b"is_partial", "lacks_fast_path", b"lacks_fast_path", "node", b"node", "rows", b"rows", "segment", b"segment", "sync_us", b"sync_us", "version", b"version", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "clock_s", b"clock_s", "cursor", b"cursor", "dropped", b"dropped", "failed", b"failed", "free_bytes", b"free_bytes", "is_partial", b"is_partial", "lacks_fast_path", b"lacks_fast_path", "missing_native", b"missing_native", "node", b"node", "rows", b"rows", "segment", b"segment", "sync_us", b"sync_us", "version", b"version", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

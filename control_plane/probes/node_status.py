@@ -50,7 +50,13 @@ class NodeStatus:
                 volumes[id] = _with_status(volumes[id], each)
         self._last = reply.cursor, volumes
         return NodeReport(
-            volumes, reply.free_bytes, reply.sync_us, reply.failed, reply.clock_s, reply.lacks_fast_path
+            volumes,
+            reply.free_bytes,
+            reply.sync_us,
+            reply.failed,
+            reply.clock_s,
+            reply.lacks_fast_path,
+            dict(reply.missing_native),
         )
 
 

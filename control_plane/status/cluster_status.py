@@ -227,7 +227,7 @@ def _nodes(sources: StatusSources, volume: PlacedVolume | None) -> list[pb.Node]
             draining=node.draining,
             segments=load[node.id],
             stuck=stuck,
-            **_fields(seen and seen.report, "free_bytes", "sync_us", "lacks_fast_path"),
+            **_fields(seen and seen.report, "free_bytes", "sync_us", "lacks_fast_path", "missing_native"),
         )
 
     return [row(node) for node in sources.nodes]

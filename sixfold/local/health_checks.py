@@ -15,7 +15,7 @@ from cryptography import x509
 
 from cluster.states import ProcessState
 from launcher.data_directory import DataDirectory, DeploymentSpec
-from native import admission_library
+from native import Capability, admission_library, missing
 from operations.deployment.cluster_status import status_of
 from operations.deployment.rolling_upgrade import version_warning
 from operations.errors import CommandFailed
@@ -25,6 +25,7 @@ from runtime.installation import module_name
 from runtime.tls.directory import CERTIFICATE_FILE, Tls
 from sixfold.display.backup_status import backup_line
 from sixfold.display.clock_status import clock_warnings
+from sixfold.display.native_status import missing_line
 from sixfold.display.output import size_text
 from sixfold.display.status_warnings import warnings
 from sixfold.local.other_users import WITHOUT_LIBRARY, admits_other_users
@@ -60,6 +61,7 @@ def findings(folder: DataDirectory, spec: DeploymentSpec) -> Iterator[Finding]:
     yield from _run("disk space", lambda: _disk_space(disk))
     yield from _run("fsync", lambda: _fsync(disk))
     yield from _run("local users", lambda: _local_users(folder, spec))
+    yield from _run("native code", _native_code)
     if spec.machine:
         yield from _run("certificate", lambda: certificate_findings(folder.tls_dir, time.time()))
     if folder.exists():
@@ -102,6 +104,16 @@ def _local_users(folder: DataDirectory, spec: DeploymentSpec) -> _Results:
         yield "error", f"{found} {fix}"
     else:
         yield "ok", "Other users of this machine need a password for SQL."
+
+
+def _native_code() -> _Results:
+    for name, reason in missing().items():
+        yield (
+            "error" if name == Capability.ADMISSION else "warning",
+            missing_line("this installation", name, reason),
+        )
+    if not missing():
+        yield "ok", "The C libraries are built, and have all their capabilities."
 
 
 def _disk_space(disk: Path) -> _Results:

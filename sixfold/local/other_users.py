@@ -11,7 +11,7 @@ from runtime.network.other_users import RELAYED_USER_HOST
 
 WITHOUT_LIBRARY: Final = (
     "Every user of this machine can log in to SQL without a password, and the instances' own ports ignore allowed"
-    " networks, because Sixfold was installed without a C compiler. Install one, and then Sixfold again:"
+    " networks, because Sixfold was installed without its admission library. Install Sixfold again:"
     " see docs/start/install.md."
 )
 

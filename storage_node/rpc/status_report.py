@@ -4,6 +4,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from cluster.versions import VERSION
+from native import missing
 from proto import storage_pb2 as pb
 from runtime.rpc.storage_messages import STATUS_ROW
 from storage_node.log.hot_log import SegmentKey
@@ -55,6 +56,7 @@ class StatusReport:
             node=node.id, az=node.az, free_bytes=host.free_bytes, sync_us=round(1e6 * host.log.recent_sync_s)
         )
         reply.clock_s, reply.lacks_fast_path = host.clock.now(), node.fast_path is None
+        reply.missing_native.update(missing())
         reply.version = VERSION
         if host.log.failed is not None:
             reply.failed = f"hot log: {host.log.failed}"

@@ -162,6 +162,7 @@ class NodeReport:
     clock_s: float = 0.0
     """Its machine's wall clock; 0 from an older release."""
     lacks_fast_path: bool = False
+    missing_native: Mapping[str, str] = field(default_factory=dict)
 
     @classmethod
     def of(cls, segments: Iterable[SegmentReport], free_bytes: int, sync_us: int = 0) -> "NodeReport":

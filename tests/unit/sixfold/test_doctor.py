@@ -26,7 +26,10 @@ def test_doctor_names_a_port_that_is_in_use_and_leaves_nothing_behind(tmp_path):
         port = other.getsockname()[1]
         done = _sixfold("doctor", "--json", "--dir", tmp_path / "new/data", "--base-port", port)
     found = {each["check"]: each for each in json.loads(done.stdout)}
-    assert (done.returncode, list(found)) == (1, ["mount", "ports", "disk space", "fsync", "local users"])
+    assert (done.returncode, list(found)) == (
+        1,
+        ["mount", "ports", "disk space", "fsync", "local users", "native code"],
+    )
     assert (found["mount"]["level"], found["ports"]["level"]) == ("ok", "error")
     assert f":{port} " in found["ports"]["message"] and "--base-port" in found["ports"]["message"]
     assert list(tmp_path.iterdir()) == []
