@@ -4,15 +4,18 @@
 #   process   one process of docker-compose.processes.yml: the command's first word says which
 ARG BASE=python:3.11-slim-bookworm
 
-# The libraries are installed again only when their list changes, not with our code or the rest of pyproject.toml.
+# The libraries are installed again only when their list or the lock file changes, not with our code or the rest of pyproject.toml.
 FROM ${BASE} AS libraries
 COPY pyproject.toml /
 RUN python3 -c "import tomllib; print(*tomllib.load(open('/pyproject.toml', 'rb'))['project']['dependencies'], sep='\n')" >/needed
 
-# The compiler stays out of the images. If it cannot be installed, Python fallbacks replace the C extensions.
+# The compiler stays out of the images.
 FROM ${BASE} AS code
-RUN command -v gcc || (apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev) || echo "no C compiler"
-RUN python3 -m venv /opt/build && /opt/build/bin/python -m pip install --no-cache-dir 'setuptools>=80'
+RUN headers=$(python3 -c 'import sysconfig; print(sysconfig.get_path("include"))') \
+    && packages=$(command -v gcc >/dev/null || echo gcc libc6-dev; [ -e "$headers/Python.h" ] || echo python3-dev) \
+    && if [ "$packages" ]; then apt-get update && apt-get install -y --no-install-recommends $packages; fi
+COPY requirements.lock /tmp/
+RUN python3 -m venv /opt/build && /opt/build/bin/python -m pip install --no-cache-dir --constraint /tmp/requirements.lock setuptools
 WORKDIR /opt/sixfold
 COPY . .
 RUN /opt/build/bin/python setup.py --quiet build_ext --inplace && rm -rf build
@@ -20,7 +23,8 @@ RUN /opt/build/bin/python setup.py --quiet build_ext --inplace && rm -rf build
 FROM ${BASE} AS programs
 WORKDIR /opt/sixfold
 COPY --from=libraries /needed /tmp/
-RUN python3 -m venv /opt/venv && /opt/venv/bin/python -m pip install --no-cache-dir --requirement /tmp/needed
+COPY requirements.lock /tmp/
+RUN python3 -m venv /opt/venv && /opt/venv/bin/python -m pip install --no-cache-dir --constraint /tmp/requirements.lock --requirement /tmp/needed
 COPY db_instance/engines/programs.py /tmp/
 RUN /opt/venv/bin/python /tmp/programs.py
 # Further engines in the image, each as ENGINE[:VERSION[:PACKAGE]]. A container downloads any other one when it needs it.

@@ -56,11 +56,21 @@ if [ ! -x "$venv/bin/python" ] && ! "$python" -m venv "$venv" >/dev/null 2>&1; t
     fi
     "$python" -m venv "$venv"
 fi
+# Otherwise setup.py downloads a compiler, but it cannot get Python's headers.
+if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null && [ -z "${SIXFOLD_BUILD_WITHOUT:-}" ]; then
+    headers=$("$python" -c 'import sysconfig; print(sysconfig.get_path("include"))')
+    packages=$(command -v gcc >/dev/null || echo gcc libc6-dev; [ -e "$headers/Python.h" ] || echo "${headers##*/}-dev")
+    if [ "$packages" ]; then
+        echo installing $packages
+        apt-get update -qq && apt-get install -y -qq --no-install-recommends $packages >/dev/null ||
+            echo "they could not be installed" >&2
+    fi
+fi
 echo "installing Sixfold and its libraries into $venv, with $("$venv/bin/python" -V) ($(readlink -e "$venv/bin/python"))"
-rm -f ./*/_*.so # if the build of a C file fails, its older module must not stay
-"$venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-compile --editable .
+# After a failed build, no module of older sources may stay. The older admission library is safer than none.
+find ./*/ -maxdepth 1 -name '_*.so' ! -name '_preload.*' -delete
+"$venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-compile --constraint requirements.lock --editable .
 install deploy/sixfold "$venv/bin"
-ls ./*/_*.so >/dev/null 2>&1 || echo "the C extensions were not built, so commits are slower: see docs/start/install.md"
 
 # The data needs the same PostgreSQL as before. Release 0.1.0 created a directory here, which works only at its
 # original path.

@@ -50,7 +50,7 @@ runs:
       run: |
         if ! PATH="$PATH:$RUNNER_TEMP/sixfold/bin" command -v sixfold >/dev/null; then
           python3 -I -m venv "$RUNNER_TEMP/sixfold"
-          "$RUNNER_TEMP/sixfold/bin/pip" install --quiet "$GITHUB_ACTION_PATH/../.."
+          "$RUNNER_TEMP/sixfold/bin/pip" install --quiet --constraint "$GITHUB_ACTION_PATH/../../requirements.lock" "$GITHUB_ACTION_PATH/../.."
         fi
     - name: Run Sixfold
       id: clone

@@ -2,13 +2,19 @@
 #include "format/bytes.h"
 
 #if defined(__x86_64__)
+#include <cpuid.h>
 #include <nmmintrin.h>
 #if __clang_major__ >= 14
 #define CRC_TARGET __attribute__((target("sse4.2,crc32")))
 #else
 #define CRC_TARGET __attribute__((target("sse4.2")))
 #endif
-#define HAS_CRC_INSTRUCTION() __builtin_cpu_supports("sse4.2")
+/* With Zig's compiler, `__builtin_cpu_supports` does not find it. */
+#define HAS_CRC_INSTRUCTION()                                      \
+    ({                                                             \
+        u32 eax, ebx, ecx, edx;                                    \
+        __get_cpuid(1, &eax, &ebx, &ecx, &edx) && ecx &bit_SSE4_2; \
+    })
 #define CRC_OF_WORD(crc, word) (u32) _mm_crc32_u64(crc, word)
 #define CRC_OF_BYTE(crc, byte) _mm_crc32_u8(crc, byte)
 #elif defined(__aarch64__)

@@ -68,14 +68,14 @@ pack() {  # NAME CONFIG LAYER...: write an archive as `docker save` does
 programs() {  # the layer with Debian, the libraries, both engines and etcd
     local root=$STATE/rootfs postgres mysql; postgres=$(readlink -f "$checkout/.venv/postgresql")
     mysql=$(cd "$checkout" && .venv/bin/python -c "from db_instance.engines.programs import MYSQL; print(MYSQL.installed.resolve())")
-    { echo "$postgres $mysql"; "$checkout/.venv/bin/python" -c \
+    { echo "$postgres $mysql $(cksum <"$checkout/requirements.lock")"; "$checkout/.venv/bin/python" -c \
         "import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)['project']['dependencies'], sep='\n')" \
         <"$checkout/pyproject.toml"; } >"$STATE/needed"
     if cmp -s "$STATE/needed" "$STATE/installed"; then return; fi
     [ -x "$root/usr/bin/python3" ] || DEBOOTSTRAP_DIR=$STATE/deb/usr/share/debootstrap unshare --mount \
         debootstrap --variant=minbase --include=python3,ca-certificates,netbase,tzdata bookworm "$root" >"$STATE/debootstrap.log"
     rm -rf "$root"/var/cache/apt/archives/*.deb "$root"/var/lib/apt/lists/* "$root"/usr/share/{doc,man,locale}
-    /usr/bin/python3 -m venv "$root/opt/venv"; "$root/opt/venv/bin/python" -m pip install -q -r <(sed 1d "$STATE/needed")
+    /usr/bin/python3 -m venv "$root/opt/venv"; "$root/opt/venv/bin/python" -m pip install -q -c "$checkout/requirements.lock" -r <(sed 1d "$STATE/needed")
     mkdir -p "$root/opt/venv/etcd/bin" "$root$postgres" "$root$mysql"
     cp -aT "$postgres" "$root$postgres"; ln -sfn "$postgres" "$root/opt/venv/postgresql"
     cp -aT "$mysql" "$root$mysql"; ln -sfn "$mysql" "$root/opt/venv/mysql"

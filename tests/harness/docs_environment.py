@@ -20,6 +20,7 @@ VARIABLES: Final = {
         "SIXFOLD_ACCESS_KEY": "The deployment's [access key](../aws/rds-api.md#address-and-access-key) as `ID:SECRET`, like `up --access-key`.",
         "SIXFOLD_SOURCE_PASSWORD": "The password of the database that [`import`](../guides/migrating.md) copies.",
         "SIXFOLD_PRICES": "A file with your own prices for [`clusters bill`](../aws/cost-estimate.md), like `--prices`.",
+        "SIXFOLD_BUILD_WITHOUT": "The [C libraries](../start/install.md#a-compiler-is-optional) that an installation leaves out: `core`, `admission`, or both.",
         "XDG_DATA_HOME": "An absolute path below which Sixfold [stores downloaded engines](../start/install.md).",
         "NOTIFY_SOCKET": "systemd sets it for the [service](../operate/production.md), and `up` reports readiness there.",
         "BROWSER DISPLAY WAYLAND_DISPLAY": "`console` opens a browser only if one of these is set.",

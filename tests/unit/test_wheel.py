@@ -72,7 +72,7 @@ def test_every_module_loads_beside_other_packages_with_our_names(wheel: Path, tm
     assert subprocess.check_output(command, cwd=tmp_path, text=True) == f"sixfold {__version__}\n"
 
 
-def test_the_c_functions_are_built_without_a_warning_and_used(wheel: Path, tmp_path: Path) -> None:
+def test_the_c_functions_are_built_and_used(wheel: Path, tmp_path: Path) -> None:
     compiler = sysconfig.get_config_var("CC").split()[0]
     if not shutil.which(compiler) or not Path(sysconfig.get_path("include"), "Python.h").exists():
         pytest.skip("this machine cannot compile them")
@@ -82,8 +82,9 @@ def test_the_c_functions_are_built_without_a_warning_and_used(wheel: Path, tmp_p
     assert subprocess.check_output([sys.executable, "-Ec", program], cwd=tmp_path) == b"True\n"
 
 
-def test_the_wheel_needs_no_compiler(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_user_can_opt_out_of_the_c(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("CC", "no-such-compiler")
+    monkeypatch.setenv("SIXFOLD_BUILD_WITHOUT", "core,admission")
     with ZipFile(build_wheel(tmp_path)) as files:
         files.extractall(tmp_path)
     assert subprocess.check_output([sys.executable, "-Ec", _HAS_FAST_PATH], cwd=tmp_path) == b"False\n"
