@@ -17,7 +17,7 @@ from db_instance.engines.owner import Owner
 from db_instance.engines.paths import LOCAL, VOLUME
 from db_instance.engines.process import EngineProcess
 from db_instance.engines.watchdog import Launch
-from runtime.network.other_users import admission_library
+from native import admission_library
 
 _SOCKET_FAILED: Final = re.compile(r"bind (on )?unix", re.IGNORECASE)
 """Matches each engine's message that it cannot create its Unix socket."""

@@ -9,7 +9,6 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
 
-from native import admission_library as admission_library
 from runtime.network.addresses import address_at
 from runtime.network.socket_owner import owner_of
 

@@ -2,7 +2,10 @@
 
 from typing import Final
 
+from rich.text import Text
+
 from native import Capability
+from proto import status_pb2 as pb
 
 _BUILD: Final = "Install Sixfold again, without SIXFOLD_BUILD_WITHOUT"
 _ADVICE: Final[dict[str, str]] = {
@@ -15,3 +18,15 @@ _OF_LIBRARIES: Final = "Commits or reads are slower. Install another build of th
 def missing_line(where: str, name: str, reason: str) -> str:
     advice = _ADVICE.get(name, _OF_LIBRARIES)
     return f"The native capability `{name}` is missing in {where}: {reason}. {advice}; see docs/start/install.md."
+
+
+def native_notes(status: pb.ClusterStatus) -> list[Text]:
+    """Return one line for each missing capability and its reason."""
+    reports = [(it.id, it.missing_native, it.lacks_fast_path) for it in status.nodes]
+    reports += [(it.id, it.report.missing_native, it.report.lacks_fast_path) for it in status.instances]
+    found: dict[tuple[str, str], list[str]] = {}
+    for id, missing, lacks_fast_path in reports:
+        unnamed = [(Capability.CORE.value, "an older release gives no reason")] if lacks_fast_path else []
+        for each in sorted(missing.items()) or unnamed:
+            found.setdefault(each, []).append(id)
+    return [Text(missing_line(", ".join(ids), *each), style="yellow") for each, ids in found.items()]

@@ -15,6 +15,7 @@ from sixfold.display.capacity_status import capacity_notes
 from sixfold.display.clock_status import clock_warnings
 from sixfold.display.import_status import import_notes
 from sixfold.display.machine_status import conflict_notes, machine_notes
+from sixfold.display.native_status import native_notes
 from sixfold.display.output import size_text
 from sixfold.display.region_status import region_notes
 from sixfold.display.upgrade_status import upgrade_notes
@@ -53,7 +54,7 @@ def warnings(status: pb.ClusterStatus) -> list[Text]:
         *_short_history(status.volume),
         *_other_version(status),
         *(Text(line, style="yellow") for line in _api_warnings(status)),
-        *_without_fast_path(status),
+        *native_notes(status),
     ]
 
 
@@ -182,16 +183,6 @@ def _short_history(volume: pb.VolumeSize) -> list[Text]:
         return []
     line = f"History goes back only to {format_time(volume.short_since_s)}, although the retention window is {volume.window_s / 3600:g} hours."
     return [Text(line, style="yellow")]
-
-
-def _without_fast_path(status: pb.ClusterStatus) -> list[Text]:
-    ids = [each.id for each in status.nodes if each.lacks_fast_path]
-    ids += [each.id for each in status.instances if each.report.lacks_fast_path]
-    line = (
-        f"Commits are slower, because {', '.join(ids)} run without the C extensions. Install a C compiler and"
-        " Python's headers (Debian: gcc, python3-dev), then install Sixfold again and restart it."
-    )
-    return [Text(line, style="yellow")] if ids else []
 
 
 def _restore_lines(restore: pb.RestoreStatus) -> list[Text]:

@@ -124,7 +124,7 @@ class Mysqld:
             f" && exec {shlex.join(['mysqld', *options(settings)])}"
         )
         if fixed is READER:
-            script = f"export DISCARDS_FILES=1 && {script}"  # see engine_waits.h
+            script = f"export DISCARDS_FILES=1 && {script}"  # see native/preload/engine_waits.c
         mounts = self._query_logs.open(folder.path, env.owner)
         if env.scratch:
             mounts[f"{LOCAL}/tmp"] = env.scratch
