@@ -5,6 +5,7 @@
 #include "libraries.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <pthread.h>
 #include <signal.h>
 #include <unistd.h>
@@ -67,13 +68,22 @@ static Read *next_queued(void) {
             if (read->state == QUEUED) return read;
 }
 
+static bool prefetch(const Read *read) {
+    off_t size = (off_t)read->cache.slot_bytes;
+    for (int at = 0, end = 1; at < read->count; at = end++) {
+        while (end < read->count && read->pages[end].slot == read->pages[end - 1].slot + 1) end++;
+        posix_fadvise(read->cache.fd, (off_t)read->pages[at].slot * size, (end - at) * size, POSIX_FADV_WILLNEED);
+    }
+    return true;
+}
+
 static void *serve_waiting_reads(void *unused) {
     pthread_mutex_lock(&waiting.lock);
     for (;;) {
         Read *read = next_queued();
         read->state = READING;
         pthread_mutex_unlock(&waiting.lock);
-        bool is_done = load_cached(read, 0) == LOADED;
+        bool is_done = read->device == PREFETCH ? prefetch(read) : load_cached(read, 0) == LOADED;
         pthread_mutex_lock(&waiting.lock);
         if (read->state == READING && !is_done) {
             read->state = RETURNED;
@@ -81,7 +91,8 @@ static void *serve_waiting_reads(void *unused) {
             }
             continue;
         }
-        if (read->state == READING) answer_read(read), unlist(read);
+        if (read->state == READING && read->device != PREFETCH) answer_read(read);
+        if (read->state == READING) unlist(read);
         free(read);
     }
     return unused;
@@ -114,7 +125,7 @@ bool read_later(const Read *read) {
     copy->cache.decrypt = decrypt, copy->next = NULL, copy->state = QUEUED, copy->began_us = now_us();
     pthread_mutex_lock(&waiting.lock);
     if (waiting.count >= waiting.threads && waiting.threads < READ_THREADS) waiting.threads += start_thread();
-    bool is_taken = waiting.threads && waiting.count < WAITING_READS_MAX;
+    bool is_taken = waiting.threads && waiting.count < WAITING_READS_MAX / (read->device == PREFETCH ? 2 : 1);
     if (is_taken) *link_to(NULL) = copy, waiting.count++;
     pthread_mutex_unlock(&waiting.lock);
     if (is_taken)

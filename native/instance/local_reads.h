@@ -6,6 +6,7 @@
 #include "format/fuse_messages.h"
 
 enum { SMALL_READ_PAGES = 16, READ_THREADS = 8, WAITING_READS_MAX = 256 };
+enum { PREFETCH = -1 }; /* as a read's device: it only brings its pages into the kernel's page cache */
 
 typedef enum { LOADED, WOULD_WAIT, FAILED } Load;
 

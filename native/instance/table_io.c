@@ -42,8 +42,7 @@ static Outcome serve_table_read(Tables *tables, const Table *file, const u8 *req
     return DONE;
 }
 
-/* A commit logs a page as a change only if it gets the old content without waiting. Since Linux 5.9, a read that may
- * not wait starts to load it. */
+/* A commit logs a page as a change only if it gets the old content without waiting. */
 static void warm_old_content(const Table *file, u64 first, int count) {
     Read read;
     for (int at = 0; at < count; at++) {
@@ -51,9 +50,10 @@ static void warm_old_content(const Table *file, u64 first, int count) {
         if (!page || dict_item(file->memory, page) || !find_cached(file, page, &read, at)) return;
     }
     u8 stored[SMALL_READ_PAGES * SLOT_BYTES_MAX];
+    read.device = PREFETCH, read.cache = file->cache_file, read.count = count;
     for (int at = 0, end = 1; at < count; at = end++) {
         while (end < count && read.pages[end].slot == read.pages[end - 1].slot + 1) end++;
-        read_slots(file->cache_file, read.pages[at].slot, end - at, stored, RWF_NOWAIT);
+        if (!read_slots(read.cache, read.pages[at].slot, end - at, stored, RWF_NOWAIT) && read_later(&read)) return;
     }
 }
 
