@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from cluster.engine import EngineName
+from cluster.routing.ports import FIRST_FREE_PORT
 from launcher.data_directory import SUPERVISOR, DataDirectory, DeploymentSpec
 from launcher.pids import find, has_exited
 from operations.deployment.cluster_status import status_of
@@ -39,8 +40,8 @@ _DEADLINE_S: Final = 200.0
 _ROOT: Final = Path(__file__).parents[2]
 _SEGMENT_BYTES: Final = 10_240 * MIB
 _CONNECT_S: Final = 5
-_PORTS: Final = 42
-"""All that `sixfold up` takes lie in so many ports (cluster/routing/ports.py)."""
+_PORTS: Final = FIRST_FREE_PORT + 6
+"""The ports of `sixfold up`, and two for each of three added storage nodes."""
 
 _servers: Final[list[CommandServer]] = []
 """This process's command server, once a test has needed it."""
