@@ -90,7 +90,7 @@ class Disk:
             path = f"/proc/{os.getpid()}/fd/{image.fileno()}"
             command("mkfs.ext4", "-q", "-E", "lazy_itable_init=1,lazy_journal_init=1", path)
             files = self._fuse.fileno(), image.fileno()
-            words = [program, *map(str, files)]
+            words = [str(program), *map(str, files)]
             # In a process group of its own, it outlasts Ctrl-C until the disk is unmounted.
             server = subprocess.Popen(
                 words, bufsize=0, stdin=subprocess.PIPE, pass_fds=files, process_group=0

@@ -18,9 +18,11 @@ from cluster.writer_group import MEMBERS_MAX
 from control_plane.metadata import sqlite_store
 from control_plane.probes.health import GONE_AFTER_S
 from control_plane.state.models.core import WINDOW_S
+from db_instance.engines.postgres.replication.reader_slot import KEPT_BYTES_MAX
 from db_instance.files import superblock
 from db_instance.load import files as load_files
 from db_instance.roles import reader, rebasing
+from db_instance.roles.reader_positions import SILENCE_S_MAX
 from launcher import data_directory, etcd_files
 from launcher.local_instances import CLONES_MAX, INSTANCES_MAX
 from runtime.encryption import encrypted_disk, master_key
@@ -141,6 +143,11 @@ def limit_rows() -> Rows:
         "local overlay of a MySQL reader, or of one whose rebase fails",
         f"{_size(reader.WITH_CLIENTS_FACTOR * reader.PRIVATE_BYTES_MAX)}, or {_size(reader.PRIVATE_BYTES_MAX)} without clients;"
         f" for any reader, {_size(reader.PRIVATE_BYTES_MAX // 4)} if the disk has less than {_size(FREE_BYTES_MIN)} free",
+        "the reader restarts, and its clients must reconnect",
+    )
+    yield (
+        "WAL that a writer keeps for its readers",
+        f"{_size(KEPT_BYTES_MAX)}, or `max_slot_wal_keep_size` if that is less; for {SILENCE_S_MAX:.0f} s after a reader has become unreachable",
         "the reader restarts, and its clients must reconnect",
     )
     yield (

@@ -19,7 +19,7 @@ class MemoryLimit:
         remove = (
             'read _; for _ in $(seq 300); do find "$0" -depth -type d -delete && exit; sleep 0.1; done 2>&-'
         )
-        words = ["sh", "-c", remove, self.folder]
+        words = ["sh", "-c", remove, str(self.folder)]
         undoing.enter_context(subprocess.Popen(words, stdin=subprocess.PIPE, process_group=0))
         limit = self.folder / ("memory.limit_in_bytes" if self._is_v1 else "memory.max")
         if not limit.exists():
