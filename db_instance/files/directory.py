@@ -66,10 +66,6 @@ class Directory:
     def __len__(self) -> int:
         return len(self._places)
 
-    @property
-    def changed_pages(self) -> int:
-        return len(self._changed)
-
     def get(self, name: bytes) -> Entry | None:
         index = self._places.get(name)
         return None if index is None else self._pages[index][name]

@@ -55,9 +55,6 @@ class FileNames(NamedTuple):
     """True if a write is certainly complete, although it ends inside a block."""
     must_grow: Callable[[bytes], bool] = lambda head: False
     """True for a table that the engine would corrupt if it were refused growth. `head` is the file's first page."""
-    replays_tables: bool = False
-    """True if recovery creates, empties and deletes the files of tables as the log says, and a checkpoint syncs a file
-    that is not a log. These are then *logged operations*, which the fdatasync of a log leaves to a later commit."""
     recycled_in: tuple[bytes, ...] = ()
     """The path of the directory in which the engine keeps old log files for reuse; empty if it has none."""
     is_recycled: Callable[[bytes, int, bytes], bool] = lambda name, size, head: False

@@ -57,7 +57,7 @@ _LOAD_GROUPS: Final = 16
 """How many bitmap pages are read at once when free pages run out."""
 
 _SPARE: Final = 300
-"""Free pages in reserve, which commits need for the extents of changed directories and the entries of orphans."""
+"""Free pages in reserve, which commits need for the extents of changed directories."""
 
 _ROOM_TO_MOVE: Final = 4 * _SPARE
 """Files move to lower pages only while at least this many pages stay free."""
@@ -192,11 +192,6 @@ class FreeSpace:
         groups = {group for run in runs for group, _, _ in split(run)}
         if not groups <= self._bits.keys():
             self._load(groups)
-
-    def load_page(self, page: int) -> None:
-        """Like `load`, for one page."""
-        if page // GROUP_PAGES not in self._bits:
-            self._load([page // GROUP_PAGES])
 
     def allocate(self, count: int, near: int = 0) -> list[Run]:
         """Take free pages. A growing file passes the page after its last one as `near`, and gets that page if it is free."""

@@ -1,10 +1,9 @@
 """The inodes in memory, and which of them the next commit must contain.
 
 The sync of any file commits every inode, directory page and bitmap that has changed since the last commit. So each commit
-is a consistent tree, and an operation on several inodes is never torn. The fdatasync of a log may commit none of them instead,
-if all come from logged operations (`FileNames.replays_tables`).
+is a consistent tree, and an operation on several inodes is never torn.
 
-Once many pages have changed, `end_operation` puts them into a commit that waits for the next sync. A sync takes
+After every _OPERATIONS_MAX operations, `end_operation` puts their changes into a commit that waits for the next sync. A sync takes
 the waiting commits first, in their order. Each of them contains the tree as it was after some operation.
 
 The kernel keeps its reference to a file until it is short of memory. So beyond _OBJECTS_MAX inodes, those of small,
@@ -16,21 +15,20 @@ from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import islice
-from typing import Final, cast
+from typing import Final
 
 from db_instance.files.body import Body
-from db_instance.files.directory import Directory, Entry
+from db_instance.files.directory import Directory
 from db_instance.files.file import RegularFile
 from db_instance.files.file_names import Purpose
-from db_instance.files.free_space import ORPHANS, FreeSpace
+from db_instance.files.free_space import FreeSpace
 from db_instance.files.inode import Content, Inode
 from db_instance.files.pages import Pages, Run, get_all
 from db_instance.files.temporary_file import TemporaryFile, TemporarySpace
 from volume.ids import LSN_ZERO, Lsn, PageNumber
 
 _OPERATIONS_MAX: Final = 100
-_CHANGED_PAGES_MAX: Final = 256
-"""After each _OPERATIONS_MAX operations, a commit is assembled if this many pages have changed. So it has about 1 MiB."""
+"""The most operations in one commit. Each changes a few pages, so a commit has at most 1 MiB of metadata."""
 
 _OBJECTS_MAX: Final = 4096
 """The objects of a file take 1.6 KB, and its packed inode 0.2 KB. Python rarely returns the memory of small objects."""
@@ -64,9 +62,6 @@ class Inodes:
         """Inodes of which a write has changed only the times. fdatasync need not commit them."""
         self._operations = 0
         """The number of operations since the last commit was assembled."""
-        self._logged_operations = 0
-        self._new_orphans: dict[int, Inode] = {}
-        """Orphans without an entry. Only a commit needs one, and most are deleted before that."""
         self.other_pages: dict[PageNumber, bytes] = {}
         """Pages that the next commit must also contain."""
         self._waiting: deque[NextCommit] = deque()
@@ -79,14 +74,8 @@ class Inodes:
 
     @property
     def has_changes(self) -> bool:
-        """True if there is metadata to commit."""
+        """True if the next sync of any file would commit metadata."""
         return bool(self._changed or self._waiting or self._space.changed)
-
-    @property
-    def precedes_log(self) -> bool:
-        """True if the next fdatasync of a log must commit metadata of other files."""
-        is_logged = 0 < self._logged_operations == self._operations
-        return bool(self._waiting) if is_logged else self.has_changes
 
     def inode(self, ino: int) -> Inode:
         inode = self._inodes.get(ino) or self.known(ino)
@@ -153,19 +142,6 @@ class Inodes:
         self._touched.pop(inode.ino, None)
         self._unused.pop(inode.ino, None)
 
-    def add_orphan(self, inode: Inode) -> None:
-        """Record that a changed inode has lost its last name. The directory of orphans must be in memory."""
-        self._new_orphans[inode.ino] = inode
-
-    def remove_orphan(self, inode: Inode) -> None:
-        if self._new_orphans.pop(inode.ino, None) is None:
-            self._change_orphans().remove(b"%d" % inode.ino)
-        self.remove(inode)
-
-    def _change_orphans(self) -> Directory:
-        self.change(orphans := self._inodes[ORPHANS])
-        return cast(Directory, orphans.content)
-
     def use(self, ino: int) -> Inode:
         """Return the inode, and keep it in memory until it is released."""
         inode = self.inode(ino)
@@ -176,7 +152,7 @@ class Inodes:
         """Drop the inode from memory. If it has uncommitted changes, `trim` does that later."""
         if isinstance(inode.content, TemporaryFile):
             return  # its extents exist only in memory
-        if self._waiting or not self.is_clean(inode):
+        if self._waiting or not self._is_clean(inode):
             self._unused[inode.ino] = inode
         else:
             self._drop(inode)
@@ -199,10 +175,10 @@ class Inodes:
             and inode.purpose in (Purpose.TABLE, Purpose.OTHER)
             and len(inode.body.extents) <= _PACKED_EXTENTS_MAX
             and inode.ino not in self._unused
-            and self.is_clean(inode)
+            and self._is_clean(inode)
         )
 
-    def is_clean(self, inode: Inode) -> bool:
+    def _is_clean(self, inode: Inode) -> bool:
         has_content = isinstance(inode.content, RegularFile) and inode.content.has_changes
         return not (has_content or inode.ino in self._changed or inode.ino in self._touched)
 
@@ -211,17 +187,12 @@ class Inodes:
             self.lsn = max(self.lsn, inode.content.lsn)
         self.remove(inode)
 
-    def end_operation(self, *, is_logged: bool = False) -> None:
-        """Count a finished operation, and queue a commit if many pages have changed."""
+    def end_operation(self) -> None:
+        """Count a finished operation. After _OPERATIONS_MAX of them, queue a commit of their changes."""
         self._operations += 1
-        self._logged_operations += is_logged
-        if self._operations % _OPERATIONS_MAX == 0 and self._changed_pages() >= _CHANGED_PAGES_MAX:
+        if self._operations >= _OPERATIONS_MAX:
             self._waiting.append(self.collect({}))
             self.waiting_pages += len(self._waiting[-1].pages)
-
-    def _changed_pages(self) -> int:
-        directories = [each.content for each in self._changed.values() if type(each.content) is Directory]
-        return len(self._changed) + len(self._space.changed) + sum(each.changed_pages for each in directories)
 
     def take_waiting(self) -> NextCommit | None:
         if not self._waiting:
@@ -234,16 +205,13 @@ class Inodes:
         assert not self._waiting or not data
         if not self._changed and not self._space.changed:
             return NextCommit(data, [], has_metadata=False)
-        for ino, orphan in self._new_orphans.items():
-            self._change_orphans().add(Entry(b"%d" % ino, ino, stat.S_IFMT(orphan.mode)), self._space)
-        self._new_orphans.clear()
         for inode in self._changed.values():
             if isinstance(inode.content, Directory):
                 data.update(inode.content.take(self._space))
             data[PageNumber(inode.ino)] = inode.encode()
             self._touched.pop(inode.ino, None)
         self._changed.clear()
-        self._operations = self._logged_operations = 0
+        self._operations = 0
         data.update(self.other_pages)
         self.other_pages.clear()
         data.update(self._space.take_bitmaps())

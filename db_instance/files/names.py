@@ -11,7 +11,6 @@ from typing import Final
 
 from db_instance.files.body import PAYLOAD_BYTES, Body
 from db_instance.files.directory import NAME_BYTES_MAX, Directory, Entry
-from db_instance.files.file_names import FileNames, Purpose
 from db_instance.files.free_space import ORPHANS, ROOT, SUPERBLOCK, FreeSpace
 from db_instance.files.inode import Inode
 from db_instance.files.inodes import Inodes
@@ -33,17 +32,12 @@ class Names:
         space: FreeSpace,
         inodes: Inodes,
         now_ns: Callable[[], int],
-        file_names: FileNames,
+        is_temporary: Callable[[bytes], bool],
     ) -> None:
         self._inodes = inodes
         self._tree = Tree(space, inodes, now_ns)
         self._now_ns = now_ns
-        self._is_temporary = file_names.is_temporary
-        self._logged_purpose = Purpose.TABLE if file_names.replays_tables else None
-
-    def is_logged(self, inode: Inode) -> bool:
-        """Return True if creating, emptying and deleting this inode are logged operations."""
-        return inode.purpose is self._logged_purpose and stat.S_ISREG(inode.mode)
+        self._is_temporary = is_temporary
 
     def format(self, uid: int, gid: int) -> None:
         """Create an empty tree. The next sync commits it."""
@@ -74,15 +68,7 @@ class Names:
         return self._tree.directory(ino).entries()
 
     def create(
-        self,
-        parent: int,
-        name: bytes,
-        mode: int,
-        uid: int,
-        gid: int,
-        rdev: int = 0,
-        target: bytes = b"",
-        purpose: Purpose = Purpose.OTHER,
+        self, parent: int, name: bytes, mode: int, uid: int, gid: int, rdev: int = 0, target: bytes = b""
     ) -> int:
         """Create a file, a directory, a FIFO, or a symbolic link to `target`. The type is in the mode."""
         self._check_new_name(parent, name)
@@ -91,12 +77,12 @@ class Names:
         self._tree.prepare()
         temporary = stat.S_ISREG(mode) and self._is_temporary(name)
         inode = self._new_inode(self._tree.new_page(), mode, uid, gid, is_temporary=temporary)
-        inode.rdev, inode.purpose = rdev, purpose
+        inode.rdev = rdev
         if target:
             inode.content = Body.of_link(target)
         self._inodes.add(inode)
         self._tree.add_name(parent, name, inode)
-        self._inodes.end_operation(is_logged=self.is_logged(inode))
+        self._inodes.end_operation()
         return inode.ino
 
     def symlink(self, parent: int, name: bytes, target: bytes, uid: int, gid: int) -> int:
@@ -167,7 +153,7 @@ class Names:
         if not inode.links:
             self._tree.prepare_deletion(inode)
             self._tree.delete(inode)
-            self._inodes.end_operation(is_logged=self.is_logged(inode))
+            self._inodes.end_operation()
         elif ino not in (ROOT, ORPHANS):
             self._inodes.release(inode)
 
@@ -189,7 +175,7 @@ class Names:
         self._tree.prepare()
         self._tree.remove_name(parent, name, inode)
         self._tree.drop_link(inode)
-        self._inodes.end_operation(is_logged=self.is_logged(inode))
+        self._inodes.end_operation()
 
     def _check_new_name(self, parent: int, name: bytes) -> None:
         _check_name(name)
@@ -213,9 +199,9 @@ class Names:
 
 
 def _find(directory: Directory, name: bytes) -> Entry:
+    _check_name(name)
     entry = directory.get(name)
     if entry is None:
-        _check_name(name)
         raise OSError(errno.ENOENT, f"no {name!r}")
     return entry
 

@@ -29,7 +29,6 @@ class Sync:
         "_file",
         "_inode",
         "_inodes",
-        "_overtaking",
         "_space",
         "_taken",
         "_times",
@@ -44,14 +43,11 @@ class Sync:
         earlier: Iterable[Iterable[Inode]] = (),
         *,
         times: bool = False,
-        overtakes: bool = False,
     ) -> None:
         """`earlier` are live views of the files whose frozen content must be committed first, in this order.
 
-        With `times`, the sync also commits the times of the file's last write. With `overtakes`, it leaves out logged
-        operations, unless the file's own inode changes.
+        With `times`, the sync also commits the times of the file's last write.
         """
-        self._overtaking = inode if overtakes else None
         self._times = times
         self._earlier = earlier
         self._taken: list[RegularFile] = []
@@ -72,17 +68,11 @@ class Sync:
         """Return the pages of the next commit, at most about 1 MiB; None if everything is committed."""
         assert self._commit is None, "the pages taken before were not committed"
         self.table_pages = []
-        commit = self._inodes.take_waiting() or self._assemble(self._take_data())
+        commit = self._inodes.take_waiting() or self._inodes.collect(self._take_data())
         if not commit.pages:
             return None
         self._commit = commit
         return commit.pages
-
-    def _assemble(self, data: dict[PageNumber, bytes]) -> NextCommit:
-        log = self._overtaking
-        if log is None or self._inodes.precedes_log or self._inodes.is_changed(log):
-            return self._inodes.collect(data)
-        return NextCommit(data, [], has_metadata=False)
 
     def committed(self, lsn: Lsn) -> None:
         """Record that the pages that `take` has returned are in the commit with this LSN."""

@@ -2,7 +2,7 @@
 
 An operation first calls `prepare`, which loads inodes and ensures free pages. After that, no step fails.
 
-In every commit, an inode without a name is in a hidden directory of orphans until it is deleted. So every inode has an entry
+An inode without a name is in a hidden directory of orphans until it is deleted. So every inode has an entry
 somewhere, and after a crash the next writer finds all of them.
 """
 
@@ -52,9 +52,11 @@ class Tree:
 
     def prepare_deletion(self, inode: Inode) -> None:
         self._inodes.inode(ORPHANS)
-        self._space.load_page(inode.ino)
-        if not inode.is_temporary and (runs := inode.body.runs()):
-            self._space.load(runs)
+        self._space.load([Run(PageNumber(inode.ino), 1)])
+        if isinstance(inode.content, RegularFile):
+            inode.content.load_for_cut()
+        else:
+            self._space.load(inode.body.runs())
 
     def new_page(self) -> PageNumber:
         """Allocate the page of a new inode. Its number will be the inode's number."""
@@ -62,37 +64,48 @@ class Tree:
         return run.page
 
     def add_name(self, parent: int, name: bytes, inode: Inode) -> None:
-        self._change(parent, inode, links=1).add(Entry(name, inode.ino, stat.S_IFMT(inode.mode)), self._space)
+        self.directory(parent).add(Entry(name, inode.ino, stat.S_IFMT(inode.mode)), self._space)
         if inode.is_directory:
             inode.parent = parent
+        self._change_directory(parent, links=int(inode.is_directory))
+        self._change(inode)
 
     def remove_name(self, parent: int, name: bytes, inode: Inode) -> None:
-        self._change(parent, inode, links=-1).remove(name)
+        self.directory(parent).remove(name)
+        self._change_directory(parent, links=-int(inode.is_directory))
+        self._change(inode)
 
     def drop_link(self, inode: Inode) -> None:
         """Decrement the inode's link count. Without a name, the inode becomes an orphan."""
         inode.links = 0 if inode.is_directory else inode.links - 1
         if not inode.links:
-            self._inodes.add_orphan(inode)
+            entry = Entry(_orphan_name(inode), inode.ino, stat.S_IFMT(inode.mode))
+            self.directory(ORPHANS).add(entry, self._space)
+            self._change_directory(ORPHANS, links=0)
 
     def delete(self, orphan: Inode) -> None:
-        if isinstance(orphan.content, RegularFile) and orphan.content.blocks:
+        if isinstance(orphan.content, RegularFile):
             orphan.content.discard()
         runs = orphan.body.runs()
         self._space.free([*runs, Run(PageNumber(orphan.ino), 1)])
-        if orphan.mtime_ns < self._mounted_ns and orphan.purpose is Purpose.LOG:
+        if orphan.purpose is Purpose.LOG and orphan.mtime_ns < self._mounted_ns:
             self._unemptied_pages += sum(run.length for run in runs)
             if self._unemptied_pages <= _UNEMPTIED_PAGES_MAX:
                 self._space.leave_unemptied(runs)
-        self._inodes.remove_orphan(orphan)
+        self.directory(ORPHANS).remove(_orphan_name(orphan))
+        self._change_directory(ORPHANS, links=0)
+        self._inodes.remove(orphan)
 
-    def _change(self, parent: int, inode: Inode, *, links: int) -> Directory:
-        """Record that a directory gets or loses a name of the inode, and return the directory's entries."""
-        directory = self._inodes.inode(parent)
-        if inode.is_directory:
-            directory.links += links
-        directory.mtime_ns = directory.ctime_ns = inode.ctime_ns = self._now_ns()
-        self._inodes.change(directory)
+    def _change(self, inode: Inode) -> None:
+        inode.ctime_ns = self._now_ns()
         self._inodes.change(inode)
-        assert isinstance(directory.content, Directory)
-        return directory.content
+
+    def _change_directory(self, ino: int, *, links: int) -> None:
+        directory = self._inodes.inode(ino)
+        directory.links += links
+        directory.mtime_ns = self._now_ns()
+        self._change(directory)
+
+
+def _orphan_name(inode: Inode) -> bytes:
+    return b"%d" % inode.ino

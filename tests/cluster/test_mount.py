@@ -294,7 +294,6 @@ def test_a_deleted_file_lives_until_it_is_closed(mounted: MountedVolume) -> None
         (mounted.folder / "a").unlink()
         file.seek(0)
         assert file.read() == b"x" * MIB
-        os.fsync(file.fileno())  # an orphan gets its entry with the next commit
         assert len(mounted.files.tree.names.entries(ORPHANS)) == 1
     wait_until(lambda: not mounted.files.tree.names.entries(ORPHANS), timeout_s=20, interval_s=0.01)
 

@@ -1,4 +1,4 @@
-"""PostgreSQL's commits do not wait for the files of its tables, and its scratch files stay off the volume."""
+"""PostgreSQL's schema changes survive kills and clones, and its scratch files stay off the volume."""
 
 import random
 from datetime import UTC, datetime

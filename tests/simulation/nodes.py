@@ -167,7 +167,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     db_instance.files.free_space: {"_SPARE": 30, "_LOOSE_PAGES": 4, "_ROOM_TO_MOVE": 40},
     db_instance.files.free_runs: {"_LONG": 8, "_FOR_INODES": 30},
     db_instance.management.space_reclamation: {"_POLL_S": 0.1, "_PAUSE_S": 0.01, "_PORTION_PAGES": 8},
-    db_instance.files.inodes: {"_OPERATIONS_MAX": 5, "_CHANGED_PAGES_MAX": 0, "_OBJECTS_MAX": 3},
+    db_instance.files.inodes: {"_OPERATIONS_MAX": 5, "_OBJECTS_MAX": 3},
     db_instance.volume_io.volume_files: {"_DIRTY_BYTES_MAX": 100_000},
     volume_client.writing.redo: {"_WHOLE_ONE_IN": 20},
     volume_client.reading.read_batcher: {"READ_PAGES_MAX": 8},

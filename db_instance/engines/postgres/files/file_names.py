@@ -25,7 +25,6 @@ FILE_NAMES: Final = FileNames(
     block_bytes=8192,
     purpose=lambda parent, name: _FOLDERS.get(name, Purpose.OTHER if name.startswith(_OF_SERVER) else parent),
     is_temporary=lambda name: _TEMPORARY.fullmatch(name) is not None,
-    replays_tables=True,
     recycled_in=(b"data", b"pg_wal"),
     is_recycled=is_recycled,
     is_shared=_REPLAYED.fullmatch,

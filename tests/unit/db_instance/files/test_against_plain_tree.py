@@ -381,7 +381,6 @@ def test_a_crash_at_any_commit_leaves_a_tree_that_once_existed(
     # Small files are then synced in several portions, and a few operations are a commit of their own.
     monkeypatch.setattr("db_instance.files.new_blocks.PORTION_PAGES", 3)
     monkeypatch.setattr("db_instance.files.inodes._OPERATIONS_MAX", 4)
-    monkeypatch.setattr("db_instance.files.inodes._CHANGED_PAGES_MAX", 4)
     monkeypatch.setattr("db_instance.files.inodes._OBJECTS_MAX", 0)
     # Files move from the volume's end into a hole of two pages.
     monkeypatch.setattr("db_instance.files.free_runs._LONG", 2)
