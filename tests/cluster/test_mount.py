@@ -395,7 +395,7 @@ def test_a_mount_with_dirty_pages_closes(write_back: MountedVolume) -> None:
 def test_a_cached_write_that_cannot_be_stored_aborts_the_mount(write_back: MountedVolume) -> None:
     os.rmdir(write_back.local_folder)  # temporary tables are stored there
     with suppress(OSError):
-        (write_back.folder / "t3_16384").write_bytes(b"x" * BLOCK)
+        (write_back.folder / "t3_16384").write_bytes(b"x" * 4096 * BLOCK)  # more than stays in memory
     wait_until(write_back.mount.write_back_failed.is_set, timeout_s=20, interval_s=0.01)
     write_back.crash()
 
