@@ -36,6 +36,7 @@ class _Live:
 
     def run(self, statements: str) -> list[tuple]:
         with self._engine.connect(self.server) as connection:
+            connection.execute("SET search_path = public")  # Sixfold's own sessions search only pg_catalog
             cursor = connection.execute(statements)
             while cursor.nextset():
                 pass
@@ -115,7 +116,7 @@ def test_a_clone_that_is_ahead_moves_no_sequence(live, postgres) -> None:
     span = live.mistake("DELETE FROM t")
     for clone in span:
         with postgres.engine.connect(clone) as connection:
-            connection.execute("SELECT setval('t_id_seq', 33)")
+            connection.execute("SELECT setval('public.t_id_seq', 33)")
     assert live.script(*span).related == []
 
 
