@@ -67,8 +67,10 @@ async def serve(config: Config, fork_server: ForkServer | None, stop: asyncio.Ev
     loops = asyncio.gather(*(loop() for loop in components.loops), audit.run())
     try:
         return await _until_stopped(loops, stop)
-    except Exception:
+    except Exception as error:
         leadership.exit_if_deposed()  # after a freeze, a controller may notice the expired lease first
+        if not metadata.is_loaded:
+            leadership.exit_if_unreadable(error)
         raise
     finally:
         # The other processes keep running, because clients do not need the control plane.

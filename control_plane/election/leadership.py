@@ -116,6 +116,13 @@ class Leadership:
             events.warning("control.deposed")
             self._on_deposed()
 
+    def exit_if_unreadable(self, error: Exception) -> None:
+        """Give way to another leader if etcd does not answer. A member with a stalled disk still renews leases."""
+        _, other_errors = ExceptionGroup("", [error]).split(VolumeBusy)
+        if self.etcd is not None and other_errors is None:
+            events.warning("control.deposed", reason="this machine's etcd member does not answer")
+            self._on_deposed()
+
     async def move_to_etcd(self, metadata: Metadata) -> None:
         """Migrate the metadata, once this machine's etcd has started. Retry after VolumeError or OSError."""
         folder = self._etcd_files

@@ -46,6 +46,11 @@ class Metadata:
         self._revision = 0
         self._lock = asyncio.Lock()
 
+    @property
+    def is_loaded(self) -> bool:
+        """False after a failed write, until the store has been read again."""
+        return self._state is not None
+
     async def state(self) -> State:
         self.check_leading()
         return self._state or await self.change(unchanged)
