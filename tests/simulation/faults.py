@@ -163,9 +163,12 @@ async def writer_dies(m: FaultInjector) -> None:
 
 async def engine_dies(m: FaultInjector) -> None:
     """Only the engine dies. The next one continues with what the file system has in memory."""
-    for writer in m.world.writers:
-        writer.process.end_run()
-        await writer.instance.kill_engine()
+    for writer in list(m.world.writers):
+        while writer.process.is_blocked:  # the instance notices it only after the run's commit
+            await asyncio.sleep(0.0001)
+        if writer in m.world.writers:
+            writer.process.end_run()
+            await writer.instance.kill_engine()
 
 
 async def writer_stops_cleanly(m: FaultInjector) -> None:
