@@ -2,6 +2,7 @@
 
 import os
 import random
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -26,6 +27,8 @@ _STALL_S_MAX = 40
 def disk(tmp_path):
     (tmp_path / "local").mkdir()
     with disks([tmp_path / "local"]) as (disk,):
+        # New files inherit synchronous writes. Whether a buffered write waits depends on the kernel's caches.
+        subprocess.run(["chattr", "+S", tmp_path / "local"], check=True)
         yield disk
 
 
@@ -75,7 +78,7 @@ def test_a_temporary_table_waits_alone(disk, mounted):
     content = random.Random(2).randbytes(16 * MIB)
     with ThreadPoolExecutor() as threads, disk.stalled(_STALL_S_MAX):
         wait_until(lambda: disk.is_queue_full)
-        writing = threads.submit(temporary.write_bytes, content)  # a new disk has no bitmap in memory
+        writing = threads.submit(temporary.write_bytes, content)
         wait_until(lambda: mounted.files.temporary.is_full or writing.done())
         table.write_bytes(_CONTENT)
         assert _read(table) == _CONTENT
