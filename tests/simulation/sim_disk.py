@@ -20,6 +20,7 @@ from runtime.encryption.ciphers import Key
 from runtime.encryption.encrypted_disk import HEAD_BYTES, EncryptedDisk
 from runtime.fast_path import FileEnd
 from runtime.files.disk import QUICK_SYNC_S, File, call_when_synced
+from runtime.system.disk_load import DiskUse
 from runtime.system.kernel_io import OnSynced
 
 SECTOR_BYTES: Final = 512
@@ -149,6 +150,7 @@ class SimDisk:
         self.on_durable: Callable[[str, bytes], None] = lambda _path, _data: None
         """Called with the bytes that a sync has just made durable."""
         self.syncs = 0
+        self.load = DiskUse()
         self.last_sync_s = QUICK_SYNC_S
         self.lent: SimFile
         """The file whose end was lent last."""
@@ -226,6 +228,9 @@ class SimDisk:
 
     def remove_folder(self, folder: str) -> None:
         """A simulated directory exists only while it has files."""
+
+    def use(self) -> DiskUse:
+        return self.load
 
     def free_bytes(self) -> int:
         if self.faults.full:
