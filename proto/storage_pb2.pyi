@@ -74,6 +74,59 @@ class AppendRequest(_message.Message):
 Global___AppendRequest: _TypeAlias = AppendRequest  # noqa: Y015
 
 @_typing.final
+class TellDiskLoadRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TellDiskLoadRequest: _TypeAlias = TellDiskLoadRequest  # noqa: Y015
+
+@_typing.final
+class TellDiskLoadReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DEVICE_FIELD_NUMBER: _builtins.int
+    IS_SATURATED_FIELD_NUMBER: _builtins.int
+    WAS_SATURATED_FIELD_NUMBER: _builtins.int
+    REQUESTS_PER_S_FIELD_NUMBER: _builtins.int
+    LATENCY_S_FIELD_NUMBER: _builtins.int
+    WEIGHT_FIELD_NUMBER: _builtins.int
+    device: _builtins.str
+    """equal for nodes that share a disk"""
+    is_saturated: _builtins.bool
+    was_saturated: _builtins.bool
+    """within the last minutes"""
+    requests_per_s: _builtins.float
+    """of all users of the disk"""
+    latency_s: _builtins.float
+    weight: _builtins.float
+    """up to 1: the node's share of the stripes is proportional to it"""
+    def __init__(
+        self,
+        *,
+        device: _builtins.str = ...,
+        is_saturated: _builtins.bool = ...,
+        was_saturated: _builtins.bool = ...,
+        requests_per_s: _builtins.float = ...,
+        latency_s: _builtins.float = ...,
+        weight: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "is_saturated", b"is_saturated", "latency_s", b"latency_s", "requests_per_s", b"requests_per_s", "was_saturated", b"was_saturated", "weight", b"weight"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TellDiskLoadReply: _TypeAlias = TellDiskLoadReply  # noqa: Y015
+
+@_typing.final
 class GroupEpoch(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

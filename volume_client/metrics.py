@@ -30,4 +30,7 @@ def metrics_of(
     yield log.commit_times.metric("sixfold_commit_seconds", "From a commit to its durability")
     yield GaugeMetricFamily("sixfold_cache_bytes", "Pages in memory", value=cache.size_bytes)
     yield CounterMetricFamily("sixfold_pages_read", "Pages read from storage", value=reads.pages_read)
+    yield CounterMetricFamily(
+        "sixfold_read_hedges", "Late reads that were sent to another node", value=reads.hedges
+    )
     yield reads.times.metric("sixfold_page_read_seconds", "Reads of pages from storage")

@@ -47,7 +47,7 @@ class Route(NamedTuple):
     page_base: int
     common_fields: bytes
     connections: tuple[object, ...]
-    """They serve alternate stripes."""
+    """Those of the stripes' homes (volume_client/reading/homes.py)."""
     hedge_s: float
     hedge_s_per_page: float
     """A read is late after `hedge_s`, plus this for each of its pages."""
@@ -150,9 +150,11 @@ class RemoteReads:
         return route if route.connections else None
 
     def _choose(self, storage: StorageAccess, group: GroupId, required: Lsn) -> _Choice:
-        members, scl, hedge_s, hedge_s_per_page = storage.chooser.choose_for_fast_path(group, required)
+        homes, scl, hedge_s, hedge_s_per_page = storage.chooser.choose_for_fast_path(group, required)
         size, by_address = storage.batcher.pages_per_group, self._connections.by_address
-        connections = tuple(by_address[each.address] for each in members if each.address in by_address)
+        members = list({each.address: each for each in homes}.values())
+        usable = [by_address[each.address] for each in members if each.address in by_address]
+        connections = tuple([by_address.get(each.address, usable[0]) for each in homes]) if usable else ()
         fields = storage.chooser.stream(members[0].address).common_fields if members else b""
         first, last, base = group * size + 1, (group + 1) * size, page_base(group, size)
         route = group, first, last, base, fields, connections, hedge_s, hedge_s_per_page

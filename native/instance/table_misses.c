@@ -5,7 +5,7 @@
 #include "io.h"
 #include "libraries.h"
 
-enum { STRIPE_PAGES = 16384 }; /* volume_client/reading/segment_chooser.py */
+enum { STRIPE_PAGES = 1024 }; /* volume_client/reading/homes.py */
 enum { SCAN_BLOCKS_MAX = 32, SCAN_CONTINUATIONS = 2 }; /* mount/read_ahead.py */
 
 /* Where the blocks of a READ are. */

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from runtime.clock import RealClock
+from runtime.system.process_identity import boot_id
 
 _PERIOD_S: Final = 2.0
 
@@ -34,17 +35,21 @@ class DiskUse(NamedTuple):
     is_saturated: bool = False
     requests_per_s: float = 0.0
     latency_s: float = 0.0
+    device: str = ""
+    """Identifies the device among all machines, also from within containers."""
 
 
 class DiskLoad:
     """Samples a device's counters when it is asked, at most once in a period. That never waits for the device."""
 
-    def __init__(self, counters: Callable[[], DeviceCounters], now: Callable[[], float]) -> None:
+    def __init__(
+        self, counters: Callable[[], DeviceCounters], now: Callable[[], float], device: str = ""
+    ) -> None:
         self._counters = counters
         self._now = now
         self._sampled = now(), counters()
         self._saturated_s = -inf
-        self._use = DiskUse()
+        self._use = DiskUse(device=device)
 
     def use(self) -> DiskUse:
         now_s, (before_s, before) = self._now(), self._sampled
@@ -60,7 +65,9 @@ class DiskLoad:
                 and latency_s > _LATENCY_S
             ):
                 self._saturated_s = now_s
-            self._use = DiskUse(now_s - self._saturated_s < _HOLD_S, requests / period_s, latency_s)
+            self._use = DiskUse(
+                now_s - self._saturated_s < _HOLD_S, requests / period_s, latency_s, self._use.device
+            )
         return self._use
 
 
@@ -68,7 +75,10 @@ def load_of(folder: Path) -> DiskLoad:
     """A file system without a block device of its own, such as ZFS or Btrfs, never appears saturated."""
     device = folder.stat().st_dev
     statistics = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
-    return DiskLoad(lambda: _read_counters(statistics), RealClock().monotonic)
+    name = ""
+    with suppress(OSError):
+        name = f"{boot_id()} {device}"
+    return DiskLoad(lambda: _read_counters(statistics), RealClock().monotonic, name)
 
 
 def _read_counters(statistics: Path) -> DeviceCounters:

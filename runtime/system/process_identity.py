@@ -8,13 +8,17 @@ from typing import Final
 _START_FIELD: Final = 19
 
 
+def boot_id() -> str:
+    """Name this run of this machine's kernel. Raises OSError."""
+    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+
+
 @cache
 def _process_table() -> str:
     """Name this boot, this pid namespace and this user, because /proc may hide other users' processes."""
-    boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     if os.readlink("/proc/self") != str(os.getpid()):
         raise OSError("/proc belongs to another pid namespace")
-    return f"{boot}/{os.stat('/proc/self/ns/pid').st_ino}/{os.geteuid()}"
+    return f"{boot_id()}/{os.stat('/proc/self/ns/pid').st_ino}/{os.geteuid()}"
 
 
 def _identity(pid: int) -> str:

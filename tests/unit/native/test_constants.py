@@ -22,7 +22,7 @@ from storage_node.rpc import read_thread
 from tests.harness.native_build import FLAGS, NATIVE
 from tests.simulation.sim_io import SIGNATURES
 from volume import frame, limits, page_block, quorum, redo_record
-from volume_client.reading import segment_chooser
+from volume_client.reading import homes
 from volume_client.writing import fast_log, redo
 
 
@@ -98,7 +98,7 @@ _BY_FILES = {
         **{it.name: it for it in native_commit._Outcome},
     },
     "instance/table_misses.c": {
-        "STRIPE_PAGES": segment_chooser._STRIPE_PAGES,
+        "STRIPE_PAGES": homes.STRIPE_PAGES,
         "SCAN_BLOCKS_MAX * PAGE": read_ahead._CLOSE_BYTES,
         "SCAN_CONTINUATIONS": read_ahead._CLOSE_READS,
         **{f"READ_{it.name}": it for it in remote_reads.Outcome},

@@ -1,0 +1,46 @@
+"""Tells instances how loaded this node's disk is. All get the same figures, so they choose the same homes for stripes."""
+
+from math import inf
+from typing import Final
+
+from proto import storage_pb2 as pb
+from runtime.clock import Clock
+from runtime.files.disk import Disk
+
+_REMEMBERED_S: Final = 300.0
+"""Spreading the reads may end the saturation. They return to their zones only this long afterwards."""
+
+_LATENCY_MIN_S: Final = 0.004
+"""All quicker disks have the same weight."""
+
+_SMOOTHING_S: Final = 90.0
+"""A stripe that moves must be cached again, so the weight follows the latency slowly."""
+
+_STEP_MAX_S: Final = 5.0
+
+
+class DiskReport:
+    """Answers TellDiskLoad."""
+
+    def __init__(self, disk: Disk, clock: Clock) -> None:
+        self._disk = disk
+        self._clock = clock
+        self._asked_s = clock.monotonic()
+        self._saturated_s = -inf
+        self._weight = 1.0
+
+    async def tell_disk_load(self, _request: pb.TellDiskLoadRequest) -> pb.TellDiskLoadReply:
+        use, now_s = self._disk.use(), self._clock.monotonic()
+        step_s, self._asked_s = min(now_s - self._asked_s, _STEP_MAX_S), now_s
+        wanted = _LATENCY_MIN_S / max(_LATENCY_MIN_S, use.latency_s)
+        self._weight *= (wanted / self._weight) ** (step_s / _SMOOTHING_S)
+        if use.is_saturated:
+            self._saturated_s = now_s
+        return pb.TellDiskLoadReply(
+            device=use.device,
+            is_saturated=use.is_saturated,
+            was_saturated=now_s - self._saturated_s < _REMEMBERED_S,
+            requests_per_s=use.requests_per_s,
+            latency_s=use.latency_s,
+            weight=self._weight,
+        )
