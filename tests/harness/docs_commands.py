@@ -6,48 +6,73 @@ from collections.abc import Iterator
 from typer.core import TyperArgument, TyperOption
 
 from sixfold.cli.help import Command, spelling
-from sixfold.cli.tree import TREE
+from sixfold.cli.tree import ENTRIES, TREE
 from tests.harness.command_lines import all_commands
 
 _COMMON_OPTIONS = ("--json", "--yes", "--dir", "--cluster", "--control")
 """The options that many commands take. The page describes them once, at its top."""
-_SHARED_MIN = 3
-"""A command with this many options of `up` links to them, instead of repeating their descriptions."""
+_IMPLIED_OPTIONS = ("--json", "--dir", "--control")
+"""The options that usage lines omit. The top of the page names the commands that lack them."""
+_SHARED_MIN = 2
+"""A command with this many options of `up`, or of an earlier verb, links to them instead of repeating them."""
 
 
 def command_reference() -> str:
-    commands, blocks = all_commands(), []
-    rows_of_up = {_row(each) for each in commands["up"].visible}
+    commands, blocks = all_commands(), ["\n".join(_implied_options())]
     for heading, entries in TREE.items():
         if not any(each.verbs for each in entries.values()):
             blocks.append(f"## {heading}")
         for name, entry in entries.items():
             if entry.verbs:
                 blocks += [f"## {name.capitalize()}", *_paragraphs(commands[name].help)]
+            described = {} if name == "up" else {"up": commands["up"]}
             for path in [f"{name} {verb}" for verb in entry.verbs.split()] or [name]:
-                blocks.extend(_blocks(path, commands[path], set() if path == "up" else rows_of_up))
+                blocks.extend(_blocks(path, commands[path], described))
+                described[path] = commands[path]
     return "\n" + "\n\n".join(blocks) + "\n\n"
 
 
-def _blocks(path: str, command: Command, rows_of_up: set[str]) -> Iterator[str]:
+def _implied_options() -> Iterator[str]:
+    yield "The usage lines leave out the options that nearly all commands take:\n"
+    groups = {name for name, entry in ENTRIES.items() if entry.verbs}
+    commands = {path: it for path, it in all_commands().items() if path not in groups}
+    for flag in _IMPLIED_OPTIONS:
+        lacking = [path for path, each in commands.items() if not any(flag in it.opts for it in each.visible)]
+        yield f"- `{flag}`: all except {', '.join(f'`{path}`' for path in lacking)}."
+
+
+def _blocks(path: str, command: Command, described: dict[str, Command]) -> Iterator[str]:
     common = [each for each in command.visible if _is_common(each)]
     own = sorted((it for it in command.visible if it not in common), key=lambda it: it.param_type_name)
     usage = command.collect_usage_pieces()
     if all(isinstance(each, TyperArgument) or each.required for each in own):
         usage.remove("[OPTIONS]")
     yield f"### sixfold {path}"
-    yield f"```text\n{' '.join(['sixfold', path, *usage, *(f'[{spelling(it)}]' for it in common)])}\n```"
+    usage += [f"[{spelling(it)}]" for it in common if it.opts[0] not in _IMPLIED_OPTIONS]
+    if usage:
+        yield f"```text\n{' '.join(['sixfold', path, *usage])}\n```"
     yield from _paragraphs(command.help)
-    shared = [each for each in own if _row(each) in rows_of_up]
-    if len(shared) < _SHARED_MIN:
-        shared = []
-    if rows := [_row(each) for each in own if each not in shared]:
-        yield "\n".join(["| Argument or option | Description |", "| --- | --- |", *rows])
-    if shared:
-        names = ", ".join(f"`{flag}`" for each in shared for flag in (*each.opts, *each.secondary_opts))
-        yield f"It also takes these options of [`sixfold up`](#sixfold-up): {names}."
-    if list(command.examples) != [f"sixfold {path}"]:
+    yield from _parameters(own, described)
+    # An example with nothing but names only repeats the usage line.
+    if not all(re.fullmatch(r"sixfold( \w[\w-]*| --cluster)+", it) for it in command.examples):
         yield "\n".join(["```sh", *command.examples, "```"])
+
+
+def _parameters(own: list[TyperArgument | TyperOption], described: dict[str, Command]) -> Iterator[str]:
+    links = []
+    for path, other in described.items():
+        options = {_row(it) for it in other.visible if isinstance(it, TyperOption)}
+        if len(shared := [it for it in own if _row(it) in options]) >= _SHARED_MIN:
+            own = [it for it in own if it not in shared]
+            names = ", ".join(f"`{flag}`" for it in shared for flag in (*it.opts, *it.secondary_opts))
+            link = f"[`sixfold {path}`](#sixfold-{path.replace(' ', '-')})"
+            links.append(f"It {'also ' if own else ''}takes these options of {link}: {names}.")
+    if len(own) == 1:
+        yield ": ".join(_row(own[0]))
+    elif own:
+        rows = [("Argument or option", "Description"), ("---", "---"), *map(_row, own)]
+        yield "\n".join(f"| {name} | {description} |" for name, description in rows)
+    yield from links
 
 
 def _is_common(parameter: TyperArgument | TyperOption) -> bool:
@@ -59,7 +84,7 @@ def _paragraphs(text: str) -> list[str]:
     return [re.sub(r"(?<=\.) (?=[A-Z`])", "\n", _prose(each)) for each in text.split("\n\n")]
 
 
-def _row(parameter: TyperArgument | TyperOption) -> str:
+def _row(parameter: TyperArgument | TyperOption) -> tuple[str, str]:
     notes = [_prose(parameter.help or "")]
     if parameter.default not in (None, "") and parameter.default is not False:
         notes.append(f"Default: `{parameter.default}`.")
@@ -67,7 +92,7 @@ def _row(parameter: TyperArgument | TyperOption) -> str:
         notes.append(f"Environment variable: `{parameter.envvar}`.")
     # A "|" cannot be escaped inside a code span in a way that both GitHub and MkDocs understand.
     name = ", ".join(f"`{each}`" for each in _alternatives(spelling(parameter)))
-    return f"| {name} | {' '.join(filter(None, notes))} |"
+    return name, " ".join(filter(None, notes))
 
 
 def _alternatives(text: str) -> list[str]:

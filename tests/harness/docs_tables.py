@@ -50,24 +50,24 @@ Rows = Iterator[tuple[object, ...]]
 """The rows of a table, beginning with its heading."""
 
 METRICS_FILES: Final = {
-    "every process": "runtime/metrics.py",
-    "control plane": "control_plane/status/gauges.py",
-    "control plane, by `stranger` or `person`": "control_plane/auth/audit.py",
-    "control plane, by backup": "control_plane/backup/rpc.py",
-    "control plane, by scheduled backup": "control_plane/backup/schedule_status.py",
-    "control plane, usage by cluster": "control_plane/metering/rpc.py",
-    "control plane, by region": "control_plane/regions/report.py",
-    "control plane, by cluster": "control_plane/capacity/rpc.py",
-    "control plane, by schedule": "control_plane/schedules/scheduler.py",
-    "control plane, by event subscription": "control_plane/notifications/controller.py",
-    "control plane, by upgraded cluster": "control_plane/upgrades/rpc.py",
-    "control plane, by clone token": "control_plane/clusters/clone_rpc.py",
-    "control plane, operations": "control_plane/operations/rpc.py",
-    "control plane, clocks": "control_plane/probes/deployment_clock.py",
-    "gateway, by cluster": "endpoints/gateway/metrics.py",
-    "storage node": "storage_node/metrics.py",
-    "instance": "db_instance/metrics.py",
-    "writer": "volume_client/metrics.py",
+    "runtime/metrics.py": "every process",
+    "control_plane/status/gauges.py": "control plane",
+    "control_plane/auth/audit.py": "control plane, by `stranger` or `person`",
+    "control_plane/backup/rpc.py": "control plane, by backup",
+    "control_plane/backup/schedule_status.py": "control plane, by scheduled backup",
+    "control_plane/metering/rpc.py": "control plane, by cluster",
+    "control_plane/regions/report.py": "control plane, by region",
+    "control_plane/capacity/rpc.py": "control plane, by cluster",
+    "control_plane/schedules/scheduler.py": "control plane, by schedule",
+    "control_plane/notifications/controller.py": "control plane, by event subscription",
+    "control_plane/upgrades/rpc.py": "control plane, by upgraded cluster",
+    "control_plane/clusters/clone_rpc.py": "control plane, by clone token",
+    "control_plane/operations/rpc.py": "control plane",
+    "control_plane/probes/deployment_clock.py": "control plane",
+    "endpoints/gateway/metrics.py": "gateway, by cluster",
+    "storage_node/metrics.py": "storage node",
+    "db_instance/metrics.py": "instance",
+    "volume_client/metrics.py": "writer",
 }
 _METRIC_TYPES: Final = {
     "gauge": "gauge",
@@ -200,7 +200,7 @@ def format_rows() -> Rows:
 
 def metric_rows() -> Rows:
     yield "Metric", "Source", "Type", "Help text"
-    for process, file in METRICS_FILES.items():
+    for file, process in METRICS_FILES.items():
         for name, kind, meaning in sorted(_metrics_in(ROOT / file)):
             suffix = "_total" if kind == "counter" else ""
             yield f"`sixfold_{name.removeprefix('sixfold_')}{suffix}`", process, kind, meaning
@@ -223,11 +223,25 @@ def _metrics_in(file: Path) -> Iterator[tuple[str, str, str]]:
                 yield from ((name, "gauge", each[0]) for name, each in ast.literal_eval(table).items())
 
 
-def event_rows() -> Rows:
-    yield "Event", "Level", "Message"
-    levels = levels_in_code(ROOT)
-    for event, message in sorted(MESSAGES.items()):
-        yield f"`{event}`", ", ".join(sorted(levels.get(event, ()))), message
+def metric_reference() -> str:
+    """A table for each process. What a source adds to its process, such as "by cluster", follows the type."""
+    tables: dict[str, list[tuple[object, ...]]] = {}
+    _, *rows = metric_rows()
+    for name, source, kind, meaning in rows:
+        process, by, label = str(source).partition(", by ")
+        table = tables.setdefault(process, [("Metric", "Type", "Help text")])
+        table.append((name, f"{kind}{by}{label}", meaning))
+    return "\n" + "".join(f"## {name.capitalize()}\n{_markdown(iter(it))}" for name, it in tables.items())
+
+
+def event_reference() -> str:
+    levels, text = levels_in_code(ROOT), "\n"
+    events = sorted(MESSAGES)
+    for level in ("error", "warning"):
+        rows = [(f"`{it}`", MESSAGES[it]) for it in events if level in levels[it]]
+        text += f"## {level.capitalize()}s\n{_markdown(iter([('Event', 'Message'), *rows]))}"
+    names = ", ".join(f"`{it}`" for it in events if "info" in levels[it])
+    return f"{text}## Information\n\n{names}\n\n"
 
 
 def _size(size_bytes: int) -> str:
@@ -244,8 +258,8 @@ TABLES: Final = {
     "offsets": lambda: _markdown(offset_rows()),
     "limits": lambda: _markdown(limit_rows()),
     "formats": lambda: _markdown(format_rows()),
-    "metrics": lambda: _markdown(metric_rows()),
-    "events": lambda: _markdown(event_rows()),
+    "metrics": metric_reference,
+    "events": event_reference,
     "commands": command_reference,
     "environment": environment_reference,
 }
