@@ -1,6 +1,8 @@
 """The PostgreSQL deployment that test files share, because a start costs more than most tests.
 
-A test may change or kill anything that `reset` restores.
+A test may change or kill anything that `reset` restores. One that changes more, or needs other options, starts a
+deployment of its own. Add a file that uses the fixture `reused` to a group in tests/conftest.py, so that it runs in a
+process that already has the deployment.
 """
 
 import os

@@ -2,6 +2,9 @@
 
 A descriptor stands for a Python object, which has the methods that C calls on it. A method raises OSError to fail the
 call. To block, it suspends the greenlet in which C runs.
+
+A run of a loop lasts over simulated time while only its streams and requests arrive. The event loop books it before any
+other callback of its process, and the seed may end it after any step. A kill ends it without booking.
 """
 
 import asyncio
