@@ -6,8 +6,14 @@ The layouts are the same in PostgreSQL 15 to 18 (xact.h, storage_xlog.h, dbcomma
 import struct
 from typing import Final, NamedTuple
 
-from db_instance.engines.postgres.files.wal_files import GLOBAL_TABLESPACE, INIT_FORK, SIZE, Block
-from db_instance.engines.postgres.files.wal_records import RELATION, Record
+from db_instance.engines.postgres.files.wal_records import (
+    GLOBAL_TABLESPACE,
+    INIT_FORK,
+    RELATION,
+    SIZE,
+    Block,
+    Record,
+)
 
 # Values of `Record.kind`
 HINT: Final = 0x00A0

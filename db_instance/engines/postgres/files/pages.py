@@ -4,7 +4,7 @@ import struct
 from functools import lru_cache
 from typing import Final
 
-from db_instance.engines.postgres.files.wal_files import aligned
+from db_instance.engines.postgres.files.wal_records import aligned
 
 BLOCK_BYTES: Final = 8192
 

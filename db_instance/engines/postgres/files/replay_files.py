@@ -6,17 +6,15 @@ from collections.abc import Callable, Container, Mapping
 from typing import Final, Self
 
 from db_instance.engines.postgres.files.data import DataDirectory
-from db_instance.engines.postgres.files.wal_files import (
+from db_instance.engines.postgres.files.wal_files import WalPosition, lsn_bytes, segment_name, timeline_ends
+from db_instance.engines.postgres.files.wal_records import (
     DEFAULT_TABLESPACE,
     GLOBAL_TABLESPACE,
     INIT_FORK,
     Block,
-    WalPosition,
-    lsn_bytes,
-    segment_name,
-    timeline_ends,
+    Record,
+    RecordReader,
 )
-from db_instance.engines.postgres.files.wal_records import Record, RecordReader
 
 _FORKS: Final = {1: "_fsm", 2: "_vm", INIT_FORK: "_init"}
 

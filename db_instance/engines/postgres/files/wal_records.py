@@ -1,27 +1,36 @@
-"""Reads the records of PostgreSQL's WAL as far as recovery does, and decodes their parts (xlogrecord.h). Pure."""
+"""Reads the records of PostgreSQL's WAL (xlogrecord.h): their parts, where they end, and which blocks they change. Pure.
+
+`pg_waldump` could do this, but some distributions do not install it with the server.
+"""
 
 import struct
 from collections.abc import Container, Iterator
+from contextlib import suppress
+from itertools import islice
 from typing import Final, NamedTuple
 
-from db_instance.engines.postgres.files.wal_files import (
-    BLOCK_HEADER,
-    BLOCK_ID_MAX,
-    FIRST_PAGE,
-    FORK,
-    HAS_HOLE,
-    HAS_IMAGE,
-    IMAGE_HEADER,
-    IS_COMPRESSED,
-    PAGE,
-    RECORD,
-    SAME_RELATION,
-    SIZE,
-    WILL_INIT,
-    Block,
-    aligned,
-    is_valid,
-)
+from db_instance.engines.postgres.files.wal_files import FIRST_PAGE, PAGE
+from volume.page import checksum, extend_checksum
+
+_RECORD: Final = struct.Struct("=I4xQ4xI")
+"""A record's header: its total size, the position of the previous record, and its CRC."""
+_CRC_OFFSET: Final = 20
+SIZE: Final = struct.Struct("=I")
+
+_BLOCK_HEADER: Final = struct.Struct("=BBH")
+"""The header of a block reference: its id, its fork and flags, and the size of its data (xlogrecord.h)."""
+_IMAGE_HEADER: Final = struct.Struct("=H2xB")
+"""The header of a full-page image: its size and flags."""
+_BLOCK_ID_MAX: Final = 32
+_FORK, _HAS_IMAGE, _WILL_INIT, _SAME_RELATION = 0x0F, 0x10, 0x40, 0x80
+_HAS_HOLE, _IS_COMPRESSED = 0x01, 0x1C
+_RELATION_BYTES: Final = 12
+_BLOCK: Final = struct.Struct("=IIIIB")
+"""A block: its tablespace, database, relation, number and fork."""
+_FORK_BYTES: Final = [bytes([fork]) for fork in range(_FORK + 1)]
+
+DEFAULT_TABLESPACE, GLOBAL_TABLESPACE = 1663, 1664
+INIT_FORK: Final = 3
 
 _PAGE_FLAGS: Final = struct.Struct("=2xH")
 _OVERWRITES_RECORD: Final = 0x08
@@ -36,6 +45,16 @@ _OTHER_HEADER_BYTES: Final = {252: 5, 253: 3}
 """The headers of a top-level transaction ID and of a replication origin, by their ids."""
 _SHORT_DATA: Final = 255
 _APPLIES_IMAGE: Final = 0x02
+
+
+class Block(NamedTuple):
+    """A block of a relation's fork."""
+
+    tablespace: int
+    database: int
+    relation: int
+    number: int
+    fork: int
 
 
 class Reference(NamedTuple):
@@ -75,8 +94,8 @@ class RecordReader:
     def records(self, segment: bytes, start: int) -> Iterator[Record]:
         """Yield the records that end in the segment that begins at `start`."""
         for position, record in self._split(segment, start):
-            is_linked = self._kinds is not None or self._previous in (0, RECORD.unpack_from(record)[1])
-            if not (is_linked and is_valid(record)):
+            is_linked = self._kinds is not None or self._previous in (0, _RECORD.unpack_from(record)[1])
+            if not (is_linked and _is_valid(record)):
                 return
             self._previous, kind = position, record[_MANAGER] << 8 | record[_INFO] & 0xF0
             if kind == _SWITCH:
@@ -89,7 +108,7 @@ class RecordReader:
         if len(segment) < FIRST_PAGE.size or FIRST_PAGE.unpack_from(segment)[0] != start:
             return
         page_bytes, begun, kinds = FIRST_PAGE.unpack_from(segment)[2], self._begun, self._kinds
-        size_at, size_min = SIZE.unpack_from, RECORD.size
+        size_at, size_min = SIZE.unpack_from, _RECORD.size
         for page in range(
             (self.position - start) // page_bytes * page_bytes, len(segment) - page_bytes + 1, page_bytes
         ):
@@ -125,26 +144,120 @@ class RecordReader:
 
 def _parts(record: bytes) -> tuple[list[Reference], bytes]:
     """Return a record's blocks and its main data. All headers precede all data."""
-    at, blocks_bytes, relation, blocks = RECORD.size, 0, (0, 0, 0), []
+    at, blocks_bytes, relation, blocks = _RECORD.size, 0, (0, 0, 0), []
     while at + blocks_bytes < len(record):
         if (id := record[at]) in _OTHER_HEADER_BYTES:
             at += _OTHER_HEADER_BYTES[id]
             continue
-        if id > BLOCK_ID_MAX:
+        if id > _BLOCK_ID_MAX:
             at += 2 if id == _SHORT_DATA else 5
             break
-        _, flags, data_bytes = BLOCK_HEADER.unpack_from(record, at)
-        at, image_flags = at + BLOCK_HEADER.size, 0
-        if flags & HAS_IMAGE:
-            image_bytes, image_flags = IMAGE_HEADER.unpack_from(record, at)
-            at += 7 if image_flags & HAS_HOLE and image_flags & IS_COMPRESSED else 5
+        _, flags, data_bytes = _BLOCK_HEADER.unpack_from(record, at)
+        at, image_flags = at + _BLOCK_HEADER.size, 0
+        if flags & _HAS_IMAGE:
+            image_bytes, image_flags = _IMAGE_HEADER.unpack_from(record, at)
+            at += 7 if image_flags & _HAS_HOLE and image_flags & _IS_COMPRESSED else 5
             blocks_bytes += image_bytes
-        if not flags & SAME_RELATION:
+        if not flags & _SAME_RELATION:
             relation, at = RELATION.unpack_from(record, at), at + RELATION.size
-        block, at = Block(*relation, SIZE.unpack_from(record, at)[0], flags & FORK), at + SIZE.size
-        is_read = not (flags & WILL_INIT or image_flags & _APPLIES_IMAGE)
+        block, at = Block(*relation, SIZE.unpack_from(record, at)[0], flags & _FORK), at + SIZE.size
+        is_read = not (flags & _WILL_INIT or image_flags & _APPLIES_IMAGE)
         blocks.append((block, is_read, blocks_bytes, blocks_bytes := blocks_bytes + data_bytes))
     references = [
         Reference(block, is_read, record[at + first : at + end]) for block, is_read, first, end in blocks
     ]
     return references, record[at + blocks_bytes :]
+
+
+class _Records(NamedTuple):
+    """The content of a segment's written pages, without their headers."""
+
+    data: bytes
+    first: int
+    """Where the first record begins that does not continue from the previous segment."""
+    page_bytes: int
+
+
+def _records_in(segment: bytes, start: int) -> _Records:
+    if len(segment) < FIRST_PAGE.size or FIRST_PAGE.unpack_from(segment)[0] != start:
+        return _Records(b"", 0, 0)
+    _, continued, page_bytes = FIRST_PAGE.unpack_from(segment)
+    pages = [segment[FIRST_PAGE.size : page_bytes]]
+    for at in range(page_bytes, len(segment) - page_bytes + 1, page_bytes):
+        if PAGE.unpack_from(segment, at)[0] != start + at:
+            break
+        pages.append(segment[at + PAGE.size : at + page_bytes])
+    return _Records(b"".join(pages), aligned(continued), page_bytes)
+
+
+def last_record(segment: bytes, start: int) -> int | None:
+    """Return the position of the last record that recovery can reach in the segment that begins at `start`.
+
+    Only records that lie entirely in the segment count. The result is None if there is none.
+    """
+    (records, at, page_bytes), last = _records_in(segment, start), None
+    while at + _RECORD.size <= len(records):
+        size, previous, _ = _RECORD.unpack_from(records, at)
+        if not _RECORD.size <= size <= len(records) - at or last not in (None, previous):
+            break
+        if not _is_valid(records[at : at + size]):
+            break
+        page, within = divmod(at + FIRST_PAGE.size - PAGE.size, page_bytes - PAGE.size)
+        last = start + page * page_bytes + PAGE.size + within
+        at += aligned(size)
+    return last
+
+
+def _is_valid(record: bytes) -> bool:
+    crc: int = _RECORD.unpack_from(record)[2]
+    return extend_checksum(checksum(record[_RECORD.size :]), record[:_CRC_OFFSET]) == crc
+
+
+class BlockReferences:
+    """Finds the blocks that a replay reads, in consecutive segments."""
+
+    def __init__(self, redo: int) -> None:
+        """`redo` is the position at which the replay begins."""
+        self._redo = redo
+        self._is_read: dict[bytes, bool] = {}
+        """The encoded blocks in the order of their first reference. False if that one replaces the whole block."""
+
+    def scan(self, segment: bytes, start: int) -> list[Block]:
+        """Return the blocks that the replay of this segment reads, and that no earlier segment refers to.
+
+        The result is only a hint: checksums are not verified, and a record that spans two segments may be missed.
+        """
+        (records, at, page_bytes), known = _records_in(segment, start), len(self._is_read)
+        if records and self._redo > start:
+            page, within = divmod(self._redo - start, page_bytes)
+            at = max(at, page * (page_bytes - PAGE.size) + within - FIRST_PAGE.size)
+        with suppress(struct.error):  # the last record is incomplete
+            self._scan_records(records, at)
+        new = islice(self._is_read.items(), known, None)
+        return [Block._make(_BLOCK.unpack(block)) for block, is_read in new if is_read]
+
+    def _scan_records(self, records: bytes, next_record: int) -> None:
+        # Clients wait for this loop, so it calls no Python function.
+        size_at, header_at, note = SIZE.unpack_from, _BLOCK_HEADER.unpack_from, self._is_read.setdefault
+        relation, header_bytes = bytes(_RELATION_BYTES), _RECORD.size
+        while (size := size_at(records, next_record)[0]) >= header_bytes:
+            at, headers_end = next_record + header_bytes, next_record + size
+            next_record += size + 7 & -8
+            while at < headers_end:
+                id, flags, data_bytes = header_at(records, at)
+                if id > _BLOCK_ID_MAX:
+                    break
+                at, headers_end = at + 4, headers_end - data_bytes
+                if flags & _HAS_IMAGE:
+                    image_bytes, image_flags = _IMAGE_HEADER.unpack_from(records, at)
+                    at += 7 if image_flags & _HAS_HOLE and image_flags & _IS_COMPRESSED else 5
+                    headers_end -= image_bytes
+                if not flags & _SAME_RELATION:
+                    relation, at = records[at : at + _RELATION_BYTES], at + _RELATION_BYTES
+                size_at(records, at)  # raises if the block number is cut off
+                block = relation + records[at : (at := at + 4)] + _FORK_BYTES[flags & _FORK]
+                note(block, not flags & (_HAS_IMAGE | _WILL_INIT))
+
+
+def aligned(size: int) -> int:
+    return -(-size // 8) * 8

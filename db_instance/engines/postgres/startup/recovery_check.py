@@ -18,10 +18,10 @@ from db_instance.engines.postgres.files.wal_files import (
     PAGE_ADDRESS_OFFSET,
     WalPosition,
     is_replayed,
-    last_record,
     lsn_bytes,
     segments_in,
 )
+from db_instance.engines.postgres.files.wal_records import last_record
 
 _FAILURE: Final = "recovery-failure"
 """A marker file that says why the check has failed. A promotion deletes the skipped WAL, so a second check would pass."""

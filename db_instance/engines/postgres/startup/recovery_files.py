@@ -16,7 +16,7 @@ from db_instance.engines.postgres.files.data import DataDirectory
 from db_instance.engines.postgres.files.pages import BLOCK_BYTES, placeholder, sequence_page
 from db_instance.engines.postgres.files.replay_files import ReplayFiles
 from db_instance.engines.postgres.files.start import StartPlan, how_to_start, was_standby
-from db_instance.engines.postgres.files.wal_files import Block
+from db_instance.engines.postgres.files.wal_records import Block
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.startup import write_blocks
 from db_instance.engines.postgres.startup.replay_plan import Hazards, ReplayPlan

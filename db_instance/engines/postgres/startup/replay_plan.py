@@ -8,8 +8,7 @@ from collections import defaultdict
 from typing import Final
 
 from db_instance.engines.postgres.files import file_records as wal
-from db_instance.engines.postgres.files.wal_files import INIT_FORK, Block
-from db_instance.engines.postgres.files.wal_records import Record
+from db_instance.engines.postgres.files.wal_records import INIT_FORK, Block, Record
 
 
 class Hazards:

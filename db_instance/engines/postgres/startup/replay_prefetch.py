@@ -13,7 +13,7 @@ from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import Prefetch
 from db_instance.engines.postgres.files.data import DataDirectory
 from db_instance.engines.postgres.files.replay_files import ReplayFiles
-from db_instance.engines.postgres.files.wal_files import Block, BlockReferences
+from db_instance.engines.postgres.files.wal_records import Block, BlockReferences
 from runtime.logs import get_logger
 from volume.limits import KIB, MIB
 

@@ -5,13 +5,8 @@ import struct
 
 import pytest
 
-from db_instance.engines.postgres.files.wal_files import (
-    BlockReferences,
-    WalPosition,
-    is_replayed,
-    last_record,
-    segments_in,
-)
+from db_instance.engines.postgres.files.wal_files import WalPosition, is_replayed, segments_in
+from db_instance.engines.postgres.files.wal_records import BlockReferences, last_record
 from volume.page import checksum
 
 START, PAGE = 1 << 32, 256

@@ -6,8 +6,7 @@ import struct
 import pytest
 
 from db_instance.engines.postgres.files import file_records as wal
-from db_instance.engines.postgres.files.wal_files import Block
-from db_instance.engines.postgres.files.wal_records import Record, Reference
+from db_instance.engines.postgres.files.wal_records import Block, Record, Reference
 from db_instance.engines.postgres.startup.replay_plan import ReplayPlan
 
 _TABLE = (1663, 5, 77)
