@@ -230,6 +230,7 @@ async def test_a_region_keeps_its_subscription_only_in_a_switchover(host_folder,
         await host.new_engine().shipping.set_mark("db/1", diverges=False)
         await host.engine.start_secondary(Upstream("127.0.0.12:" + str(host.port)), "second")
         await host.engine.ready()
+        assert (await host.engine.activity()).copy_needs_checkpoint
         for _ in range(2):
             await host.kill()
             await host.new_engine(archive_command="upload").shipping.set_mark(mark, **how)

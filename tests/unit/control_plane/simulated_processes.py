@@ -235,6 +235,7 @@ class SimInstance:
             options_version=self._assignment.options.version,
             busy_with=self.busy_with,
             connections=connections,
+            copy_needs_checkpoint=self.engine is not None and not self.is_primary,
         )
 
     async def _fresh_status(self, _: instance_pb2.StatusRequest) -> instance_pb2.StatusReply:

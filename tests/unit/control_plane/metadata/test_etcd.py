@@ -245,3 +245,33 @@ async def test_exit_if_deposed_does_not_wait_for_the_task_that_holds_the_lease(e
     assert exits == ["deposed"]
     await leadership.close()
     await store.close()
+
+
+async def test_a_leader_with_a_valid_lease_exits_if_its_etcd_member_does_not_answer(tmp_path, monkeypatch):
+    monkeypatch.setattr("control_plane.election.leadership.LEADER_LEASE_S", LONG_LEASE_S)
+    address, deposed = f"127.0.0.1:{free_ports(1)}", asyncio.Event()
+    leadership = Leadership(tmp_path / "control", tmp_path, address, RealClock(), deposed.set)
+    leadership.exit_if_unreadable(VolumeBusy("without etcd, no other control plane can lead"))
+    async with one_etcd(tmp_path, AUTHORITY) as etcd_member:
+        await (await connect(etcd_member)).close()
+        EtcdFiles(tmp_path).mark_authoritative()
+        metadata = Metadata(await leadership.open(asyncio.Event()))
+        await metadata.state()
+        assert metadata.is_loaded
+    monkeypatch.setattr("control_plane.metadata.etcd_store._TIMEOUT_S", 0)
+    with pytest.raises(VolumeBusy):
+        await metadata.change_as_leader(lambda state: state)
+    with pytest.raises(VolumeBusy) as unreadable:
+        await metadata.state()
+    assert not metadata.is_loaded
+
+    leadership.exit_if_deposed()
+    for bug in KeyError(), ExceptionGroup("", [unreadable.value, KeyError()]):
+        leadership.exit_if_unreadable(bug)  # it must keep its traceback
+    assert not deposed.is_set()
+    for error in unreadable.value, ExceptionGroup("", [unreadable.value]):
+        deposed.clear()
+        leadership.exit_if_unreadable(error)
+        assert deposed.is_set()
+    await leadership.close()
+    await metadata.close()

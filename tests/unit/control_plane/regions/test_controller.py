@@ -102,6 +102,32 @@ async def test_a_slow_checkpoint_does_not_prevent_a_switchover(world):
     await until_replicating(west, east)
 
 
+async def warns_of_checkpoint(region: Deployment) -> bool:
+    return any(b"did not finish a checkpoint" in each for each in (await region.stored_values()).values())
+
+
+@simulated
+async def test_only_a_secondary_region_is_cloned_after_a_checkpoint(world):
+    east, west = await global_database(world)
+    east.writer().checkpoint_s = west.writer().checkpoint_s = 10
+    cloning = asyncio.gather(east.clone("copy"), west.clone("copy"))
+    await asyncio.sleep(5)
+    await east.insert("during the checkpoint")
+    await cloning
+    assert east.rows("copy") == ["first"]
+    assert west.rows("copy") == ["first", "during the checkpoint"]
+    assert not await warns_of_checkpoint(west)
+
+
+@simulated
+async def test_a_secondary_region_is_cloned_with_a_warning_if_its_checkpoint_is_slow(world):
+    _, west = await global_database(world)
+    west.writer().checkpoint_s = 3600
+    await west.clone("copy")
+    assert west.rows("copy") == ["first"]
+    assert await warns_of_checkpoint(west)
+
+
 @simulated
 async def test_a_switchover_to_a_secondary_that_becomes_unreachable_is_rolled_back(world):
     east, west = await global_database(world)
