@@ -72,8 +72,12 @@ def test_everything_else_is_refused(own, aws):
     wrong = ("", "her-password", "x" * 5000, old, forged, _token(own, "joe"), _token(own, host="127.0.0.1"))
     assert [each for each in wrong if _admits(own, user="jane", password=each)] == []
     assert not _admits(own, user="jane", password=_token(own), sslmode="disable")
-    logs = "".join(file.read_text() for file in own.cluster.folder.path.glob("tokens-*/log/*.log"))
-    assert "made for another user" in logs and "X-Amz-Signature" not in logs
+
+    def logs():
+        return "".join(file.read_text() for file in own.cluster.folder.path.glob("tokens-*/log/*.log"))
+
+    own.cluster.until(lambda: "made for another user" in logs())
+    assert "X-Amz-Signature" not in logs()
 
 
 def test_a_users_access_key_needs_the_role_operate(own, cluster, aws):

@@ -113,8 +113,12 @@ def test_a_password_of_sql_stays_until_the_api_sets_one(own):
     assert _everywhere(own, "SELECT 1", password="by-sql-123") == {1}
     own.modify(MasterUserPassword=PASSWORD)
     assert _everywhere(own, "SELECT 1") == {1}
-    logs = "".join(file.read_text() for file in own.cluster.folder.path.glob("*/log/*.log"))
-    assert "statement: SELECT 1" in logs and "SCRAM-SHA-256$" not in logs
+
+    def logs():
+        return "".join(file.read_text() for file in own.cluster.folder.path.glob("*/log/*.log"))
+
+    own.cluster.until(lambda: "statement: SELECT 1" in logs())
+    assert "SCRAM-SHA-256$" not in logs()
 
 
 def test_settings_apply_at_once_or_after_a_reboot(own):

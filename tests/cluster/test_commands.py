@@ -101,7 +101,8 @@ def test_a_wrong_name_is_an_error(cluster: Cluster, line: str, error: str) -> No
 
 def test_the_logs_say_why_a_query_failed(cluster: Cluster) -> None:
     assert cluster.run("sql", "--json", "SELECT * FROM misspelt").returncode == 1
-    assert 'relation "misspelt" does not exist' in cluster.must("logs", "--since", "10 minutes ago", "db1")
+    error = 'relation "misspelt" does not exist'
+    cluster.until(lambda: error in cluster.must("logs", "--since", "10 minutes ago", "db1"))
 
 
 @pytest.mark.parametrize(

@@ -114,7 +114,11 @@ async def test_a_drop_that_recovery_does_not_reach_destroys_no_block(host_folder
 async def test_the_instance_reads_the_same_records_as_pg_waldump(host_folder):
     async with EngineHost(host_folder) as host:
         await host.start(
-            checkpoint_timeout="1h", wal_level="logical", full_page_writes="on", wal_compression="on"
+            checkpoint_timeout="1h",
+            wal_level="logical",
+            full_page_writes="on",
+            wal_compression="on",
+            autovacuum="off",  # its WAL could be flushed up to the middle of a record
         )
         nested = "BEGIN; SAVEPOINT a; UPDATE t SET i = 0; COMMIT"
         for each in (_TABLE, _INDEX, _CHANGE, "SELECT pg_switch_wal()", nested):

@@ -128,6 +128,8 @@ def test_the_writer_keeps_the_wal_that_a_reader_has_not_received(cluster: Cluste
 
 
 def test_vacuum_keeps_the_rows_of_a_report_on_a_reader(cluster: Cluster) -> None:
+    # A reader that has just started may not have sent its first feedback.
+    cluster.until(lambda: _sql(cluster, "SELECT 1 FROM pg_stat_replication WHERE backend_xmin IS NOT NULL"))
     with psycopg.connect(cluster.dsn, port=cluster.port + 1) as report:
         report.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
         before = report.execute("TABLE marks").fetchall()

@@ -28,6 +28,7 @@ def test_a_disk_counts_its_requests(tmp_path):
     with disks([tmp_path], CLOUD_DISK) as (disk,):
         before = disk.counters()
         subprocess.run(f"dd if={disk.device} of=/dev/null iflag=direct bs=64k count=16".split(), check=True)
+        wait_until(lambda: disk.counters().since(before).reads >= 16)  # the kernel wakes `dd` first
         assert disk.counters().since(before)[:2] == (16, MIB)
     assert not list(tmp_path.iterdir())
 

@@ -37,6 +37,7 @@ def test_a_share_with_a_large_group_gets_fewer_other_tests():
 
 def test_the_option_keeps_the_tests_of_one_deployment_together(tmp_path):
     (tmp_path / "test_it.py").write_text(_FILE)
+    (tmp_path / "pytest.ini").touch()  # otherwise pytest reads the folders above, which other tests change
     words = ["pytest", "-q", "--collect-only", "-p", "tests.harness.shares", "--share=2", tmp_path]
     printed = subprocess.check_output(
         [sys.executable, "-m", *words], cwd=Path(__file__).parents[2], text=True

@@ -16,7 +16,9 @@ from runtime.network.keepalive import enable_fast_keepalive
 from runtime.rpc.socket_transport import SocketTransport
 from tests.harness.waiting import wait_until_async
 
-_RELAY = "127.0.0.1:23456"
+_PORT = 19456
+"""Below the range of tests/harness/ports.py, in which the deployments of parallel tests listen."""
+_RELAY = f"127.0.0.1:{_PORT}"
 
 
 def _target(id: str, server: asyncio.Server) -> Target:
@@ -43,7 +45,7 @@ def _run(scene: Callable[[], Awaitable[None]]) -> None:
 
 
 async def _talk(said: bytes) -> bytes:
-    reader, writer = await asyncio.open_connection("127.0.0.1", 23456)
+    reader, writer = await asyncio.open_connection("127.0.0.1", _PORT)
     writer.write(said)
     writer.write_eof()
     heard = await reader.read()
@@ -71,9 +73,9 @@ def test_only_local_clients_reach_the_primary_region_and_only_while_it_is_that()
         await relay.start()
         # A container's proxy connects from such an address for external clients.
         remote, to_remote = await asyncio.open_connection(
-            "127.0.0.1", 23456, local_addr=("127.255.255.254", 0)
+            "127.0.0.1", _PORT, local_addr=("127.255.255.254", 0)
         )
-        local, to_local = await asyncio.open_connection("127.0.0.1", 23456)
+        local, to_local = await asyncio.open_connection("127.0.0.1", _PORT)
         assert (await remote.read(4), await local.read(4)) == (b"", b"east")
         await relay.close()
         assert await local.read() == b""
@@ -107,7 +109,7 @@ def test_connections_are_counted_for_each_server() -> None:
 
         relay = Relay(_RELAY, choose)
         await relay.start()
-        reader, writer = await asyncio.open_connection("127.0.0.1", 23456)
+        reader, writer = await asyncio.open_connection("127.0.0.1", _PORT)
         assert await reader.read(1) == b"!"
         await _talk(b"")
         assert seen == [0, 1]
@@ -129,7 +131,7 @@ def test_a_client_that_waits_for_a_server_is_disconnected_when_the_relay_closes(
 
         relay = Relay(_RELAY, choose)
         await relay.start()
-        reader, writer = await asyncio.open_connection("127.0.0.1", 23456)
+        reader, writer = await asyncio.open_connection("127.0.0.1", _PORT)
         await chosen.wait()
         await relay.close()
         async with asyncio.timeout(10):
@@ -146,7 +148,7 @@ def test_nothing_is_held_back_from_a_server_that_speaks_first() -> None:
         server = await _server(b"hello")
         relay = Relay(_RELAY, lambda _: [_target("db2", server)])
         await relay.start()
-        reader, writer = await asyncio.open_connection("127.0.0.1", 23456)
+        reader, writer = await asyncio.open_connection("127.0.0.1", _PORT)
         assert await reader.readexactly(5) == b"hello"
         writer.write(said := struct.pack("!IIII", 16, 80877102, 7, 1234))
         assert await reader.readexactly(len(said)) == said
@@ -174,7 +176,7 @@ def test_only_the_sessions_of_an_unresponsive_reader_are_closed() -> None:
         await endpoints._listen()
         sessions = []
         for _ in range(2):
-            sessions.append(await asyncio.open_connection("127.0.0.1", 23456))
+            sessions.append(await asyncio.open_connection("127.0.0.1", _PORT))
             assert await sessions[-1][0].readexactly(3) == b"db:"
         endpoints._targets = [replace(db2, serves=False, unresponsive=True), replace(db3, serves=False)]
         endpoints._disconnect_lost_instances()
@@ -194,7 +196,7 @@ def test_sessions_end_when_their_instance_is_no_longer_wanted() -> None:
         server = await _server(b"db1:")
         relay = Relay(_RELAY, lambda _: [_target("db1", server)])
         await relay.start()
-        reader, writer = await asyncio.open_connection("127.0.0.1", 23456)
+        reader, writer = await asyncio.open_connection("127.0.0.1", _PORT)
         assert await reader.readexactly(4) == b"db1:"
         relay.keep_only(["db1"])
         writer.write(b"still here")
@@ -259,7 +261,7 @@ def test_a_silent_client_does_not_outlast_its_instance_connection(monkeypatch) -
         server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
         relay = Relay(_RELAY, lambda _: [_target("db2", server)])
         await relay.start()
-        reader, writer = await asyncio.open_connection("127.0.0.1", 23456)
+        reader, writer = await asyncio.open_connection("127.0.0.1", _PORT)
         assert await reader.read() == b""
         await wait_until_async(lambda: not relay.connections["db2"], 20, interval_s=0.01)
         await relay.close()
