@@ -851,6 +851,7 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
 
 _NEEDED_FAULTS: Final = {
     (faults.nodes_die_between_promise_and_timeline,): [promise_not_persisted],
+    (faults.old_writer_commits_after_a_promise,): [grant_outlives_a_promise],
     (faults.everything_loses_power,): [timeline_of_a_volume_forgotten],
     (faults.writer_dies_without_a_quorum,): [truncation_ignored, lsns_used_again],
     (faults.last_log_is_torn,): [recovery_ignores_gaps, commits_in_halves],
