@@ -1,4 +1,4 @@
-"""Runs every command of docs/reference/benchmarks.md, and records the results there as one run of this commit.
+"""Repeats the command of each file in bench/results/, and records its results there.
 
 It needs root, sysbench and PgBouncer, and takes hours. After an interruption or a failure, it continues with the
 commands that have no results of this commit yet.
@@ -12,7 +12,7 @@ import time
 from typing import Final
 
 from bench.machine import BUSY_CORES, revision, used_cores
-from bench.page import PAGE, as_one_run, commands_to_run
+from bench.result_files import RESULTS, commands_to_run, read_results
 from bench.script import say
 from bench.sixfold_side import REPOSITORY
 from runtime.loops import poll_until_blocking
@@ -21,7 +21,7 @@ _SETTLE_S_MAX: Final = 60.0
 
 
 def _run(command: str) -> bool:
-    """Run one of the page's commands with --write. Return whether it succeeded."""
+    """Run a recorded command with --write. Return whether it succeeded."""
     _make, target, *assignments = shlex.split(command)
     # Empty defaults, or this script's own variables would reach the command through MAKEFLAGS.
     variables = {"NAME": "", "ARGS": ""} | dict(each.split("=", 1) for each in assignments)
@@ -37,18 +37,17 @@ def _settle() -> None:
 
 def main() -> int:
     argparse.ArgumentParser(prog="python -m bench.all", description=__doc__).parse_args()
-    commands = commands_to_run(PAGE.read_text(), revision())
+    commands = commands_to_run(read_results().values(), revision())
     for number, command in enumerate(commands, 1):
         _settle()
         say(f"bench: {number} of {len(commands)}: {command}")
         began_s = time.monotonic()
         outcome = "finished" if _run(command) else "failed"
         say(f"bench: {outcome} after {(time.monotonic() - began_s) / 60:.1f} minutes: {command}")
-    if missing := commands_to_run(PAGE.read_text(), revision()):
+    if missing := commands_to_run(read_results().values(), revision()):
         say("\n  ".join(["bench: these commands have no results; run this again to repeat them:", *missing]))
         return 1
-    PAGE.write_text(as_one_run(PAGE.read_text()))
-    say(f"bench: {PAGE} has the results; update its first table and the README's from them")
+    say(f"bench: {RESULTS} has the results; update the benchmarks page and the README from them")
     return 0
 
 

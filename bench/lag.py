@@ -2,7 +2,8 @@
 
 import random
 import time
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager
 from threading import Event
@@ -13,6 +14,7 @@ from bench.errors import BenchFailed
 PAUSE_S: Final = (0.05, 0.15)
 """The range of the pause between two probes. It is random, so that probes do not align with a timer of the database."""
 
+SAMPLE_EVERY_S: Final = 0.1
 POLL_S: Final = 0.001
 LAG_S_MAX: Final = 300.0
 
@@ -61,6 +63,32 @@ def probing(replication: Replication) -> Iterator[list[float]]:
         running = pool.submit(probe)
         try:
             yield lags
+        finally:
+            stop.set()
+        running.result()
+
+
+@contextmanager
+def sampling(replications: Sequence[Replication]) -> Iterator[Callable[[], list[float]]]:
+    """Sample the age of the oldest position that a reader lacks. Yield a function that takes the new samples, in seconds.
+
+    This is coarser than `probing`, but keeps its pace while a reader is minutes behind.
+    """
+    lags_s, stop = deque[float](), Event()
+
+    def sample() -> None:
+        pending = deque[tuple[float, str]]()
+        while replications and not stop.wait(SAMPLE_EVERY_S):
+            while pending and all(each.has_replayed(pending[0][1]) for each in replications):
+                pending.popleft()
+            lags_s.append(time.monotonic() - pending[0][0] if pending else 0.0)
+            position = replications[0].position()
+            pending.append((time.monotonic(), position))
+
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(sample)
+        try:
+            yield lambda: [lags_s.popleft() for _ in range(len(lags_s))]
         finally:
             stop.set()
         running.result()

@@ -50,21 +50,39 @@ SELECT variable_name, variable_value
 FROM performance_schema.variables_info JOIN performance_schema.global_variables USING (variable_name)
 WHERE variable_source = 'COMMAND_LINE'"""
 
-_FIRST_STATEMENTS: Final = """SET sql_log_bin = 0;
-CREATE DATABASE main;
-CREATE USER sixfold@'127.0.0.1';
-GRANT ALL ON *.* TO sixfold@'127.0.0.1';
-"""
-_PRIMARY: Final = (
+PRIMARY: Final = (
     "--plugin_load_add=semisync_source.so",
     "--rpl_semi_sync_source_enabled=ON",
     "--rpl_semi_sync_source_timeout=4000000000",  # it never falls back to asynchronous replication
 )
-_REPLICA: Final = (
+REPLICA: Final = (
     "--plugin_load_add=semisync_replica.so",
     "--rpl_semi_sync_replica_enabled=ON",
     "--skip_replica_start",
 )
+
+
+def server_command(server: Path) -> list[str]:
+    """Return the start of the command line of every plain server."""
+    prefix = server.parents[1]
+    return [
+        str(server),
+        "--no-defaults",
+        "--user=root",
+        "--mysqlx=OFF",
+        f"--plugin_dir={prefix}/lib/plugin",
+        f"--lc_messages_dir={prefix}/share/mysql",
+        f"--character_sets_dir={prefix}/share/mysql/charsets",
+        "--gtid_mode=ON",
+        "--enforce_gtid_consistency=ON",
+        "--log_bin=binlog",
+        "--sync_binlog=1",
+    ]
+
+
+def first_statements(account: str) -> str:
+    """Return the init file that creates the database, and an account without a password."""
+    return f"SET sql_log_bin = 0;\nCREATE DATABASE main;\nCREATE USER {account};\nGRANT ALL ON *.* TO {account};\n"
 
 
 def settings_of(ours: MySqlSide) -> list[str]:
@@ -87,26 +105,12 @@ class PlainMySql:
     def __init__(self, folder: Path, port: int, server: Path, settings: Sequence[str], peer: Peer) -> None:
         self.name = peer.name
         self._replicas = peer.standbys
-        self._primary = [*_PRIMARY, f"--rpl_semi_sync_source_wait_for_replica_count={peer.quorum}"]
+        self._primary = [*PRIMARY, f"--rpl_semi_sync_source_wait_for_replica_count={peer.quorum}"]
         if not peer.standbys:
             self._primary = []
         self.port = port
         self._folder = folder
-        prefix = server.parents[1]
-        self._words = (
-            str(server),
-            "--no-defaults",
-            "--user=root",
-            "--mysqlx=OFF",
-            f"--plugin_dir={prefix}/lib/plugin",
-            f"--lc_messages_dir={prefix}/share/mysql",
-            f"--character_sets_dir={prefix}/share/mysql/charsets",
-            "--gtid_mode=ON",
-            "--enforce_gtid_consistency=ON",
-            "--log_bin=binlog",
-            "--sync_binlog=1",
-            *settings,
-        )
+        self._words = (*server_command(server), *settings)
         self._servers: list[subprocess.Popen[str]] = []
 
     def pids(self) -> list[int]:
@@ -131,7 +135,7 @@ class PlainMySql:
     def make(self) -> None:
         """Create the primary's data, and the replicas' as copies of it."""
         first, data = self._folder / "first.sql", self._folder / "0"
-        first.write_text(_FIRST_STATEMENTS)
+        first.write_text(first_statements(f"sixfold@'{HOST}'"))
         run([*self._words, "--initialize-insecure", f"--datadir={data}", f"--init_file={first}"])
         (data / "auto.cnf").unlink()  # each server chooses a UUID of its own
         for number in range(1, self._replicas + 1):
@@ -143,7 +147,7 @@ class PlainMySql:
         source = f"SOURCE_HOST = '{HOST}', SOURCE_PORT = {self.port}, SOURCE_USER = 'sixfold', SOURCE_AUTO_POSITION = 1"
         try:
             for number in range(self._replicas + 1):
-                self._start(number, _REPLICA if number else self._primary)
+                self._start(number, REPLICA if number else self._primary)
             first_answer("SELECT 1", self.port)
             for port in range(self.port + 1, self.port + self._replicas + 1):
                 first_answer(f"CHANGE REPLICATION SOURCE TO {source}", port)

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 import pymysql
 
@@ -22,6 +22,8 @@ from db_instance.engines import programs
 from runtime.network.addresses import host_and_port
 
 Connection = pymysql.connections.Connection
+
+_USER: Final = Login().user
 
 
 class MySqlSide(ObservedDatabase, Protocol):
@@ -58,6 +60,7 @@ class GtidReplication:
 
     writer: "Connection[Any]"
     reader_address: str
+    user: str
     reader: "Connection[Any] | None" = None
 
     def position(self) -> str:
@@ -69,16 +72,21 @@ class GtidReplication:
         try:
             if self.reader is None or not self.reader.open:
                 host, port = host_and_port(self.reader_address)
-                self.reader = connect(port, host)
+                self.reader = connect(port, host, self.user)
             return bool(ask(self.reader, f"SELECT GTID_SUBSET('{position}', @@gtid_executed)")[0][0])
         except pymysql.OperationalError:
             return False
 
 
+def gtid_replication(side: MySqlSide) -> AbstractContextManager[GtidReplication]:
+    return gtid_replication_at(f"{HOST}:{side.port}", side.reader(), _USER)
+
+
 @contextmanager
-def gtid_replication(side: MySqlSide) -> Iterator[GtidReplication]:
-    with connect(side.port) as writer:
-        replication = GtidReplication(writer, side.reader())
+def gtid_replication_at(writer_address: str, reader_address: str, user: str) -> Iterator[GtidReplication]:
+    host, port = host_and_port(writer_address)
+    with connect(port, host, user) as writer:
+        replication = GtidReplication(writer, reader_address, user)
         try:
             replication.has_replayed("")  # connects, unless the reader is restarting
             yield replication
@@ -94,13 +102,12 @@ def fetched_server() -> Path:
     return folder.resolve() / "bin" / "mysqld"
 
 
-def connect(port: int, host: str = HOST) -> "Connection[Any]":
-    login = Login()
+def connect(port: int, host: str = HOST, user: str = _USER) -> "Connection[Any]":
     return pymysql.connect(
         host=host,
         port=port,
-        user=login.user,
-        database=login.database,
+        user=user,
+        database=Login().database,
         autocommit=True,
         ssl_disabled=True,
         read_timeout=int(ANSWER_S_MAX),
@@ -113,12 +120,12 @@ def ask(connection: "Connection[Any]", statement: str) -> list[tuple[Any, ...]]:
         return list(cursor.fetchall())
 
 
-def first_answer(statement: str, port: int, host: str = HOST) -> list[tuple[Any, ...]]:
+def first_answer(statement: str, port: int, host: str = HOST, user: str = _USER) -> list[tuple[Any, ...]]:
     """Try the statement on new connections until the server answers it."""
     deadline_s = time.monotonic() + ANSWER_S_MAX
     while True:
         try:
-            with connect(port, host) as connection:
+            with connect(port, host, user) as connection:
                 return ask(connection, statement)
         except pymysql.OperationalError as error:
             if time.monotonic() >= deadline_s:

@@ -1,6 +1,6 @@
 """What the benchmark scripts have in common: options, the report, and the exit status.
 
-The report goes to standard output, and progress goes to standard error.
+The report goes to standard output and to bench/results/, and progress goes to standard error.
 """
 
 import argparse
@@ -15,8 +15,8 @@ import pymysql
 from bench.commands import catch_interrupts, work_folder
 from bench.errors import BenchFailed
 from bench.machine import check_idle, description, used_cores
-from bench.page import PAGE, command_of, with_section, without_padding
 from bench.peers import Peer, chosen_peers
+from bench.result_files import RESULTS, UNRECORDED, command_of
 from bench.side import PROGRAMS
 from bench.sixfold_side import BASE_PORT
 from bench.tables import TextTable
@@ -43,9 +43,7 @@ def parser_of(program: str, about: str | None) -> argparse.ArgumentParser:
     )
     purpose = parser.add_mutually_exclusive_group()
     purpose.add_argument("--allow-busy", action="store_true", help="run even if other processes use the CPU")
-    purpose.add_argument(
-        "--write", action="store_true", help="record the results in docs/reference/benchmarks.md"
-    )
+    purpose.add_argument("--write", action="store_true", help="record the results in bench/results/")
     parser.set_defaults(program=program, before=None)
     return parser
 
@@ -139,22 +137,23 @@ def report(
     measure: Callable[[Path], None],
     server: Callable[[], Path] = lambda: PROGRAMS / "postgres",
 ) -> int:
-    """Let `measure` fill the tables of these sections of the page, and print them. Return the exit status.
+    """Let `measure` fill the tables, print them, and save each section under its name. Return the exit status.
 
-    Partial results are printed if the measurement stops early, but never written. `server` finds the engine's program.
+    Only a complete run with --write replaces recorded results. `server` finds the engine's program.
     """
+    folder = RESULTS / UNRECORDED
     catch_interrupts()
     about = f"- Command: `{command_of(settings.program, sys.argv[1:])}`\n"
     try:
-        if settings.write:
-            _check_writable(sections, settings)
+        if settings.write and settings.before:
+            raise BenchFailed("the results describe only this checkout, so --write cannot record another one")
         if not settings.allow_busy:
             check_idle(used_cores())
         about += description(server())
         with work_folder(settings.dir.absolute()) as work:
             measure(work)
         if settings.write:
-            _write(_texts(about, sections))
+            folder = RESULTS
         return 0
     except (BenchFailed, psycopg.Error, pymysql.Error, OSError) as error:
         say(f"bench: {' '.join(str(error).split())}")
@@ -163,14 +162,9 @@ def report(
         say("bench: interrupted; all processes have stopped")
         return 130
     finally:
-        print(*_texts(about, sections).values(), sep="\n", end="")
-
-
-def _check_writable(names: Iterable[str], settings: argparse.Namespace) -> None:
-    if settings.before:
-        raise BenchFailed("the page describes only this checkout, so --write cannot record another one")
-    for name in names:
-        with_section(PAGE.read_text(), name, "")
+        texts = _texts(about, sections)
+        print(*texts.values(), sep="\n", end="", flush=True)
+        _save(folder, texts)
 
 
 def _texts(about: str, sections: Mapping[str, Sequence[TextTable]]) -> dict[str, str]:
@@ -179,7 +173,12 @@ def _texts(about: str, sections: Mapping[str, Sequence[TextTable]]) -> dict[str,
     return {name: "\n".join([about, *tables]) for name, tables in filled.items() if tables}
 
 
-def _write(texts: Mapping[str, str]) -> None:
+def _save(folder: Path, texts: Mapping[str, str]) -> None:
     for name, text in texts.items():
-        PAGE.write_text(with_section(PAGE.read_text(), name, without_padding(text)))
-        say(f"wrote the section {name!r} of {PAGE}")
+        file = folder / f"{name}.md"
+        try:
+            folder.mkdir(exist_ok=True)
+            file.write_text(text)
+            say(f"wrote {file}")
+        except OSError as error:  # for example, an earlier run as root owns the folder
+            say(f"bench: cannot write {file}: {error.strerror}")

@@ -13,6 +13,7 @@ from bench.rounds import PERCENTILES
 from bench.sample import INTERVAL_S, Progress, Run
 from bench.side import HOST
 from cluster.engine import Login
+from runtime.network.addresses import host_and_port
 
 WRITE_ONLY: Final = "oltp_write_only"
 POINT_SELECT: Final = "oltp_point_select"
@@ -48,8 +49,13 @@ def check_installed() -> None:
 
 
 def command_of(side: MySqlSide, workload: str, tables: Tables) -> list[str]:
-    where = [f"--mysql-host={HOST}", f"--mysql-port={side.port}"]
-    login = [f"--mysql-user={Login().user}", f"--mysql-db={Login().database}"]
+    return command_at(f"{HOST}:{side.port}", Login().user, workload, tables)
+
+
+def command_at(address: str, user: str, workload: str, tables: Tables) -> list[str]:
+    host, port = host_and_port(address)
+    where = [f"--mysql-host={host}", f"--mysql-port={port}"]
+    login = [f"--mysql-user={user}", f"--mysql-db={Login().database}"]
     return [
         "sysbench",
         workload,

@@ -72,6 +72,14 @@ class Host:
             enter = [*self.memory.prefix(), "nsenter", f"--net=/run/netns/{self._namespace}"]
         return [*enter, *_NAMED, self.name, *words]
 
+    def in_network(self, *words: str) -> list[str]:
+        """The command line that runs a program in this host's network, outside its memory limit."""
+        return ["nsenter", f"--net=/run/netns/{self._namespace}", *words]
+
+    def sent_bytes(self) -> int:
+        """What the host has sent so far, as its port of the bridge has counted it."""
+        return int(Path("/sys/class/net", self._namespace, "statistics/rx_bytes").read_text())
+
     @property
     def runs_this_release(self) -> bool:
         return self.code == _ROOT
@@ -143,6 +151,10 @@ class Host:
         for each in others:
             undoing.callback(self._network.cut([self.name], each.name))
         return undoing.close
+
+    def delay(self, delay_s: float) -> Undo:
+        """Everything that the host sends arrives this much later. Returns the undo function."""
+        return self._network.delay(self.name, delay_s)
 
     def _send(self, number: signal.Signals) -> int:
         pids = self.pids()

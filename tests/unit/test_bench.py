@@ -10,13 +10,15 @@ import pytest
 
 from bench import page_cache, pgbench, reads, script, sysbench
 from bench.clone_phases import phases
+from bench.cloud_report import Interval as CloudInterval
+from bench.cloud_report import Series, tables_of
 from bench.commands import follow
 from bench.comparison import Comparison
 from bench.errors import BenchFailed
 from bench.lag import lag_ms
 from bench.machine import check_idle
-from bench.page import PAGE, as_one_run, command_of, commands_to_run, with_section
 from bench.processes import CpuMeter, ProcessClass, cpu_seconds_by_class
+from bench.result_files import command_of, commands_to_run, read_results
 from bench.rounds import percentile, spread
 from bench.run import parse_settings, sections
 from bench.sample import Commits, Interval, Run, Sample, observe
@@ -25,6 +27,7 @@ from bench.tables import TextTable
 from bench.turns import order, stratified_delays
 from bench.window import Window
 from runtime.system.processor_time import children_of
+from tests.harness.disks import DiskCounters
 
 
 def test_a_figure_shows_its_range():
@@ -328,29 +331,25 @@ def test_options_override_the_defaults_of_a_mode(words, expected):
         ("--small --only TPC-B", ["commits"]),
     ],
 )
-def test_each_workload_has_its_own_section_of_the_page(words, expected):
+def test_each_workload_has_its_own_result(words, expected):
     assert sections(parse_settings(words.split())) == expected
-    for name in expected:
-        with_section(PAGE.read_text(), name, "")
+    assert set(expected) <= set(read_results())
 
 
 def test_a_long_run_does_not_replace_the_results_of_a_short_one():
     assert sections(parse_settings(["--seconds", "1800"])) == ["sustained-long"]
 
 
-PAGE_TEXT = "prose\n<!-- bench: idle -->\nold\n<!-- end -->\n<!-- bench: idle-2 -->\nother\n<!-- end -->\n"
-
-
 @pytest.fixture
 def run_script(tmp_path, monkeypatch):
-    """Runs a script whose measurement adds a row and then calls `finish`. Returns its exit status and the page."""
-    page = tmp_path / "benchmarks.md"
-    page.write_text(PAGE_TEXT)
-    monkeypatch.setattr(script, "PAGE", page)
+    """Runs a script whose measurement adds a row and then calls `finish`. Returns its exit status and the recorded result."""
+    result = tmp_path / "idle.md"
+    result.write_text("old")
+    monkeypatch.setattr(script, "RESULTS", tmp_path)
     monkeypatch.setattr(script, "used_cores", lambda: 0.0)
     monkeypatch.setattr(script, "catch_interrupts", lambda: None)
 
-    def run(*words, section="idle", finish=lambda: None):
+    def run(*words, finish=lambda: None):
         def measure(_folder):
             table.add("rest", "0.5")
             finish()
@@ -358,50 +357,50 @@ def run_script(tmp_path, monkeypatch):
         monkeypatch.setattr(sys, "argv", ["idle.py", "--dir", str(tmp_path), *words])
         parser, table = script.parser_of("bench.idle", None), TextTable(("what", "cores"))
         script.add_comparison_options(parser)
-        return script.report({section: [table]}, parser.parse_args(), measure), page.read_text()
+        return script.report({"idle": [table]}, parser.parse_args(), measure), result.read_text()
 
     return run
 
 
-def test_write_replaces_only_the_scripts_section(run_script):
-    status, page = run_script("--write", "--rounds", "2")
+def test_write_records_the_command_and_the_tables(run_script):
+    status, result = run_script("--write", "--rounds", "2")
     assert status == 0
-    assert page.startswith(
-        'prose\n<!-- bench: idle -->\n\n- Command: `make bench NAME=idle ARGS="--rounds 2"`\n'
-    )
-    assert page.endswith("| rest | 0.5 |\n\n<!-- end -->\n<!-- bench: idle-2 -->\nother\n<!-- end -->\n")
-    assert "\nold\n" not in page
+    assert result.startswith('- Command: `make bench NAME=idle ARGS="--rounds 2"`\n')
+    assert result.endswith("| rest |   0.5 |\n")
 
 
-def test_the_page_changes_only_after_a_complete_measurement_of_this_checkout(run_script):
+def test_only_a_complete_measurement_of_this_checkout_is_recorded(run_script, tmp_path):
     def fail():
         raise BenchFailed("a transaction failed")
 
-    assert run_script() == (0, PAGE_TEXT)
-    assert run_script("--write", finish=fail) == (1, PAGE_TEXT)
-    assert run_script("--write", "--before", "older", finish=pytest.fail) == (1, PAGE_TEXT)
-    assert run_script("--write", section="unknown", finish=pytest.fail) == (1, PAGE_TEXT)
-
-
-def _page(*sections):
-    """Each section is a command, a commit and an engine."""
-    return "<!-- bench: run -->\n- Measured: 2020-01-01, commit b\n- Machine: old\n<!-- end -->\n" + "".join(
-        f"<!-- bench: s{at} -->\n- Command: `{command}`\n- Measured: 2026-01-0{at}, commit {commit}\n"
-        f"- Machine: 2 cores; {engine}\n\n| table |\n<!-- end -->\n"
-        for at, (command, commit, engine) in enumerate(sections, 1)
-    )
+    assert run_script("--write", finish=fail) == (1, "old")
+    assert "| rest |" in (tmp_path / "latest/idle.md").read_text()
+    assert run_script() == (0, "old")
+    assert run_script("--write", "--before", "older", finish=pytest.fail) == (1, "old")
 
 
 def test_a_whole_run_continues_with_the_commands_of_other_commits():
-    page = _page(("one", "a", ""), ("two", "b", ""), ("one", "a", ""), ("three", "b with changes", ""))
-    assert commands_to_run(page, "commit b") == ["one", "three"]
+    runs = (("one", "a"), ("two", "b"), ("one", "a"), ("three", "b with changes"))
+    results = [
+        f"- Command: `{command}`\n- Measured: 2026-01-01, commit {commit}\n" for command, commit in runs
+    ]
+    assert commands_to_run(results, "commit b") == ["one", "three"]
 
 
-def test_a_whole_run_describes_its_commit_and_machine_once():
-    page = as_one_run(_page(("one", "b", "postgres"), ("two", "b", "mysqld"), ("three", "b", "postgres")))
-    assert "run -->\n\n- Measured: 2026-01-01, commit b\n- Machine: 2 cores; postgres; mysqld\n" in page
-    assert (page.count("- Measured"), page.count("- Machine"), page.count("| table |")) == (1, 1, 3)
-    assert commands_to_run(page, "commit b") == ["one", "two", "three"]
+def _series(name, rates, busy_share=0.5):
+    disks = [DiskCounters(3000, 3000 * 8192, 1500, 1500 * 4096)] * 3
+    intervals = [
+        CloudInterval(10, tps, tps / 10, [tps / 100], disks, 3000 * 1024, busy_share) for tps in rates
+    ]
+    return Series(name, 512, not name.startswith("Sixfold"), intervals)
+
+
+def test_a_run_on_cloud_disks_is_judged_by_its_second_half():
+    sides = [_series("PostgreSQL", [900, 900, 100, 100]), _series("Sixfold", [900, 500, 400, 200], 0.8)]
+    _, half, summary, warnings = tables_of(sides)
+    assert summary.rows[1][2:] == ("300 (200 to 400)", "3.00", "30 (20 to 40)", "4.0", "0.40", "0.60")
+    assert half.rows[1][-3:] == ("1.00 r (8.0 KiB) + 0.50 w (2.0 KiB), 450/s", "1.0", "80%")
+    assert [row[0].split(":")[0] for row in warnings.rows] == ["Sixfold"]
 
 
 def test_the_recorded_command_omits_the_paths_of_one_machine():
