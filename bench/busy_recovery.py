@@ -1,7 +1,5 @@
 """Measures clones, backtrack, restart and failover of a busy database, beside the same operations without load."""
 
-import os
-import signal
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +12,7 @@ from typing import Any, Final, NamedTuple
 import psycopg
 import pymysql
 
+from bench import killed_writer
 from bench.busy import BusyDatabase, Clients, clients
 from bench.clone_phases import phases
 from bench.errors import BenchFailed
@@ -205,17 +204,17 @@ class BusyRecovery:
         """Kill the writer, and wait for the next commit."""
         time.sleep(max(0.0, self._killed_s + LIFETIME_S - time.monotonic()))
         number, epoch = self._mark(), self._cluster.epoch()
-        if (writer := pids.find(self._side.folder, self._cluster.newest().writer)) is None:
-            raise BenchFailed("the writer does not run")
-        os.kill(writer.pid, signal.SIGKILL)
-        began_s = time.monotonic()
-        until(lambda: self._cluster.epoch() > epoch)  # the engine outlives its instance by a moment
-        self._first_answer(self._endpoint, f"UPDATE bench_mark SET n = -n WHERE n = {number}")
+
+        def commit() -> None:
+            until(lambda: self._cluster.epoch() > epoch)
+            self._first_answer(self._endpoint, f"UPDATE bench_mark SET n = -n WHERE n = {number}")
+
+        seconds = killed_writer.downtime_s(self._side, self._cluster.newest().writer, commit)
         self._killed_s = time.monotonic()
         if self._database.ask(self._endpoint, f"SELECT count(*) FROM bench_mark WHERE n = {-number}") != 1:
             raise BenchFailed(f"the acknowledged commit number {number} is lost")
         self._database.ask(self._endpoint, f"UPDATE bench_mark SET n = -n WHERE n = {-number}")
-        return Timed(began_s, self._killed_s)
+        return Timed(self._killed_s - seconds, self._killed_s)
 
     def _switch_over(self) -> Timed:
         """Return the longest time between two commits of one session, which must see no error."""

@@ -3,8 +3,6 @@
 make bench NAME=failover ARGS="--failovers 50 --sizes 10MB,5GB"
 """
 
-import os
-import signal
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -16,6 +14,7 @@ from typing import Any, Final
 
 import psycopg
 
+from bench import killed_writer
 from bench.errors import BenchFailed
 from bench.load import SETUP, copy_rows
 from bench.processes import until_idle
@@ -25,7 +24,6 @@ from bench.tables import TextTable
 from clients.as_json import json_object
 from cluster.engine import Login
 from control_plane.state.models.core import WriterTerm
-from launcher import pids
 from operations.deployment.control_client import ControlClient
 from runtime.network.addresses import host_and_port
 from sixfold.local.layout import parse_size
@@ -203,15 +201,8 @@ def measure_readers(side: SixfoldSide, table: TextTable) -> None:
 
 def measure_failovers(side: SixfoldSide, table: TextTable, count: int) -> None:
     cluster = Cluster(side)
-
-    def kill(writer: str) -> None:
-        alive = pids.find(side.folder, writer)
-        if alive is None:
-            raise BenchFailed(f"{writer} does not run")
-        os.kill(alive.pid, signal.SIGKILL)
-
     for what, fault, times in (
-        ("writer killed to the next commit", kill, count),
+        ("writer killed to the next commit", lambda writer: killed_writer.kill(side, writer), count),
         ("planned failover", lambda _: side.command("failover"), max(2, count // 5)),
     ):
         took = []

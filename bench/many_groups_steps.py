@@ -3,7 +3,6 @@
 import argparse
 import os
 import resource
-import signal
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -12,9 +11,7 @@ from functools import partial
 from statistics import median
 from typing import Final, NamedTuple
 
-import psycopg
-
-from bench import pgbench
+from bench import killed_writer, pgbench
 from bench.errors import BenchFailed
 from bench.many_groups_data import has_all_copies, until
 from bench.many_groups_filler import SEGMENT_BYTES
@@ -22,7 +19,6 @@ from bench.processes import PROC, cpu_seconds, memory_bytes, until_idle
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from cluster.instance_state import InstanceState
 from cluster.states import RestorePhase
-from launcher.pids import has_exited
 from operations.deployment.cluster_status import status_of
 from proto.status_pb2 import ClusterStatus
 from volume.limits import MIB
@@ -164,23 +160,12 @@ class Recovery(_Steps):
         until(is_back, _NODE)
         yield Figure("restart of a node", time.monotonic() - began_s)
 
-    def _commits(self) -> bool:
-        try:
-            self._execute(_COMMIT)
-        except psycopg.Error:  # the connection has reached the old writer's engine
-            return False
-        return True
-
     def failover(self) -> Iterator[Figure]:
         def once() -> float:
             until(lambda: all(it.state == InstanceState.OK for it in self._status().instances), "the reader")
             self._execute("CHECKPOINT")
             self._settle()
-            os.kill(pid := self._pid(self._status().writer), signal.SIGKILL)
-            began_s = time.monotonic()
-            until(lambda: has_exited(pid), "the writer's exit", 0.01)
-            until(self._commits, "a commit", 0.01)
-            return time.monotonic() - began_s
+            return killed_writer.downtime_s(self._side, self._status().writer, lambda: self._execute(_COMMIT))
 
         self._side.command("instances", "add")
         yield Figure("failover, until the next commit", self._median(once))

@@ -1,17 +1,15 @@
 """Measures how long MySQL's clients wait: for a reader, for a new writer, for a clone, and for a backtrack."""
 
-import os
-import signal
 import time
 from datetime import datetime
 from typing import Final
 
+from bench import killed_writer
 from bench.errors import BenchFailed
 from bench.failover import Cluster, until
 from bench.mysql_side import MySqlSide, SixfoldMySql, ask, connect, first_answer
 from bench.processes import until_idle
 from bench.sixfold_side import ANSWER_S_MAX
-from launcher import pids
 from runtime.network.addresses import host_and_port
 
 POLL_EVERY_S: Final = 0.01
@@ -64,13 +62,9 @@ def _until_quiet(side: SixfoldMySql) -> None:
 def failover_s(side: SixfoldMySql) -> float:
     """Measure the time from kill -9 of the writer's instance to the next commit."""
     _until_quiet(side)
-    writer = pids.find(side.folder, Cluster(side).newest().writer)
-    if writer is None:
-        raise BenchFailed("the writer does not run")
-    os.kill(writer.pid, signal.SIGKILL)
-    killed_s = time.monotonic()
-    first_answer(_COUNT, side.port)
-    took_s = time.monotonic() - killed_s
+    took_s = killed_writer.downtime_s(
+        side, Cluster(side).newest().writer, lambda: first_answer(_COUNT, side.port)
+    )
     _until_quiet(side)
     return took_s
 

@@ -6,8 +6,6 @@ make bench NAME=recovery ARGS="--busy mysql --scale 25 --rounds 3 --only clone" 
 """
 
 import argparse
-import os
-import signal
 import time
 from collections.abc import Sequence
 from functools import partial
@@ -15,16 +13,13 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-import psycopg
-
+from bench import killed_writer
 from bench.busy import ENGINES, busy_databases, server_of
 from bench.busy_recovery import COLUMNS, LIFETIME_S, OPERATIONS, BusyRecovery
-from bench.errors import BenchFailed
 from bench.load import SETUP, copy_rows
 from bench.script import matching, parser_of, positive, report, say
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
-from launcher import pids
 from sixfold.local.layout import parse_size
 
 KILLS: Final = 3
@@ -36,18 +31,12 @@ def first_commit_s(side: SixfoldSide, wal_bytes: int) -> float:
     with side.connect() as connection:
         connection.execute("CHECKPOINT")
         copy_rows(connection, wal_bytes)
-    writer = pids.find(side.folder, side.folder.load().instances[0].id)
-    if writer is None:
-        raise BenchFailed("the writer does not run")
-    os.kill(writer.pid, signal.SIGKILL)
-    killed_s = time.monotonic()
-    while True:
-        try:
-            with side.connect() as connection:
-                connection.execute("INSERT INTO bench_item (amount, body) VALUES (0, '')")
-                return time.monotonic() - killed_s
-        except psycopg.OperationalError:
-            continue  # PostgreSQL outlives its instance by a moment, and has accepted the connection
+
+    def commit() -> None:
+        with side.connect() as connection:
+            connection.execute("INSERT INTO bench_item (amount, body) VALUES (0, '')")
+
+    return killed_writer.downtime_s(side, side.folder.load().instances[0].id, commit)
 
 
 def measure(sizes: Sequence[int], port: int, table: TextTable, folder: Path) -> None:
