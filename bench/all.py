@@ -11,6 +11,7 @@ import sys
 import time
 from typing import Final
 
+from bench import page
 from bench.machine import BUSY_CORES, revision, used_cores
 from bench.result_files import RESULTS, commands_to_run, read_results
 from bench.script import say
@@ -47,7 +48,8 @@ def main() -> int:
     if missing := commands_to_run(read_results().values(), revision()):
         say("\n  ".join(["bench: these commands have no results; run this again to repeat them:", *missing]))
         return 1
-    say(f"bench: {RESULTS} has the results; update the benchmarks page and the README from them")
+    page.write()
+    say(f"bench: {RESULTS} has the results; update the page's other figures and the README's from them")
     return 0
 
 

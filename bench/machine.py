@@ -57,9 +57,10 @@ def revision() -> str:
     """Describe the checkout's commit."""
     try:
         commit = run(["git", "rev-parse", "--short", "HEAD"], cwd=REPOSITORY).strip()
-        # Results that another script has just written to the page do not change the code.
+        # Results that another script has just written do not change the code.
         changes = run(
-            ["git", "status", "--porcelain", "--untracked-files=no", "--", ":!*.md"], cwd=REPOSITORY
+            ["git", "status", "--porcelain", "--untracked-files=no", "--", ":!*.md", ":!*.svg"],
+            cwd=REPOSITORY,
         )
         return f"commit {commit}{' with uncommitted changes' if changes else ''}"
     except BenchFailed:

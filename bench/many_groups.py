@@ -30,7 +30,7 @@ PARTS: Final = {
     "largest": ("many-groups-largest", [1, 13_108]),
     "spread": ("many-groups-spread", [1, 100]),
 }
-"""Each part's section of the page, and its default numbers of groups."""
+"""Each part's result file, and its default numbers of groups."""
 
 
 def measure(settings: argparse.Namespace, counts: list[int], table: TextTable, folder: Path) -> None:

@@ -81,7 +81,7 @@ class Work:
 
 @dataclass(frozen=True, slots=True)
 class BusyWork:
-    """One workload on the busy database, which has its own section of the page."""
+    """One workload on the busy database, which has its own result file."""
 
     section: str
     workload: pgbench.Workload
@@ -308,7 +308,7 @@ def _section(settings: argparse.Namespace, name: str) -> str:
 
 
 def sections(settings: argparse.Namespace) -> list[str]:
-    """Return the sections of the page that this run fills."""
+    """Return the names of the result files that this run fills."""
     busy = [work.section for name, work in BUSY_WORKS.items() if re.search(settings.only, name)]
     return [_section(settings, name) for name in (busy if settings.sustained else ["commits"])]
 

@@ -38,7 +38,7 @@ def third_mib(scale: int) -> int:
 
 
 def section_of(name: str, seconds: int) -> str:
-    """Return the section of the page for a run. Long runs have their own, so that they do not replace short ones."""
+    """Return the name of the result file for a run. Long runs have their own, so that they do not replace short ones."""
     return f"{name}-long" if seconds >= LONG_S else name
 
 

@@ -1,5 +1,6 @@
 """A table of text that reads well in a terminal and is Markdown."""
 
+import re
 from dataclasses import dataclass, field
 
 
@@ -20,6 +21,19 @@ class TextTable:
         rule = tuple("-" * (width - 1) + ("-" if at == 0 else ":") for at, width in enumerate(widths))
         head, *rows = zip(*columns, strict=True)
         return "".join(_line(cells, widths) for cells in (head, rule, *rows))
+
+    def compact(self) -> str:
+        """Return the table without the alignment, which only a terminal needs."""
+        return re.sub(r"-{4,}", "---", re.sub(r" {2,}", " ", str(self)))
+
+
+def rows_of(text: str, first_column: str) -> list[dict[str, str]]:
+    """Parse the table that begins with this column. Return no rows if the text has no such table."""
+    for table in re.findall(r"(?:^\|.*\n?)+", text, re.MULTILINE):
+        head, _rule, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in table.splitlines())
+        if head[0] == first_column:
+            return [dict(zip(head, row, strict=True)) for row in rows]
+    return []
 
 
 def _line(cells: tuple[str, ...], widths: list[int]) -> str:

@@ -8,7 +8,7 @@ from statistics import mean
 
 import pytest
 
-from bench import page_cache, pgbench, reads, script, sysbench
+from bench import cloud, page, page_cache, pgbench, reads, script, sysbench
 from bench.clone_phases import phases
 from bench.cloud_report import Interval as CloudInterval
 from bench.cloud_report import Series, tables_of
@@ -401,6 +401,37 @@ def test_a_run_on_cloud_disks_is_judged_by_its_second_half():
     assert summary.rows[1][2:] == ("300 (200 to 400)", "3.00", "30 (20 to 40)", "4.0", "0.40", "0.60")
     assert half.rows[1][-3:] == ("1.00 r (8.0 KiB) + 0.50 w (2.0 KiB), 450/s", "1.0", "80%")
     assert [row[0].split(":")[0] for row in warnings.rows] == ["Sixfold"]
+
+
+def _cloud_result(*words):
+    options = cloud.parse_options(words)
+    larger = _series("PostgreSQL", [150] * 4)._replace(memory_mib=1024)
+    sides = [_series("PostgreSQL", [100] * 4), larger, _series("Sixfold, no reader", [200, 200, 300, 300])]
+    tables = cloud.tables_for(options, sides)
+    return {cloud.result_name(options): "\n".join(str(each) for each in tables if each.rows)}
+
+
+def test_the_chart_compares_with_each_peer_but_not_at_a_fixed_rate():
+    text, bars = page.three_machines(_cloud_result() | _cloud_result("--rate=50", "--slow-disk"))
+    assert bars == [
+        ("TPC-B, no reader", 3.0, "512 against 512 MiB"),
+        ("TPC-B, no reader", 2.0, "512 against 1,024 MiB"),
+    ]
+    assert "| Sixfold, no reader | 512 | 300 (300 to 300) | 3.00 |" in text
+    assert "1.50 (Sixfold, no reader)" in text
+
+
+def test_a_comparison_without_a_result_is_left_out():
+    comparison = Comparison("PostgreSQL, 1 of 2")
+    comparison.add("TPC-B, 16 clients", "tps", [[Sample(100)], [Sample(50)]])
+    results = {"sustained": str(comparison.results)}
+    assert page.one_machine(results)[1] == [("TPC-B, busy", 0.5, "against two standbys")]
+    assert "Three machines" not in page.generated(results)[page.CHART]
+
+
+def test_the_page_and_the_chart_show_the_recorded_results():
+    for file, text in page.generated(read_results()).items():
+        assert file.read_text() == text, "run `make bench NAME=page`"
 
 
 def test_the_recorded_command_omits_the_paths_of_one_machine():

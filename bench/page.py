@@ -1,0 +1,139 @@
+"""Generates the chart and the throughput tables of docs/reference/benchmarks.md from the files in bench/results/.
+
+It replaces the text between `<!-- bench: NAME -->` and the next `<!-- end -->`. A row without a result is left out.
+"""
+
+import argparse
+import re
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from bench.chart import Bar, Panel, svg
+from bench.errors import BenchFailed
+from bench.result_files import read_results
+from bench.tables import TextTable, rows_of
+
+_DOCS: Final = Path(__file__).resolve().parents[1] / "docs"
+PAGE: Final = _DOCS / "reference/benchmarks.md"
+CHART: Final = _DOCS / "benchmarks.svg"
+
+Results = Mapping[str, str]
+
+
+class Figure(NamedTuple):
+    """A comparison on one machine: its label, and its file, row and peer in the results."""
+
+    label: str
+    result: str
+    workload: str
+    peer: str
+
+
+_TWO, _SIX, _MYSQL = "PostgreSQL, 1 of 2", "PostgreSQL, 4 of 6", "MySQL, 2 of 2"
+_PEERS: Final = {_TWO: "two standbys", _SIX: "six standbys", _MYSQL: "two replicas"}
+_ONE_MACHINE: Final = (
+    Figure("TPC-B, busy", "sustained", "TPC-B", _TWO),
+    Figure("TPC-B, busy", "sustained", "TPC-B", _SIX),
+    Figure("Read-heavy, busy", "read-heavy", "read-heavy", _SIX),
+    Figure("TPC-B, small, one client", "commits", "TPC-B, 1 client", _SIX),
+    Figure("Reads by key, small, eight clients", "commits", "selects", _SIX),
+    Figure("COPY, small, one client", "commits", "COPY", _SIX),
+    Figure("MySQL read-write, busy", "mysql-sustained", "read-write", _MYSQL),
+    Figure("MySQL write-only, small", "mysql", "write-only, 16", _MYSQL),
+)
+_CLOUD_COLUMNS: Final = ("Database", "Memory, MiB", "tps (range)", "Ratio", "p99, ms (range)", "Lag p95, s")
+
+
+def _number(cell: str) -> float:
+    return float(cell.split()[0].replace(",", ""))
+
+
+def one_machine(results: Results) -> tuple[str, list[Bar]]:
+    """Return the table and the bars of the comparisons on one machine."""
+    table, bars = TextTable(("Workload", "Peer", "Ratio (range)", "Sixfold's rate", "Result file")), []
+    for label, result, workload, peer in _ONE_MACHINE:
+        for row in rows_of(results.get(result, ""), "Workload"):
+            if row["Workload"].startswith(workload) and peer in row:
+                ratio = row.get(f"Ratio to {peer}") or row["Ratio (range)"]
+                table.add(label, _PEERS[peer], ratio, row["Sixfold"], f"`{result}`")
+                bars.append(Bar(label, _number(ratio), f"against {_PEERS[peer]}"))
+    return table.compact() if bars else "", bars
+
+
+def three_machines(results: Results) -> tuple[str, list[Bar]]:
+    """Return the table and the bars of the runs of bench/cloud.py, PostgreSQL's first."""
+    table, bars, notes = TextTable(("Run", *_CLOUD_COLUMNS, "Cores busy")), list[Bar](), ""
+    for name in sorted(results, key=lambda each: ("mysql" in each, each)):
+        for run in rows_of(results[name], "Conditions"):
+            load = run["Conditions"].replace("oltp_read_write", "MySQL read-write")
+            sides, details = rows_of(results[name], "Database"), rows_of(results[name], "Second half")
+            title = f"{load}; {run['Minutes']} min, {run['Requests per second of a disk']} requests/s"
+            for side, detail in zip(sides, details, strict=True):
+                cells = (side.get(column, "") for column in _CLOUD_COLUMNS)
+                table.add(title if side is sides[0] else "", *cells, detail["Cores busy"])
+            if "slow disk" in load:
+                notes += _slow_disk_note(sides)
+            if "fixed rate" not in load:
+                bars += _cloud_bars(load, sides)
+    return table.compact() + notes if table.rows else "", bars
+
+
+def _slow_disk_note(sides: list[dict[str, str]]) -> str:
+    factors = (f"{each['p99, second half to second quarter']} ({each['Database']})" for each in sides)
+    return f"\nWhen the writer's disk slows to a tenth, p99 changes by a factor of {' and '.join(factors)}.\n"
+
+
+def _cloud_bars(load: str, sides: list[dict[str, str]]) -> Iterator[Bar]:
+    ours = [each for each in sides if each["Database"].startswith("Sixfold")]
+    for peer in (each for each in sides if each not in ours and "Ratio" in each):
+        for side in ours:
+            yield Bar(
+                load + side["Database"].removeprefix("Sixfold"),
+                _number(side["Ratio"]) / _number(peer["Ratio"]),
+                f"{side['Memory, MiB']} against {peer['Memory, MiB']} MiB",
+            )
+
+
+def with_section(page: str, name: str, text: str) -> str:
+    """Replace a section. Blank lines surround the text, because MkDocs would take an adjacent marker for a row of a
+    table."""
+    found = re.search(f"<!-- bench: {re.escape(name)} -->\n(.*?)<!-- end -->", page, re.DOTALL)
+    if found is None:
+        raise BenchFailed(f"{PAGE.name} has no section {name!r}. Restore its markers.")
+    text = text or "No result is recorded.\n"
+    return f"{page[: found.start(1)]}\n{text}\n{page[found.end(1) :]}"
+
+
+def generated(results: Results) -> dict[Path, str]:
+    """Return the contents of the page and of the chart."""
+    (cloud, cloud_bars), (local, local_bars) = three_machines(results), one_machine(results)
+    panels = (
+        Panel(
+            "Three machines, limited by their disks",
+            "Machines and disks are simulated. The peer has two standbys. Right: a machine's memory, Sixfold's against the peer's.",
+            cloud_bars,
+        ),
+        Panel(
+            "One machine, limited by CPU",
+            "All processes share the cores and one disk, without a memory limit. Busy tables exceed the buffers; small ones fit.",
+            local_bars,
+        ),
+    )
+    return {
+        PAGE: with_section(with_section(PAGE.read_text(), "cloud", cloud), "one-machine", local),
+        CHART: svg(
+            "Sixfold's throughput, as a ratio to replicated PostgreSQL or MySQL (higher is better)", panels
+        ),
+    }
+
+
+def write() -> None:
+    for file, text in generated(read_results()).items():
+        file.write_text(text)
+        print(f"wrote {file}")
+
+
+if __name__ == "__main__":
+    argparse.ArgumentParser(prog="python -m bench.page", description=__doc__).parse_args()
+    write()
