@@ -4,6 +4,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <sys/mman.h>
 #include <sys/uio.h>
 #include <unistd.h>
 
@@ -54,9 +55,31 @@ static bool decrypt_at(FileReader *reader, const SharedFile *file, u64 offset, u
     return is_ok;
 }
 
+/* Returns whether the page cache lacks part of the range, and then starts to load it. The load extends only over
+ * adjacent missing pages, so it is one request. The kernel's read-ahead would make one for each gap in the cache. */
+static bool load_if_missing(const FileReader *reader, int fd, u64 at, size_t size) {
+    u8 cached[3 * QUICK_READ_BYTES / 4096];
+    u64 page = (u64)getpagesize(), start = at > reader->bytes_before ? (at - reader->bytes_before) / page * page : 0;
+    u64 count = (at + size + reader->bytes_after - start + page - 1) / page;
+    void *map = count <= sizeof cached ? mmap(NULL, count * page, PROT_READ, MAP_SHARED, fd, (off_t)start) : MAP_FAILED;
+    if (map == MAP_FAILED) return false;
+    bool is_known = !mincore(map, count * page, cached);
+    munmap(map, count * page);
+    if (!is_known) return false;
+    u64 first = (at - start) / page, end = (at + size - start + page - 1) / page;
+    while (first < end && cached[first] & 1) first++;
+    if (first == end) return false;
+    while (cached[end - 1] & 1) end--;
+    while (first && !(cached[first - 1] & 1)) first--;
+    while (end < count && !(cached[end] & 1)) end++;
+    return !posix_fadvise(fd, (off_t)(start + first * page), (off_t)((end - first) * page), POSIX_FADV_WILLNEED);
+}
+
 /* A read that must not wait still starts the disk, so the reads of all layers and of a whole batch overlap. */
 static bool read_stored(FileReader *reader, SharedFile *file, u64 offset, size_t size, u8 *to) {
     off_t at = (off_t)(file->offset + offset);
+    if (reader->saves_requests && load_if_missing(reader, file->fd, (u64)at, size) && !reader->may_wait)
+        return reader->would_wait = true, false;
     if (reader->may_wait || size > QUICK_READ_BYTES || file->lacks_nowait) {
         if (reader->would_wait) return posix_fadvise(file->fd, at, (off_t)size, POSIX_FADV_WILLNEED), false;
         if (pread(file->fd, to, size, at) != (ssize_t)size) return false;

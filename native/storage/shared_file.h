@@ -29,6 +29,8 @@ bool open_shared_file(SharedFile *file, PyObject *content, PyObject *chunks);
 /* What one thread needs to read files. A function that returns false has either failed, or has set `would_wait`. */
 typedef struct {
     bool may_wait, would_wait;
+    bool saves_requests; /* the disk is saturated, and the read is small */
+    u64 bytes_before, bytes_after; /* with `saves_requests`, a miss also loads this much around the read */
     void *cipher;
     u64 keyed_file;
     u64 chunk_file, chunk_number; /* of `chunk` */

@@ -4,6 +4,10 @@
 
 #include <pthread.h>
 
+enum { SMALL_READ_PAGES = 32 };
+enum { NEAR_PAGES = 256, NEAR_BYTES = 64 * 1024 }; /* aligned ranges; pages further away may have another home */
+enum { BASE_BYTES_MIN = 1024 }; /* a smaller blob of a delta rarely has a whole page */
+
 static void update_wanted(ViewSearch *it) {
     const Pages *wanted = &it->search.wanted;
     list_wanted(&it->search);
@@ -87,6 +91,29 @@ static int match_entries(const SharedLayer *layer, Input entries, const u32 *at,
     return count;
 }
 
+static void find_near_blobs(ViewSearch *it, Input entries, const Entry *wanted) {
+    it->near_start = it->near_end = wanted->offset;
+    for (const u8 *at; (at = take(&entries, ENTRY_BYTES));) {
+        Entry entry = entry_at(at);
+        if (entry.page / NEAR_PAGES != wanted->page / NEAR_PAGES || entry.size > NEAR_BYTES ||
+            entry.offset / NEAR_BYTES != wanted->offset / NEAR_BYTES)
+            continue;
+        if (entry.offset < it->near_start) it->near_start = entry.offset;
+        if (entry.offset + entry.size > it->near_end) it->near_end = entry.offset + entry.size;
+    }
+}
+
+static bool read_blobs(ViewSearch *it, SharedLayer *layer, u64 start, u64 size, u8 *to) {
+    FileReader *reader = &it->reader;
+    if (reader->saves_requests && it->near_start <= start && start < it->near_end) {
+        reader->bytes_before = start - it->near_start;
+        reader->bytes_after = start + size < it->near_end ? it->near_end - start - size : 0;
+    }
+    bool is_read = read_content(reader, &layer->file, start, size, to);
+    reader->bytes_before = reader->bytes_after = 0;
+    return is_read;
+}
+
 /* Returns the number of entries for the wanted pages, or -1. */
 static int list_entries(ViewSearch *it, SharedLayer *layer, bool lacks_filter, Entry *found) {
     const Pages *wanted = &it->search.wanted;
@@ -101,8 +128,9 @@ static int list_entries(ViewSearch *it, SharedLayer *layer, bool lacks_filter, E
             if (it->reader.would_wait) continue;
             return -1;
         }
-        int added = match_entries(layer, entries_of(layer, cached ?: it->index_block), wanted->numbers + at,
-                                  wanted->numbers + end, found + count);
+        Input entries = entries_of(layer, cached ?: it->index_block);
+        int added = match_entries(layer, entries, wanted->numbers + at, wanted->numbers + end, found + count);
+        if (added && !count && it->reader.saves_requests) find_near_blobs(it, entries, found);
         count += added;
         /* A filter will soon spare small reads most blocks. A scan returns only to a block in which it falls between
          * two entries. */
@@ -116,7 +144,11 @@ static bool take_entries(ViewSearch *it, SharedLayer *layer, Entry *entries, int
     u64 start = entries->offset, size = entries[count - 1].offset + entries[count - 1].size - start;
     u8 *data = it->blobs + it->blobs_size;
     if (size > BLOBS_BYTES_MAX - it->blobs_size) return false;
-    if (!read_content(&it->reader, &layer->file, start, size, data)) return it->reader.would_wait;
+    if (!read_blobs(it, layer, start, size, data)) {
+        bool is_base = layer->blobs != BLOBS_RECORDS || size >= (u64)count * BASE_BYTES_MIN;
+        it->awaits_base |= is_base && it->reader.saves_requests;
+        return it->reader.would_wait;
+    }
     it->blobs_size += size;
     for (Entry *entry = entries; entry < entries + count; entry++) {
         entry->blob = (Input){data + (entry->offset - start), entry->size};
@@ -166,11 +198,12 @@ bool search_view(ViewSearch *it, const View *view, u64 read_lsn, bool may_wait) 
     it->blobs_size = 0;
     it->unfiltered = NULL;
     it->reader.may_wait = may_wait;
-    it->reader.would_wait = false;
+    it->reader.would_wait = it->awaits_base = false;
+    it->reader.saves_requests = view->is_saturated && search->asked.count <= SMALL_READ_PAGES;
     search_log(search, view->log);
     update_wanted(it);
     prefetch_filters(it, view);
-    for (Py_ssize_t i = 0; search->wanted.count && i < view->layer_count; i++)
+    for (Py_ssize_t i = 0; search->wanted.count && !it->awaits_base && i < view->layer_count; i++)
         if (may_have_wanted(it, view->layers[i]) && !search_layer(it, view->layers[i], i + 1 == view->layer_count))
             return false;
     for (int i = 0; i < search->asked.count; i++)

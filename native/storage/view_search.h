@@ -15,6 +15,8 @@ typedef struct {
     Probe probes[PROBES_MAX]; /* for the wanted pages; none if they are too many, because the index is then cheaper */
     int probe_count;
     SharedLayer *unfiltered; /* the first layer whose filter was needed, but is not complete */
+    u64 near_start, near_end; /* in the current layer: the wanted blobs, and those that a miss should load too */
+    bool awaits_base; /* a blob that probably ends the search is being loaded */
     u8 index_block[INDEX_BLOCK_BYTES_MAX];
     FileReader reader;
     Search search;

@@ -11,6 +11,7 @@ enum { VIEW_BUCKETS = 1024 };
 /* read_views.ReadView */
 typedef struct View {
     u64 volume, group, promised, timeline_epoch, scl, lsn_min, lsn_max;
+    bool is_saturated;
     Input annulled;
     SharedLog *log;
     struct View *next; /* in its bucket */
