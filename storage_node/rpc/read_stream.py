@@ -38,7 +38,7 @@ class Declined(NamedTuple):
 
     request: bytes
     lacks_view: bool
-    """True if a view may be all that is missing. It is never true after `retry`."""
+    """True if a view may be all that is missing. After `retry`, only if the request has waited for the disk."""
 
 
 class ReadThread(Protocol):
