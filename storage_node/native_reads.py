@@ -74,6 +74,9 @@ class NativeReads:
     def withdraw(self, handle: object) -> None:
         core.withdraw_view(self.table, handle)
 
+    def take_extra_reads(self, handle: object) -> int:
+        return core.take_extra_reads(handle)
+
     def take_page_count(self, handle: object) -> int:
         return core.take_page_count(handle)
 

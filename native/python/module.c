@@ -52,6 +52,7 @@ static PyMethodDef functions[] = {
     {"sort_frames", sort_frames, METH_VARARGS, NULL},
     {"take_back_reads", take_back_reads, METH_VARARGS, NULL},
     {"take_page_count", take_page_count, METH_O, NULL},
+    {"take_extra_reads", take_extra_reads, METH_O, NULL},
     {"unpack_reply", unpack_reply, METH_VARARGS, NULL},
     {"use_io", use_io, METH_O, NULL},
     {"withdraw_view", withdraw_view, METH_VARARGS, NULL},

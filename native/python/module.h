@@ -67,4 +67,5 @@ PyObject *new_view_table(PyObject *module, PyObject *none);
 PyObject *publish_view(PyObject *module, PyObject *args);
 PyObject *withdraw_view(PyObject *module, PyObject *args);
 PyObject *take_page_count(PyObject *module, PyObject *capsule);
+PyObject *take_extra_reads(PyObject *module, PyObject *capsule);
 PyObject *pages_served(PyObject *module, PyObject *capsule);

@@ -23,6 +23,7 @@ enum { MEMORY_PAGE_BYTES_MAX = 64 * 1024 };
 enum { PARKED_BYTES_MAX = 256, RETRY_MS = 4, PARKED_US_MAX = 1000 * 1000 };
 
 typedef enum { ANSWERED, LACKS_VIEW, NEEDS_PYTHON, NEEDS_DISK } Answer;
+typedef enum { FIRST_TRY, RETRY, BLOCKING } Attempt;
 
 typedef struct {
     Input requests[BATCH_MAX];
@@ -124,7 +125,7 @@ static bool add_reply(Server *server, View *view, u64 id) {
     return true;
 }
 
-static Answer answer_request(Server *server, Input message, bool may_wait) {
+static Answer answer_request(Server *server, Input message, Attempt attempt) {
     ViewSearch *searching = &server->searching;
     u64 ask[ASK_FIELDS] = {0};
     if (server->link.has_ended || !parse_request(message, ask, &searching->search.asked)) return NEEDS_PYTHON;
@@ -132,7 +133,8 @@ static Answer answer_request(Server *server, Input message, bool may_wait) {
     if (!view) return LACKS_VIEW;
     server->has_used_buffers = true;
     bool is_answered =
-        search_view(searching, view, ask[ASK_READ_LSN], may_wait) && add_reply(server, view, ask[ASK_ID]);
+        search_view(searching, view, ask[ASK_READ_LSN], attempt == BLOCKING) && add_reply(server, view, ask[ASK_ID]);
+    if (attempt == FIRST_TRY && view->is_saturated) view->extra_reads += searching->extra_reads;
     if (is_answered && searching->unfiltered) grow_filter(&searching->reader, searching->unfiltered, searching->blobs);
     release_view(view);
     return is_answered ? ANSWERED : searching->reader.would_wait ? NEEDS_DISK : NEEDS_PYTHON;
@@ -161,7 +163,7 @@ static void retry_parked(Server *server, Batch *batch) {
         Input request = {slot->request, slot->size};
         bool may_wait = now - slot->since_us > PARKED_US_MAX;
         if (may_wait) flush_replies(server);
-        Answer answer = answer_request(server, request, may_wait);
+        Answer answer = answer_request(server, request, may_wait ? BLOCKING : RETRY);
         if (answer == NEEDS_DISK) continue;
         slot->size = 0;
         server->parked_count--;
@@ -176,13 +178,13 @@ static void retry_parked(Server *server, Batch *batch) {
 static bool answer_batch(Server *server, Batch *batch) {
     bool are_answered = true;
     for (int i = 0; i < batch->count; i++) {
-        Answer answer = answer_request(server, batch->requests[i], false);
+        Answer answer = answer_request(server, batch->requests[i], FIRST_TRY);
         batch->answers[i] = answer == NEEDS_DISK && park(server, batch->requests[i]) ? ANSWERED : answer;
     }
     for (int i = 0; i < batch->count; i++) {
         if (batch->answers[i] == NEEDS_DISK) {
             flush_replies(server);
-            batch->answers[i] = answer_request(server, batch->requests[i], true);
+            batch->answers[i] = answer_request(server, batch->requests[i], BLOCKING);
         }
         are_answered &= batch->answers[i] == ANSWERED;
     }

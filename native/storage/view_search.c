@@ -125,6 +125,7 @@ static int list_entries(ViewSearch *it, SharedLayer *layer, bool lacks_filter, E
         if (!after) continue;
         const u8 *cached = layer->blocks[after - 1];
         if (!cached && !read_index(&it->reader, layer, after - 1, 1, it->index_block)) {
+            it->extra_reads += layer->blobs == BLOBS_RECORDS;
             if (it->reader.would_wait) continue;
             return -1;
         }
@@ -146,6 +147,7 @@ static bool take_entries(ViewSearch *it, SharedLayer *layer, Entry *entries, int
     if (size > BLOBS_BYTES_MAX - it->blobs_size) return false;
     if (!read_blobs(it, layer, start, size, data)) {
         bool is_base = layer->blobs != BLOBS_RECORDS || size >= (u64)count * BASE_BYTES_MIN;
+        it->extra_reads += !is_base;
         it->awaits_base |= is_base && it->reader.saves_requests;
         return it->reader.would_wait;
     }
@@ -195,7 +197,7 @@ bool search_view(ViewSearch *it, const View *view, u64 read_lsn, bool may_wait) 
     search->read_lsn = read_lsn;
     search->annulled = view->annulled;
     begin_search(search);
-    it->blobs_size = 0;
+    it->blobs_size = it->extra_reads = 0;
     it->unfiltered = NULL;
     it->reader.may_wait = may_wait;
     it->reader.would_wait = it->awaits_base = false;

@@ -16,6 +16,7 @@ typedef struct {
     int probe_count;
     SharedLayer *unfiltered; /* the first layer whose filter was needed, but is not complete */
     u64 near_start, near_end; /* in the current layer: the wanted blobs, and those that a miss should load too */
+    u64 extra_reads; /* the disk reads that it has started, and that an image would have saved */
     bool awaits_base; /* a blob that probably ends the search is being loaded */
     u8 index_block[INDEX_BLOCK_BYTES_MAX];
     FileReader reader;

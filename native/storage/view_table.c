@@ -117,6 +117,11 @@ PyObject *take_page_count(PyObject *Py_UNUSED(module), PyObject *capsule) {
     return view ? PyLong_FromUnsignedLongLong(atomic_exchange(&view->pages_served, 0)) : NULL;
 }
 
+PyObject *take_extra_reads(PyObject *Py_UNUSED(module), PyObject *capsule) {
+    View *view = PyCapsule_GetPointer(capsule, "view");
+    return view ? PyLong_FromUnsignedLongLong(atomic_exchange(&view->extra_reads, 0)) : NULL;
+}
+
 PyObject *pages_served(PyObject *Py_UNUSED(module), PyObject *capsule) {
     ViewTable *table;
     return parse_view_table(capsule, &table) ? PyLong_FromUnsignedLongLong(table->pages_served) : NULL;

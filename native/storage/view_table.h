@@ -16,7 +16,7 @@ typedef struct View {
     SharedLog *log;
     struct View *next; /* in its bucket */
     atomic_int holders; /* the table and the threads; together they have one reference to `capsule` */
-    atomic_ullong pages_served;
+    atomic_ullong pages_served, extra_reads;
     PyObject *capsule, *owner;
     Py_ssize_t layer_count;
     SharedLayer *layers[];

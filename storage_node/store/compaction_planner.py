@@ -15,6 +15,10 @@ class CompactionPlanner:
     def __init__(self, layers: LayerMap, retention: Retention) -> None:
         self.layer_lookups = 0
         """The number of layers searched since the last image was written, summed over the pages read."""
+        self.extra_reads = 0
+        """The reads of a saturated disk that an image would have saved, less those that have paid for a step."""
+        self.deferred_since_s: float | None = None
+        """When a saturated disk first deferred the next step."""
         self._layers = layers
         self._retention = retention
         self._planned: tuple[object, Plan | None] = None, None

@@ -72,6 +72,9 @@ class ReadTwin:
     def withdraw(self, handle: Published) -> None:
         self.published.remove(handle)
 
+    def take_extra_reads(self, handle: Published) -> int:
+        return 0
+
     def take_page_count(self, handle: Published) -> int:
         pages, handle.pages = handle.pages, 0
         return pages

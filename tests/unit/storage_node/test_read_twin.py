@@ -67,6 +67,9 @@ class Both:
         for at, table in enumerate(self._tables):
             table.withdraw(handles[at])
 
+    def take_extra_reads(self, handles: list) -> int:
+        return 0
+
     def take_page_count(self, handles: list) -> int:
         return self._tables[0].take_page_count(handles[0])
 
