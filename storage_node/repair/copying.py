@@ -21,6 +21,7 @@ from storage_node.layers.coverage import Coverage, Identity, LayerInfo
 from storage_node.layers.layer_directory import LayerAttributes, LayerDirectory
 from storage_node.layers.layer_file import LAYER_FORMAT
 from storage_node.store import layer_changes
+from storage_node.store.disk_share import COPY_SHARE
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
 from volume.errors import CorruptPage, DeadlineExceeded, PeerUnavailable, VolumeBusy, VolumeError
@@ -218,8 +219,12 @@ class Copier:
         try:
             for offset in range(0, file.size, LAYER_CHUNK_BYTES):
                 began = loop.time()
-                found = extend_checksum(found, on_disk.read(offset, LAYER_CHUNK_BYTES))
-                await self.throttle(loop.time() - began)
+                if self._host.disk_share.is_contended:
+                    chunk = await file.read_direct(offset, LAYER_CHUNK_BYTES)
+                else:
+                    chunk = on_disk.read(offset, LAYER_CHUNK_BYTES)
+                found = extend_checksum(found, chunk)
+                await self.throttle(loop.time() - began, len(chunk))
         finally:
             file.close()
         return found == crc
@@ -254,7 +259,7 @@ class Copier:
                 fill.bytes_done += len(chunk)
                 await syncer.sync_if_due(served=self._busy)
                 fill.bytes_per_s = round(fill.bytes_done / max(loop.time() - fill.started_s, 0.001))
-                fill.throttled_s += await self.throttle(loop.time() - began)
+                fill.throttled_s += await self.throttle(loop.time() - began, len(chunk))
         except TimeoutError:
             raise DeadlineExceeded(
                 f"copy layer {layer.name}: nothing came for {CALL_TIMEOUT_S:.0f} s"
@@ -270,10 +275,12 @@ class Copier:
         finally:
             file.close()
 
-    async def throttle(self, worked_s: float) -> float:
+    async def throttle(self, worked_s: float, size: int = LAYER_CHUNK_BYTES) -> float:
         """Sleep while clients are being served, and return for how long. This node and the peer may share a machine."""
         served = self._host.served
         self._busy, self._served_before = served != self._served_before, served
+        if self._host.disk_share.is_contended:
+            return await self._host.disk_share.give_way(size, COPY_SHARE)
         sleep_s = _SLEEP_FACTOR * worked_s if self._busy else 0.0
         await asyncio.sleep(sleep_s)
         return sleep_s

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from runtime.files.disk import Readable, UncachedFile
+from runtime.files.disk import File, UncachedFile
 from runtime.logs import get_logger
 from runtime.loops import Signal
 from storage_node.layers.compressed_file import COMPRESSED_FORMAT
@@ -25,6 +25,7 @@ from storage_node.log.hot_log import LogFile
 from storage_node.repair.copying import Copier
 from storage_node.segment.condition import SegmentHealth
 from storage_node.store.deferred_segments import DeferredSegments
+from storage_node.store.disk_share import BACKGROUND_SHARE
 from storage_node.store.flusher import Flusher
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
@@ -215,23 +216,18 @@ class Scrubber:
 
     async def _error_in(self, segment: SegmentStore, info: LayerInfo) -> Exception | None:
         try:
-            found = await self._verify_file(UncachedFile(segment.layers.folder.open_file(info.name)), info)
+            found = await self._verify_file(segment.layers.folder.open_file(info.name), info)
         except OSError as error:
             found = error
         # If compaction has removed the layer meanwhile, its corruption does not matter.
         return found if info in segment.layers.layers else None
 
-    async def _verify_file(self, file: Readable, info: LayerInfo) -> Exception | None:
+    async def _verify_file(self, file: File, info: LayerInfo) -> Exception | None:
         """Verify a layer's file, unless this scrub has already done so. Return its error, or None."""
         try:
             if file.number not in self._checked:
-                layer = LayerReader(file, info.name)
-                if layer.file_format in (LOG_FORMAT, COMPRESSED_FORMAT):
+                if self._host.disk_share.is_contended or not await self._check_blobs(file, info):
                     await self._check_every_byte(file, info)
-                else:
-                    for entry in layer.entries():
-                        layer.blob(entry)
-                        await self._step(entry.size)
                 self._checked[file.number] = None
                 self.report.layers += 1
         except (VolumeError, OSError) as error:
@@ -240,15 +236,33 @@ class Scrubber:
             file.close()
         return self._checked[file.number]
 
-    async def _check_every_byte(self, file: Readable, info: LayerInfo) -> None:
+    async def _check_blobs(self, file: File, info: LayerInfo) -> bool:
+        """Verify the index and each blob. Return False if the whole file must be verified instead."""
+        layer, done = LayerReader(UncachedFile(file), info.name), self.report.bytes_done
+        if layer.file_format in (LOG_FORMAT, COMPRESSED_FORMAT):
+            return False
+        for entry in layer.entries():
+            layer.blob(entry)
+            await self._step(entry.size)
+            if not self._slice_steps and self._host.disk_share.is_contended:
+                self.report.bytes_done = done
+                return False
+        return True
+
+    async def _check_every_byte(self, file: File, info: LayerInfo) -> None:
         """Verify the checksum of the whole file.
 
         A layer made from a bulk file has bytes that no read needs, but if they are corrupt, peers reject their copy of
-        it. A compressed layer is verified in the same way, which avoids decompressing it.
+        it. A compressed layer is verified in the same way, which avoids decompressing it, and so is any layer on a
+        contended disk.
         """
-        crc = 0
+        crc, on_disk, share = 0, UncachedFile(file), self._host.disk_share
         for offset in range(0, file.size, _SLICE_BYTES):
-            data = file.read(offset, _SLICE_BYTES)
+            if share.is_contended:
+                data = await share.read(file, offset, _SLICE_BYTES, BACKGROUND_SHARE)
+                self._slice_began = self._clock.monotonic()
+            else:
+                data = on_disk.read(offset, _SLICE_BYTES)
             crc = extend_checksum(crc, data)
             await self._step(len(data))
         if crc != info.crc:

@@ -98,6 +98,13 @@ class SimFile:
         self._disk.check(self._path, reads=True)
         return bytes(self._inode.data[offset : offset + size])
 
+    def is_cached(self, offset: int, size: int) -> bool:
+        return self.size % 3 == 0  # true for some files, without drawing a random number
+
+    async def read_direct(self, offset: int, size: int) -> bytes:
+        await asyncio.sleep(self._disk.load.latency_s)
+        return self.read(offset, size)
+
     async def sync(self) -> None:
         await self._disk.sync_inode(self._path, self._inode)
 
