@@ -15,11 +15,19 @@ from typing import Final
 from runtime.clock import LONG_IDLE_TICK_S, until_tick
 from runtime.logs import get_logger
 from storage_node.compaction.compressor import Compressor
-from storage_node.compaction.pace import OVERLOAD_DELTAS, PAUSE_S, SLICE_S, STEADY_DELTAS, sleep_after
+from storage_node.compaction.pace import (
+    OVERLOAD_DELTAS,
+    PAUSE_S,
+    SLICE_S,
+    STEADY_DELTAS,
+    share_of_disk,
+    sleep_after,
+)
 from storage_node.compaction.sharing import LayerSharing
 from storage_node.layers.compaction import BULK_PER_DELTA, Exemptions, Plan
 from storage_node.layers.image_writing import write_image
 from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, LayerWriter
+from storage_node.layers.layer_scan import LayerScan
 from storage_node.store import layer_changes
 from storage_node.store.activity import Sweep
 from storage_node.store.flusher import Flusher
@@ -101,7 +109,7 @@ class Compactor:
         self._flusher = flusher
         self._leases = leases
         self._sharing = LayerSharing(host)
-        self._compressor = Compressor(host, self._pace, self._is_calm)
+        self._compressor = Compressor(host, self._pace, self._give_way, self._is_calm)
         self._host = host
         self._clock = host.clock
         self._changed = host.activity.work_list()
@@ -297,16 +305,27 @@ class Compactor:
         """Write the image. Return False if it was abandoned: because a peer's layers have replaced the inputs, because
         it would take the disk space that is reserved for the log, or because a volume with a writer would have to wait for
         a large merge."""
-        synced = 0
+        synced = loaded = 0
+        scan = LayerScan(segment.layers.folder.cache, lambda: self._host.disk_share.is_contended)
         known = segment.layers.layers
         self._begin_slice()
-        for count, _ in enumerate(write_image(writer, segment.layers, wanted, segment.chain.timeline)):
+        for count, _ in enumerate(write_image(writer, segment.layers, wanted, segment.chain.timeline, scan)):
+            worked_s = self._worked_s
+            if size := await scan.load():
+                loaded += size
+                await self._give_way(size, worked_s)
             await (self._pace() if count else self._sleep())
             if self._clock.monotonic() >= self._collected_s + _COLLECT_S:
                 await self._collect_garbage(busy=segment)
             if writer.file.size - synced >= _SYNC_BYTES:
-                synced = writer.file.size
+                synced, worked_s = writer.file.size, self._worked_s
                 await writer.file.sync()
+                if (
+                    loaded
+                ):  # the page cache is too small for the inputs, so the image would displace what is read
+                    writer.file.forget(0, synced)
+                loaded = 0
+                await self._give_way(_SYNC_BYTES, worked_s)
                 if self._host.spare_bytes <= 0:
                     return False  # an image of small changes is much larger than its inputs
                 if wanted.is_large and not self._has_writer(segment) and await self._writers_wait():
@@ -348,6 +367,15 @@ class Compactor:
         self._slice_steps += 1
         if self._slice_steps >= _SLICE_STEPS or self._worked_s >= SLICE_S:
             await self._sleep()
+
+    async def _give_way(self, size: int, worked_s: float = 0.0) -> None:
+        """Sleep on a contended disk after this much I/O. The slice then continues at `worked_s`."""
+        share = share_of_disk(max(self._backlogs.values(), default=0))
+        if self._host.disk_share.is_contended:
+            await self._host.disk_share.give_way(
+                size, 1.0 if self._host.free_bytes < _HISTORY_BYTES else share
+            )
+            self._slice_began_s = self._clock.monotonic() - worked_s
 
     async def _sleep(self) -> None:
         """Sleep, so that the node can serve requests. Any backlog shortens that, because its step waits for this one."""

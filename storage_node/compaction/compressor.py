@@ -6,7 +6,7 @@ step finds them by that identity.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Set
+from collections.abc import Awaitable, Callable, Set
 from contextlib import closing, suppress
 from functools import partial
 from itertools import filterfalse
@@ -53,10 +53,17 @@ _LayerKey = tuple[GroupId, Identity]
 class Compressor:
     """Finds the layers of a node that are worth rewriting, and rewrites them. The compactor calls it when it is idle."""
 
-    def __init__(self, host: SegmentHost, pace: Throttle, is_calm: Callable[[SegmentStore], bool]) -> None:
+    def __init__(
+        self,
+        host: SegmentHost,
+        pace: Throttle,
+        give_way: Callable[[int], Awaitable[None]],
+        is_calm: Callable[[SegmentStore], bool],
+    ) -> None:
         """`is_calm` returns whether a segment has flushed no new delta for a while."""
         self._host = host
         self._pace = pace
+        self._give_way = give_way
         self._is_calm = is_calm
         self._changed = host.activity.work_list()
         self._sweep = Sweep(host.segments)
@@ -166,6 +173,7 @@ class Compressor:
                     if file.size - synced >= _SYNC_BYTES:
                         synced = file.size
                         await file.sync()
+                        await self._give_way(2 * _SYNC_BYTES)
                 if writer.original_crc != original_crc:
                     raise CorruptPage(f"read layer {info.name}: checksum differs")
                 await file.sync()

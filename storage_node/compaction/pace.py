@@ -1,10 +1,12 @@
-"""Decides how much of a core compaction gets. Pure.
+"""Decides how much of a core, and of a saturated disk, compaction gets. Pure.
 
 Without a backlog it gives way to commits and reads. Under sustained load its share grows with the backlog, so it settles
 at the rate at which deltas arrive. Beyond the whole core, the node asks its writers to slow down.
 """
 
 from typing import Final
+
+from storage_node.store.disk_share import BACKGROUND_SHARE
 
 STEADY_DELTAS: Final = 32
 """Under sustained load, a step begins when this many deltas wait."""
@@ -37,6 +39,15 @@ _QUIET_FACTOR: Final = 9
 
 _MANY_PAGES: Final = 32
 """If more pages than this were read since the last slice, a client is waiting for a scan or for a recovery."""
+
+
+URGENT_DELTAS: Final = 128
+"""From this backlog on, compaction's share of a saturated disk grows, up to all of it at OVERLOAD_DELTAS."""
+
+
+def share_of_disk(backlog: int) -> float:
+    slack = (OVERLOAD_DELTAS - backlog) / (OVERLOAD_DELTAS - URGENT_DELTAS)
+    return float(BACKGROUND_SHARE ** min(1.0, max(0.0, slack)))
 
 
 def sleep_after(

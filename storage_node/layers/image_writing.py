@@ -2,12 +2,14 @@
 
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from itertools import groupby
 from typing import Final, cast
 
 from storage_node.layers.compaction import Plan
-from storage_node.layers.layer_file import BLOCKS_FORMAT, LayerWriter
+from storage_node.layers.layer_file import BLOCKS_FORMAT, LayerReader, LayerWriter
 from storage_node.layers.layer_map import LayerMap
+from storage_node.layers.layer_scan import LayerScan
 from storage_node.layers.native_search import pack_natively
 from storage_node.layers.page_search import PageSearch
 from volume.ids import LSN_ZERO, PageNumber
@@ -25,8 +27,11 @@ _RANGE_PAGES: Final = 4096
 """The inputs' pages are merged in ranges of this size, which is a multiple of a block."""
 
 
-def write_image(writer: LayerWriter, layers: LayerMap, wanted: Plan, timeline: Timeline) -> Iterator[None]:
+def write_image(
+    writer: LayerWriter, layers: LayerMap, wanted: Plan, timeline: Timeline, scan: LayerScan | None = None
+) -> Iterator[None]:
     """Write the layer of an "images" or "merge" plan. Yield after every few pages, so that the caller can throttle."""
+    scan = scan or LayerScan(layers.folder.cache)
     among = wanted.inputs if wanted.kind == "merge" else None
     lsn, write = wanted.lsn_to, _write_blocks if writer.format == BLOCKS_FORMAT else _write_pages
 
@@ -41,34 +46,43 @@ def write_image(writer: LayerWriter, layers: LayerMap, wanted: Plan, timeline: T
             writer.add_indexed(blocks)
         return blocks is not None
 
-    for pages in _merged([layers.reader(info.name).page_lists() for info in wanted.inputs]):
+    merged = _MergedPages([layers.reader(info.name) for info in wanted.inputs])
+    while pages := (yield from scan.run(merged.take)):
         for many in _portions(pages, READ_PAGES_MAX):
-            if writer.format == BLOCKS_FORMAT and write_natively(many):
+            if writer.format == BLOCKS_FORMAT and (yield from scan.run(partial(write_natively, many))):
                 yield
                 continue
             for few in _portions(many, _BLOCKS_PER_STEP * BLOCK_PAGES):
-                write(writer, few, layers.search(few, lsn, timeline, among=among), wanted)
+                found = yield from scan.run(partial(layers.search, few, lsn, timeline, among=among))
+                write(writer, few, found, wanted)
                 yield
     writer.finish()
     writer.commit = max(layers.deltas.last_commit(info, timeline) for info in wanted.inputs)
 
 
-def _merged(inputs: list[Iterator[Sequence[int]]]) -> Iterator[list[PageNumber]]:
-    """Yield the union of the inputs' ascending pages, some whole blocks at a time."""
-    heads = {each: next(each) for each in inputs}
-    while heads:
-        end = block_of(PageNumber(min(head[0] for head in heads.values()))) + _RANGE_PAGES
+class _MergedPages:
+    """The union of the inputs' ascending pages. A LayerScan may interrupt `take`."""
+
+    def __init__(self, inputs: list[LayerReader]) -> None:
+        self._next_block = dict.fromkeys(inputs, 0)
+        self._heads: dict[LayerReader, list[int]] = {each: [] for each in inputs}
+
+    def take(self) -> list[PageNumber]:
+        """Return the next pages, in whole blocks, or none at the end."""
+        self._read_up_to(0)
+        lowest = min((head[0] for head in self._heads.values() if head), default=1)
+        self._read_up_to(end := block_of(PageNumber(lowest)) + _RANGE_PAGES)
         found = set[int]()
-        for each, head in list(heads.items()):
-            while head and head[-1] < end:
-                found.update(head)
-                head = next(each, ())
-            at = bisect_left(head, end)
-            found.update(head[:at])
-            heads[each] = head[at:]
-            if not head:
-                del heads[each]
-        yield cast(list[PageNumber], sorted(found))
+        for head in self._heads.values():
+            found.update(head[: (at := bisect_left(head, end))])
+            del head[:at]
+        return cast(list[PageNumber], sorted(found))
+
+    def _read_up_to(self, end: int) -> None:
+        for each, head in self._heads.items():
+            while (not head or head[-1] < end) and (pages := each.page_list(self._next_block[each])):
+                head += pages
+                self._next_block[each] += 1
 
 
 def _portions(pages: list[PageNumber], size: int) -> Iterator[list[PageNumber]]:

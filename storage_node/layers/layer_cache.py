@@ -27,6 +27,8 @@ class LayerCache:
         self.files = OrderedDict[int, File]()
         self.size_bytes = 0
         self.opens = 0
+        self.scan: Callable[[CachedFile, int, int], bytes] | None = None
+        """Serves all reads during a search of compaction (layer_scan.py)."""
         self._files_max = files_max
         self._bytes_max = bytes_max
         self._users = OrderedDict[MemoryUser, int]()
@@ -134,6 +136,8 @@ class CachedFile:
         return file
 
     def read(self, offset: int, size: int) -> bytes:
+        if self._folder is not None and (scan := self._folder.cache.scan):
+            return scan(self, offset, size)
         return self.opened().read(offset, size)
 
     def lend_content(self) -> FileContent | None:

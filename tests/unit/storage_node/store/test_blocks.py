@@ -65,7 +65,7 @@ def test_images_have_blocks_only_if_all_members_can_read_them(
         image = wired.segment.layers.layers[0]
         reader = wired.segment.layers.reader(image.name)
         assert (image.kind, reader.format, image.page_count) == ("image", format, 6)
-        assert list(map(list, reader.page_lists())) == [[1, 2, 3, 5, 6, 9]]
+        assert [list(reader.page_list(number)) for number in (0, 1)] == [[1, 2, 3, 5, 6, 9], []]
         reply = await _answer(wired, takes_blocks=True)
         assert len(reply.block) == blocks
         assert pages_of(reply, _ASKED).unpack(_ASKED) == [

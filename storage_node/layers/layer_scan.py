@@ -1,0 +1,94 @@
+"""Reads the inputs of a compaction from a saturated disk: in large requests, and past the page cache.
+
+A search is synchronous, and must not block the event loop. So it is interrupted when it needs a window of a file that
+is not in memory, and is repeated once that has been loaded.
+"""
+
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Generator
+from contextlib import suppress
+from typing import Final, TypeVar
+
+from storage_node.layers.layer_cache import CachedFile, LayerCache
+from volume.limits import KIB
+
+T = TypeVar("T")
+
+_WINDOW_BYTES: Final = 252 * KIB
+"""With the further page that an encrypted file needs, this is still one request."""
+
+_WINDOWS_MAX: Final = 160
+"""Each delta of a step needs one for its blobs, and one for its index."""
+
+_WINDOWS_BEHIND: Final = 6
+"""A repeated search goes back less far than this in a file that is sorted by page."""
+
+_LOADS_MAX: Final = 2
+"""A window that is needed more often is read through the page cache: a bulk file may have its pages in any order."""
+
+_Window = tuple[CachedFile, int]
+
+
+class _NotLoaded(Exception):
+    """Interrupts a search."""
+
+
+class LayerScan:
+    """The windows of one compaction step."""
+
+    def __init__(self, cache: LayerCache, is_needed: Callable[[], bool] = lambda: False) -> None:
+        self._cache = cache
+        self._is_needed = is_needed
+        self._windows = OrderedDict[_Window, bytes]()
+        self._loads = Counter[_Window]()
+        self._missing: _Window | None = None
+
+    def run(self, search: Callable[[], T]) -> Generator[None, None, T]:
+        """Return the result of a repeatable search. Whenever this yields, the caller awaits `load`."""
+        while self._is_needed():
+            self._cache.scan = self._read
+            try:
+                with suppress(_NotLoaded):
+                    return search()
+            finally:
+                self._cache.scan = None
+            yield
+        return search()
+
+    async def load(self) -> int:
+        """Load the window for which a search waits, if there is one. Return the bytes requested from the disk."""
+        window, self._missing = self._missing, None
+        if window is None:
+            return 0
+        file, number = window
+        with suppress(OSError):  # an ordinary read follows at last, and reports the error
+            self._keep(window, await file.opened().read_direct(number * _WINDOW_BYTES, _WINDOW_BYTES))
+        return _WINDOW_BYTES
+
+    def _read(self, file: CachedFile, offset: int, size: int) -> bytes:
+        parts = []
+        for number in range(offset // _WINDOW_BYTES, -(-(offset + size) // _WINDOW_BYTES)):
+            if (data := self._window(file, number)) is None:
+                return file.opened().read(offset, size)
+            start = offset - number * _WINDOW_BYTES
+            parts.append(data[max(0, start) : start + size])
+        return b"".join(parts)
+
+    def _window(self, file: CachedFile, number: int) -> bytes | None:
+        if (window := (file, number)) not in self._windows:
+            if self._loads[window] == _LOADS_MAX:
+                return None
+            self._loads[window] += 1
+            if not file.opened().is_cached(number * _WINDOW_BYTES, _WINDOW_BYTES):
+                self._missing = window
+                raise _NotLoaded
+            self._keep(window, file.opened().read(number * _WINDOW_BYTES, _WINDOW_BYTES))
+        self._windows.move_to_end(window)
+        return self._windows[window]
+
+    def _keep(self, window: _Window, data: bytes) -> None:
+        file, number = window
+        self._windows[window] = data
+        self._windows.pop((file, number - _WINDOWS_BEHIND), None)
+        if len(self._windows) > _WINDOWS_MAX:
+            self._windows.popitem(last=False)
