@@ -20,6 +20,7 @@ from storage_node.compaction.pace import (
     PAUSE_S,
     SLICE_S,
     STEADY_DELTAS,
+    URGENT_DELTAS,
     share_of_disk,
     sleep_after,
 )
@@ -30,12 +31,13 @@ from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, LayerWrite
 from storage_node.layers.layer_scan import LayerScan
 from storage_node.store import layer_changes
 from storage_node.store.activity import Sweep
+from storage_node.store.disk_share import REQUEST_BYTES
 from storage_node.store.flusher import Flusher
 from storage_node.store.leases import Leases
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
 from volume.ids import LSN_ZERO, VolumeId
-from volume.limits import BATCH_S, MIB, RESERVE_BYTES
+from volume.limits import BATCH_S, MIB, PAGE_SIZE_BYTES, RESERVE_BYTES
 from volume.quorum import COPIES
 
 events = get_logger("storage_node.compactor")
@@ -82,6 +84,10 @@ _SYNC_BYTES: Final = 8 * MIB
 """A large layer is synced incrementally, because one sync of the whole layer would delay the syncs of the hot log."""
 
 
+_DEFERRED_S_MAX: Final = 3600.0
+"""A contended disk defers a step for at most this long, so that expired history is removed."""
+
+
 def backlog_of(segment: SegmentStore) -> int:
     """Return the number of deltas that wait for an image. Those of a load count less, because they slow reads less."""
     backlog = segment.layers.backlog
@@ -92,6 +98,19 @@ def _frees_expired_history(segment: SegmentStore, wanted: Plan) -> bool:
     """Return whether the step would replace a layer of the segment's own history that has expired."""
     inherited_end, since = segment.layers.inherited_end, segment.retention.kept.since
     return wanted.kind != "drop" and any(inherited_end < info.lsn_to <= since for info in wanted.inputs)
+
+
+def _requests_for(segment: SegmentStore, wanted: Plan) -> int:
+    """Estimate a step's requests: it reads its inputs and the older versions of their pages, and writes the image."""
+    pages = sum(info.page_count for info in wanted.inputs)
+    inputs = sum(info.size_bytes for info in wanted.inputs)
+    seen = (
+        wanted.inputs
+        if wanted.kind == "merge"
+        else segment.layers.seen_at(wanted.lsn_to, segment.chain.timeline)
+    )
+    read = min(sum(info.size_bytes for info in seen), inputs + pages * REQUEST_BYTES)
+    return len(wanted.inputs) + (read + min(read, pages * PAGE_SIZE_BYTES)) // REQUEST_BYTES
 
 
 def _is_active(segment: SegmentStore) -> bool:
@@ -191,6 +210,8 @@ class Compactor:
     async def compress(self) -> bool:
         """Run one step of compression. Return False if there was nothing to do."""
         self._is_overdue = False
+        if self._saves_requests:
+            return False
         self._begin_slice()
         if has_worked := await self._compressor.step():
             self._sharing.on_files_replaced()
@@ -239,7 +260,11 @@ class Compactor:
         if wanted.kind == "drop":
             await layer_changes.finish(segment, wanted, None)
         elif may_write:
+            cost = _requests_for(segment, wanted) if segment.planner.extra_reads else 0
             await self._make_image(segment, wanted)
+            segment.planner.extra_reads = min(cost, max(0, segment.planner.extra_reads - cost))
+            if backlog_of(segment) < STEADY_DELTAS:
+                segment.planner.deferred_since_s = None
             await self._sharing.offer_images(segment)  # before another segment writes the same image
 
     def _due(self, segment: SegmentStore) -> Plan | None:
@@ -253,9 +278,34 @@ class Compactor:
             return wanted
         if wanted.kind == "images" and self._can_wait(segment, wanted):
             return None
+        if self._saves_requests and not self._is_worth_requests(segment, wanted):
+            return None
         if self._host.spare_bytes < sum(info.size_bytes for info in wanted.inputs):
             return None  # the remaining space is reserved for the log
         return wanted
+
+    @property
+    def _saves_requests(self) -> bool:
+        """True if the disk's requests are scarce, and its space is not."""
+        return (
+            self._host.disk_share.is_contended
+            and self._host.free_bytes >= _HISTORY_BYTES + COPIES * _STEP_BYTES
+        )
+
+    def _is_worth_requests(self, segment: SegmentStore, wanted: Plan) -> bool:
+        """Return whether the lack of the step has cost as many requests as it takes, or it may wait no longer.
+
+        A merge never waits: it is planned only in the short time after an image in which no deltas are due.
+        """
+        planner, now_s = segment.planner, self._clock.monotonic()
+        if planner.deferred_since_s is None:
+            planner.deferred_since_s = now_s
+        return (
+            wanted.kind == "merge"
+            or backlog_of(segment) >= URGENT_DELTAS
+            or now_s - planner.deferred_since_s >= _DEFERRED_S_MAX
+            or planner.extra_reads >= _requests_for(segment, wanted)
+        )
 
     def _exemptions(self, segment: SegmentStore) -> Exemptions:
         """Return the layers that compaction should defer.

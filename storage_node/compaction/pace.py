@@ -42,7 +42,7 @@ _MANY_PAGES: Final = 32
 
 
 URGENT_DELTAS: Final = 128
-"""From this backlog on, compaction's share of a saturated disk grows, up to all of it at OVERLOAD_DELTAS."""
+"""From this backlog on, a saturated disk defers no step, and compaction's share of it grows until OVERLOAD_DELTAS."""
 
 
 def share_of_disk(backlog: int) -> float:
