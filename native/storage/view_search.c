@@ -5,7 +5,8 @@
 #include <pthread.h>
 
 enum { SMALL_READ_PAGES = 32 };
-enum { NEAR_PAGES = 256, NEAR_BYTES = 64 * 1024 }; /* aligned ranges; pages further away may have another home */
+enum { NEAR_PAGES = 1024, NEAR_BYTES = 64 * 1024 }; /* aligned ranges; the next stripe may have another home */
+enum { NEW_LAYERS = 2 }; /* their first reads miss however often the node compacts (store/cache_eviction.py) */
 enum { BASE_BYTES_MIN = 1024 }; /* a smaller blob of a delta rarely has a whole page */
 
 static void update_wanted(ViewSearch *it) {
@@ -205,9 +206,11 @@ bool search_view(ViewSearch *it, const View *view, u64 read_lsn, bool may_wait) 
     search_log(search, view->log);
     update_wanted(it);
     prefetch_filters(it, view);
-    for (Py_ssize_t i = 0; search->wanted.count && !it->awaits_base && i < view->layer_count; i++)
+    for (Py_ssize_t i = 0; search->wanted.count && !it->awaits_base && i < view->layer_count; i++) {
         if (may_have_wanted(it, view->layers[i]) && !search_layer(it, view->layers[i], i + 1 == view->layer_count))
             return false;
+        if (i < NEW_LAYERS) it->extra_reads = 0;
+    }
     for (int i = 0; i < search->asked.count; i++)
         if (search->pages[i].state == UNUSUAL) return false;
     return !it->reader.would_wait;
