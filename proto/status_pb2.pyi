@@ -880,6 +880,7 @@ class Node(_message.Message):
     FREE_BYTES_FIELD_NUMBER: _builtins.int
     SYNC_US_FIELD_NUMBER: _builtins.int
     LACKS_FAST_PATH_FIELD_NUMBER: _builtins.int
+    DISK_IS_SATURATED_FIELD_NUMBER: _builtins.int
     MISSING_NATIVE_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     az: _builtins.str
@@ -892,6 +893,8 @@ class Node(_message.Message):
     sync_us: _builtins.int
     lacks_fast_path: _builtins.bool
     """its installation has no C extensions"""
+    disk_is_saturated: _builtins.bool
+    """requests queue at its disk"""
     @_builtins.property
     def stuck(self) -> _containers.RepeatedCompositeFieldContainer[Global___Node.Slot]:
         """segments that must move, and that no other node has space for"""
@@ -914,18 +917,23 @@ class Node(_message.Message):
         free_bytes: _builtins.int | None = ...,
         sync_us: _builtins.int | None = ...,
         lacks_fast_path: _builtins.bool | None = ...,
+        disk_is_saturated: _builtins.bool | None = ...,
         missing_native: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "_lacks_fast_path", b"_lacks_fast_path", "_sync_us", b"_sync_us", "free_bytes", b"free_bytes", "lacks_fast_path", b"lacks_fast_path", "sync_us", b"sync_us"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_disk_is_saturated", b"_disk_is_saturated", "_free_bytes", b"_free_bytes", "_lacks_fast_path", b"_lacks_fast_path", "_sync_us", b"_sync_us", "disk_is_saturated", b"disk_is_saturated", "free_bytes", b"free_bytes", "lacks_fast_path", b"lacks_fast_path", "sync_us", b"sync_us"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "_lacks_fast_path", b"_lacks_fast_path", "_sync_us", b"_sync_us", "address", b"address", "az", b"az", "draining", b"draining", "free_bytes", b"free_bytes", "health", b"health", "id", b"id", "lacks_fast_path", b"lacks_fast_path", "missing_native", b"missing_native", "segments", b"segments", "stuck", b"stuck", "sync_us", b"sync_us", "why", b"why"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_is_saturated", b"_disk_is_saturated", "_free_bytes", b"_free_bytes", "_lacks_fast_path", b"_lacks_fast_path", "_sync_us", b"_sync_us", "address", b"address", "az", b"az", "disk_is_saturated", b"disk_is_saturated", "draining", b"draining", "free_bytes", b"free_bytes", "health", b"health", "id", b"id", "lacks_fast_path", b"lacks_fast_path", "missing_native", b"missing_native", "segments", b"segments", "stuck", b"stuck", "sync_us", b"sync_us", "why", b"why"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__disk_is_saturated: _TypeAlias = _typing.Literal["disk_is_saturated"]  # noqa: Y015
+    _WhichOneofArgType__disk_is_saturated: _TypeAlias = _typing.Literal["_disk_is_saturated", b"_disk_is_saturated"]  # noqa: Y015
     _WhichOneofReturnType__free_bytes: _TypeAlias = _typing.Literal["free_bytes"]  # noqa: Y015
     _WhichOneofArgType__free_bytes: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes"]  # noqa: Y015
     _WhichOneofReturnType__lacks_fast_path: _TypeAlias = _typing.Literal["lacks_fast_path"]  # noqa: Y015
     _WhichOneofArgType__lacks_fast_path: _TypeAlias = _typing.Literal["_lacks_fast_path", b"_lacks_fast_path"]  # noqa: Y015
     _WhichOneofReturnType__sync_us: _TypeAlias = _typing.Literal["sync_us"]  # noqa: Y015
     _WhichOneofArgType__sync_us: _TypeAlias = _typing.Literal["_sync_us", b"_sync_us"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__disk_is_saturated) -> _WhichOneofReturnType__disk_is_saturated | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__free_bytes) -> _WhichOneofReturnType__free_bytes | None: ...
     @_typing.overload

@@ -2239,6 +2239,7 @@ class NodeStatusReply(_message.Message):
     DROPPED_FIELD_NUMBER: _builtins.int
     VOLUME_FIELD_NUMBER: _builtins.int
     ROWS_FIELD_NUMBER: _builtins.int
+    DISK_IS_SATURATED_FIELD_NUMBER: _builtins.int
     MISSING_NATIVE_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     az: _builtins.str
@@ -2257,6 +2258,7 @@ class NodeStatusReply(_message.Message):
     """for the next request; older releases send none"""
     is_partial: _builtins.bool
     """`segment` and `dropped` are the changes since the request's cursor"""
+    disk_is_saturated: _builtins.bool
     @_builtins.property
     def segment(self) -> _containers.RepeatedCompositeFieldContainer[Global___SegmentStatus]: ...
     @_builtins.property
@@ -2292,11 +2294,12 @@ class NodeStatusReply(_message.Message):
         dropped: _abc.Iterable[Global___DroppedSegment] | None = ...,
         volume: _abc.Iterable[Global___VolumeStatus] | None = ...,
         rows: _abc.Iterable[_builtins.int] | None = ...,
+        disk_is_saturated: _builtins.bool = ...,
         missing_native: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "clock_s", b"clock_s", "cursor", b"cursor", "dropped", b"dropped", "failed", b"failed", "free_bytes", b"free_bytes", "is_partial", b"is_partial", "lacks_fast_path", b"lacks_fast_path", "missing_native", b"missing_native", "node", b"node", "rows", b"rows", "segment", b"segment", "sync_us", b"sync_us", "version", b"version", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "clock_s", b"clock_s", "cursor", b"cursor", "disk_is_saturated", b"disk_is_saturated", "dropped", b"dropped", "failed", b"failed", "free_bytes", b"free_bytes", "is_partial", b"is_partial", "lacks_fast_path", b"lacks_fast_path", "missing_native", b"missing_native", "node", b"node", "rows", b"rows", "segment", b"segment", "sync_us", b"sync_us", "version", b"version", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

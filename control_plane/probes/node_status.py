@@ -57,6 +57,7 @@ class NodeStatus:
             reply.clock_s,
             reply.lacks_fast_path,
             dict(reply.missing_native),
+            reply.disk_is_saturated,
         )
 
 

@@ -228,6 +228,7 @@ def _nodes(sources: StatusSources, volume: PlacedVolume | None) -> list[pb.Node]
             segments=load[node.id],
             stuck=stuck,
             **_fields(seen and seen.report, "free_bytes", "sync_us", "lacks_fast_path", "missing_native"),
+            **_fields(seen and seen.report, "disk_is_saturated"),
         )
 
     return [row(node) for node in sources.nodes]

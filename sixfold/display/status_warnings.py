@@ -42,6 +42,7 @@ def warnings(status: pb.ClusterStatus) -> list[Text]:
         *([Text(_ACCEPTS_PLAIN, style="yellow")] if status.accepts_plain else []),
         *(Text(line, style="yellow") for line in clock_warnings(status.clock)),
         *capacity_notes(status.instances),
+        *_saturated_disks(status),
         *machine_notes(status.machines),
         *([Text(rotation_line(status.rotation), style="yellow")] if status.rotation.step else []),
         *([Text(line, style="yellow")] if (line := version_warning(status)) else []),
@@ -69,6 +70,16 @@ def rotation_line(rotation: pb.RotationStatus) -> str:
     return (
         "; ".join((f"{doing} on {', '.join(rotation.pending) or 'all machines'}", *rotation.waits_for)) + "."
     )
+
+
+def _saturated_disks(status: pb.ClusterStatus) -> Iterator[Text]:
+    if nodes := [
+        it.id for it in status.nodes if it.disk_is_saturated and it.health in ("ok", "slow", "draining")
+    ]:
+        yield Text(
+            f"A saturated disk limits throughput on {', '.join(nodes)}. Add IOPS, disk bandwidth or memory.",
+            style="yellow",
+        )
 
 
 def _other_version(status: pb.ClusterStatus) -> Iterator[Text]:

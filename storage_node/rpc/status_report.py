@@ -58,6 +58,7 @@ class StatusReport:
         reply.clock_s, reply.lacks_fast_path = host.clock.now(), node.fast_path is None
         reply.missing_native.update(missing())
         reply.version = VERSION
+        reply.disk_is_saturated = host.disk.use().is_saturated
         if host.log.failed is not None:
             reply.failed = f"hot log: {host.log.failed}"
         self._record_changes()

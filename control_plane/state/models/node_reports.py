@@ -163,6 +163,7 @@ class NodeReport:
     """Its machine's wall clock; 0 from an older release."""
     lacks_fast_path: bool = False
     missing_native: Mapping[str, str] = field(default_factory=dict)
+    disk_is_saturated: bool = False
 
     @classmethod
     def of(cls, segments: Iterable[SegmentReport], free_bytes: int, sync_us: int = 0) -> "NodeReport":
