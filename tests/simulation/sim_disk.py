@@ -158,6 +158,8 @@ class SimDisk:
         """Called with the bytes that a sync has just made durable."""
         self.syncs = 0
         self.load = DiskUse()
+        self.has_room: Callable[[], bool] = lambda: False
+        """While this returns True, the disk is not saturated, whatever its `load`."""
         self.last_sync_s = QUICK_SYNC_S
         self.lent: SimFile
         """The file whose end was lent last."""
@@ -237,7 +239,7 @@ class SimDisk:
         """A simulated directory exists only while it has files."""
 
     def use(self) -> DiskUse:
-        return self.load
+        return self.load._replace(is_saturated=False) if self.has_room() else self.load
 
     def free_bytes(self) -> int:
         if self.faults.full:

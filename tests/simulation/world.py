@@ -11,6 +11,7 @@ from typing import Any
 from db_instance.files import PagesMissing
 from db_instance.files.pages import Run
 from runtime.objects.keyring import Keyring
+from runtime.system.disk_load import DiskUse
 from storage_node.node import StorageNode
 from storage_node.store.segment_store import SegmentStore
 from tests.harness.checkers.file_system import check
@@ -126,6 +127,11 @@ class Writer:
     """The main task. It completes when the writer is fenced, or on a fatal error."""
 
 
+def has_saturated_disks(seed: int) -> bool:
+    """Two of seven seeds from 5000 on. The others include the seeds that are selected for their coverage."""
+    return seed >= 5000 and seed % 7 in (1, 3)
+
+
 def is_encrypted(seed: int) -> bool:
     """Every third seed from 1000 on.
 
@@ -151,6 +157,7 @@ class World:
         self.has_high_pages = has_high_pages
         self.rng = random.Random(seed)
         self.trace = trace
+        self._has_saturated_disks = has_saturated_disks(seed)
         self.network = Network(self.rng)
         self.key = KEY if is_encrypted(seed) else None
         self.watch = DurabilityChecker(self.key)
@@ -308,9 +315,17 @@ class World:
 
     # Storage nodes
 
+    def _saturate(self, disk: SimDisk, zone: str) -> None:
+        """The nodes of a zone share a device, which is saturated for three quarters of the time."""
+        period_s, now = self.rng.uniform(2.0, 20.0), asyncio.get_running_loop().time
+        disk.load = DiskUse(True, self.rng.choice([250.0, 3000.0]), self.rng.uniform(0.004, 0.04), zone)
+        disk.has_room = lambda: now() % period_s < period_s / 4
+
     async def start_node(self, name: str) -> None:
         node = self.nodes[name]
         assert node.process is None
+        if self._has_saturated_disks:
+            self._saturate(node.disk, self.zones[name])
         node.process = Process(name)
         host = self.network.host(name, node.process)
         self.trace.note("start", node=name)
