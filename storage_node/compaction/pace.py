@@ -1,4 +1,4 @@
-"""Decides how much of a core, and of a saturated disk, compaction gets. Pure.
+"""Decides how much of a core and of a saturated disk compaction gets. Pure.
 
 Without a backlog it gives way to commits and reads. Under sustained load its share grows with the backlog, so it settles
 at the rate at which deltas arrive. Beyond the whole core, the node asks its writers to slow down.

@@ -1,7 +1,7 @@
 """Writes the image layer of a compaction step: with native/storage/image_blocks.c, or else in Python, with the same bytes."""
 
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from functools import partial
 from itertools import groupby
 from typing import Final, cast

@@ -13,6 +13,7 @@ from native import has
 from proto import storage_pb2 as pb
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Stream
+from runtime.system.disk_load import DiskUse
 from runtime.tls.directory import Policy, write_policy
 from storage_node.metrics import registry_of
 from storage_node.native_reads import NativeReads
@@ -255,3 +256,15 @@ async def test_stopping_the_server_stops_its_threads(node: Node) -> None:
     assert await node.is_served_by_thread()
     await node.server.stop()
     await wait_until_async(lambda: not node.thread_count)
+
+
+@also_secure
+async def test_misses_on_a_saturated_disk_are_answered_while_the_segment_changes(node: Node) -> None:
+    node.store.disk.use = lambda: DiskUse(is_saturated=True)
+    for change in node.flush, node.compress, node.compact, node.flush:
+        requests = [node.random_request(id=id, epoch=0) for id in range(1, 80)]
+        expected = list(map(node.expected, requests))
+        assert await node.is_served_by_thread()
+        node.evict_from_page_cache()
+        replies, _ = await asyncio.gather(node.ask(requests), change())
+        assert list(map(pages_in, replies, requests)) == expected

@@ -1,0 +1,146 @@
+"""On a saturated disk, a node returns the same data, and its background work gives way and still finishes."""
+
+import random
+from contextlib import closing
+
+import pytest
+
+from proto import status_pb2
+from runtime.system.disk_load import DiskUse
+from sixfold.display.status_warnings import warnings
+from storage_node.compaction import compactor
+from storage_node.compaction.pace import share_of_disk
+from storage_node.layers import layer_scan
+from storage_node.layers.compaction import Plan
+from storage_node.layers.image_writing import write_image
+from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, PAGES_FORMAT
+from storage_node.metrics import registry_of
+from storage_node.rpc.status_report import StatusReport
+from tests.simulation.sim_disk import SimFile
+from tests.unit.storage_node.images import image_of
+from tests.unit.storage_node.random_segment import RandomSegment
+from tests.unit.storage_node.single_node import append_pages, check_pages, with_node
+from volume.limits import GIB
+
+SATURATED = DiskUse(True, 500.0, 0.02)
+
+
+async def _with_four_deltas(disk, log, node):
+    disk.load, disk.free_bytes = SATURATED, lambda: 100 * GIB
+    for page in range(1, 5):
+        segment = await append_pages(node, log, [page], vdl=page)
+        await segment.flush()
+    return segment
+
+
+@pytest.mark.parametrize("reason", ["reads", "backlog", "time", "space", "no clients", "not saturated"])
+def test_an_image_waits_for_a_reason(reason, monkeypatch):
+    async def work(disk, log, node):
+        segment = await _with_four_deltas(disk, log, node)
+        segment.planner.extra_reads = 3
+        assert not await node.compactor.compact_all()
+        await node.host.clock.sleep(10)
+        if reason != "no clients":
+            await append_pages(node, log, [1])
+        if reason == "reads":
+            segment.planner.extra_reads += 1
+        elif reason == "backlog":
+            monkeypatch.setattr(compactor, "URGENT_DELTAS", 4)
+        elif reason == "time":
+            monkeypatch.setattr(compactor, "_DEFERRED_S_MAX", 9.0)
+        elif reason == "space":
+            disk.free_bytes = lambda: 3 * GIB
+        elif reason == "not saturated":
+            disk.load = DiskUse()
+        await node.compactor.compact_all()
+        assert (segment.layers.layers[0].kind, segment.planner.extra_reads) == ("image", 0)
+        check_pages(segment, log, 4)
+
+    with_node(work)
+
+
+def test_compaction_has_the_whole_disk_before_writers_slow_down():
+    assert list(map(share_of_disk, (0, 128, 160, 192, 999))) == pytest.approx([0.04, 0.04, 0.2, 1, 1])
+
+
+def test_a_scrub_gives_way_and_finds_damage():
+    async def work(disk, log, node):
+        segment = await _with_four_deltas(disk, log, node)
+        intact, damaged, *_ = segment.layers.layers
+        disk.flip_bit(segment.layers.folder.path(damaged.name))
+        assert await node.scrub._error_in(segment, intact) is None
+        assert "checksum differs" in str(await node.scrub._error_in(segment, damaged))
+        assert registry_of(node).get_sample_value("sixfold_disk_throttled_seconds_total") > 0
+
+    with_node(work)
+
+
+@pytest.mark.parametrize(
+    ("load", "all_fits", "count"), [(SATURATED, False, 1), (SATURATED, True, 0), (DiskUse(), False, 0)]
+)
+def test_a_new_delta_leaves_a_scarce_page_cache(load, all_fits, count, monkeypatch):
+    evicted = []
+    monkeypatch.setattr(SimFile, "is_cached", lambda *_: all_fits)
+    monkeypatch.setattr(SimFile, "forget", lambda *range: evicted.append(range))
+
+    async def work(disk, log, node):
+        disk.load = load
+        await node.flusher.flush(await append_pages(node, log, [1]))
+        for expected in 0, count:
+            await node.flusher.flush_what_is_due()
+            assert len(evicted) == expected
+            await node.host.clock.sleep(4)
+
+    with_node(work)
+
+
+@pytest.mark.parametrize("is_encrypted", [False, True])
+async def test_direct_reads_return_the_same_bytes(tmp_path, is_encrypted):
+    data = random.Random(1).randbytes(20_000)
+    async with RandomSegment(tmp_path, 1, is_encrypted=is_encrypted) as it:
+        with closing(it.store.disk.open("file", create=True)) as file:
+            file.append(data)
+            assert file.is_cached(5000, 30_000)
+            for at, size in (0, 1), (0, 30_000), (4095, 4098), (19_999, 9), (20_001, 9):
+                assert await file.read_direct(at, size) == data[at : at + size]
+
+
+@pytest.mark.parametrize(
+    ("format", "windows"), [(BLOCKS_FORMAT, 160), (BLOCKS_FORMAT, 1), (PAGES_FORMAT, 160)]
+)
+def test_interrupted_searches_write_the_same_image(format, windows, monkeypatch):
+    monkeypatch.setattr(SimFile, "is_cached", lambda *_: False)
+    monkeypatch.setattr(layer_scan, "_WINDOW_BYTES", 3000)
+    monkeypatch.setattr(layer_scan, "_WINDOWS_MAX", windows)
+
+    async def work(disk, log, node):
+        for pages in range(1, 9000, 60), range(1, 200, 10), [8941]:
+            await (segment := await append_pages(node, log, pages)).flush()
+        layers, loaded = segment.layers, 0
+        plan, scan = (
+            Plan("images", layers.layers, 0, log.lsn),
+            layer_scan.LayerScan(layers.folder.cache, lambda: True),
+        )
+        with layers.folder.new_layer(KIND_IMAGE, 0, log.lsn, format) as writer:
+            for _ in write_image(writer, layers, plan, log.timeline, scan):
+                loaded += await scan.load()
+        with image_of(layers, plan, log.timeline, format) as plain:
+            assert loaded and (writer.crc, writer.pages) == (plain.crc, 166)
+
+    with_node(work)
+
+
+def test_status_and_metrics_name_a_saturated_disk():
+    async def work(disk, log, node):
+        for disk.load in DiskUse(), SATURATED:
+            status = status_pb2.ClusterStatus()
+            status.nodes.add(
+                id="s1", health="ok", disk_is_saturated=StatusReport(node).build().disk_is_saturated
+            )
+            assert (
+                any("limits throughput on s1" in it.plain for it in warnings(status))
+                == disk.load.is_saturated
+            )
+            assert registry_of(node).get_sample_value("sixfold_disk_saturated") == disk.load.is_saturated
+
+    with_node(work)
