@@ -218,6 +218,7 @@ def _nodes(sources: StatusSources, volume: PlacedVolume | None) -> list[pb.Node]
         health, seen = healths[node.id], sources.node_reports.get(node.id)
         needs_eviction = node.draining or health.health in (Health.GONE, Health.FAILED_DISK)
         stuck = _stuck(sources, volume, node.id, load, usable) if volume and needs_eviction else []
+        responds = health.health not in (Health.GONE, Health.UNREACHABLE)
         return pb.Node(
             id=node.id,
             az=node.az,
@@ -228,7 +229,7 @@ def _nodes(sources: StatusSources, volume: PlacedVolume | None) -> list[pb.Node]
             segments=load[node.id],
             stuck=stuck,
             **_fields(seen and seen.report, "free_bytes", "sync_us", "lacks_fast_path", "missing_native"),
-            **_fields(seen and seen.report, "disk_is_saturated"),
+            **_fields(seen.report if seen and responds else None, "disk_is_saturated"),
         )
 
     return [row(node) for node in sources.nodes]

@@ -73,9 +73,7 @@ def rotation_line(rotation: pb.RotationStatus) -> str:
 
 
 def _saturated_disks(status: pb.ClusterStatus) -> Iterator[Text]:
-    if nodes := [
-        it.id for it in status.nodes if it.disk_is_saturated and it.health in ("ok", "slow", "draining")
-    ]:
+    if nodes := [it.id for it in status.nodes if it.disk_is_saturated]:
         yield Text(
             f"A saturated disk limits throughput on {', '.join(nodes)}. Add IOPS, disk bandwidth or memory.",
             style="yellow",
