@@ -29,7 +29,7 @@ WRITER: Final[Mapping[str, str]] = {
     "unix_socket_permissions": "0777",
 }
 
-READER: Final[Mapping[str, str]] = {
+_STANDBY: Final[Mapping[str, str]] = {
     **{
         name: value
         for name, value in WRITER.items()
@@ -37,14 +37,20 @@ READER: Final[Mapping[str, str]] = {
     },
     # After half of this time, the reader asks an idle writer for a keepalive.
     "wal_receiver_timeout": "4s",
+    "hot_standby": "on",
+}
+
+READER: Final[Mapping[str, str]] = {
+    **_STANDBY,
     # A reader's local overlay is discarded when it exits, so its changes need not reach a disk.
     "fsync": "off",
-    "hot_standby": "on",
+    # A recycled file would stay in the overlay, and the kernel would read each page before WAL overwrites a part of it.
+    "wal_recycle": "off",
     "wal_retrieve_retry_interval": "100ms",
 }
 """The fixed settings of a reader. `primary_conninfo` is in postgresql.auto.conf, because it changes while the reader runs."""
 
-SECONDARY: Final[Mapping[str, str]] = {**READER, "fsync": "on", "wal_retrieve_retry_interval": "500ms"}
+SECONDARY: Final[Mapping[str, str]] = {**_STANDBY, "fsync": "on", "wal_retrieve_retry_interval": "500ms"}
 """The fixed settings of the writer in a secondary region."""
 
 HOLD_FILE: Final = "hold.conf"
