@@ -136,6 +136,7 @@ async def _runs_of(path: bytes, files: VolumeFiles, other: VolumeFiles) -> list[
 async def _copy_unshared(files: VolumeFiles, overlay: LocalOverlay, shared: SharedPages) -> None:
     """Copy every used page that is not shared to the overlay. A page that is allocated later is written there."""
     await files.sync_all()  # or the pages of a table that was just dropped would count as used
+    unneeded = SharedPages([] if overlay.exchanges else await _recycled_runs(files))
     for group in range(overlay.size_pages // GROUP_PAGES + 1):
         (bitmap,) = await overlay.read([bitmap_page(group)])
         pages = [
@@ -144,10 +145,26 @@ async def _copy_unshared(files: VolumeFiles, overlay: LocalOverlay, shared: Shar
             for part, in_snapshot in shared.split(used)
             if not in_snapshot
             for page in part
+            if not unneeded.find(page)
         ]
         for at in range(0, len(pages), _PORTION_PAGES):
             await overlay.copy_up(pages[at : at + _PORTION_PAGES])
             await asyncio.sleep(0)
+
+
+async def _recycled_runs(files: VolumeFiles) -> list[Extent]:
+    """Find the log files that the writer had kept for reuse. Their old content may turn into zeros."""
+    tree, folder = files.tree, b"/".join(files.tree.file_names.recycled_in)
+
+    def runs_of(name: bytes) -> list[Extent]:
+        ino = _find(tree, folder + b"/" + name)
+        if not ino or not stat.S_ISREG((file := tree.attributes(ino)).mode):
+            return []
+        is_recycled = tree.file_names.is_recycled(name, file.size, tree.read(ino, 0, PAGE))
+        return [Extent(page, page, length) for _, (page, length) in tree.extents_of(ino) if is_recycled]
+
+    entries = await files.call(_entries, tree, folder) if folder else []
+    return [run for each in entries for run in await files.call(runs_of, each.name)]
 
 
 def _used_runs(group: int, bitmap: bytes) -> Iterator[range]:

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from db_instance.engines.mysql.files.file_names import FILE_NAMES as MYSQL_NAMES
+from db_instance.engines.postgres.files import wal_files
 from db_instance.mount.native_commit import HAS_FAST_PATH
 from db_instance.mount.server import Mount
 from db_instance.overlay.rebase import evict_from_kernel, rebase
@@ -125,17 +126,22 @@ def _reader(mounted, folder):
         yield overlay, files, mount
 
 
-def test_a_reader_reads_its_snapshot_and_its_overlay_before_and_after_a_rebase(tmp_path):
-    async def evict(paths):
+def _rebase(mounted, overlay, files, mount):
+    async def evict(stale):
         mount.take_back_reads()
-        await evict_from_kernel(mount.folder, paths)
+        await evict_from_kernel(mount.folder, stale)
 
     async def move():
+        await mounted.files.flush()
         old, new = overlay.snapshot, await mounted.storage.open_snapshot(mounted.volume)
         with overlay.marked():
             await rebase(files, overlay, new, evict, mounted.storage.clock)
         await old.close()
 
+    mounted.run(move())
+
+
+def test_a_reader_reads_its_snapshot_and_its_overlay_before_and_after_a_rebase(tmp_path):
     with MountedVolume(tmp_path, sockets=SocketTransport()) as mounted:
         table = _Table(mounted.folder / _POSTGRES_TABLE)
         mounted.run(mounted.files.flush())
@@ -148,8 +154,22 @@ def test_a_reader_reads_its_snapshot_and_its_overlay_before_and_after_a_rebase(t
                 mount.folder / _POSTGRES_TABLE,
             )
             table.check_on_the_fast_path(mounted, files)
-            mounted.run(move())
+            _rebase(mounted, overlay, files, mount)
             table.content = new_content
             table.check_on_the_fast_path(mounted, files)
             table.rewrite(10)
             table.check_on_the_fast_path(mounted, files, size=MIB)
+
+
+def test_a_rebase_copies_no_recycled_wal(tmp_path):
+    content = wal_files.PAGE.pack(MIB, 0).ljust(MIB, b"w")
+    current, recycled = (f"data/pg_wal/{1:08X}{number:016X}" for number in (1, 2))
+    with MountedVolume(tmp_path, sockets=SocketTransport()) as mounted:
+        (mounted.folder / "data/pg_wal/archive_status").mkdir(parents=True)
+        for name in current, recycled:
+            (mounted.folder / name).write_bytes(content)
+        mounted.run(mounted.files.flush())
+        with _reader(mounted, tmp_path / "reader") as (overlay, files, mount):
+            _rebase(mounted, overlay, files, mount)
+            assert overlay.size_bytes < 1.5 * MIB
+            assert (mount.folder / current).read_bytes() == content
