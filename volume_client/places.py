@@ -26,8 +26,8 @@ class PagePlaces(NamedTuple):
     """The places of pages. The overlay comes first, then memory, then the local cache, then storage. The mappings are dictionaries."""
 
     memory: Mapping[PageNumber, Version]
-    overlay: Mapping[PageNumber, int]
-    """For a reader: the slot of each changed page in `overlay_file`."""
+    overlay: Mapping[PageNumber, int | bytes]
+    """For a reader: the slot of each changed page in `overlay_file`, or its content."""
     overlay_file: PageFile
     cache: LentCache
     shared: Sequence[tuple[int, int, int]] | None = None

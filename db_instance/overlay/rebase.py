@@ -56,8 +56,11 @@ class _SharedFile(NamedTuple):
 
 async def rebase(
     files: VolumeFiles, overlay: LocalOverlay, snapshot: ReadSnapshot, evict: Evict, clock: Clock
-) -> None:
-    """Put this snapshot below the overlay of these files. After an error, the overlay has one snapshot or the other."""
+) -> int:
+    """Put this snapshot below the overlay of these files, and return the number of shared files.
+
+    After an error, the overlay has one snapshot or the other.
+    """
     tree = files.tree
     base = LocalOverlay(snapshot, Path())  # it is only read, and so creates no file
     other = VolumeFiles(base, clock, LocalPages(Path()), tree.file_names)
@@ -71,6 +74,7 @@ async def rebase(
     with overlay.keeping_reads(shared):
         await evict([each.path for each in shared_files if _may_be_cached(tree, each)])
         await overlay.exchange(snapshot, shared)
+    return len(shared_files)
 
 
 async def evict_from_kernel(mount: Path, paths: Sequence[bytes]) -> None:

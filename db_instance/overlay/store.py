@@ -192,6 +192,10 @@ class LocalOverlay(TransientStore):
         self.vdl = Lsn(self.vdl + 1)
         return self.vdl
 
+    def limit_memory(self, size_bytes: int) -> None:
+        """Keep this much of the newest changes off the disk. Call this regularly, because the memory shrinks in steps."""
+        self._pages.limit_memory(size_bytes // PAGE_SIZE_BYTES)
+
     def discard(self, pages: Iterable[PageNumber]) -> None:
         """Forget the content of pages that no file uses."""
         self._pages.drop(pages)

@@ -7,12 +7,15 @@ from typing import Final, Protocol
 
 from clients.instance import WriterState
 from db_instance.engines.engine import EngineError
+from db_instance.overlay.memory_budget import MemoryBudget
 from db_instance.overlay.rebase import evict_from_kernel, rebase
 from db_instance.overlay.store import LocalOverlay
 from db_instance.roles.role import InstanceContext, events
 from db_instance.served_files import ServedFiles
 from runtime.clock import until_tick
 from runtime.loops import ErrorLog
+from runtime.system.cgroups import usable_bytes
+from runtime.system.disk_load import load_of
 from runtime.uninterrupted import uninterruptible_exit_stack
 from volume.errors import VolumeError
 from volume.limits import GIB, MIB
@@ -59,6 +62,8 @@ class Rebasing:
         self._replica = replica
         self._overlay = overlay
         self._served = served
+        self._memory = MemoryBudget(usable_bytes())
+        self._shared_files = 0
         self._errors = ErrorLog("reader.not_rebased", VolumeError, EngineError, OSError)
 
     @property
@@ -77,8 +82,11 @@ class Rebasing:
         if not self.works:
             await asyncio.Future()
         clock, least_bytes = self._context.clock, 0
+        disk = load_of(self._context.config.dir)
         while True:
             await clock.sleep(_RETRY_S if self._errors.reason else until_tick(_POLL_S))
+            self._memory.observe(clock.monotonic(), is_saturated=disk.use().is_saturated)
+            self._overlay.limit_memory(self._memory.size_bytes)
             least_bytes = min(least_bytes, size_bytes := self._overlay.size_bytes)
             if self._is_due(size_bytes - least_bytes):
                 with self._errors, self._overlay.marked():
@@ -89,7 +97,8 @@ class Rebasing:
     def _is_due(self, grown_bytes: int) -> bool:
         config = self._context.config
         by_cache = max(_GROWTH_BYTES_MIN, _GROWTH_PER_CACHE * config.local_cache_bytes or GROWTH_BYTES)
-        if grown_bytes > min(GROWTH_BYTES, by_cache) or self._overlay.snapshot.overdue_s:
+        by_memory = self._memory.growth_bytes_max(self._shared_files)
+        if grown_bytes > min(GROWTH_BYTES, by_cache, by_memory) or self._overlay.snapshot.overdue_s:
             return True
         return grown_bytes > GROWTH_BYTES // 8 and shutil.disk_usage(config.dir).free < FREE_BYTES_MIN
 
@@ -124,12 +133,13 @@ class Rebasing:
             stack.push_async_callback(close_unused)
             await self._until_replayed(writer.position)
             began_s = context.clock.monotonic()
-            await rebase(self._served.files, overlay, new, self._evict, context.clock)
+            self._shared_files = await rebase(self._served.files, overlay, new, self._evict, context.clock)
         events.info(
             "reader.rebased",
             lsn=new.at.lsn,
             before_bytes=before_bytes,
             private_bytes=overlay.size_bytes,
+            memory_bytes_max=self._memory.size_bytes,
             took_s=round(context.clock.monotonic() - began_s, 2),
         )
 

@@ -132,7 +132,8 @@ Place place_of(const Table *file, u64 block) {
     PyObject *found = dict_item(file->written, block) ?: dict_item(file->frozen, block);
     u64 page = found ? 0 : page_of(file, block);
     if (!page) return (Place){.content = found};
-    if ((found = dict_item(file->overlay, page))) return (Place){.overlay_slot = found};
+    if ((found = dict_item(file->overlay, page)))
+        return PyBytes_Check(found) ? (Place){.content = found} : (Place){.overlay_slot = found};
     if (file->shared != Py_None) page = find_in(file->shared, page);
     if (page && (found = dict_item(file->memory, page))) return (Place){.content = PyTuple_GetItem(found, 1)};
     return (Place){.page = page};

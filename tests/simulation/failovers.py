@@ -18,12 +18,14 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, Final
 
 import control_plane.failover.rules
 import control_plane.probes.instance_watch
 import control_plane.volumes.extended_leases
 import control_plane.volumes.repair_rules
+import db_instance.overlay.memory_budget
 import db_instance.roles.reader
 import db_instance.roles.rebasing
 import db_instance.roles.role
@@ -39,6 +41,7 @@ from db_instance.instance import DbInstance
 from db_instance.overlay.store import LocalOverlay
 from db_instance.server import InstanceService
 from proto import control_pb2
+from runtime.system.disk_load import DiskUse
 from tests.simulation import control, faults
 from tests.simulation.command_line import fault_options, main
 from tests.simulation.faults import Fault, FaultInjector
@@ -457,6 +460,13 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "_POLL_S": 0.1,
         "_RETRY_S": 0.5,
         "evict_from_kernel": lambda *_: asyncio.sleep(0.05),
+        "load_of": lambda _: SimpleNamespace(use=lambda: DiskUse(asyncio.get_running_loop().time() % 4 < 2)),
+    },
+    db_instance.overlay.memory_budget: {
+        "_MEMORY_BYTES_MAX": 40_000,
+        "_SATURATED_S": 0.1,
+        "_HOLD_S": 0.5,
+        "_GROWTH_SHARE": 1e9,
     },
     volume_client.local.tracking: {"_STEP_LSNS": 3, "_CHUNK_PAGES": 16},
     db_instance.roles.role: {"_ACTIVITY_S": 0.3},

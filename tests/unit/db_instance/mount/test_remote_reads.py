@@ -159,6 +159,10 @@ def test_a_reader_reads_its_snapshot_and_its_overlay_before_and_after_a_rebase(t
             table.check_on_the_fast_path(mounted, files)
             table.rewrite(10)
             table.check_on_the_fast_path(mounted, files, size=MIB)
+            overlay.limit_memory(MIB)
+            table.rewrite(10)
+            for size in _BLOCK, MIB:
+                table.check_on_the_fast_path(mounted, files, size=size)
 
 
 def test_a_rebase_copies_no_recycled_wal(tmp_path):

@@ -182,6 +182,7 @@ def test_a_reader_reads_what_it_has_replayed_and_its_overlay_shrinks(tmp_path, s
             await old.close()
 
         for changes in (20, 50, 5, 20, 0):
+            overlay.limit_memory(rng.choice([0, 40, 1000]) * PAGE)
             await change(rng.choice([50, 300]))
             await catch_up()
             await move(changes)

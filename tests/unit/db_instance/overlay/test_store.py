@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from db_instance.overlay.memory_budget import MemoryBudget
 from db_instance.overlay.store import LocalOverlay
 from tests.unit.db_instance.snapshot_in_memory import ViewInMemory, padded_page
 from volume.ids import PageNumber
-from volume.limits import PAGE_SIZE_BYTES
+from volume.limits import GIB, MIB, PAGE_SIZE_BYTES
 
 
 @pytest.fixture
@@ -76,3 +77,34 @@ async def test_discarded_pages_return_their_space_and_their_slots(layer: LocalOv
     layer.commit({PageNumber(page + 5000): padded_page(b"new") for page in pages[10:]})
     assert os.fstat(file).st_size == full.st_size
     assert await layer.read(pages[:10]) == [padded_page(b"%d" % page) for page in pages[:10]]
+
+
+async def test_only_pages_beyond_the_memory_limit_reach_the_disk(layer: LocalOverlay) -> None:
+    def write(pages):
+        for page in pages:
+            layer.commit({page: padded_page(b"%d" % page)})
+
+    def pages_on_disk():
+        fd = layer._pages.local.file.fd
+        return os.fstat(fd).st_size // PAGE_SIZE_BYTES if fd >= 0 else 0
+
+    layer.limit_memory(500 * PAGE_SIZE_BYTES)
+    write(range(100, 600))
+    layer.discard(range(100, 200))
+    write(range(600, 700))
+    assert pages_on_disk() == 0
+    write([700])
+    assert pages_on_disk() == 256
+    layer.limit_memory(0)
+    assert pages_on_disk() == 501
+    assert await layer.read(range(200, 701)) == [padded_page(b"%d" % page) for page in range(200, 701)]
+
+
+def test_an_overlay_gets_memory_only_from_a_lasting_saturation_until_well_after_it() -> None:
+    budget = MemoryBudget(64 * GIB)
+    steps = [(0, 1, 0), (10, 1, 0), (11, 0, 0), (20, 1, 0), (35, 1, 256), (300, 0, 256), (340, 0, 0)]
+    for now_s, is_saturated, mib in steps:
+        budget.observe(now_s, is_saturated=bool(is_saturated))
+        assert budget.size_bytes == mib * MIB
+        assert (budget.growth_bytes_max(files=1000) < 256 * MIB) == bool(mib)
+        assert budget.growth_bytes_max(files=100_000) > GIB
