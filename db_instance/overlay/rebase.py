@@ -12,15 +12,16 @@ The caller (roles/rebasing.py) ensures two things:
    its buffers, and does not read the block.
 
 The writer's version may still differ in bits that no log describes. The kernel caches the pages of a block
-separately, and halves of two versions would fail the engine's checksum. So the shared files leave the kernel's cache
-before the exchange, and each block that is read meanwhile stays in the overlay.
+separately, and halves of two versions would fail the engine's checksum. So the blocks that may differ leave the
+kernel's cache before the exchange (differences.py), and each block that is read meanwhile stays in the overlay.
 """
 
 import asyncio
+import marshal
 import os
 import stat
 import sys
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -31,6 +32,8 @@ from db_instance.files.file_names import Purpose
 from db_instance.files.free_space import bitmap_page, free_runs, used_bits
 from db_instance.files.pages import GROUP_PAGES, PAGE
 from db_instance.overlay import evict
+from db_instance.overlay.differences import Differences
+from db_instance.overlay.evict import FileParts
 from db_instance.overlay.shared import SharedPages, common_runs
 from db_instance.overlay.store import LocalOverlay
 from db_instance.volume_io.local_pages import LocalPages
@@ -42,8 +45,8 @@ from volume_client.view import ReadSnapshot
 _FILES_AT_ONCE: Final = 64
 _PORTION_PAGES: Final = 1024
 
-Evict = Callable[[Sequence[bytes]], Awaitable[None]]
-"""Syncs the files with these paths, and drops them from every cache above the file system. Raises EngineError."""
+Evict = Callable[[FileParts], Awaitable[None]]
+"""Syncs these files, and drops the parts from every cache above the file system. Raises EngineError."""
 
 
 class _SharedFile(NamedTuple):
@@ -55,29 +58,40 @@ class _SharedFile(NamedTuple):
 
 
 async def rebase(
-    files: VolumeFiles, overlay: LocalOverlay, snapshot: ReadSnapshot, evict: Evict, clock: Clock
+    files: VolumeFiles,
+    overlay: LocalOverlay,
+    snapshot: ReadSnapshot,
+    evict: Evict,
+    clock: Clock,
+    changed: Collection[PageNumber] | None = None,
 ) -> int:
     """Put this snapshot below the overlay of these files, and return the number of shared files.
 
+    `changed` are the pages that may differ between the two snapshots; None stands for all.
     After an error, the overlay has one snapshot or the other.
     """
     tree = files.tree
     base = LocalOverlay(snapshot, Path())  # it is only read, and so creates no file
     other = VolumeFiles(base, clock, LocalPages(Path()), tree.file_names)
     shared_files, runs = await _find_shared(files, ROOT, b""), list[Extent]()
+    differences, stale = overlay.differences(changed), FileParts()
     for at in range(0, len(shared_files), _FILES_AT_ONCE):
         portion = shared_files[at : at + _FILES_AT_ONCE]
-        for found in await asyncio.gather(*(_runs_of(each.path, files, other) for each in portion)):
+        compared = await asyncio.gather(*(_compare(each.path, files, other, differences) for each in portion))
+        for each, (found, parts) in zip(portion, compared, strict=True):
             runs += found
+            stale[each.path] = parts
     shared = SharedPages(runs, tree.file_names.block_bytes // PAGE)
     await _copy_unshared(files, overlay, shared)
     with overlay.keeping_reads(shared):
-        await evict([each.path for each in shared_files if _may_be_cached(tree, each)])
+        await evict(
+            {it.path: stale[it.path] for it in shared_files if stale[it.path] and _may_be_cached(tree, it)}
+        )
         await overlay.exchange(snapshot, shared)
     return len(shared_files)
 
 
-async def evict_from_kernel(mount: Path, paths: Sequence[bytes]) -> None:
+async def evict_from_kernel(mount: Path, stale: FileParts) -> None:
     """An `Evict` for the files below a mount point."""
     program = await asyncio.create_subprocess_exec(
         sys.executable,
@@ -88,7 +102,7 @@ async def evict_from_kernel(mount: Path, paths: Sequence[bytes]) -> None:
         stderr=asyncio.subprocess.PIPE,
     )
     _, errors = await program.communicate(
-        b"".join(os.fsencode(mount) + b"/" + path + b"\0" for path in paths)
+        marshal.dumps({os.fsencode(mount) + b"/" + path: parts for path, parts in stale.items()})
     )
     if program.returncode:
         reason = errors.decode(errors="replace").strip().rpartition("\n")[2]
@@ -131,10 +145,14 @@ def _extents(tree: FileSystem, path: bytes) -> Extents:
     return tree.extents_of(ino) if ino else Extents()
 
 
-async def _runs_of(path: bytes, files: VolumeFiles, other: VolumeFiles) -> list[Extent]:
+async def _compare(
+    path: bytes, files: VolumeFiles, other: VolumeFiles, differences: Differences
+) -> tuple[list[Extent], list[tuple[int, int]]]:
+    """Return the runs that a file shares with the new snapshot, and its parts whose bytes may differ there."""
     theirs = await other.call(_extents, other.tree, path)
-    block_pages = files.tree.file_names.block_bytes // PAGE
-    return await files.call(lambda: list(common_runs(_extents(files.tree, path), theirs, block_pages)))
+    own, block_bytes = await files.call(_extents, files.tree, path), files.tree.file_names.block_bytes
+    runs = list(common_runs(own, theirs, block_bytes // PAGE))
+    return runs, list(set(differences.in_file(own, SharedPages(runs), block_bytes)))
 
 
 async def _copy_unshared(files: VolumeFiles, overlay: LocalOverlay, shared: SharedPages) -> None:

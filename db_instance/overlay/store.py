@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final, Self, cast
 
 from db_instance.files.extents import Extent
+from db_instance.overlay.differences import Differences
 from db_instance.overlay.pages import OverlayPages
 from db_instance.overlay.shared import SharedPages
 from db_instance.volume_io.volume_files import Content
@@ -217,6 +218,11 @@ class LocalOverlay(TransientStore):
             yield
         finally:
             self._recent = None
+
+    def differences(self, changed: Iterable[PageNumber] | None) -> Differences:
+        """Compare with a newer snapshot. A page that enters the overlay after the mark stays there, and so cannot differ."""
+        assert self._recent is not None
+        return Differences(self._shared, self._slots, changed)
 
     async def copy_up(self, pages: Sequence[PageNumber]) -> None:
         """Make these pages independent of the snapshot."""

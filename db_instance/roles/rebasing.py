@@ -2,11 +2,11 @@
 
 import asyncio
 import shutil
-from collections.abc import Sequence
 from typing import Final, Protocol
 
 from clients.instance import WriterState
 from db_instance.engines.engine import EngineError
+from db_instance.overlay.evict import FileParts
 from db_instance.overlay.memory_budget import MemoryBudget
 from db_instance.overlay.rebase import evict_from_kernel, rebase
 from db_instance.overlay.store import LocalOverlay
@@ -24,7 +24,7 @@ from volume_client.local.cache import FREE_BYTES_MIN
 from volume_client.view import ReadSnapshot
 
 GROWTH_BYTES: Final = 2 * GIB
-"""A reader moves when its overlay has grown by this much. That empties the kernel's cache of its tables."""
+"""A reader moves when its overlay has grown by this much."""
 
 _GROWTH_BYTES_MIN: Final = 16 * MIB
 _GROWTH_PER_CACHE: Final = 4
@@ -133,7 +133,10 @@ class Rebasing:
             stack.push_async_callback(close_unused)
             await self._until_replayed(writer.position)
             began_s = context.clock.monotonic()
-            self._shared_files = await rebase(self._served.files, overlay, new, self._evict, context.clock)
+            changed = await new.pages_changed_since(old)
+            self._shared_files = await rebase(
+                self._served.files, overlay, new, self._evict, context.clock, changed
+            )
         events.info(
             "reader.rebased",
             lsn=new.at.lsn,
@@ -151,6 +154,6 @@ class Rebasing:
                 raise EngineError("the reader's replay is too far behind")
             await clock.sleep(_POLL_S / 4)
 
-    async def _evict(self, paths: Sequence[bytes]) -> None:
+    async def _evict(self, stale: FileParts) -> None:
         self._served.mount.take_back_reads()
-        await evict_from_kernel(self._served.mount.folder, paths)
+        await evict_from_kernel(self._served.mount.folder, stale)

@@ -135,7 +135,9 @@ def _rebase(mounted, overlay, files, mount):
         await mounted.files.flush()
         old, new = overlay.snapshot, await mounted.storage.open_snapshot(mounted.volume)
         with overlay.marked():
-            await rebase(files, overlay, new, evict, mounted.storage.clock)
+            await rebase(
+                files, overlay, new, evict, mounted.storage.clock, await new.pages_changed_since(old)
+            )
         await old.close()
 
     mounted.run(move())
@@ -177,3 +179,23 @@ def test_a_rebase_copies_no_recycled_wal(tmp_path):
             _rebase(mounted, overlay, files, mount)
             assert overlay.size_bytes < 1.5 * MIB
             assert (mount.folder / current).read_bytes() == content
+
+
+def test_a_rebase_evicts_only_the_blocks_that_may_differ(tmp_path):
+    other = _POSTGRES_TABLE.replace("/1/", "/2/")
+    with MountedVolume(tmp_path, sockets=SocketTransport()) as mounted:
+        table, unchanged = _Table(mounted.folder / _POSTGRES_TABLE), _Table(mounted.folder / other)
+        mounted.run(mounted.files.flush())
+        with _reader(mounted, tmp_path / "reader") as (overlay, files, mount):
+            for name in _POSTGRES_TABLE, other:
+                (mount.folder / name).read_bytes()
+            with (mount.folder / _POSTGRES_TABLE).open("r+b", buffering=0) as file:
+                file.write(b"the reader's own hint bits")
+                os.fsync(file.fileno())
+            table.rewrite(5)
+            _rebase(mounted, overlay, files, mount)
+            before = overlay.traffic()[0]
+            assert ((mount.folder / _POSTGRES_TABLE).read_bytes() == table.content) is True
+            assert ((mount.folder / other).read_bytes() == unchanged.content) is True
+            mounted.call(mount.take_back_reads)
+            assert overlay.traffic()[0] - before < 2 * _BYTES // PAGE_SIZE_BYTES

@@ -50,12 +50,15 @@ class _Server:
     def half(self, version):
         return (b"%d %s " % (version, self._mark)).ljust(PAGE, b".")
 
-    async def set_hint_bits(self, mark):
-        """Rewrite every block without a log record."""
+    async def set_hint_bits(self, mark, rng, share):
+        """Rewrite this share of the blocks without a log record."""
         self._mark = mark
         for name, blocks in self.versions.items():
-            content = b"".join(2 * self.half(version) for version in blocks)
-            await self.files.call(self.tree.write, await self.ino(name), 0, content)
+            for block, version in enumerate(blocks):
+                if rng.random() < share:
+                    await self.files.call(
+                        self.tree.write, await self.ino(name), block * _BLOCK, 2 * self.half(version)
+                    )
 
     async def apply(self, version, kind, name, block):
         call, names = self.files.call, self.tree.names
@@ -92,12 +95,14 @@ class _Reader(_Server):
             self._cached = {key: data for key, data in self._cached.items() if key[0] != name}
         self.position += 1
 
-    async def evict(self, paths):
-        for path in paths:
+    async def evict(self, stale):
+        for path, parts in stale.items():
             await asyncio.sleep(0.005)
             await self.files.sync_all()
             name = path.rpartition(b"/")[2]
-            self._cached = {key: data for key, data in self._cached.items() if key[0] != name}
+            for start, end in parts:
+                for page in range(start // PAGE, end // PAGE):
+                    self._cached.pop((name, page), None)
         await asyncio.sleep(0.05)
 
     async def _half(self, name, page):
@@ -169,10 +174,11 @@ def test_a_reader_reads_what_it_has_replayed_and_its_overlay_shrinks(tmp_path, s
             await reader.files.sync_all()
             with overlay.marked():
                 await change(changes)
-                await writer.set_hint_bits(b"writer %d" % len(log))
+                await writer.set_hint_bits(b"writer %d" % len(log), rng, rng.choice([0.1, 0.1, 1]))
                 old, new = overlay.snapshot, await snapshot()
                 await catch_up()
-                moving = asyncio.create_task(rebase(reader.files, overlay, new, reader.evict, clock))
+                changed = await new.pages_changed_since(old) if seed else None
+                moving = asyncio.create_task(rebase(reader.files, overlay, new, reader.evict, clock, changed))
                 while not moving.done():
                     await change(min(changes, rng.randrange(2)))
                     await catch_up()
@@ -183,7 +189,7 @@ def test_a_reader_reads_what_it_has_replayed_and_its_overlay_shrinks(tmp_path, s
 
         for changes in (20, 50, 5, 20, 0):
             overlay.limit_memory(rng.choice([0, 40, 1000]) * PAGE)
-            await change(rng.choice([50, 300]))
+            await change(rng.choice([10, 50, 300]))
             await catch_up()
             await move(changes)
             await asyncio.sleep(5)  # the pages of deleted files are discarded in the background
