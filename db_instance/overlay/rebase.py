@@ -21,7 +21,7 @@ import marshal
 import os
 import stat
 import sys
-from collections.abc import Awaitable, Callable, Collection, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -44,6 +44,7 @@ from volume_client.view import ReadSnapshot
 
 _FILES_AT_ONCE: Final = 64
 _PORTION_PAGES: Final = 1024
+_METADATA_PAGES_MAX: Final = 16_384
 
 Evict = Callable[[FileParts], Awaitable[None]]
 """Syncs these files, and drops the parts from every cache above the file system. Raises EngineError."""
@@ -55,6 +56,23 @@ class _SharedFile(NamedTuple):
     path: bytes
     ino: int
     parent: int
+
+
+class _SnapshotMetadata(LocalOverlay):
+    """Reads a snapshot's inodes and directories, and records them. Each file would cost each rebase a random read."""
+
+    def __init__(self, snapshot: ReadSnapshot, known: Mapping[PageNumber, bytes]) -> None:
+        super().__init__(snapshot, Path())  # it is only read, and so creates no file
+        self._known = known
+        self.used: Final[dict[PageNumber, bytes]] = {}
+
+    def get(self, page: PageNumber) -> bytes | None:
+        data = self._known[page] if page in self._known else super().get(page)
+        if data is None:
+            return None
+        if page not in self.used and len(self.used) < _METADATA_PAGES_MAX:
+            self.used[page] = data.rstrip(b"\0")
+        return data.ljust(PAGE, b"\0")
 
 
 async def rebase(
@@ -71,7 +89,10 @@ async def rebase(
     After an error, the overlay has one snapshot or the other.
     """
     tree = files.tree
-    base = LocalOverlay(snapshot, Path())  # it is only read, and so creates no file
+    known = overlay.snapshot_metadata
+    base = _SnapshotMetadata(
+        snapshot, {} if changed is None else {page: known[page] for page in known if page not in changed}
+    )
     other = VolumeFiles(base, clock, LocalPages(Path()), tree.file_names)
     shared_files, runs = await _find_shared(files, ROOT, b""), list[Extent]()
     differences, stale = overlay.differences(changed), FileParts()
@@ -87,7 +108,7 @@ async def rebase(
         await evict(
             {it.path: stale[it.path] for it in shared_files if stale[it.path] and _may_be_cached(tree, it)}
         )
-        await overlay.exchange(snapshot, shared)
+        await overlay.exchange(snapshot, shared, base.used)
     return len(shared_files)
 
 

@@ -74,6 +74,8 @@ class LocalOverlay(TransientStore):
         super().__init__(snapshot.size_pages)
         self.snapshot = snapshot
         self.exchanges = 0
+        self.snapshot_metadata: Mapping[PageNumber, bytes] = {}
+        """The snapshot's inodes and directories that the last rebase has read, without their trailing zeros."""
         self._pages_read = 0
         """From earlier snapshots."""
         self._shared = SharedPages([Extent(1, PageNumber(1), snapshot.size_pages)])
@@ -238,13 +240,16 @@ class LocalOverlay(TransientStore):
         finally:
             self._keeps = None
 
-    async def exchange(self, snapshot: ReadSnapshot, shared: SharedPages) -> None:
+    async def exchange(
+        self, snapshot: ReadSnapshot, shared: SharedPages, metadata: Mapping[PageNumber, bytes]
+    ) -> None:
         """Use this snapshot from now on, and drop the shared blocks that were not written since the mark."""
         recent = self._recent
         assert recent is not None and self._keeps is shared
         self._pages_read, self.exchanges = self.traffic()[0], self.exchanges + 1
         self.snapshot, self._shared, self._epoch = snapshot, shared, self._epoch + 1
         self._places = NO_PLACES, NO_PLACES
+        self.snapshot_metadata = metadata
         pages = list(self._slots)
         for at in range(0, len(pages), _DROPPED_PAGES):
             blocks = (shared.block_of(page) for page in pages[at : at + _DROPPED_PAGES] if page not in recent)

@@ -199,3 +199,18 @@ def test_a_rebase_evicts_only_the_blocks_that_may_differ(tmp_path):
             assert ((mount.folder / other).read_bytes() == unchanged.content) is True
             mounted.call(mount.take_back_reads)
             assert overlay.traffic()[0] - before < 2 * _BYTES // PAGE_SIZE_BYTES
+
+
+def test_a_rebase_reads_only_the_inodes_that_have_changed_since_the_last_one(tmp_path):
+    with MountedVolume(tmp_path, sockets=SocketTransport()) as mounted:
+        (folder := mounted.folder / "data/base/1").mkdir(parents=True)
+        for number in range(50):
+            (folder / str(number)).write_bytes(b"t" * _BLOCK)
+        mounted.run(mounted.files.flush())
+        with _reader(mounted, tmp_path / "reader") as (overlay, files, mount):
+            _rebase(mounted, overlay, files, mount)
+            assert overlay.snapshot.traffic()[0] >= 50
+            (folder / "7").write_bytes(b"n" * _BLOCK)
+            _rebase(mounted, overlay, files, mount)
+            assert overlay.snapshot.traffic()[0] < 25
+            assert (mount.folder / "data/base/1/7").read_bytes() == b"n" * _BLOCK
