@@ -21,7 +21,7 @@ import marshal
 import os
 import stat
 import sys
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -68,8 +68,12 @@ class _SnapshotMetadata(LocalOverlay):
 
     def get(self, page: PageNumber) -> bytes | None:
         data = self._known[page] if page in self._known else super().get(page)
-        if data is None:
-            return None
+        return None if data is None else self._use(page, data)
+
+    async def read(self, pages: Sequence[PageNumber]) -> list[bytes]:
+        return list(map(self._use, pages, await super().read(pages)))
+
+    def _use(self, page: PageNumber, data: bytes) -> bytes:
         if page not in self.used and len(self.used) < _METADATA_PAGES_MAX:
             self.used[page] = data.rstrip(b"\0")
         return data.ljust(PAGE, b"\0")
