@@ -58,7 +58,10 @@ class ClusterController:
         now_s = self._clock.now()
         ended = (each.volume.name for each in state.records.values() if each.spec.is_over(now_s))
         over = {name for name in ended if self._is_due(state, name)}
-        return [name for name in sorted(over | self._dirty) if not self._clusters.lock(name).locked()]
+        shrinking = {each.cluster for each in state.instances if each.leaving}
+        return [
+            name for name in sorted(over | shrinking | self._dirty) if not self._clusters.lock(name).locked()
+        ]
 
     def _is_due(self, state: State, name: str) -> bool:
         history = self._clock.history()

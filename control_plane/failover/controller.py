@@ -13,6 +13,7 @@ from typing import Final, TypeVar
 from cluster.engine import EngineName
 from control_plane.failover.instance_health import InstanceHealth
 from control_plane.failover.lease_check import check_writer_lease
+from control_plane.failover.replacement_rules import begin_replacement, finish_replacement, replaceable
 from control_plane.failover.rules import (
     AddInstance,
     Candidate,
@@ -39,6 +40,7 @@ from control_plane.state.event_log import with_warning
 from control_plane.state.models.core import Instance, WriterTerm
 from control_plane.state.state import State
 from launcher.data_directory import DataDirectoryError
+from launcher.local_instances import next_name
 from runtime.clock import Clock, until_tick
 from runtime.files.shutdown_files import AFTER_CRASH
 from runtime.logs import get_logger
@@ -134,14 +136,17 @@ class FailoverController:
         candidates = await self._candidates(instances, history[0].writer if history else "")
         if (await self._metadata.state()).writer_terms(self._cluster) != history:
             return  # an operator has just promoted a writer, and the next round starts at once
+        if stranded := self._stranded_instance():
+            candidates = [replace(it, returns=False) if it.id == stranded.id else it for it in candidates]
         match decide(history, candidates, self._clock.now()):
             case Promote() as decision:
                 history = (await self.promote(decision, history), *history)
                 self.trouble = ""
             case AddInstance(why):
                 self.trouble = f"no instance can be promoted to writer; {why}"
-                added = await start_instance(self._metadata, self._machines, self._cluster)
+                added = await self._add_instance(stranded)
                 events.info("instance.added", id=added.id, az=added.az, reason=self.trouble)
+                self.wake()
             case NoChange(why):
                 self.trouble = why
         if history:
@@ -151,8 +156,27 @@ class FailoverController:
             )
             self._switchover_hold.note_writer(serves=self._writer_serves())
             await self._note_first_service(instances)
+            await self._finish_replacement(instances)
             if was_idle and self._has_nothing_to_do(history[0].term):
                 self._settled_in = state
+
+    def _stranded_instance(self) -> Instance | None:
+        """Return the only instance if its machine is unreachable. A new one can start while its lease expires."""
+        only = replaceable(self._metadata.known, self._cluster)
+        return only if only and self._machines.is_unreachable(only.machine) else None
+
+    async def _add_instance(self, lost: Instance | None) -> Instance:
+        if lost is None:
+            return await start_instance(self._metadata, self._machines, self._cluster)
+        id = next_name(self._cluster, {each.id for each in self._metadata.known.instances})
+        finish = partial(begin_replacement, lost=lost, id=id)
+        return await start_instance(self._metadata, self._machines, self._cluster, id=id, finish=finish)
+
+    async def _finish_replacement(self, instances: Sequence[Instance]) -> None:
+        if any(each.replaces for each in instances) and self._writer_serves():
+            reports = {each.id: self._instance_health.report_of(each.id) for each in instances}
+            readers = {id for id, report in reports.items() if report and report.role == "reader"}
+            await self._metadata.change(finish_replacement, self._cluster, readers)
 
     def _has_nothing_to_do(self, term: int) -> bool:
         has_sent_all = self._sole_writer_term == term and self.instance_watch.announces_serving_writer

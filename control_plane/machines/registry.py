@@ -40,6 +40,9 @@ _GONE_S: Final = 10.0
 A cluster without another instance then gets a new one.
 """
 
+_FIRST_REPORT_S: Final = 1.5
+"""By this time, a new leader has usually heard from every running machine."""
+
 _POLL_S: Final = 0.02
 
 
@@ -118,6 +121,11 @@ class MachineRegistry:
     def is_gone(self, id: str) -> bool:
         """Has the instance's machine been unreachable for so long that nothing should wait for it?"""
         return any(each.id == id and each.machine in self.gone() for each in self._metadata.known.instances)
+
+    def is_unreachable(self, machine: str) -> bool:
+        """Does this machine fail to report, while another one does?"""
+        heard, has_waited = self.heard(), self._clock.monotonic() - self._started_s > _FIRST_REPORT_S
+        return bool(machine and heard) and has_waited and machine not in heard
 
     def statuses(self) -> list[ProcessStatus]:
         """Return the observed state of the processes on reporting machines, except this control plane.

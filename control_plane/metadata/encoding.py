@@ -20,6 +20,7 @@ from control_plane.state.models.core import (
     ClusterSpec,
     Event,
     Group,
+    Instance,
     Members,
     Placement,
     SlotHolder,
@@ -47,6 +48,7 @@ _SINCE_FORMAT_11: Final[list[tuple[type, str]]] = [
     (ClusterSpec, "s3"),
     (Event, "region"),
     (Event, "regional_name"),
+    (Instance, "replaces"),
 ]
 """The class and the name of each field that format 10 lacks. A rule that sets one calls `check_format_11` first."""
 

@@ -81,6 +81,8 @@ class Instance:
     """Since when it gets no new connections, because autoscaling is about to remove it."""
     settings: tuple[tuple[str, str], ...] = ()
     """The engine's parameters that override the cluster's on this instance."""
+    replaces: str = ""
+    """The lost writer for which it was added. When that one returns, whichever of the two does not write is removed."""
 
 
 @dataclass(frozen=True, slots=True)

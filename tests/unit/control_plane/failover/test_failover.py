@@ -10,8 +10,10 @@ import pytest
 
 from clients.instance import INSTANCE
 from clients.storage import STORAGE
+from cluster.versions import VERSION
 from control_plane.failover.controller import FailoverController
 from control_plane.machines.loopback import LoopbackMachine
+from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.node_poller import NodePoller
@@ -20,9 +22,10 @@ from control_plane.routing.routing_table import RoutingTable
 from control_plane.state import rules
 from control_plane.state.event_log import warnings_in
 from control_plane.state.models.core import Instance, Node, NodeId, SlotHolder
+from control_plane.state.models.machines import Machine, SharedSettings
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
 from launcher.local_processes import ProcessSupervisor
-from proto import instance_pb2, storage_pb2
+from proto import instance_pb2, machines_pb2, storage_pb2
 from runtime.clock import RealClock
 from runtime.rpc.transport import Handlers, Server, Stream
 from tests.harness.machines import no_machines
@@ -401,3 +404,50 @@ async def test_the_controller_continues_after_an_error(tmp_path: Path) -> None:
     await cluster.until_writes("db1")
     await cluster.stop()
     await cluster.metadata.close()
+
+
+class SteppedClock(RealClock):
+    """A clock whose monotonic time only the test advances."""
+
+    now_s = 0.0
+
+    def monotonic(self) -> float:
+        return self.now_s
+
+
+@pytest.mark.parametrize("returns_first", [False, True])
+async def test_an_only_instance_is_replaced_before_its_machine_counts_as_gone(tmp_path, returns_first):
+    cluster, clock = Cluster(tmp_path), SteppedClock()
+    metadata, network = cluster.metadata, cluster.network
+    machines = tuple(Machine(f"m{n}", f"az{n}", f"m{n}", 5440, version=VERSION) for n in (1, 2))
+    only = Instance("db1", "az1", "m1:5482", "m1:5481", machine="m1", settings=(("work_mem", "8MB"),))
+    shared = SharedSettings(base_port=5440)
+    await metadata.change(rules.create_volume, MAIN_VOLUME, 1 << 20)
+    await metadata.change(lambda it: replace(it, machines=machines, instances=(only,), shared=shared))
+    old, new = FakeInstance("db1"), FakeInstance("db2", alive=not returns_first)
+    network.instances = {"db1": old, "m1:5482": old, "db2": new, "m2:5482": new}
+    registry = cluster._local = MachineRegistry(metadata, clock)
+    registry.note(machines_pb2.ReportRequest(machine="m1"))
+    await cluster.restart_control_plane()
+    try:
+        await cluster.until_writes("db1")
+        clock.now_s = 3.1
+        registry.note(machines_pb2.ReportRequest(machine="m2"))
+        old.die()
+        await cluster.until(lambda: len(metadata.known.instances) == 2)
+        assert not registry.gone() and metadata.known.instance("db2").settings == only.settings
+        if returns_first:
+            old.alive = True
+            await cluster.until(cluster.failover._writer_serves)
+        else:
+            await cluster.until_writes("db2")
+            assert not new.alone, "db1 may be alive and cut off"
+        assert not any(each.leaving for each in metadata.known.instances)
+        old.alive = new.alive = True
+        await cluster.until(lambda: any(each.leaving for each in metadata.known.instances))
+        (left,) = (each for each in metadata.known.instances if not each.leaving)
+        assert left.id == metadata.known.writer_of(MAIN_VOLUME) == ("db1" if returns_first else "db2")
+        assert not left.replaces
+    finally:
+        await cluster.stop()
+        await metadata.close()
