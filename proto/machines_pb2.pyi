@@ -263,6 +263,7 @@ class JoinRequest(_message.Message):
     MASTER_KEY_FIELD_NUMBER: _builtins.int
     OTHER_MASTER_KEYS_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    NO_READER_FIELD_NUMBER: _builtins.int
     secret: _builtins.str
     """the token's first part"""
     name: _builtins.str
@@ -276,6 +277,8 @@ class JoinRequest(_message.Message):
     """the id of the machine's master key, if it has one"""
     version: _builtins.str
     """of Sixfold; older releases send none"""
+    no_reader: _builtins.bool
+    """the machine gets no instance of main"""
     @_builtins.property
     def other_master_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the ids that its text has in other encodings"""
@@ -291,10 +294,11 @@ class JoinRequest(_message.Message):
         master_key: _builtins.str = ...,
         other_master_keys: _abc.Iterable[_builtins.str] | None = ...,
         version: _builtins.str = ...,
+        no_reader: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "certificate_request", b"certificate_request", "host", b"host", "master_key", b"master_key", "name", b"name", "other_master_keys", b"other_master_keys", "secret", b"secret", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "certificate_request", b"certificate_request", "host", b"host", "master_key", b"master_key", "name", b"name", "no_reader", b"no_reader", "other_master_keys", b"other_master_keys", "secret", b"secret", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -14,6 +14,7 @@ from cluster.instance_names import RESERVED_NAMES
 from cluster.routing.endpoint import BUILT_IN_ENDPOINTS, WRITER_ENDPOINT
 from control_plane.machines import placement_rules
 from control_plane.machines.rebalance_rules import rebalance
+from control_plane.state.machine_versions import check_format_11
 from control_plane.state.models.core import Instance
 from control_plane.state.models.machines import (
     LOOPBACK,
@@ -94,7 +95,7 @@ def token_of(state: State, secret: str, now_s: float) -> JoinToken | None:
     return next((it for it in state.join_tokens if it.digest == digest and it.expires_s > now_s), None)
 
 
-def join(state: State, token: JoinToken, name: str, az: str, host: str) -> State:
+def join(state: State, token: JoinToken, name: str, az: str, host: str, *, no_reader: bool = False) -> State:
     """Append a machine. It replaces a machine at the same host whose join was interrupted."""
     _check_zone(az)
     host = _checked_host(host)
@@ -111,6 +112,8 @@ def join(state: State, token: JoinToken, name: str, az: str, host: str) -> State
     if earlier:
         state = _forget(state, earlier, name or earlier.name)
         name = name or earlier.name
+    if no_reader:
+        check_format_11(state, "joining without a reader")
     if len(state.machines) >= MACHINES_MAX:
         raise InvalidRequest(
             f"this deployment has reached the limit of {MACHINES_MAX} machines, including removed ones."
@@ -125,7 +128,10 @@ def join(state: State, token: JoinToken, name: str, az: str, host: str) -> State
     tokens = (each for each in state.join_tokens if each != token)
     return replace(
         state,
-        machines=(*state.machines, Machine(name, az, host, state.shared.base_port, arrived=False)),
+        machines=(
+            *state.machines,
+            Machine(name, az, host, state.shared.base_port, arrived=False, no_reader=no_reader),
+        ),
         join_tokens=(*tokens, replace(token, machine=name)),
     )
 
@@ -175,7 +181,7 @@ def arrive(state: State, name: str) -> State:
     one_moves_here = any(
         each.az == machine.az and placement_rules.is_misplaced(state, each) for each in instances
     )
-    if 0 < len(instances) < INSTANCES_MAX and not one_moves_here and not state.writer_group:
+    if 0 < len(instances) < INSTANCES_MAX and not (one_moves_here or state.writer_group or machine.no_reader):
         id = next_name(MAIN_VOLUME, {each.id for each in state.instances})
         spec = Instance(id, machine.az, "", engine=state.engine_of(MAIN_VOLUME), is_new=True)
         state = put_nodes(state, (), [placement_rules.instance_on(state, spec, machine)])

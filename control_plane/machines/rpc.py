@@ -94,7 +94,12 @@ class MachineHandlers:
         def admit(state: State) -> State:
             """Do everything that can fail before the change is stored."""
             state = join_rules.join(
-                state, self._token(state, request), request.name, request.az, request.host
+                state,
+                self._token(state, request),
+                request.name,
+                request.az,
+                request.host,
+                no_reader=request.no_reader,
             )
             machine = state.machines[-1]
             signing_request = request.certificate_request.decode(errors="replace")

@@ -26,6 +26,7 @@ from control_plane.state.models.core import (
     SlotHolder,
     shared_members,
 )
+from control_plane.state.models.machines import Machine
 from control_plane.state.models.operations import Operation
 from control_plane.state.state import State, VolumeRecord
 from volume.errors import UnknownFormat
@@ -49,6 +50,7 @@ _SINCE_FORMAT_11: Final[list[tuple[type, str]]] = [
     (Event, "region"),
     (Event, "regional_name"),
     (Instance, "replaces"),
+    (Machine, "no_reader"),
 ]
 """The class and the name of each field that format 10 lacks. A rule that sets one calls `check_format_11` first."""
 

@@ -35,6 +35,7 @@ def main() -> NoReturn:
     if not machines:
         sys.exit("sixfold: set SIXFOLD_MACHINES to the machines' addresses, as their --listen has them")
     folder = DataDirectory(Path(os.environ["SIXFOLD_DIR"]))
+    join_options = ["--no-reader"] if vars(given).pop("no_reader") else []
     place = [f"--{name.replace('_', '-')}={value}" for name, value in vars(given).items() if value]
     _until(lambda: _is_own(given.listen), f"{given.listen} to be an address of this container")
     if os.fork() == 0:
@@ -45,7 +46,7 @@ def main() -> NoReturn:
         if "--existing" in up_options or not invitations.may_found(
             given.listen, machines, invitations.FOLDER, _answers
         ):
-            _join(given.listen, machines, place)
+            _join(given.listen, machines, [*place, *join_options])
         up_options = [*_founding_options(), *up_options]
         if _PASSWORD_FILE.exists():
             folder.make()
@@ -63,7 +64,7 @@ def _founding_options() -> list[str]:
 
 
 def _parser() -> argparse.ArgumentParser:
-    """Return the parser of the options that `up` and `join` both take."""
+    """Return the parser of the options that `join` takes. All but --no-reader also go to `up`."""
     parser = argparse.ArgumentParser(
         prog="sixfold-machine",
         description=__doc__,
@@ -77,6 +78,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--master-key-file", metavar="FILE", help="encrypt; the same key on all machines")
     parser.add_argument("--master-key-command", metavar="COMMAND", help="or a command that prints that key")
+    parser.add_argument("--no-reader", action="store_true", help="join without adding a reader")
     return parser
 
 

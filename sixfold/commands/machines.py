@@ -46,6 +46,12 @@ Zone = Annotated[
         help="This machine's zone: az1, az2 or az3. Required without --replace.",
     ),
 ]
+NoReader = Annotated[
+    bool,
+    typer.Option(
+        "--no-reader", help="Add no reader. A new instance then replaces a writer whose machine is lost."
+    ),
+]
 Replaces = Annotated[
     str,
     typer.Option(
@@ -132,6 +138,7 @@ def join(
     address: OtherMachine,
     az: Zone = None,
     replaces: Replaces = "",
+    no_reader: NoReader = False,
     dir: Dir = DEFAULT_DIR,
     listen: OwnAddress = None,
     name: OwnName = "",
@@ -161,7 +168,8 @@ def join(
     host = listen and own_address(parse_address(listen).host)
     master = key_source(master_key_file, master_key_command)
     with text_output(as_json=as_json):
-        ensure_joined(folder, other, MachineSpec(name, az or "", host or ""), token_file, master, replaces)
+        spec = MachineSpec(name, az or "", host or "")
+        ensure_joined(folder, other, spec, token_file, master, replaces, no_reader=no_reader)
         run(
             dir,
             replace(engine_options(None, postgres, mysql), listen=host, az=az, api=api, dns=dns),

@@ -33,12 +33,14 @@ def ensure_joined(
     token_file: Path | None,
     master: KeySource | None,
     replaces: str,
+    *,
+    no_reader: bool,
 ) -> None:
     """Join the deployment of `other`, unless the data directory has done so. `replaces` names a lost machine."""
     if not folder.exists():
         check_outside(folder, master)
         token = read_join_token(token_file, NEEDS_ACCESS_TOKEN if replaces else NEEDS_JOIN_TOKEN)
-        _join(folder, other, spec, token, master, replaces)
+        _join(folder, other, spec, token, master, replaces, no_reader=no_reader)
     elif _has_own_deployment(folder, other):
         raise CommandFailed(
             f"{folder.path} already contains a deployment: choose an empty directory with --dir"
@@ -68,6 +70,8 @@ def _join(
     token: str,
     master: KeySource | None,
     replaces: str,
+    *,
+    no_reader: bool,
 ) -> None:
     """Join the deployment. cluster.json is written last, and until then the same join token can be used
     again.
@@ -86,7 +90,7 @@ def _join(
     if replaces:
         az, token = remove_lost_machine(control, replaces, spec.az, has_master_key=master is not None)
         spec, control = replace(spec, az=az), control._replace(token=token)
-    _register(folder, control, spec, master, key_ids)
+    _register(folder, control, spec, master, key_ids, no_reader=no_reader)
 
 
 def _register(
@@ -95,6 +99,8 @@ def _register(
     spec: MachineSpec,
     master: KeySource | None,
     key_ids: list[str],
+    *,
+    no_reader: bool,
 ) -> None:
     from runtime.tls.certificates import make_key, make_request  # slow to import
     from runtime.tls.directory import write_identity
@@ -110,6 +116,7 @@ def _register(
         master_key=key_ids[0],
         other_master_keys=key_ids[1:],
         version=VERSION,
+        no_reader=no_reader,
     )
     with ControlClient(control) as client:
         reply = client.ask(request, pb.JoinReply, SLOW_S_MAX)

@@ -36,6 +36,8 @@ class Machine:
     """Its certificate is no longer accepted."""
     version: str = ""
     """The version of Sixfold that it has reported last; empty if that is unknown."""
+    no_reader: bool = False
+    """Its arrival adds no instance to main."""
 
     @property
     def is_schedulable(self) -> bool:

@@ -3,6 +3,9 @@
 # postgres or mysql. It applies only to a new deployment, so give the same value in every upgrade.
 engine: postgres
 
+# With false, a new deployment has only a writer, which a new instance replaces if its pod is lost.
+readers: true
+
 # The image of `docker build -f deploy/Dockerfile --target machine`. A change takes effect as you delete each pod.
 image: sixfold-machine
 imagePullPolicy: IfNotPresent

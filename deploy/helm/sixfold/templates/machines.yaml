@@ -55,6 +55,9 @@ spec:
           image: {{ quote .image }}
           imagePullPolicy: {{ .imagePullPolicy }}
           {{- $args := list "--az" "$(AZ)" "--listen" "$(POD).$(DOMAIN)" }}
+          {{- if eq (toString .readers) "false" }}
+          {{- $args = append $args "--no-reader" }}
+          {{- end }}
           {{- if .masterKeySecret }}
           {{- $args = append $args "--master-key-file=/secrets/master-key/key" }}
           {{- end }}

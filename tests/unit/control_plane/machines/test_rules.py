@@ -6,6 +6,7 @@ from itertools import pairwise
 import pytest
 
 from cluster.processes import DesiredState
+from cluster.versions import VERSION
 from control_plane.machines import join_rules
 from control_plane.machines.placement_rules import endpoints_for, port_of, with_node
 from control_plane.machines.process_rules import hold, processes_of, release, targets_of
@@ -252,3 +253,11 @@ def test_an_iam_token_may_name_a_dns_name_with_the_port_of_an_endpoint():
     state = joined(first(), "az2")
     accepted = assignment_of(state, "main", state.instances[0], 1).reached_at
     assert {"cluster.sixfold:5440", "reader.sixfold:5441"} <= set(accepted)
+
+
+def test_a_machine_may_join_without_a_reader():
+    state = join_rules.add_token(join_rules.change_machine(first(), "m1", version=VERSION), "secret", 0)
+    state = join_rules.join(state, state.join_tokens[0], "", "az2", "10.0.0.2", no_reader=True)
+    state = join_rules.arrive(state, "m2")
+    assert [each.machine for each in state.instances_of("main")] == ["m1"]
+    assert sum(each.machine == "m2" for each in state.nodes) == 2
