@@ -4,6 +4,7 @@ This applies only to main. A machine that joins adds a reader to it by default, 
 """
 
 from collections.abc import Collection
+from dataclasses import replace
 
 from cluster.versions import BEFORE_FORMAT_11
 from control_plane.state.clusters.cluster_specs import change_instance
@@ -25,9 +26,10 @@ def replaceable(state: State, cluster: str) -> Instance | None:
 def begin_replacement(state: State, lost: Instance, id: str) -> State:
     """Let a new instance take the place of the lost one. That stays if AWS's tools manage it under its name."""
     is_managed = any(each.instance == lost.id for each in state.api_records.values())
-    return change_instance(
-        state, id, tier=lost.tier, settings=lost.settings, replaces="" if is_managed else lost.id
+    new = replace(
+        state.instance(id), tier=lost.tier, settings=lost.settings, replaces="" if is_managed else lost.id
     )
+    return replace(state, instances=tuple(new if each.id == id else each for each in state.instances))
 
 
 def finish_replacement(state: State, cluster: str, readers: Collection[str]) -> State:
