@@ -89,3 +89,4 @@ class CacheState(StrEnum):
     CHECKING = "checking"
     OK = "ok"
     PAUSED = "paused"
+    BYPASSED = "bypassed"

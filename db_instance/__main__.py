@@ -28,8 +28,10 @@ from runtime.network.socket_owner import keep_user_namespace
 from runtime.rpc.local_users import OwnersOnly
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.sql.environment import drop_libpq_variables
+from runtime.system.disk_load import load_of
 from runtime.system.processor_time import process_tree_cpu_s
 from volume.errors import VolumeError
+from volume_client.local.bypass import BypassRule
 from volume_client.local.encrypted_files import EncryptedCacheFiles
 from volume_client.local.files import CacheDirectory, CacheFiles
 
@@ -37,6 +39,13 @@ _POLL_S: Final = 0.01
 
 _UNUSED_S: Final = 32.0
 """A connection without calls for this long is closed, because its pings would wake both processes."""
+
+
+def _bypass_rule(config: InstanceConfig) -> BypassRule | None:
+    if not config.may_bypass_local_cache:
+        return None
+    load = load_of(config.dir)
+    return BypassRule(lambda: load.use().is_saturated)
 
 
 async def serve(config: InstanceConfig, policy: OwnersOnly, stopping: asyncio.Event) -> int:
@@ -65,6 +74,7 @@ async def serve(config: InstanceConfig, policy: OwnersOnly, stopping: asyncio.Ev
             cache_files,
             process_tree_cpu_s,
             key,
+            _bypass_rule(config),
         )
         server = await transport.serve(config.listen, InstanceService(instance).handlers(), policy)
         metrics = await serve_metrics(*host_and_port(config.metrics), registry_of(instance))

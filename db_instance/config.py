@@ -52,6 +52,11 @@ class InstanceConfig:
     has_default_local_cache: bool = False
 
     @property
+    def may_bypass_local_cache(self) -> bool:
+        """Only a deployment of several machines, which always has TLS, has other disks to read from."""
+        return self.has_default_local_cache and self.tls is not None
+
+    @property
     def bindir(self) -> Path | None:
         """The directory of the engine's programs, if the user has named one."""
         return self.mysql if self.engine is EngineName.MYSQL else self.postgres

@@ -91,6 +91,7 @@ MESSAGES: Final = {
     "load.not_sampled": "The active sessions could not be sampled for the database load.",
     "load.not_saved": "The history of the database load could not be written to disk.",
     "local_cache.borrows": "The instance also reads from the local cache of another instance on its machine.",
+    "local_cache.bypassed": "The local cache is not used, because its disk is saturated.",
     "local_cache.checked": "The local cache was checked against the volume, and is in use.",
     "local_cache.paused": "The local cache is not used, because its disk is full or fails.",
     "local_cache.resumed": "The local cache is in use again.",

@@ -8,11 +8,12 @@ from volume.ids import Epoch
 from volume_client.page_cache import PageCache
 from volume_client.reading.segment_chooser import SegmentChooser
 from volume_client.writing.log_writer import LogWriter
+from volume_client.writing.redo import Redo
 from volume_client.writing.thrifty_quorum import ThriftyQuorum
 
 
 def metrics_of(
-    epoch: Epoch, log: LogWriter, quorum: ThriftyQuorum, reads: SegmentChooser, cache: PageCache
+    epoch: Epoch, log: LogWriter, quorum: ThriftyQuorum, reads: SegmentChooser, cache: PageCache, redo: Redo
 ) -> Iterator[Metric]:
     yield GaugeMetricFamily("sixfold_epoch", "Volume epoch", value=epoch)
     yield GaugeMetricFamily("sixfold_vdl", "Volume durable LSN", value=log.frontier.vdl)
@@ -25,6 +26,12 @@ def metrics_of(
         "sixfold_commit_hedges", "Late commits that were sent to all six nodes", value=quorum.hedges
     )
     yield CounterMetricFamily("sixfold_redo_bytes", "Log written, one copy of it", value=log.bytes_written)
+    yield CounterMetricFamily("sixfold_table_pages_logged", "Changed pages of tables", value=redo.table_pages)
+    yield CounterMetricFamily(
+        "sixfold_table_pages_logged_whole",
+        "Those that are new, or whose old version was not at hand for a difference",
+        value=redo.whole_table_pages,
+    )
     waiting = log.unacknowledged.size_bytes
     yield GaugeMetricFamily("sixfold_unacknowledged_bytes", "Log that no write quorum has yet", value=waiting)
     yield log.commit_times.metric("sixfold_commit_seconds", "From a commit to its durability")

@@ -12,6 +12,7 @@ from volume_client.page_cache import PageCache
 from volume_client.reading.segment_chooser import SegmentChooser
 from volume_client.writing.bulk_pace import BulkThrottle
 from volume_client.writing.log_writer import LogWriter
+from volume_client.writing.redo import Redo
 from volume_client.writing.storage_nodes import ConnectionReport, StorageNodes
 
 _STALLED_AFTER_S: Final = 2.0
@@ -28,6 +29,7 @@ class VolumeStatus:
         throttle: BulkThrottle,
         chooser: SegmentChooser,
         cache: PageCache,
+        redo: Redo,
         lifetime: Lifetime,
     ) -> None:
         self._epoch = epoch
@@ -36,6 +38,7 @@ class VolumeStatus:
         self._throttle = throttle
         self._chooser = chooser
         self._cache = cache
+        self._redo = redo
         self._lifetime = lifetime
 
     @property
@@ -60,7 +63,7 @@ class VolumeStatus:
 
     def metrics(self) -> Iterator[Metric]:
         """Return the volume's Prometheus metrics."""
-        return metrics_of(self._epoch, self._log, self._nodes.quorum, self._chooser, self._cache)
+        return metrics_of(self._epoch, self._log, self._nodes.quorum, self._chooser, self._cache, self._redo)
 
     def nodes_seen(self) -> list[ConnectionReport]:
         """Report on this writer's connection to each storage node."""

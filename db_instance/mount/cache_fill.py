@@ -41,6 +41,8 @@ class CacheFill:
         self._timer: asyncio.TimerHandle | None = None
 
     def on_misses(self, misses: Iterable[Miss]) -> None:
+        if (local := self._files.volume.runs.local) and local.gives_way:
+            return
         for miss in misses:
             if len(self._waiting) >= _WAITING_MAX:
                 break
