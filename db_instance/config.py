@@ -16,6 +16,7 @@ from runtime.tls.directory import Tls, add_tls_option
 from volume.errors import InvalidRequest
 from volume.limits import LOCAL_CACHE_BYTES, LOCAL_CACHE_BYTES_MAX, MIB
 from volume_client.local.size import default_bytes_in
+from volume_client.reading.read_plan import ReadZones
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,11 +51,19 @@ class InstanceConfig:
     password_file: Path | None = None
     rotated_password_file: Path | None = None
     has_default_local_cache: bool = False
+    cache_dir: Path | None = None
+    read_zones: ReadZones = ReadZones.AUTO
+
+    @property
+    def pages_dir(self) -> Path:
+        """The directory of the local cache and of a reader's overlay."""
+        return self.cache_dir or self.dir
 
     @property
     def may_bypass_local_cache(self) -> bool:
         """Only a deployment of several machines, which always has TLS, has other disks to read from."""
-        return self.has_default_local_cache and self.tls is not None
+        has_other_disks = self.tls is not None and self.read_zones is not ReadZones.OWN
+        return has_other_disks and self.has_default_local_cache and self.cache_dir is None
 
     @property
     def bindir(self) -> Path | None:
@@ -69,7 +78,8 @@ def parse_arguments(arguments: list[str] | None = None) -> InstanceConfig:
     if cache_mib < 1:
         parser.error("--cache-mib must be above zero")
     local_mib = found.pop("local_cache_mib")
-    local_cache_bytes = default_bytes_in(found["dir"].resolve()) if local_mib is None else local_mib * MIB
+    pages_dir = found["cache_dir"] or found["dir"].resolve()
+    local_cache_bytes = default_bytes_in(pages_dir) if local_mib is None else local_mib * MIB
     if not 0 <= local_cache_bytes <= LOCAL_CACHE_BYTES_MAX:
         parser.error(f"--local-cache-mib must be from 0 to {LOCAL_CACHE_BYTES_MAX // MIB}")
     try:
@@ -167,7 +177,19 @@ def _add_cache_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--local-cache-mib",
         type=int,
-        help="disk space in --dir for pages that were read or written; 0 turns the cache off (default: by the disk)",
+        help="disk space for pages that were read or written; 0 turns the cache off (default: by the disk)",
+    )
+    parser.add_argument(
+        "--cache-dir",
+        type=lambda text: Path(text).absolute(),
+        help="this instance's directory for the local cache and a reader's overlay (default: --dir)",
+    )
+    parser.add_argument(
+        "--read-zones",
+        type=ReadZones,
+        choices=ReadZones,
+        default=ReadZones.AUTO,
+        help="the zones whose storage nodes serve reads (default %(default)s)",
     )
 
 

@@ -77,6 +77,10 @@ def _instance_words(folder: DataDirectory, spec: DeploymentSpec, process: Proces
     words += ["--volume", process.cluster]
     if spec.local_cache_mib is not None:
         words += ["--local-cache-mib", str(spec.local_cache_mib)]
+    if cache_dir := folder.cache_dir(spec, process.id):
+        words += ["--cache-dir", str(cache_dir)]
+    if spec.read_zones:
+        words += ["--read-zones", spec.read_zones]
     return [*words, *_engine_words(spec, process.engine)]
 
 

@@ -163,6 +163,15 @@ class DeploymentSpec:
     """None on loopback. Otherwise `processes` are only those of this machine, perhaps without a control plane."""
     first_writers: int = 1
     """On the first of several machines: the number of writers that `main` had at the first `up --listen`."""
+    read_zones: str = ""
+    """The value of `up --read-zones`, for every instance; empty for auto."""
+    cache_dir: str = ""
+    """The value of `up --cache-dir` on this machine; empty if the caches are in the data directory."""
+
+    @property
+    def shared_options(self) -> tuple[object, ...]:
+        """What `sixfold up` on one machine changes for all."""
+        return self.settings, self.local_cache_mib, self.read_zones
 
     @property
     def ids(self) -> list[str]:
@@ -307,6 +316,8 @@ class DeploymentSpec:
                 bool(found.get("is_group", False)),
                 MachineSpec(**{**machine, "stage": Stage(machine["stage"])}) if machine else None,
                 int(found.get("first_writers", 1)),
+                str(found.get("read_zones", "")),
+                str(found.get("cache_dir", "")),
             )
         except (KeyError, TypeError, ValueError) as error:
             raise DataDirectoryError(f"cluster.json is corrupt: {type(error).__name__}: {error}") from error
@@ -357,6 +368,11 @@ class DataDirectory:
 
     def data_dir(self, id: str) -> Path:
         return self.path / id
+
+    def cache_dir(self, spec: DeploymentSpec, id: str) -> Path | None:
+        """An instance's directory below `up --cache-dir`, which several deployments may share."""
+        deployment = hashlib.sha256(bytes(self.path)).hexdigest()[:8]
+        return Path(spec.cache_dir, f"sixfold-{deployment}-{id}") if spec.cache_dir else None
 
     def log_file(self, id: str) -> Path:
         return self.data_dir(id) / "log" / f"{id}.log"

@@ -206,6 +206,8 @@ class ProcessSupervisor:
         await self._set_desired_state({id}, DesiredState.KILLED)
         if not self._all_dead([id]):
             raise VolumeBusy(f"cannot remove {id}: its process has not exited yet; try again")
+        if cache_dir := self.folder.cache_dir(self.spec(), id):
+            await asyncio.to_thread(shutil.rmtree, cache_dir, ignore_errors=True)
         try:
             await asyncio.to_thread(shutil.rmtree, self.folder.data_dir(id))
         except OSError as error:

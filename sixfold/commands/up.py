@@ -22,6 +22,7 @@ from sixfold.deployment.up_options import (
     LocalCache,
     Locale,
     Readers,
+    ReadZonesOption,
     RequirePasswords,
     SegmentSize,
     Writers,
@@ -35,7 +36,7 @@ from sixfold.display.status import status_object
 from sixfold.engines import AuroraDefaults, EngineOption, EngineVersion
 from sixfold.local.launch import run
 from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source, use_master_key
-from sixfold.local.options import Api, BasePort, Detach, Dns, MySql, Postgres, Set, engine_options
+from sixfold.local.options import Api, BasePort, CacheDir, Detach, Dns, MySql, Postgres, Set, engine_options
 from sixfold.local.settings import requiring_passwords
 from sixfold.local.starting import check_exists
 from sixfold.local.stop import running, stop
@@ -59,6 +60,8 @@ def up(
     mysql: MySql = None,
     locale: Locale = None,
     local_cache: LocalCache = None,
+    cache_dir: CacheDir = None,
+    read_zones: ReadZonesOption = None,
     base_port: BasePort = None,
     api: Api = None,
     dns: Dns = None,
@@ -101,6 +104,8 @@ def up(
         writers=writers,
         locale=locale and parse_locale(locale),
         local_cache_mib=local_cache,
+        cache_dir=cache_dir,
+        read_zones=read_zones,
         api=api,
         dns=dns,
         aws_fallback=aws_fallback,

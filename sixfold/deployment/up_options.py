@@ -28,6 +28,7 @@ from volume.limits import (
     PAGE_SIZE_BYTES,
     SEGMENT_BYTES_MAX,
 )
+from volume_client.reading.read_plan import ReadZones
 
 SEGMENT_BYTES_MIN: Final = 64 * 1024
 _storage_option: Final = partial(typer.Option, rich_help_panel="Storage")
@@ -61,6 +62,12 @@ def _local_cache_mib(text: str) -> int:
             f"invalid size {text}: choose from 1MiB to {LOCAL_CACHE_BYTES_MAX // GIB}GiB, auto, or off"
         )
     return size // MIB
+
+
+def _read_zones(text: str) -> str:
+    if (zones := text.strip().lower()) not in list(ReadZones):
+        raise typer.BadParameter(f"{text!r} is not one of {', '.join(ReadZones)}")
+    return "" if zones == ReadZones.AUTO else zones
 
 
 Readers = Annotated[int, typer.Option(min=0, max=15, help="Minimum number of readers.")]
@@ -102,6 +109,15 @@ LocalCache = Annotated[
         parser=_local_cache_mib,
         metavar="SIZE",
         help="Size of each instance's page cache on local disk, or off. It is saved. Default: auto, by the size of the disk.",
+    ),
+]
+ReadZonesOption = Annotated[
+    str | None,
+    _storage_option(
+        parser=_read_zones,
+        metavar="ZONES",
+        help="Zones that serve an instance's reads: own (unless it fails) or all. It is saved. Default: auto, its own"
+        " until the disks there are saturated.",
     ),
 ]
 Listen = Annotated[

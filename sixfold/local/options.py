@@ -1,5 +1,6 @@
 """The options of the commands that start a deployment: `up`, `join`, `restore` and `follow`."""
 
+import os
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
@@ -66,6 +67,26 @@ Dns = Annotated[
         metavar="ADDRESS",
         help="Serve DNS for names such as cluster.sixfold and reader.NAME.sixfold on this UDP address: PORT or"
         " HOST:PORT. It is saved until `off` removes it.",
+    ),
+]
+
+
+def _parse_cache_dir(text: str) -> str:
+    if text.strip().lower() == "off":
+        return ""
+    if not (os.path.isdir(text) and os.access(text, os.W_OK | os.X_OK)):
+        raise typer.BadParameter(f"{text!r} is not a writable directory: create it first, or specify off")
+    return str(Path(text).resolve())
+
+
+CacheDir = Annotated[
+    str | None,
+    typer.Option(
+        rich_help_panel="Storage",
+        parser=_parse_cache_dir,
+        metavar="DIR",
+        help="Directory on a separate disk for this machine's local caches and readers' overlays. It is saved"
+        " until `off` removes it.",
     ),
 ]
 

@@ -98,7 +98,12 @@ class OptionRollback:
         folder, spec = self._folder, self._folder.load()
         if self.has_started and not self._is_unused:
             folder.change(
-                lambda it: self._reverted(it, replace(with_dns(spec, ""), settings=(), local_cache_mib=None))
+                lambda it: self._reverted(
+                    it,
+                    replace(
+                        with_dns(spec, ""), settings=(), local_cache_mib=None, cache_dir="", read_zones=""
+                    ),
+                )
             )
             return _ENGINE_SAVED
         for id in set(spec.ids) - self._entries:
@@ -127,8 +132,12 @@ class OptionRollback:
             spec = replace(spec, settings=tuple(kept))
         if given.local_cache_mib is not None:
             spec = replace(spec, local_cache_mib=earlier.local_cache_mib)
+        if given.cache_dir is not None:
+            spec = replace(spec, cache_dir=earlier.cache_dir)
+        if given.read_zones is not None:
+            spec = replace(spec, read_zones=earlier.read_zones)
         spec = replace(
             spec, postgres=earlier.postgres, mysql=spec.mysql if self._upgrades_mysql else earlier.mysql
         )
-        is_same = (spec.settings, spec.local_cache_mib) == (before.settings, before.local_cache_mib)
+        is_same = spec.shared_options == before.shared_options
         return spec if is_same or not spec.machine else spec.with_machine(has_new_settings=True)

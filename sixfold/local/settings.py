@@ -1,5 +1,6 @@
 """The settings of `sixfold up`: checks them, and writes them to cluster.json."""
 
+import shutil
 import subprocess
 import sys
 from collections.abc import Collection, Iterable
@@ -43,6 +44,10 @@ class Settings:
     """The minimum number of readers."""
     locale: str | None = None
     local_cache_mib: int | None = None
+    cache_dir: str | None = None
+    """An empty one returns the caches to the data directory."""
+    read_zones: str | None = None
+    """Empty for auto."""
     engine: EngineName | None = None
     engine_version: str | None = None
     """The version of a new `main`."""
@@ -217,6 +222,11 @@ def prepare(folder: DataDirectory, settings: Settings) -> DeploymentSpec:
             f"cannot change the ports while {', '.join(alive)} {'is' if len(alive) == 1 else 'are'}"
             f" running with base port {found.base_port}: run `sixfold down` first"
         )
+    if settings.cache_dir not in (None, found.cache_dir):
+        for each in found.instances:  # nothing else would free the space of the previous caches
+            shutil.rmtree(
+                folder.cache_dir(found, each.id) or folder.data_dir(each.id) / "cache", ignore_errors=True
+            )
     return folder.change(lambda before: _with_settings(before, settings))
 
 
@@ -245,9 +255,11 @@ def _with_settings(before: DeploymentSpec, settings: Settings) -> DeploymentSpec
         postgres=before.postgres if settings.postgres is None else settings.postgres,
         mysql=before.mysql if settings.mysql is None else settings.mysql,
         local_cache_mib=None if cache_mib == LOCAL_CACHE_AUTO else cache_mib,
+        cache_dir=before.cache_dir if settings.cache_dir is None else settings.cache_dir,
+        read_zones=before.read_zones if settings.read_zones is None else settings.read_zones,
         settings=_merged(before.engine, before.settings, settings.engine_settings),
     )
-    is_same = (here.settings, here.local_cache_mib) == (before.settings, before.local_cache_mib)
+    is_same = here.shared_options == before.shared_options
     return here if is_same or not here.machine else here.with_machine(has_new_settings=True)
 
 

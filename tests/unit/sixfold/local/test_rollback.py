@@ -6,6 +6,8 @@ from dataclasses import replace
 import pytest
 
 from cluster.engine import EngineName
+from db_instance.config import parse_arguments
+from launcher.command_lines import command_line
 from launcher.data_directory import DataDirectory, MachineSpec
 from operations.deployment.readiness import StartDeadline
 from operations.errors import CommandFailed
@@ -15,6 +17,7 @@ from sixfold.local.settings import Settings, newer_mysql, prepare
 from sixfold.local.starting import start
 from tests.harness.ports import free_ports
 from volume.limits import LOCAL_CACHE_AUTO
+from volume_client.local.files import make_private_directory
 
 _SAVED = Settings(base_port=7000, engine=EngineName.MYSQL, engine_settings=("a=1", "b=2"), mysql="/old")
 _NEW = Settings(
@@ -101,6 +104,26 @@ def test_the_time_limit_does_not_run_during_an_upgrade(monkeypatch, capsys):
     now_s += 181
     deadline.watch([pb.Instance(id="db1")])
     assert deadline.has_passed
+
+
+def test_instances_get_the_cache_directory_and_the_read_zones_until_they_are_removed(tmp_path):
+    folder, removed = DataDirectory(tmp_path / "data"), Settings(cache_dir="", read_zones="")
+
+    def config_after(settings):
+        spec = prepare(folder, settings)
+        return parse_arguments(command_line(folder, spec, spec.process("db1"))[4:])
+
+    prepare(folder, Settings(cache_dir=str(tmp_path / "fast"), read_zones="all"))
+    _fail_after_start(folder, removed)
+    config = config_after(Settings())
+    assert (config.pages_dir.parent, config.read_zones) == (tmp_path / "fast", "all")
+    make_private_directory(config.pages_dir)
+    config.pages_dir.chmod(0o777)
+    with pytest.raises(PermissionError, match="another user"):
+        make_private_directory(config.pages_dir)
+    config = config_after(removed)
+    assert (config.pages_dir, config.read_zones) == (folder.data_dir("db1"), "auto")
+    assert not list((tmp_path / "fast").iterdir())
 
 
 def test_auto_removes_the_saved_size_of_the_local_cache_unless_the_start_fails(tmp_path):
