@@ -76,6 +76,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--api", metavar="ADDRESS", help="for AWS's tools and the console; by default loopback"
     )
+    parser.add_argument("--cache-dir", metavar="DIR", help="a separate disk for local caches and overlays")
     parser.add_argument("--master-key-file", metavar="FILE", help="encrypt; the same key on all machines")
     parser.add_argument("--master-key-command", metavar="COMMAND", help="or a command that prints that key")
     parser.add_argument("--no-reader", action="store_true", help="join without adding a reader")

@@ -30,7 +30,7 @@ from sixfold.display.output import confirm, console, json_result, print_json, te
 from sixfold.display.status import status_object
 from sixfold.local.launch import run
 from sixfold.local.master_key import MasterKeyCommand, key_source
-from sixfold.local.options import Api, Detach, Dns, MySql, Postgres, engine_options
+from sixfold.local.options import Api, CacheDir, Detach, Dns, MySql, Postgres, engine_options
 from sixfold.local.systemd import UNITS
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes
 from sixfold.parsing.hosts import own_address, parse_address, parse_zone
@@ -148,6 +148,7 @@ def join(
     mysql: MySql = None,
     api: Api = None,
     dns: Dns = None,
+    cache_dir: CacheDir = None,
     master_key_file: KeyFile = None,
     master_key_command: MasterKeyCommand = None,
     as_json: AsJson = False,
@@ -172,7 +173,14 @@ def join(
         ensure_joined(folder, other, spec, token_file, master, replaces, no_reader=no_reader)
         run(
             dir,
-            replace(engine_options(None, postgres, mysql), listen=host, az=az, api=api, dns=dns),
+            replace(
+                engine_options(None, postgres, mysql),
+                listen=host,
+                az=az,
+                api=api,
+                dns=dns,
+                cache_dir=cache_dir,
+            ),
             detach=detach,
         )
     if as_json:

@@ -28,7 +28,6 @@ from volume.limits import (
     PAGE_SIZE_BYTES,
     SEGMENT_BYTES_MAX,
 )
-from volume_client.reading.read_plan import ReadZones
 
 SEGMENT_BYTES_MIN: Final = 64 * 1024
 _storage_option: Final = partial(typer.Option, rich_help_panel="Storage")
@@ -65,9 +64,9 @@ def _local_cache_mib(text: str) -> int:
 
 
 def _read_zones(text: str) -> str:
-    if (zones := text.strip().lower()) not in list(ReadZones):
-        raise typer.BadParameter(f"{text!r} is not one of {', '.join(ReadZones)}")
-    return "" if zones == ReadZones.AUTO else zones
+    if (zones := text.strip().lower()) not in ("auto", "own", "all"):
+        raise typer.BadParameter(f"{text!r} is not auto, own or all")
+    return "" if zones == "auto" else zones
 
 
 Readers = Annotated[int, typer.Option(min=0, max=15, help="Minimum number of readers.")]
@@ -111,7 +110,7 @@ LocalCache = Annotated[
         help="Size of each instance's page cache on local disk, or off. It is saved. Default: auto, by the size of the disk.",
     ),
 ]
-ReadZonesOption = Annotated[
+ReadZones = Annotated[
     str | None,
     _storage_option(
         parser=_read_zones,

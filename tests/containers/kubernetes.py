@@ -51,6 +51,7 @@ _EVERY_VALUE = {
     "priorityClassName": "system-cluster-critical",
     "extraArgs": ["--set", "search_path=a, 'b: c'"],
     "storage": {"size": "1Ti", "className": "fast"},
+    "cacheVolume": {"hostPath": {"path": "/mnt/nvme"}},
     "resources": {"limits": {"memory": "8Gi"}},
     "requireZones": True,
     "nodeSelector": {"disk": "nvme"},

@@ -37,6 +37,10 @@ storage:
   size: 50Gi
   className: ""
 
+# A volume source on a separate disk for local caches and readers' overlays, such as {emptyDir: {}} on nodes with NVMe.
+# When you remove it, add --cache-dir=off to extraArgs.
+cacheVolume: {}
+
 # The engine sizes its buffers by the memory limit, or else by the request.
 resources:
   requests: {cpu: "1", memory: 2Gi}

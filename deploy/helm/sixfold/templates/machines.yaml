@@ -61,6 +61,9 @@ spec:
           {{- if .masterKeySecret }}
           {{- $args = append $args "--master-key-file=/secrets/master-key/key" }}
           {{- end }}
+          {{- if .cacheVolume }}
+          {{- $args = append $args "--cache-dir=/cache" }}
+          {{- end }}
           {{- if and .tlsSecret $isMysql }}
           {{- $args = concat $args (list "--set=ssl_cert=/secrets/tls/tls.crt" "--set=ssl_key=/secrets/tls/tls.key") }}
           {{- else if .tlsSecret }}
@@ -118,6 +121,9 @@ spec:
             - {name: {{ $key }}, mountPath: /secrets/{{ $key }}}
             {{- end }}
             {{- end }}
+            {{- if .cacheVolume }}
+            - {name: local-cache, mountPath: /cache}
+            {{- end }}
             {{- range .extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
@@ -127,6 +133,9 @@ spec:
         {{- if $secret }}
         - {name: {{ $key }}, secret: {secretName: {{ quote $secret }}, defaultMode: 256, items: {{ get $items $key }}}}
         {{- end }}
+        {{- end }}
+        {{- with .cacheVolume }}
+        - {{ merge (dict "name" "local-cache") . | toJson }}
         {{- end }}
         {{- range .extraVolumes }}
         - {{ toJson . }}
