@@ -86,6 +86,7 @@ def adopt(state: State, spec: DeploymentSpec) -> State:
         spec.settings,
         spec.locale,
         spec.local_cache_mib,
+        read_zones=spec.read_zones,
     )
     return _with_endpoints(replace(state, shared=shared), spec)
 

@@ -24,7 +24,9 @@ def running_of(processes: Iterable[ProcessStatus]) -> list[pb.Running]:
 
 def settings_of(spec: DeploymentSpec) -> pb.Settings:
     """Return the settings that `sixfold up` can change."""
-    return pb.Settings(engine_settings=spec.settings, local_cache_mib=spec.local_cache_mib)
+    return pb.Settings(
+        engine_settings=spec.settings, local_cache_mib=spec.local_cache_mib, read_zones=spec.read_zones
+    )
 
 
 def with_settings(spec: DeploymentSpec, settings: pb.Settings) -> DeploymentSpec:
@@ -38,6 +40,7 @@ def with_settings(spec: DeploymentSpec, settings: pb.Settings) -> DeploymentSpec
         engine=parse_engine_name(settings.engine),
         settings=tuple(settings.engine_settings),
         locale=settings.locale,
+        read_zones=settings.read_zones,
         local_cache_mib=settings.local_cache_mib if settings.HasField("local_cache_mib") else None,
     )
 

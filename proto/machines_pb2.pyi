@@ -368,6 +368,7 @@ class Settings(_message.Message):
     ENGINE_SETTINGS_FIELD_NUMBER: _builtins.int
     LOCALE_FIELD_NUMBER: _builtins.int
     LOCAL_CACHE_MIB_FIELD_NUMBER: _builtins.int
+    READ_ZONES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     segment_size: _builtins.int
     base_port: _builtins.int
@@ -375,6 +376,8 @@ class Settings(_message.Message):
     engine: _builtins.str
     locale: _builtins.str
     local_cache_mib: _builtins.int
+    read_zones: _builtins.str
+    """"own" or "all"; empty for auto"""
     @_builtins.property
     def engine_settings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -387,10 +390,11 @@ class Settings(_message.Message):
         engine_settings: _abc.Iterable[_builtins.str] | None = ...,
         locale: _builtins.str = ...,
         local_cache_mib: _builtins.int | None = ...,
+        read_zones: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_local_cache_mib", b"_local_cache_mib", "local_cache_mib", b"local_cache_mib"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_local_cache_mib", b"_local_cache_mib", "base_port", b"base_port", "engine", b"engine", "engine_settings", b"engine_settings", "local_cache_mib", b"local_cache_mib", "locale", b"locale", "name", b"name", "segment_size", b"segment_size"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_local_cache_mib", b"_local_cache_mib", "base_port", b"base_port", "engine", b"engine", "engine_settings", b"engine_settings", "local_cache_mib", b"local_cache_mib", "locale", b"locale", "name", b"name", "read_zones", b"read_zones", "segment_size", b"segment_size"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__local_cache_mib: _TypeAlias = _typing.Literal["local_cache_mib"]  # noqa: Y015
     _WhichOneofArgType__local_cache_mib: _TypeAlias = _typing.Literal["_local_cache_mib", b"_local_cache_mib"]  # noqa: Y015
@@ -400,7 +404,7 @@ Global___Settings: _TypeAlias = Settings  # noqa: Y015
 
 @_typing.final
 class ChangeSettingsRequest(_message.Message):
-    """Only `engine_settings` and `local_cache_mib` change. An instance gets them at its next start."""
+    """Only `engine_settings`, `local_cache_mib` and `read_zones` change. An instance gets them at its next start."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -26,7 +26,7 @@ from control_plane.state.models.core import (
     SlotHolder,
     shared_members,
 )
-from control_plane.state.models.machines import Machine
+from control_plane.state.models.machines import Machine, SharedSettings
 from control_plane.state.models.operations import Operation
 from control_plane.state.state import State, VolumeRecord
 from volume.errors import UnknownFormat
@@ -49,6 +49,7 @@ _SINCE_FORMAT_11: Final[list[tuple[type, str]]] = [
     (ClusterSpec, "s3"),
     (Event, "region"),
     (Event, "regional_name"),
+    (SharedSettings, "read_zones"),
     (Instance, "replaces"),
     (Machine, "no_reader"),
 ]

@@ -82,7 +82,7 @@ class Rebasing:
         if not self.works:
             await asyncio.Future()
         clock, least_bytes = self._context.clock, 0
-        disk = load_of(self._context.config.dir)
+        disk = load_of(self._context.config.pages_dir)
         while True:
             await clock.sleep(_RETRY_S if self._errors.reason else until_tick(_POLL_S))
             self._memory.observe(clock.monotonic(), is_saturated=disk.use().is_saturated)
@@ -100,7 +100,7 @@ class Rebasing:
         by_memory = self._memory.growth_bytes_max(self._shared_files)
         if grown_bytes > min(GROWTH_BYTES, by_cache, by_memory) or self._overlay.snapshot.overdue_s:
             return True
-        return grown_bytes > GROWTH_BYTES // 8 and shutil.disk_usage(config.dir).free < FREE_BYTES_MIN
+        return grown_bytes > GROWTH_BYTES // 8 and shutil.disk_usage(config.pages_dir).free < FREE_BYTES_MIN
 
     async def _until_checkpoint(self) -> None:
         """Return when the writer has completed a checkpoint that covers every change in the overlay so far."""

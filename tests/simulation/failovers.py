@@ -158,6 +158,7 @@ class FailoverWorld(UncheckedWorld):
             self.site.kind,
             self.site.mount,
             machine.cache_files.for_instance(),
+            bypass=self.caches.new_bypass(),
         )
         await host.serve(config.listen, InstanceService(machine.instance).handlers())
         watching = asyncio.create_task(self._watch_cache(machine, machine.instance.local_cache))

@@ -82,3 +82,4 @@ class SharedSettings:
     engine_settings: tuple[str, ...] = ()
     locale: str = ""
     local_cache_mib: int | None = None
+    read_zones: str = ""
