@@ -7,7 +7,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Final
 
-from cluster.versions import BEFORE_FORMAT_11, OLDER, PREVIOUS, VERSION
+from cluster.versions import BEFORE_FORMAT_12, OLDER, PREVIOUS, VERSION
 from control_plane.machines import join_rules, rotation_rules
 from control_plane.machines.address_conflicts import AddressConflicts
 from control_plane.machines.process_rules import release
@@ -207,7 +207,7 @@ class MachineHandlers:
                 state.shared, engine_settings=tuple(given.engine_settings), local_cache_mib=cache_mib
             )
             # An older release could not read this setting, and a refusal would block the machine's reports.
-            if not state.machines_running(BEFORE_FORMAT_11):
+            if not state.machines_running(BEFORE_FORMAT_12):
                 shared = replace(shared, read_zones=given.read_zones)
             return replace(state, shared=shared)
 

@@ -49,11 +49,12 @@ _SINCE_FORMAT_11: Final[list[tuple[type, str]]] = [
     (ClusterSpec, "s3"),
     (Event, "region"),
     (Event, "regional_name"),
+    # Format 12
     (SharedSettings, "read_zones"),
     (Instance, "replaces"),
     (Machine, "no_reader"),
 ]
-"""The class and the name of each field that format 10 lacks. A rule that sets one calls `check_format_11` first."""
+"""The class and the name of each field that format 10 lacks. A rule that sets one checks the machines' versions first."""
 
 _OPTIONAL: Final = {
     kind: (*NEW_FIELDS.get(kind, ()), *(name for owner, name in _SINCE_FORMAT_11 if owner is kind))

@@ -4,8 +4,10 @@ The versions are stored, so that a new leader also knows those of unreachable ma
 """
 
 from dataclasses import replace
+from functools import partial
+from typing import Final
 
-from cluster.versions import BEFORE_FORMAT_11, OLDER
+from cluster.versions import BEFORE_FORMAT_11, BEFORE_FORMAT_12, OLDER
 from control_plane.state.state import State
 from volume.errors import OlderRelease
 
@@ -20,9 +22,13 @@ def older_machines(state: State) -> list[str]:
     return state.machines_running([OLDER])
 
 
-def check_format_11(state: State, feature: str) -> None:
+def _check_none_runs(releases: tuple[str, ...], state: State, feature: str) -> None:
     """Raise OlderRelease unless every machine can read what this feature stores."""
-    if older := state.machines_running(BEFORE_FORMAT_11):
+    if older := state.machines_running(releases):
         raise OlderRelease(
             f"{feature} needs this release of Sixfold on every machine: upgrade {', '.join(older)} first"
         )
+
+
+check_format_11: Final = partial(_check_none_runs, BEFORE_FORMAT_11)
+check_format_12: Final = partial(_check_none_runs, BEFORE_FORMAT_12)
