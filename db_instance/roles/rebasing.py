@@ -133,6 +133,7 @@ class Rebasing:
             stack.push_async_callback(close_unused)
             await self._until_replayed(writer.position)
             began_s = context.clock.monotonic()
+            new.keep_homes_of(old)
             changed = await new.pages_changed_since(old)
             self._shared_files = await rebase(
                 self._served.files, overlay, new, self._evict, context.clock, changed

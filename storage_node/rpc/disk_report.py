@@ -32,7 +32,8 @@ class DiskReport:
     async def tell_disk_load(self, _request: pb.TellDiskLoadRequest) -> pb.TellDiskLoadReply:
         use, now_s = self._disk.use(), self._clock.monotonic()
         step_s, self._asked_s = min(now_s - self._asked_s, _STEP_MAX_S), now_s
-        wanted = _LATENCY_MIN_S / max(_LATENCY_MIN_S, use.latency_s)
+        # A disk's misses grow faster than its share, because its machine's cache holds less of that.
+        wanted = (_LATENCY_MIN_S / max(_LATENCY_MIN_S, use.latency_s)) ** 2
         self._weight *= (wanted / self._weight) ** (step_s / _SMOOTHING_S)
         if use.is_saturated:
             self._saturated_s = now_s

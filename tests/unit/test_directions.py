@@ -70,6 +70,8 @@ PROTO_EDGES: Final = {
     "storage_node/rpc/server.py",
     "storage_node/rpc/status_report.py",
     "storage_node/rpc/fencing.py",
+    "storage_node/rpc/disk_report.py",
+    "volume_client/reading/node_disks.py",
     "storage_node/rpc/log_search.py",
     "storage_node/rpc/connected_writer.py",
     "storage_node/repair/gossip.py",

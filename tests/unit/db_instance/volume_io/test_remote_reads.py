@@ -170,7 +170,9 @@ def test_a_route_leaves_out_a_node_as_soon_as_it_is_behind():
     async def scenario(world, writer):
         def nodes():
             names = {each: address[0] for address, each in writer.remote._connections.by_address.items()}
-            return [names[each] for each in writer.remote.route(writer.volume.runs.storage, 1).connections]
+            return sorted(
+                {names[each] for each in writer.remote.route(writer.volume.runs.storage, 1).connections}
+            )
 
         await writer.connect()
         world.cut("w", "a")
