@@ -54,6 +54,10 @@ class VolumeStatus:
         return self._throttle.excess_deltas
 
     @property
+    def saturated_requests_per_s(self) -> float:
+        return self._chooser.disks.saturated_requests_per_s()
+
+    @property
     def cache_bytes(self) -> int:
         return self._cache.size_bytes
 

@@ -14,6 +14,7 @@ from volume_client.reading.node_stream import NodeStream
 
 _INTERVAL_S: Final = 2.0
 _TIMEOUT_S: Final = 2.0
+_RECENT_S: Final = 10.0
 
 
 class NodeDisks:
@@ -26,6 +27,13 @@ class NodeDisks:
         self._due_s: dict[str, float] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._is_closed = False
+
+    def saturated_requests_per_s(self) -> float:
+        """Return the rate of a saturated disk, or 0 if a write quorum can avoid such disks, or no reads compete for them."""
+        since_s = self._clock.monotonic() - _RECENT_S
+        recent = (disk for node, disk in self.by_node.items() if self._due_s.get(node, -inf) > since_s)
+        rates = {disk.device: disk.requests_per_s for disk in recent if disk.is_saturated}
+        return max(rates.values()) if len(rates) > 1 else 0.0
 
     def refresh(self, members: Iterable[Member]) -> None:
         """Ask in the background for the reports that are due. Never call this during a run of a fast path."""

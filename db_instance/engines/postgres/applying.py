@@ -22,6 +22,7 @@ from db_instance.engines.postgres.clients.tokens import TokenServer
 from db_instance.engines.postgres.clients.topology import as_next_writer, topology_settings
 from db_instance.engines.postgres.configuration import admin, aurora, clone_login
 from db_instance.engines.postgres.configuration.access import TOKEN_ROLE, HbaRules
+from db_instance.engines.postgres.configuration.commit_delay import commit_delay_us
 from db_instance.engines.postgres.configuration.extensions import files_for_admin, without_missing_libraries
 from db_instance.engines.postgres.configuration.settings import (
     configuration,
@@ -84,6 +85,8 @@ class PostgresParameters:
         self._settings: dict[str, str] = {}
         """The defaults and the parameters, without the libraries that `_without_effect` reports as missing."""
         self._without_effect: tuple[str, ...] = ()
+        self._commit_delay_us = self._loaded_delay_us = 0
+        self._reloading: asyncio.Task[None] | None = None
         self._access = HbaRules()
         self._login_refusal: str | None = None
         self._stamp = self._read_stamp = ""
@@ -142,6 +145,19 @@ class PostgresParameters:
                     await self._read_roles()
                     await self._reload()
 
+    def group_commits(self, requests_per_s: float) -> None:
+        """Change the default of `commit_delay` in the background, because the local disk may stall."""
+        if self._reloading is None or self._reloading.done():
+            self._commit_delay_us = commit_delay_us(requests_per_s, self._commit_delay_us)
+            if self._commit_delay_us != self._loaded_delay_us:
+                self._reloading = asyncio.create_task(self._load_commit_delay())
+
+    async def _load_commit_delay(self) -> None:
+        async with self._lock:
+            with suppress(psycopg.Error, EngineError, OSError):  # the next call retries
+                await self._reload()
+                self._loaded_delay_us = self._commit_delay_us
+
     @property
     def _watches_roles(self) -> bool:
         return self._access.tightens or self.aurora_defaults.are_on
@@ -184,7 +200,8 @@ class PostgresParameters:
 
     def _files(self) -> tuple[str, Callable[[], None]]:
         """Return the stamp of the wanted files, and a function that writes them."""
-        settings, access = {**self._settings, **topology_settings(self._desired)}, self._access
+        delay = {"commit_delay": str(self._commit_delay_us)} if self._commit_delay_us else {}
+        settings, access = {**delay, **self._settings, **topology_settings(self._desired)}, self._access
         stamp = hashlib.sha256(repr((settings, access)).encode()).hexdigest()[:16]
         folder = self._sandbox.folder
         return stamp, lambda: folder.write_parameters(configuration({**settings, _STAMP: stamp}), access)
@@ -237,5 +254,7 @@ class PostgresParameters:
         )
 
     def close(self) -> None:
+        if self._reloading:
+            self._reloading.cancel()
         self._monitor.close()
         self._tokens.close()

@@ -71,6 +71,22 @@ def test_at_most_one_read_in_fifty_is_hedged():
     assert 2000 <= hedges <= 2040
 
 
+@pytest.mark.parametrize(("saturated", "rate"), [("ab", 0), ("abcd", 500)])
+def test_commits_are_grouped_only_if_no_quorum_avoids_the_saturated_disks(saturated, rate):
+    async def scenario(world):
+        volume = await world.open("w")
+        for name, disk in world.disks.items():
+            disk.load = DiskUse(name in saturated, 500, 0.02, ZONES[name])
+        volume._chooser.disks.refresh(_MEMBERS)
+        await asyncio.sleep(1)
+        assert volume.status.saturated_requests_per_s == rate
+        await asyncio.sleep(20)
+        assert volume.status.saturated_requests_per_s == 0, "nothing is read"
+        await volume.close()
+
+    in_world(scenario)
+
+
 def test_reads_leave_a_saturated_zone_and_return():
     async def scenario(world):
         volume = await world.open("w", cache_bytes=0)
