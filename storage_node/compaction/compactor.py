@@ -84,8 +84,8 @@ _SYNC_BYTES: Final = 8 * MIB
 """A large layer is synced incrementally, because one sync of the whole layer would delay the syncs of the hot log."""
 
 
-_DEFERRED_S_MAX: Final = 3600.0
-"""A contended disk defers a step for at most this long, so that expired history is removed."""
+_DEFERRED_S_MAX: Final = 600.0
+"""A contended disk defers a step for at most this long. A later step would need a larger share of the disk."""
 
 
 def backlog_of(segment: SegmentStore) -> int:
