@@ -95,6 +95,22 @@ def test_the_privileged_copy_refuses_a_swapped_relation(session, swapped):
         session.execute(_UPLOAD)
 
 
+@pytest.mark.parametrize(
+    "addition",
+    [
+        "CREATE INDEX ON aws_s3_export ((1)) WHERE spy()",
+        "ALTER TABLE aws_s3_export ADD CHECK (spy())",
+        "CREATE STATISTICS pg_temp.s ON (spy()::text) FROM aws_s3_export",
+        "CREATE TEMP TABLE p (a text) PARTITION BY LIST ((a || spy()::text));"
+        " ALTER TABLE p ATTACH PARTITION aws_s3_export FOR VALUES IN ('')",
+    ],
+)
+def test_wide_rows_are_read_only_from_a_table_without_expressions(session, addition):
+    session.execute(f"CREATE TEMP TABLE aws_s3_export (a text); {addition}")
+    with pytest.raises(errors.WrongObjectType):
+        session.execute(_UPLOAD.replace("'{a}'", "array_fill('a'::text, '{300}')"))
+
+
 def test_the_privileged_copy_evaluates_nothing_of_its_table(engine, session):
     session.execute("""
         CREATE TEMP TABLE aws_s3_export AS SELECT 'x' AS a;
@@ -186,7 +202,8 @@ def test_no_argument_leaves_the_allowed_locations_or_chooses_a_server(engine, se
             "/safety/backup/x",
         ]
         places = [("bucket", key) for key in (*keys, f"//{host}/x", "safety/a\nb", None)]
-        places += [(bucket, _KEY) for bucket in ("bucket2", "bucket/safety", f"bucket@{host}", "..", None)]
+        places += [(bucket, _KEY) for bucket in ("bucket2", f"bucket@{host}", "..", None)]
+        places += [(f"bucket/{it}", "x") for it in ("safety2", "safety/..", "safety/backup", "/safety")]
         for bucket, key in places:
             for transfer, subject in ((import_, "target"), (export, "SELECT 1")):
                 with pytest.raises((errors.InsufficientPrivilege, errors.InvalidParameterValue)):

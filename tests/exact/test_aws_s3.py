@@ -191,3 +191,24 @@ def test_objects_of_several_parts_and_of_several_gzip_members(engine, session):
     engine.put(_KEY, gzip.compress(data[:99]) + gzip.compress(data[99:]), ContentEncoding="gzip")
     import_(session, "target", _KEY)
     assert sorted(_copied(session, "TABLE target").split()) == sorted(2 * data.split())
+
+
+@pytest.mark.parametrize("width", [250, 251, 1600])
+def test_a_row_that_is_wider_than_a_page(engine, session, width):
+    values = ["it", "NULL", "''", r"""E'"é\\,\n\x01'""", "'null'::json", "ARRAY['a b']", "'{}'"]
+    values += ["repeat('x', 23)"] * (width - len(values))
+    query = f"SELECT {', '.join(values)} FROM generate_series(3, 1, -1) AS it"
+    for options in (None, "format csv, header, force_quote (it)", "format binary"):
+        assert _compare_export(engine, session, query, options) != "error"
+
+
+def test_a_bucket_with_a_directory_and_a_missing_object(engine, session):
+    session.execute("CREATE TEMP TABLE target (a int)")
+    for number, (bucket, key) in enumerate(
+        [("bucket/a/b", "c"), ("bucket/a/", "/b/c"), ("bucket/", "a/b/c")]
+    ):
+        export(session, f"SELECT {number}", key, bucket=bucket)
+        assert engine.get("a/b/c") == b"%d\n" % number
+        assert import_(session, "target", key, bucket=bucket).startswith("1 rows")
+    with pytest.raises(psycopg.errors.UndefinedFile, match=r"file does not exist.*a/absent"):
+        import_(session, "target", "absent", bucket="bucket/a")

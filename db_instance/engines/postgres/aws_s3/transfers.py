@@ -57,8 +57,14 @@ class Arguments:
     upload: str = ""
 
     @property
+    def bucket_name(self) -> str:
+        return self.bucket.partition("/")[0]
+
+    @property
     def key(self) -> str:
-        return self.file_path.removeprefix("/")
+        """The object's key, which begins with the directory that `bucket` may include."""
+        directory, path = self.bucket.partition("/")[2].removesuffix("/"), self.file_path.removeprefix("/")
+        return f"{directory}/{path}" if directory else path
 
     @property
     def has_keys(self) -> bool:
@@ -124,7 +130,7 @@ class S3Transfers:
         """The last of `calls` gets the result. An upload appends the call that completes it."""
         given = request.fields
         direction = Direction.IMPORT if request.action == "download" else Direction.EXPORT
-        where = {"direction": direction, "bucket": given.bucket[:100], "file": given.key[:1024]}
+        where = {"direction": direction, "bucket": given.bucket_name[:100], "file": given.key[:1024]}
         try:
             size = await self._run(calls, request, direction)
         except VolumeError as error:
@@ -149,7 +155,7 @@ class S3Transfers:
             return None
         async with self._slot():
             await asyncio.to_thread(import_module, "obstore")  # this loop also serves the engine's files
-            bucket = _open(self._allowed(direction, given), given.bucket, given.kms_key)
+            bucket = _open(self._allowed(direction, given), given.bucket_name, given.kms_key)
             if direction is Direction.IMPORT:
                 return await _download(calls[0], bucket, given.key)
             return await self._upload(calls, bucket, given)
@@ -157,7 +163,7 @@ class S3Transfers:
     def _allowed(self, direction: Direction, given: Arguments) -> S3Access:
         """Return the server and the keys for a request. Raises NotAllowed or InvalidRequest."""
         access, has_keys = self.access, given.has_keys and direction is Direction.IMPORT
-        access.check(direction, given.bucket, given.key, has_keys=has_keys)
+        access.check(direction, given.bucket_name, given.key, has_keys=has_keys)
         if has_keys:
             access = replace(
                 access, access_key=given.access_key, secret=given.secret_key, token=given.session_token
@@ -223,7 +229,10 @@ def _open(access: S3Access, bucket: str, kms_key: str) -> Bucket:
 
 
 async def _download(call: Call, bucket: Bucket, key: str) -> int:
-    found = await bucket.download(key)
+    try:
+        found = await bucket.download(key)
+    except ObjectMissing as error:  # code that was written for Aurora looks for these words
+        raise ObjectMissing(f"HTTP 404. Requested file does not exist. {error}") from None
     is_gzip = "gzip" in found.encoding.lower().replace(",", " ").split()
     try:
         async for data in _decompressed(found.parts) if is_gzip else found.parts:

@@ -186,6 +186,17 @@ BEGIN
   RETURN aws_s3_internal.take_reply('export');
 END $$;
 
+-- A table's row must fit into a page, where each field can take 27 bytes. So a wide row is stored as one JSON text.
+CREATE FUNCTION aws_s3_internal.is_wide(names text[]) RETURNS bool
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS 'SELECT cardinality(names) > 250';
+
+CREATE FUNCTION aws_s3_internal.numbered_columns(names text[], is_binary bool) RETURNS text
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+  SELECT format('(%s)',
+    string_agg(format('"%s" pg_catalog.%s', it, CASE WHEN is_binary THEN 'bytea' ELSE 'text' END), ', '))
+  FROM generate_series(1, cardinality(names)) AS it
+$$;
+
 -- The privileged functions
 
 CREATE FUNCTION aws_s3_internal.begin_import(caller aws_s3_internal.caller, fields jsonb) RETURNS void
@@ -204,11 +215,13 @@ LANGUAGE sql STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 $$;
 
 -- Upload pg_temp.aws_s3_export, whose columns are named by number, and return the object's size.
--- Never put that table into a query: the planner would evaluate the expressions of its indexes and statistics.
+-- In a query, the planner would evaluate the expressions of the table's indexes, constraints and statistics. So the
+-- query that unpacks wide rows needs a table that is linked to nothing but its schema, row type and TOAST table.
 CREATE FUNCTION aws_s3_internal.upload(caller aws_s3_internal.caller, fields jsonb, names text[], options jsonb)
 RETURNS bigint LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   of_rows jsonb := options - 'header';
+  source text := 'pg_temp.aws_s3_export';
   upload text;
 BEGIN
   IF NOT EXISTS (
@@ -216,17 +229,25 @@ BEGIN
        AND pg_get_userbyid(relowner) = caller::name AND NOT EXISTS (
          SELECT FROM pg_attribute WHERE attrelid = pg_class.oid AND attnum > 0
             AND (atttypid NOT IN ('text'::regtype, 'bytea'::regtype) OR attgenerated <> ''))
+       AND NOT (aws_s3_internal.is_wide(names) AND EXISTS (
+         SELECT FROM pg_depend
+          WHERE (classid, objid) = (pg_class.tableoid, pg_class.oid) AND refclassid <> 'pg_namespace'::regclass
+             OR (refclassid, refobjid) = (pg_class.tableoid, pg_class.oid)
+                AND (classid, objid) NOT IN (('pg_type'::regclass::oid, reltype), (pg_class.tableoid, reltoastrelid))))
   ) THEN
     RAISE wrong_object_type USING MESSAGE = 'aws_s3_export is not the temporary table of an export';
+  ELSIF aws_s3_internal.is_wide(names) THEN
+    source := format('(SELECT fields.* FROM ONLY %s AS stored (packed), json_to_record(packed::json) AS fields %s)',
+      source, aws_s3_internal.numbered_columns(names, options ->> 'format' = 'binary'));
   END IF;
   IF jsonb_typeof(options -> 'force_quote') = 'array' THEN
     of_rows := of_rows || jsonb_build_object('force_quote', ARRAY(
       SELECT array_position(names, it) FROM jsonb_array_elements_text(options -> 'force_quote') AS it));
   END IF;
   IF options ->> 'format' = 'binary' THEN
-    upload := aws_s3_internal.send(caller::name, 'upload', fields, 'pg_temp.aws_s3_export', options);
+    upload := aws_s3_internal.send(caller::name, 'upload', fields, source, options);
   ELSE
-    upload := aws_s3_internal.send(caller::name, 'upload', fields, 'pg_temp.aws_s3_export', of_rows,
+    upload := aws_s3_internal.send(caller::name, 'upload', fields, source, of_rows,
       (SELECT 'SELECT ' || string_agg(format('NULL AS %I', it), ', ') FROM unnest(names) AS it), options);
   END IF;
   RETURN aws_s3_internal.send(caller::name, 'complete', jsonb_build_object('upload', upload));
@@ -376,13 +397,6 @@ BEGIN
   END LOOP;
 END $$;
 
-CREATE FUNCTION aws_s3_internal.row_type(names text[], is_binary bool) RETURNS text
-LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-  SELECT format('CREATE TYPE pg_temp.aws_s3_row AS (%s)',
-    string_agg(format('"%s" pg_catalog.%s', it, CASE WHEN is_binary THEN 'bytea' ELSE 'text' END), ', '))
-  FROM generate_series(1, cardinality(names)) AS it
-$$;
-
 -- This keeps the caller's search_path, too. A cursor accepts every query that COPY accepts.
 CREATE FUNCTION aws_s3_internal.export(
   query text, bucket text, file_path text, option_list text, kms_key text,
@@ -406,10 +420,11 @@ BEGIN
   OPEN result NO SCROLL FOR EXECUTE query;
   FETCH RELATIVE 0 FROM result INTO empty_row;
   names := ARRAY(SELECT pg_catalog.json_object_keys(pg_catalog.row_to_json(empty_row)));
-  EXECUTE aws_s3_internal.row_type(names, is_binary);
+  EXECUTE 'CREATE TYPE pg_temp.aws_s3_row AS ' OPERATOR(pg_catalog.||) aws_s3_internal.numbered_columns(names, is_binary);
   -- Unlike INSERT, this fills no gaps in earlier pages, so the rows keep their order.
-  EXECUTE 'CREATE TEMPORARY TABLE aws_s3_export USING heap AS SELECT (fields).* FROM (
-             SELECT it::pg_temp.aws_s3_row AS fields FROM aws_s3_internal.rows_of($1, $2) AS it OFFSET 0) AS result'
+  EXECUTE pg_catalog.format('CREATE TEMPORARY TABLE aws_s3_export USING heap AS SELECT %s FROM (
+             SELECT it::pg_temp.aws_s3_row AS fields FROM aws_s3_internal.rows_of($1, $2) AS it OFFSET 0) AS result',
+    CASE WHEN aws_s3_internal.is_wide(names) THEN 'pg_catalog.row_to_json(fields)::pg_catalog.text' ELSE '(fields).*' END)
     USING result, is_binary;
   GET DIAGNOSTICS rows_uploaded = ROW_COUNT;
   CLOSE result;
