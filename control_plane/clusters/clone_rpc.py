@@ -35,14 +35,13 @@ class CloneHandlers:
     async def _renew(self, request: pb.RenewCloneRequest) -> bool:
         """Return False if the name is unused. A creation or deletion that has begun is completed first."""
         name, who, login = request.name, current_principal.get(), clone_login_from(request.login)
-        ttl_s = clone_tokens.allowed_ttl_s(who, request.ttl_s)
         async with self._clusters.lock(name):
             if (await self._metadata.state()).phase(name) is Phase.DELETING:
                 await self._clusters.delete_locked(name)
             if not (await self._metadata.state()).has_volume(name):
                 return False
             await self._metadata.change(
-                clones.renew, who, name, request.source, ttl_s, login, self._clock.now()
+                clones.renew, who, name, request.source, request.ttl_s, login, self._clock.now()
             )
         return True
 

@@ -15,7 +15,12 @@ from typing import Any
 def _input(name: str, variable: str = "", *, required: bool = True) -> str:
     value = os.environ.get(variable or f"INPUT_{name.upper()}", "").strip()
     if required and not value:
-        sys.exit(f"::error::The input `{name}` is empty.")
+        why = (
+            " Runs for forks and for Dependabot do not get the repository's secrets."
+            if name == "token"
+            else ""
+        )
+        sys.exit(f"::error::The input `{name}` is empty.{why}")
     if not value.isprintable():
         sys.exit(f"::error::The input `{name}` must be one line of text.")
     return value

@@ -16,7 +16,7 @@ from proto.status_pb2 import ClusterStatus
 from proto.upgrades_pb2 import GetUpgradeRequest, StartUpgradeRequest, Upgrade
 from sixfold.display.output import console
 from sixfold.display.upgrade_status import is_running, step_text
-from volume.errors import InvalidRequest, NotTrusted, PeerUnavailable, VolumeBusy
+from volume.errors import InvalidRequest, NotAllowed, NotTrusted, PeerUnavailable, VolumeBusy
 
 _POLL_S: Final = 0.1
 _SILENCE_S_MAX: Final = 60.0
@@ -86,7 +86,7 @@ def upgrade_clone(client: ControlClient, status: ClusterStatus, name: str, typed
             request = StartUpgradeRequest(cluster=name, version=version, skip_rehearsal=True)
             if has_failed(result := follow(client, client.ask(request, Upgrade, SLOW_S_MAX))):
                 raise CommandFailed(result.problem)
-    except (CommandFailed, InvalidRequest) as error:
+    except (CommandFailed, InvalidRequest, NotAllowed) as error:
         client.change(DeleteClusterRequest(name=name))
         raise CommandFailed(f"{name} was not created: {error}") from error
     status = status_with_retry(client, name)

@@ -123,6 +123,13 @@ def test_the_password_works_through_the_gateway_on_a_reader_and_after_a_failover
     assert not _admits(cluster, made["url"].replace(made["password"], "of-source"))
 
 
+@pytest.mark.long
+def test_a_refused_upgrade_leaves_no_clone(reused, monkeypatch):
+    monkeypatch.setenv("SIXFOLD_TOKEN", _token(reused))
+    refused = reused.run("clone", "pr-1", "--upgrade", "18", "--control", reused.spec().control.address)
+    assert "pr-1 was not created" in refused.stderr and "pr-1" not in _names(reused)
+
+
 def test_inputs_stay_text(reused, tmp_path):
     act = _action(reused, tmp_path)
     outcome = act(name="--help $(touch made) `touch made` ##[error]")

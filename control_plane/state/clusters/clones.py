@@ -11,7 +11,7 @@ from typing import Final
 from cluster.security.clone_login import CloneLogin, check_login
 from cluster.security.roles import Principal
 from control_plane.state.clusters import clone_tokens
-from control_plane.state.clusters.cluster_specs import check_not_idle, set_ttl
+from control_plane.state.clusters.cluster_specs import check_not_idle, check_ttl, set_ttl
 from control_plane.state.machine_versions import check_format_11
 from control_plane.state.rules import change_spec, check_no_regions
 from control_plane.state.state import State
@@ -71,6 +71,7 @@ def renew(
 ) -> State:
     """Renew a clone's time to live and password. A cluster that merely has the same name is refused."""
     clone_tokens.check_owner(state, who, name)
+    is_chosen, ttl_s = bool(ttl_s), clone_tokens.allowed_ttl_s(who, ttl_s)
     spec, refusal = state.spec(name), f"cannot reuse {name}"
     if not (source and state.is_cluster(name) and state.source_of(name) == source) or spec.is_staging:
         raise InvalidRequest(f"{refusal}: it is not a clone of {source}")
@@ -81,10 +82,11 @@ def renew(
     if login and (spec.login is None or spec.login.user != login.user):
         raise InvalidRequest(f"{refusal}: it was not created with that --login; delete it first")
     check_not_idle(state, name)
-    if (
-        ttl_s and now_s + ttl_s > spec.expires_s
-    ):  # an earlier time would also apply to other users' copies of it
+    if ttl_s and now_s + ttl_s > spec.expires_s:
         state = set_ttl(state, name, ttl_s, now_s)
+    elif is_chosen:  # `set_ttl` would also shorten the life of other users' copies of it
+        check_ttl(ttl_s)
+        state = change_spec(state, name, expires_s=now_s + ttl_s)
     return set_login(state, name, login)
 
 

@@ -185,11 +185,13 @@ async def test_its_clones_are_limited_in_number_resets_and_lifetime(world, monke
 
 
 @simulated
-async def test_a_renewal_only_extends_a_clone_that_the_caller_has_made_in_the_same_way(world):
+async def test_a_renewal_only_changes_a_clone_that_the_caller_has_made_in_the_same_way(world):
     deployment, _ = await _with_clone(world)
     successor, first_s = await _token(deployment), (await deployment.clusters())["pr"].expires_s
-    await deployment.ask(_renewal("pr", ttl_s=1), successor)
-    assert (await deployment.clusters())["pr"].expires_s == first_s
+    await deployment.ask(_clone("copy", source="pr", ttl_s=10**6))
+    await deployment.ask(_renewal("pr", ttl_s=30), successor)
+    found = await deployment.clusters()
+    assert found["pr"].expires_s < first_s == found["copy"].expires_s
     assert (await deployment.ask(_renewal("pr", login=_LOGIN), successor)).exists
     assert (await deployment.clusters())["pr"].expires_s > first_s
     for caller, request, words in (
