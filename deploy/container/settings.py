@@ -10,7 +10,7 @@ from typing import Final
 
 from cluster.engine import EngineName
 from launcher.data_directory import DataDirectory
-from runtime.files.user_files import read_text
+from runtime.files.user_files import checked_utf8, read_text
 from volume.errors import InvalidRequest
 
 INNER_PORT: Final = 6440
@@ -85,13 +85,11 @@ def _value(environment: Mapping[str, str], name: str) -> str:
     if value:
         raise CannotStart(f"set either {name} or {name}_FILE, not both")
     try:
-        content = read_text(Path(file))
+        content = checked_utf8(read_text(Path(file)), file)
     except OSError as error:
         raise CannotStart(f"{name}_FILE: read {file}: {error.strerror}") from None
     except InvalidRequest as error:
         raise CannotStart(f"{name}_FILE: {error}") from None
-    if "\0" in content:
-        raise CannotStart(f"{name}_FILE: {file} contains a zero byte; save it as UTF-8 text")
     return content.rstrip("\n")
 
 

@@ -16,7 +16,12 @@ from runtime.network.addresses import PORT_MAX, address_at
 
 def token_in_environment() -> str:
     """SIXFOLD_TOKEN, without the BOM and the CR that `$(cat FILE)` may add."""
-    return os.environ.get("SIXFOLD_TOKEN", "").removeprefix("\ufeff").strip()
+    token = os.environ.get("SIXFOLD_TOKEN", "").removeprefix("\ufeff").strip()
+    if not (token.isascii() and token.isprintable()):
+        raise CommandFailed(
+            "SIXFOLD_TOKEN must be one line of ASCII: if it comes from a file, save that as UTF-8"
+        )
+    return token
 
 
 def control_address(dir: Path, control: str | None = None) -> ControlTarget:

@@ -4,8 +4,11 @@ The format is detected from the content, never from the file's name. Text in any
 does the binary data in a dump. Errors are InvalidRequest, and never quote the content, which may be a secret.
 """
 
+import base64
 import codecs
+import os
 import re
+import ssl
 import zlib
 from collections.abc import Iterable, Iterator
 from functools import partial
@@ -123,15 +126,49 @@ def chunks_of(file: IO[bytes]) -> Iterator[bytes]:
 
 
 def decode_text(chunks: Iterable[bytes], name: str) -> str:
-    """Decode a small text file, with LF for each CRLF. Bytes that are not UTF-8 become surrogates, as in file names."""
+    """Decode a small text file, with LF as its line ending. Bytes that are not UTF-8 become surrogates, as in file names."""
     content = b""
     for chunk in UserFile(chunks, name):
         if len(content := content + chunk) > TEXT_BYTES_MAX:
             raise InvalidRequest(f"{name} is larger than 1 MiB: check that it is the right file")
-    return content.decode(errors="surrogateescape").replace("\r\n", "\n")
+    return content.decode(errors="surrogateescape").replace("\r\n" if b"\n" in content else "\r", "\n")
+
+
+def checked_utf8(text: str, name: str) -> str:
+    """Return a result of `decode_text`, unless it is binary or in a code page, which cannot be guessed."""
+    if found := re.search("[\0\udc80-\udcff]", text):
+        line = text.count("\n", 0, found.start()) + 1
+        problem = (
+            "contains a zero byte" if found[0] == "\0" else "has another encoding, such as Windows-1252,"
+        )
+        raise InvalidRequest(f"{name} {problem} in line {line}: save it as UTF-8 text")
+    return text
 
 
 def read_text(path: Path) -> str:
     """Read a file through `decode_text`. Also raises OSError."""
     with path.open("rb") as file:
         return decode_text(chunks_of(file), str(path))
+
+
+def read_certificates(file: str, setting: str) -> str:
+    """Return the certificates of a PEM or DER file as PEM, without its comments and private keys."""
+    name = f"{setting} ({file})"
+    try:
+        with open(os.path.expanduser(file), "rb") as opened:
+            content = opened.read(TEXT_BYTES_MAX + 1)
+    except OSError as error:
+        raise InvalidRequest(f"read {name}: {error.strerror}") from None
+    bodies = re.findall(
+        r"-----BEGIN CERTIFICATE-----([^-]+)-----END CERTIFICATE-----", decode_text([content], name)
+    )
+    try:
+        found = [base64.b64decode("".join(each.split())) for each in bodies] or [content]
+        text = "".join(map(ssl.DER_cert_to_PEM_cert, found))
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=text)
+    except (ValueError, ssl.SSLError):
+        problem = "a malformed certificate" if bodies else "no certificate"
+        raise InvalidRequest(
+            f"{name} has {problem}: name the CA's certificate in PEM or DER format"
+        ) from None
+    return text

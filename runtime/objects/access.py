@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote, unquote
 
-from runtime.files.user_files import read_text
+from runtime.files.user_files import read_certificates, read_text
 from volume.errors import InvalidRequest
 
 MACHINE_ROLE: Final = "machine_role"
@@ -115,23 +115,9 @@ def access_from_environment(typed: str, environment: Mapping[str, str] = os.envi
             raise InvalidRequest(f"read GOOGLE_APPLICATION_CREDENTIALS: {error.strerror}") from None
     uses_tls = not keys.get("endpoint", "").startswith("http:")
     if scheme == "s3" and uses_tls and (file := environment.get("AWS_CA_BUNDLE")):
-        keys[CA_BUNDLE] = _certificates_in(file)
+        keys[CA_BUNDLE] = read_certificates(file, "AWS_CA_BUNDLE")
     if environment.get("SIXFOLD_MACHINE_ROLE") == "1":
         keys[MACHINE_ROLE] = "1"
     access = ObjectStoreAccess(f"{scheme}://{rest.rstrip('/')}", keys)
     access.check()
     return access
-
-
-def _certificates_in(file: str) -> str:
-    """Extract only the certificates from a PEM file, which may also hold a private key."""
-    try:
-        text = read_text(Path(os.path.expanduser(file)))
-    except OSError as error:
-        raise InvalidRequest(f"read AWS_CA_BUNDLE ({file}): {error.strerror}") from None
-    found = re.findall(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----", text)
-    if not found:
-        raise InvalidRequest(
-            f"AWS_CA_BUNDLE ({file}) has no certificate: name the CA's certificate in PEM format"
-        )
-    return "\n".join(found) + "\n"

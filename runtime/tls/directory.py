@@ -101,7 +101,8 @@ class Tls:
             return cls(folder)
         except (OSError, ValueError) as error:
             raise InvalidRequest(
-                f"read the certificates in {folder}: {error}; `sixfold machines join` or `sixfold security certificate` makes them"
+                f"read the certificates in {folder}: {error}; they must be PEM files in UTF-8, and"
+                " `sixfold machines join` or `sixfold security certificate` makes them"
             ) from None
 
     async def client_context(self, address: str) -> ssl.SSLContext:
@@ -137,7 +138,7 @@ class Tls:
         # A missing policy file must not readmit the removed machines.
         self.policy = policy if seen[-1] else replace(policy, removed=self.policy.removed)
         uses = [(False, ssl.CERT_REQUIRED), *((True, mode) for mode in ssl.VerifyMode)]
-        authority = (self.folder / AUTHORITY_FILE).read_text()
+        authority = (self.folder / AUTHORITY_FILE).read_text("ascii", "ignore")  # without a BOM
         self._contexts = {each: self._new_context(authority, *each) for each in uses}
         self.authority = authority
         self._issuers = [each["subject"] for each in self._contexts[uses[0]].get_ca_certs()]

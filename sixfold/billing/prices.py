@@ -1,5 +1,6 @@
 """Reads a price file. prices.toml is the one that ships with Sixfold."""
 
+import re
 import tomllib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, fields
@@ -67,9 +68,9 @@ def _prices(found: dict[str, Any]) -> Prices:
         raise BadPrices("hours_per_month must be at least 1; AWS takes 730")
     classes = _table(found, "instance_hour")
     return Prices(
-        str(found["source"]),
-        str(found["date"]),
-        str(found["currency"]),
+        _text(found, "source"),
+        _text(found, "date"),
+        _text(found, "currency"),
         hours,
         backup,
         transfer,
@@ -77,6 +78,12 @@ def _prices(found: dict[str, Any]) -> Prices:
         _tariff(found, "io_optimized"),
         {name: _class_price(name, price) for name, price in classes.items()},
     )
+
+
+def _text(found: dict[str, Any], name: str) -> str:
+    if re.search("[\udc80-\udcff]", text := str(found[name])):
+        raise BadPrices(f"{name} has another encoding, such as Windows-1252: save the file as UTF-8")
+    return text
 
 
 def _class_price(name: str, price: object) -> Decimal:

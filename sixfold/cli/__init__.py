@@ -21,6 +21,12 @@ def main() -> None:
     except (UnknownSpelling, *REPORTED_ERRORS) as error:
         print(f"sixfold: {' '.join(str(error).split())}", file=sys.stderr)
         raise SystemExit(2 if isinstance(error, UnknownSpelling) else 1) from None
+    except UnicodeEncodeError as error:
+        if not "\udc80" <= error.object[error.start] <= "\udcff":  # how Python keeps a byte that is not UTF-8
+            raise
+        sys.exit(
+            "sixfold: an argument, a variable or a file is not in UTF-8: convert it, for example with iconv"
+        )
     finally:
         if _follows_interrupt(sys.exception()):
             # Ctrl-C may leave an object half closed, such as an event loop. Its finalizer would print a traceback.

@@ -10,6 +10,7 @@ from operations.history.queries import side_of
 from operations.history.search import answer_text, find_change
 from operations.reporting import command
 from operations.times import parse_time_us
+from runtime.files.user_files import checked_utf8, chunks_of, decode_text
 from sixfold.display.output import console, json_result
 from sixfold.history.diff import print_diff
 from sixfold.history.table_restore import restore_table_from
@@ -60,7 +61,9 @@ def when(
     Example:
         sixfold when "SELECT count(*) FROM orders" --since '2 hours ago'
     """
-    query = sys.stdin.read() if query == "-" else query
+    if query == "-":
+        query = decode_text(chunks_of(sys.stdin.buffer), "the query")
+    query = checked_utf8(query, "the query")
     since_us, until_us = parse_time_us(since), parse_time_us(until)
     if until_us and since_us > until_us:
         raise typer.BadParameter("--since must be before --until")

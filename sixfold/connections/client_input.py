@@ -17,6 +17,8 @@ _OTHER_ENCODING: Final = re.compile(
     rb"^(?:/\*!\d+ SET NAMES |SET client_encoding = ')(?!utf8|UTF8)(\w+)", re.M
 )
 """An encoding other than UTF-8, as mysqldump and pg_dump declare it."""
+_CR_ENDS_LINE: Final = re.compile(rb"\A\s*(--|#)|;[ \t]*(\r|--|#)|\r\Z")
+"""In a script without LF, this tells line endings from a CR within a string."""
 
 
 def run_script(
@@ -46,6 +48,8 @@ def decoded_script(chunks: Iterable[bytes]) -> Iterator[bytes]:
     for number, block in enumerate(whole_lines(file)):
         if number == 0 and block.startswith(b"PGDMP\x01"):
             raise CommandFailed("this is an archive of `pg_dump -Fc`, not a script: load it with pg_restore")
+        if number == 0 and b"\n" not in block and _CR_ENDS_LINE.search(block):
+            block = block.replace(b"\r", b"\n")  # mysql would skip everything after the first comment
         if file.converted_from and (declared := _OTHER_ENCODING.search(block)):
             raise CommandFailed(
                 f"the script is saved as {file.converted_from}, but declares the encoding {declared[1].decode()},"

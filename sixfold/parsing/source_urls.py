@@ -9,7 +9,7 @@ from cluster.engine import EngineName
 from cluster.imports import ImportSource
 from cluster.security.passwords import is_one_line
 from operations.errors import CommandFailed
-from runtime.files.user_files import read_text
+from runtime.files.user_files import checked_utf8, read_certificates, read_text
 
 PASSWORD_VARIABLE: Final = "SIXFOLD_SOURCE_PASSWORD"
 
@@ -34,7 +34,7 @@ _FORM: Final = (
 
 
 def parse_source_url(text: str) -> tuple[EngineName, ImportSource]:
-    """Raises CommandFailed, and OSError for the file of CA certificates."""
+    """Raises CommandFailed, and InvalidRequest for the file of CA certificates."""
     try:
         url = urlsplit(text.strip())
         port = url.port
@@ -68,13 +68,13 @@ def _tls_of(options: dict[str, str]) -> tuple[str, str]:
         raise CommandFailed(f"sslmode must be one of {', '.join(_MODES.values())}")
     if mode.startswith("verify") and not file:
         raise CommandFailed(f"sslmode={mode} needs the source's CA certificates: add sslrootcert=FILE")
-    return mode, read_text(Path(file).expanduser()) if file else ""
+    return mode, read_certificates(file, "sslrootcert") if file else ""
 
 
 def source_password(file: Path | None) -> str:
     """Return the password without the line's end; empty if none was given. No program that starts later inherits it."""
-    in_environment = os.environ.pop(PASSWORD_VARIABLE, "")
-    password = (read_text(file) if file else in_environment).rstrip("\r\n")
+    in_environment = os.environ.pop(PASSWORD_VARIABLE, "").removeprefix("\ufeff")
+    password = (checked_utf8(read_text(file), str(file)) if file else in_environment).rstrip("\r\n")
     if not is_one_line(password):
         raise CommandFailed("the source's password must be one line of text, without control characters")
     return password

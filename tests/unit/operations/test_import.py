@@ -8,18 +8,19 @@ from operations.errors import CommandFailed
 from operations.importing.first_copy import version_for
 from operations.importing.pipelines import Program, run_pipelines
 from operations.mysql.imports.checks import missing_privileges
+from runtime.tls.certificates import make_ca
 from sixfold.parsing.source_urls import parse_source_url
 
 
 def test_a_url_names_the_engine_and_the_source(tmp_path):
-    (tmp_path / "ca").write_text("PEM")
+    (tmp_path / "ca").write_text(pem := make_ca("source", 1e9).certificate)
     assert parse_source_url("postgres://m%40e@[::1]/my%20shop") == (
         EngineName.POSTGRES,
         ImportSource("::1", 5432, "m@e", "my shop"),
     )
     assert parse_source_url(f"mysql://me@old:33/shop?ssl-mode=VERIFY_IDENTITY&ssl-ca={tmp_path}/ca") == (
         EngineName.MYSQL,
-        ImportSource("old", 33, "me", "shop", "", "verify-full", "PEM"),
+        ImportSource("old", 33, "me", "shop", "", "verify-full", pem),
     )
 
 
