@@ -81,6 +81,19 @@ class Channel(StrEnum):
     """The output of a user's script. It may quote unmasked data, so it is never stored."""
 
 
+UNCHANGED_DATABASES: Final = "unchanged_databases"
+"""In the result of a prepared clone or a reset: the databases with tables, of which the script has changed none."""
+
+
+def unchanged_text(clone: str, databases: list[str]) -> str:
+    shown = (each if each.isprintable() else repr(each) for each in databases[:20])
+    names = ", ".join(shown) + (f" and {len(databases) - 20} more" if databases[20:] else "")
+    return (
+        f"The script never entered the database{'s' * (len(databases) > 1)} {names}, or changed no table there,"
+        f" so {clone} has that data as it is in the source"
+    )
+
+
 def pack(saved: dict[str, Any]) -> bytes:
     """Encode what an operation has saved. An inventory repeats its advice, so it is compressed."""
     return zlib.compress(json.dumps(saved).encode())

@@ -13,15 +13,19 @@ from cluster.operations import (
     COMMAND_SILENCE_S_MAX,
     QUERIES,
     TAKEOVER_S,
+    UNCHANGED_DATABASES,
     Kind,
     OperationState,
     OperationStep,
+    unchanged_text,
+    unpack,
 )
 from control_plane.clusters.deletion_rules import begin_deletion
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.operations.workers import Workers, kill_worker
 from control_plane.state.clusters import operations
+from control_plane.state.event_log import with_warning
 from control_plane.state.models.operations import Lines, Operation
 from control_plane.state.state import State
 from runtime.clock import Clock
@@ -145,6 +149,8 @@ class OperationController:
         def rule(state: State) -> State:
             _check_same_claim(state, operation)
             has_cluster = state.operations[operation.id].step is OperationStep.STARTING
+            if has_cluster:
+                state = _with_refresh_warning(state, state.operations[operation.id], self._clock.now())
             state = operations.end(state, operation.id, outcome, error, self._clock.now())
             if operation.kind is Kind.TEMPORARY_CLONE and has_cluster:
                 with suppress(InvalidRequest):  # a user has protected it
@@ -156,6 +162,16 @@ class OperationController:
         self.changed.set()
         about = {"id": operation.id, "kind": operation.kind, "cluster": operation.cluster}
         events.info("operation.ended", **about, state=outcome)
+
+
+def _with_refresh_warning(state: State, operation: Operation, now_s: float) -> State:
+    """Nobody watches a scheduled refresh, so an event names the databases that its script has missed."""
+    is_refresh = (
+        operation.kind is Kind.RESET and not operation.in_command and state.spec(operation.cluster).refresh
+    )
+    if is_refresh and (names := unpack(operation.saved).get(UNCHANGED_DATABASES)):
+        return with_warning(state, operation.cluster, now_s, unchanged_text(operation.cluster, names))
+    return state
 
 
 def _check_same_claim(state: State, seen: Operation) -> None:

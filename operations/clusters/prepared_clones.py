@@ -1,26 +1,27 @@
 """The steps of a prepared clone and of a reset. A script runs in a staging clone (control_plane/state/clusters/clones.py)."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Final
+from functools import partial
+from importlib import import_module
 
 from google.protobuf.json_format import ParseDict
 
 from cluster.engine import EngineName, parse_engine_name
-from cluster.operations import OperationStep
+from cluster.operations import UNCHANGED_DATABASES, OperationStep, unchanged_text
 from launcher.data_directory import DataDirectory
 from operations.clusters.catch_up import catch_up
 from operations.clusters.creation import make_cluster, wait_for_new_cluster
-from operations.clusters.scripts import check_needs_no_client, run_as_sql
+from operations.clusters.scripts import check_needs_no_client, run_as_sql, with_commits
 from operations.clusters.software import described
 from operations.clusters.temporary_clone import temporary_clone
 from operations.deployment.control_client import SLOW_S_MAX, ControlClient
 from operations.deployment.engines import client_bindir, login_of, use_password
 from operations.deployment.readiness import wait_for_writer
 from operations.deployment.sql_target import connection_target
-from operations.errors import CommandFailed
+from operations.errors import CommandFailed, Declined
 from operations.history.engine import Server
-from operations.reporting import activity
+from operations.reporting import activity, notice, remark
 from operations.stored.run import Run
 from proto.clusters_pb2 import (
     GetPrepareScriptReply,
@@ -30,12 +31,7 @@ from proto.clusters_pb2 import (
 )
 from proto.control_pb2 import BacktrackReply
 from proto.status_pb2 import ClusterStatus
-
-_COMMIT: Final = {
-    EngineName.POSTGRES: "\n;SET client_min_messages = error; COMMIT;\n",
-    EngineName.MYSQL: "\n\\g\nCOMMIT \\g\n",
-}
-"""The end of every script. Otherwise a script that lacks its last COMMIT would succeed, and change nothing."""
+from runtime.installation import module_name
 
 
 def stored_script(client: ControlClient, clone: str) -> str | None:
@@ -99,22 +95,49 @@ def _staging_clone(run: Run, source: str, time_us: int, script: str) -> Iterator
             )
         run.advance(OperationStep.PREPARING)
         with activity("running the script"):
-            _prepare(run, status, staging.name, script)
-        run.advance(OperationStep.SWITCHING, time_us=staging.time_us)
+            in_client = partial(run.run_script, staging.name) if run.run_script else None
+            unchanged = prepare(_server(run, status, staging.name), script, in_client)
+        if unchanged:
+            change = "USE" if parse_engine_name(status.engine) is EngineName.MYSQL else r"\connect"
+            remark(
+                f"Warning: {unchanged_text(run.cluster, unchanged)}. To prepare a database, name it"
+                f" with --database, or with {change} in the script."
+            )
+        run.advance(OperationStep.SWITCHING, time_us=staging.time_us, **{UNCHANGED_DATABASES: unchanged})
         yield staging.name
 
 
-def _prepare(run: Run, status: ClusterStatus, name: str, script: str) -> None:
+def _server(run: Run, status: ClusterStatus, name: str) -> Server:
     data_dir = DataDirectory(run.dir)
     if run.control is None:
         use_password(data_dir)
     engine, address, _ = connection_target(data_dir, run.control, name, None, reader=False)
-    bindir = client_bindir(data_dir, status)
-    server = Server(engine, address, login_of(status.instances), bindir)
-    if not (run.run_script(name, script + _COMMIT[engine]) if run.run_script else run_as_sql(server, script)):
+    return Server(engine, address, login_of(status.instances), client_bindir(data_dir, status))
+
+
+def prepare(server: Server, script: str, in_client: Callable[[str], bool] | None = None) -> list[str]:
+    """Run the script, and return the databases in which it has changed no table.
+
+    The engine is asked for those, because a script's text does not show what its procedures and included files do.
+    """
+    staging = import_module(module_name(f"operations.{server.engine}.staging"))
+    try:
+        if count := staging.roll_back_prepared(server):
+            notice(
+                f"the clone omits the source's prepared transactions ({count}), whose rows no script can see"
+            )
+        before = set(staging.fingerprints(server).values())
+    except staging.ERROR as error:
+        if not in_client:
+            raise Declined(f"the worker cannot inspect the clone ({error})") from error
+        raise CommandFailed(f"the script has failed to start, so nothing was changed: {error}") from error
+    if not (in_client(with_commits(server.engine, script)) if in_client else run_as_sql(server, script)):
         raise CommandFailed("the script has failed, so nothing was changed")
-    if engine is EngineName.MYSQL:
-        from operations.mysql.statistics import renew_statistics
-    else:
-        from operations.postgres.statistics import renew_statistics
-    renew_statistics(server)
+    try:
+        after = staging.fingerprints(server)
+        staging.renew_statistics(server)
+    except staging.ERROR as error:
+        raise CommandFailed(
+            f"cannot renew the statistics after the script, so nothing was changed: {error}"
+        ) from error
+    return sorted(name for name, fingerprint in after.items() if fingerprint in before)

@@ -27,6 +27,10 @@ def _conninfo(server: Server) -> str:
     )
 
 
+def in_database(server: Server, name: str) -> Server:
+    return server._replace(login=server.login._replace(database=name))
+
+
 def connect(server: Server) -> psycopg.Connection[Any]:
     """Open one of Sixfold's own sessions."""
     return postgres.connect(_conninfo(server), prepare_threshold=None)

@@ -10,6 +10,7 @@ from pathlib import Path
 from clients.instance import clone_login_message
 from cluster.engine import EngineName, parse_engine_name
 from cluster.engines.software import parse_version
+from cluster.operations import UNCHANGED_DATABASES
 from cluster.security.clone_login import new_login
 from launcher.data_directory import DataDirectory
 from operations.clusters.catch_up import catch_up
@@ -81,8 +82,12 @@ class _Cloning:
             return self._finish(self._create(request))
         from sixfold.clusters.prepared_clones import prepare_clone  # other clones start sooner
 
-        prepared = prepare_clone(self._client, request, self._dir, self._control, no_wait=options.no_wait)
-        return prepared if options.no_wait else self._finish(prepared["time_us"])
+        prepared = prepare_clone(
+            self._client, request, options.database, self._dir, self._control, no_wait=options.no_wait
+        )
+        if options.no_wait:
+            return prepared
+        return self._finish(prepared["time_us"]) | {UNCHANGED_DATABASES: prepared.get(UNCHANGED_DATABASES)}
 
     def _request(self) -> MakeClusterRequest:
         options, login = self._options, None

@@ -7,7 +7,7 @@ from typing import Any
 
 from google.protobuf.json_format import MessageToDict
 
-from cluster.operations import Kind
+from cluster.operations import UNCHANGED_DATABASES, Kind
 from operations.clusters.catch_up import catch_up
 from operations.clusters.prepared_clones import source_of, stored_script
 from operations.clusters.software import described
@@ -20,7 +20,7 @@ from proto.control_pb2 import BacktrackReply
 from proto.operations_pb2 import ScheduleRefreshRequest
 from sixfold.backups.schedules import parse_interval, parse_time_of_day
 from sixfold.clusters.clone_logins import wait_for_login
-from sixfold.clusters.scripts import read_script, run_with_client, why_script_runs_here
+from sixfold.clusters.scripts import read_script, revised_script, run_with_client, why_script_runs_here
 from sixfold.connections.operations import OperationCall
 from sixfold.display.cluster_settings import refresh_text
 from sixfold.display.disabled import copy_object, print_disabled
@@ -32,8 +32,15 @@ def _call(client: ControlClient, dir: Path, control: str | None, no_wait: bool) 
 
 
 def prepare_clone(
-    client: ControlClient, request: MakeClusterRequest, dir: Path, control: str | None, *, no_wait: bool
+    client: ControlClient,
+    request: MakeClusterRequest,
+    database: str | None,
+    dir: Path,
+    control: str | None,
+    *,
+    no_wait: bool,
 ) -> dict[str, Any]:
+    request.prepare_script = revised_script(client, request.source, "", request.prepare_script, database)
     call, reason = (
         _call(client, dir, control, no_wait),
         why_script_runs_here(client, request.source, request.prepare_script),
@@ -46,6 +53,7 @@ def reset_clone(
     client: ControlClient,
     name: str,
     prepare: Path | None,
+    database: str | None,
     dir: Path,
     control: str | None,
     *,
@@ -53,8 +61,13 @@ def reset_clone(
     no_wait: bool,
 ) -> dict[str, object]:
     """Reset the clone, print the result, and return the fields of --json."""
-    source = source_of(client, name)
-    script = stored_script(client, name) if prepare is None else read_script(prepare)
+    source, script, unchanged = source_of(client, name), stored_script(client, name), None
+    if prepare is not None or script is not None:
+        script = revised_script(
+            client, name, script or "", read_script(prepare) if prepare else None, database
+        )
+    elif database is not None:
+        raise CommandFailed(f"--database needs --prepare, because {name} has no script")
     confirm(f"All changes in {name} will be replaced by the newest data of {source}.", yes=yes)
     started_s = time.monotonic()
     if script is None and not no_wait:  # this is one request, so it needs no worker
@@ -67,13 +80,13 @@ def reset_clone(
         call.run(Kind.RESET, name, {"script": script}, why_here=why_script_runs_here(client, name, script))
         if no_wait:
             return call.result
-        time_us = call.result["time_us"]
+        time_us, unchanged = call.result["time_us"], call.result.get(UNCHANGED_DATABASES)
     status, elapsed_s = status_with_retry(client, name), time.monotonic() - started_s
     prepared = "" if script is None else ", and ran its script,"
     console.out(f"Reset {name} to {source} as of {format_time_us(time_us)}{prepared} in {elapsed_s:.1f} s.")
     print_disabled(status)
     wait_for_login(client, name)
-    return copy_object(name, time_us, status)
+    return copy_object(name, time_us, status) | ({} if script is None else {UNCHANGED_DATABASES: unchanged})
 
 
 def schedule_refresh(client: ControlClient, name: str, when: str, *, yes: bool) -> None:

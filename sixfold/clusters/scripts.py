@@ -8,23 +8,35 @@ from pathlib import Path
 from typing import Final
 
 from cluster.engine import EngineName, parse_engine_name
+from operations.clusters.script_databases import split_database, with_database
 from operations.clusters.scripts import check_needs_no_client
 from operations.clusters.software import described
 from operations.deployment.control_client import ControlClient
 from operations.errors import CommandFailed, Declined
-from runtime.files.user_files import read_text
+from runtime.files.user_files import checked_utf8, read_text
 
 _SCRIPT_BYTES_MAX: Final = 200 * 1024
 _SESSION_VARIABLES: Final = ("PGOPTIONS", "PGTZ", "PGDATESTYLE", "PGCLIENTENCODING", "PGSERVICE")
 
 
 def read_script(file: Path) -> str:
-    script = read_text(file)
+    script = checked_utf8(read_text(file), str(file))
     if not script.strip():
         raise CommandFailed(f"{file} is empty, so it would prepare nothing")
     if len(json.dumps(script)) > _SCRIPT_BYTES_MAX:
         raise CommandFailed(f"{file} is too large: a script may have about {_SCRIPT_BYTES_MAX // 1024} KiB")
     return script
+
+
+def revised_script(
+    client: ControlClient, cluster: str, stored: str, script: str | None, database: str | None
+) -> str:
+    """Return the script to run and store. A `script` or a `database` that is None stays as it is in `stored`."""
+    if database is not None and not (database and database.isprintable()):
+        raise CommandFailed(f"--database needs the name of a database, not {database!r}")
+    engine = parse_engine_name(described(client, cluster).engine)
+    old_database, old_script = split_database(engine, stored)
+    return with_database(engine, database or old_database, script or old_script)
 
 
 def run_with_client(dir: Path, control: str | None, cluster: str, script: str) -> bool:

@@ -306,6 +306,10 @@ def reset(
             metavar="FILE", help="Run this SQL script first, now and at later resets. Default: the last one."
         ),
     ] = None,
+    database: Annotated[
+        str | None,
+        typer.Option(metavar="NAME", help="The database in which the script begins. Default: the last one."),
+    ] = None,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
     as_json: AsJson = False,
@@ -321,7 +325,7 @@ def reset(
         sixfold clusters reset dev
     """
     with json_result(as_json) as result, connect(dir, control) as client:
-        result |= reset_clone(client, name, prepare, dir, control, yes=yes, no_wait=no_wait)
+        result |= reset_clone(client, name, prepare, database, dir, control, yes=yes, no_wait=no_wait)
 
 
 def delete(

@@ -63,7 +63,10 @@ LoginRole = Annotated[
         metavar="ROLE", help="Give this existing role a password for this clone only, and print its URL."
     ),
 ]
-UrlDatabase = Annotated[str | None, typer.Option(metavar="NAME", help="The database in the URL of --login.")]
+CloneDatabase = Annotated[
+    str | None,
+    typer.Option(metavar="NAME", help="The database in which --prepare begins, and in the URL of --login."),
+]
 Reuse = Annotated[
     bool,
     typer.Option(
@@ -79,7 +82,7 @@ def clone(
     prepare: Prepare = None,
     upgrade: Upgrade = None,
     login: LoginRole = None,
-    database: UrlDatabase = None,
+    database: CloneDatabase = None,
     reuse: Reuse = False,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
@@ -141,8 +144,8 @@ def _check_clone(options: CloneOptions) -> None:
         raise typer.BadParameter("--no-wait needs --prepare, and excludes --upgrade and --login")
     if options.reuse and (options.at or options.script or options.upgrade):
         raise typer.BadParameter("--reuse keeps a clone's data, so it excludes --at, --prepare and --upgrade")
-    if options.database is not None and options.login is None:
-        raise typer.BadParameter("--database needs --login")
+    if options.database is not None and options.login is None and options.script is None:
+        raise typer.BadParameter("--database needs --login or --prepare")
 
 
 def backtrack(

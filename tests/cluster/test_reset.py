@@ -10,7 +10,7 @@ import pytest
 from cluster.engine import EngineName
 from operations.deployment.access import connect
 from proto.operations_pb2 import ScheduleRefreshRequest
-from sixfold.testing.drivers import DRIVERS
+from sixfold.testing.drivers import DRIVERS, rows
 from tests.harness.real_cluster import Cluster
 from tests.harness.workers import operations_of
 
@@ -23,7 +23,8 @@ _EMAILS = "SELECT email FROM people ORDER BY id"
 def cluster(request, tmp_path_factory):
     made = Cluster(tmp_path_factory.mktemp("reset"), engine=request.param)
     try:
-        made.up("--readers", "0")
+        is_postgres = request.param is EngineName.POSTGRES
+        made.up("--readers", "0", *["--set=max_prepared_transactions=2"] * is_postgres)
         made.must("sql", "CREATE TABLE people (id int PRIMARY KEY, email varchar(50)); CREATE USER clerk")
         yield made
     finally:
@@ -146,6 +147,7 @@ def test_a_schedule_refreshes_a_prepared_clone(cluster, tmp_path):
     cluster.must("clone", "nightly", "--prepare", str(script), "--no-wait")
     cluster.must("operations", "follow", "nightly")
     _set_emails(cluster, "secret", "new")
+    _add_database(cluster, "later")
     assert (
         json.loads(cluster.must("clusters", "set", "nightly", "--refresh", "2 days", "--json"))["refresh"]
         == "rate(2 days)"
@@ -157,7 +159,68 @@ def test_a_schedule_refreshes_a_prepared_clone(cluster, tmp_path):
             )
         )
     cluster.until(lambda: ("reset", "nightly") in {(it.kind, it.cluster) for it in operations_of(cluster)})
+    cluster.must("operations", "follow", "nightly")
     cluster.must("clusters", "set", "nightly", "--refresh", "off")
     cluster.must("operations", "follow", "nightly")
     assert _query(cluster, "nightly") == ["6*", "3*"] and _names(cluster) == set()
+    assert "never entered the database later," in cluster.must("clusters", "events", "nightly")
     cluster.must("clusters", "delete", "nightly")
+    cluster.must("sql", "DROP DATABASE later")
+
+
+def _session(cluster, name, database):
+    scheme = "postgresql" if cluster.engine is EngineName.POSTGRES else "mysql"
+    return DRIVERS[cluster.engine].connect(
+        f"{scheme}://sixfold@{cluster.spec().endpoint_of(name)}/{database}"
+    )
+
+
+def _execute(cluster, database, *statements):
+    with _session(cluster, "main", database) as session, session.cursor() as cursor:
+        for each in statements:
+            cursor.execute(each)
+
+
+def _add_database(cluster, name):
+    _execute(cluster, "main", f"CREATE DATABASE {name}")
+    table = "CREATE TABLE people (id int PRIMARY KEY, email text)"
+    _execute(cluster, name, table, "INSERT INTO people VALUES (1, 'secret')")
+
+
+def test_a_script_keeps_its_database_and_the_others_are_reported(cluster, tmp_path):
+    is_postgres, script = cluster.engine is EngineName.POSTGRES, tmp_path / "mask.sql"
+    use, quit = (r"\c", r"\q") if is_postgres else ("use", "exit")
+    for name in ("shop", "crm"):
+        _add_database(cluster, name)
+    insert = "INSERT INTO people VALUES (2, 'pending')"
+    *prepared, pending, rollback = (
+        ("BEGIN", insert, "PREPARE TRANSACTION 'x'", "TABLE pg_prepared_xacts", "ROLLBACK PREPARED 'x'")
+        if is_postgres
+        else ("XA START 'x'", insert, "XA END 'x'", "XA PREPARE 'x'", "XA RECOVER", "XA ROLLBACK 'x'")
+    )
+    _execute(cluster, "shop", *prepared)
+
+    def run(text, *words):
+        script.write_text(text)
+        done = cluster.run(*words, "two", "--prepare", str(script), "--json")
+        assert done.returncode == 0, done.stderr
+        unchanged = json.loads(done.stdout)["unchanged_databases"]
+        assert (f" {', '.join(unchanged)}, or changed no table" in done.stderr) == bool(unchanged)
+        with _session(cluster, "two", "shop") as session:
+            assert not rows(session, pending)
+            return rows(session, _EMAILS)[0][0], unchanged, "does the work itself" in done.stderr
+
+    mask, reset = "-- mask\rBEGIN; UPDATE people SET email = 'masked';\r", ("clusters", "reset")
+    assert run(mask, "clone", "--database", "shop") == ("masked", ["crm", "main"], False)
+    assert run(f"{mask}{use} crm\rTRUNCATE people; DROP DATABASE main", *reset) == ("masked", [], False)
+    assert run(f"{mask}{quit}\r", *reset) == ("masked", ["crm", "main"], True)
+    assert run("ALTER TABLE people DROP email", *reset, "--database", "crm") == (
+        "secret",
+        ["main", "shop"],
+        False,
+    )
+    refused = cluster.run(*reset, "two", "--database", "absent")
+    assert "absent" in refused.stderr and "nothing was changed" in refused.stderr
+    cluster.must("clusters", "delete", "two")
+    _execute(cluster, "shop", rollback)
+    _execute(cluster, "main", "DROP DATABASE shop", "DROP DATABASE crm")

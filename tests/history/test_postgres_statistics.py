@@ -2,7 +2,7 @@
 
 import pytest
 
-from operations.postgres.statistics import renew_statistics
+from operations.postgres.staging import renew_statistics
 
 
 @pytest.mark.long

@@ -1,10 +1,16 @@
 """A worker runs a script as the engine's client would, but obeys none of the client's own commands."""
 
+import subprocess
+from functools import partial
+
 import pytest
 
 from cluster.engine import EngineName
+from operations.clusters.prepared_clones import prepare
+from operations.clusters.script_databases import split_database, with_database
 from operations.clusters.scripts import check_needs_no_client, run_as_sql
-from operations.errors import Declined
+from operations.errors import CommandFailed, Declined
+from operations.postgres.connections import connect, in_database, program_words
 
 _COMPOUND = {
     EngineName.POSTGRES: "CREATE RULE r AS ON DELETE TO t DO (SELECT 1; SELECT 2); VACUUM t; DO $$ BEGIN NULL; END $$;",
@@ -51,3 +57,42 @@ def test_no_command_of_the_client_takes_effect(database, tmp_path) -> None:
             check_needs_no_client(server.engine, script)
         assert not _run(database, script)
     assert not written.exists() and database.rows("SELECT a FROM t") == []
+
+
+def test_a_worker_changes_only_the_database() -> None:
+    for words in (
+        "a user",
+        "- - host",
+        "host=b",
+        "\"dbname='a' host='b'\"",
+        "'postgres://b'",
+        ":name",
+        "`id`",
+    ):
+        with pytest.raises(Declined):
+            check_needs_no_client(EngineName.POSTGRES, rf"\connect {words}")
+
+
+def _in_psql(server, script):
+    words = [*program_words("psql", server), "-X", "-v", "ON_ERROR_STOP=1", "-f", "-"]
+    return subprocess.run(words, input=script.encode()).returncode == 0
+
+
+@pytest.mark.parametrize("in_client", [False, True])
+def test_the_databases_that_a_script_misses_are_reported(postgres, in_client) -> None:
+    server, odd = postgres.server, "a=\"b' \\ */"
+    quoted = '"' + odd.replace('"', '""') + '"'
+    run = partial(prepare, server, in_client=partial(_in_psql, server) if in_client else None)
+    postgres.run("CREATE TABLE t AS SELECT 1 AS a, 2 AS b", f"CREATE DATABASE {quoted}")
+    try:
+        text = "BEGIN; CREATE TABLE public.t AS SELECT 'kept'\n\\c postgres;\nTABLE s.t"
+        script = with_database(server.engine, odd, text)
+        check_needs_no_client(server.engine, script)
+        assert split_database(server.engine, script) == (odd, text) and run(script) == ["postgres"]
+        with connect(in_database(server, odd)) as session:
+            assert session.execute("TABLE public.t").fetchall() == [("kept",)]
+        assert run(f"UPDATE s.t SET a = 0; ALTER DATABASE {quoted} RENAME TO renamed") == ["renamed"]
+        with pytest.raises(CommandFailed, match="script has failed"):
+            run(script)
+    finally:
+        postgres.run(f"DROP DATABASE IF EXISTS {quoted}", "DROP DATABASE IF EXISTS renamed")
