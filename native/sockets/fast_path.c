@@ -80,11 +80,15 @@ int parse_loop(PyObject *tuple, void *into) {
 }
 
 void set_muted(Loop *loop, bool is_muted) {
-    for (int i = 0; is_muted != loop->is_muted && i < loop->count; i++) {
+    if (is_muted == loop->is_muted) return;
+    PyObject *type, *value, *traceback;
+    PyErr_Fetch(&type, &value, &traceback); /* the simulation's system calls run Python, which would lose it */
+    for (int i = 0; i < loop->count; i++) {
         struct epoll_event event = {.events = is_muted ? 0 : EPOLLIN};
         event.data.fd = loop->lent[i].fd < 0 ? ~loop->lent[i].fd : loop->lent[i].fd;
         io->epoll_ctl(loop->epoll_fd, EPOLL_CTL_MOD, event.data.fd, &event);
     }
+    PyErr_Restore(type, value, traceback);
     loop->is_muted = is_muted;
 }
 
