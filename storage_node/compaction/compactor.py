@@ -262,9 +262,7 @@ class Compactor:
         elif may_write:
             cost = _requests_for(segment, wanted) if segment.planner.extra_reads else 0
             await self._make_image(segment, wanted)
-            segment.planner.extra_reads = min(cost, max(0, segment.planner.extra_reads - cost))
-            if backlog_of(segment) < STEADY_DELTAS:
-                segment.planner.deferred_since_s = None
+            segment.planner.on_step(cost, has_backlog=backlog_of(segment) >= STEADY_DELTAS)
             await self._sharing.offer_images(segment)  # before another segment writes the same image
 
     def _due(self, segment: SegmentStore) -> Plan | None:
@@ -297,14 +295,12 @@ class Compactor:
 
         A merge never waits: it is planned only in the short time after an image in which no deltas are due.
         """
-        planner, now_s = segment.planner, self._clock.monotonic()
-        if planner.deferred_since_s is None:
-            planner.deferred_since_s = now_s
+        deferred_s = segment.planner.defer(self._clock.monotonic())
         return (
             wanted.kind == "merge"
             or backlog_of(segment) >= URGENT_DELTAS
-            or now_s - planner.deferred_since_s >= _DEFERRED_S_MAX
-            or planner.extra_reads >= _requests_for(segment, wanted)
+            or deferred_s >= _DEFERRED_S_MAX
+            or segment.planner.extra_reads >= _requests_for(segment, wanted)
         )
 
     def _exemptions(self, segment: SegmentStore) -> Exemptions:

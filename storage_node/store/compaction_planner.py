@@ -17,7 +17,7 @@ class CompactionPlanner:
         """The number of layers searched since the last image was written, summed over the pages read."""
         self.extra_reads = 0
         """The reads of a saturated disk that an image would have saved, less those that have paid for a step."""
-        self.deferred_since_s: float | None = None
+        self._deferred_since_s: float | None = None
         """When a saturated disk first deferred the next step."""
         self._layers = layers
         self._retention = retention
@@ -31,6 +31,18 @@ class CompactionPlanner:
 
     def count_lookups(self, count: int) -> None:
         self.layer_lookups += count
+
+    def defer(self, now_s: float) -> float:
+        """Note that the next step waits for a saturated disk, and return for how long it has."""
+        if self._deferred_since_s is None:
+            self._deferred_since_s = now_s
+        return now_s - self._deferred_since_s
+
+    def on_step(self, requests: int, *, has_backlog: bool) -> None:
+        """Subtract a step's requests from the extra reads. What remains pays for at most one more step."""
+        self.extra_reads = min(requests, max(0, self.extra_reads - requests))
+        if not has_backlog:
+            self._deferred_since_s = None
 
     def next_step(self, chain: Chain, exempt: Exemptions = NO_EXEMPTIONS) -> Plan | None:
         """Return the next compaction step, or None if there is nothing to do."""
