@@ -20,12 +20,13 @@ from api import autoscaling, sts
 from api.cloudwatch import operations as cloudwatch
 from api.console.routes import BrowserConsole, host_of
 from api.control_client import Caller, ControlClient
-from api.current_request import REQUEST_ID, REQUEST_REGION
+from api.current_request import IS_TERRAFORM, REQUEST_ID, REQUEST_REGION
 from api.data.service import DataApi
 from api.errors import ApiError, from_control_error
 from api.fallback import Fallback
 from api.protocols.query import error_xml
 from api.rds import dispatch
+from api.retries import is_terraform, status_for
 from api.secretsmanager import dispatch as secrets_manager
 from cluster.security.roles import ROOT_KEY_PRINCIPAL, Principal, key_id_in
 from runtime import logs
@@ -99,6 +100,7 @@ class _SignedRequests:
             body = await read_body(request)
             who, signed = await self._check(request, body)
             REQUEST_REGION.set(signed.region if _REGION_NAME.fullmatch(signed.region) else REGION)
+            IS_TERRAFORM.set(is_terraform(request))
             control = replace(self._control, caller=Caller(who, host_of(request), "api"))
             return await self._route(control, request, body, signed)
         except ApiError as error:
@@ -174,9 +176,9 @@ def error_response(request: Request, error: ApiError) -> Response:
     service = service_in(request.headers.get("authorization", ""))
     is_form = request.headers.get("content-type", "").startswith("application/x-www-form-urlencoded")
     if is_form or service == "s3":
-        return Response(error_xml(error, service), error.status, media_type="text/xml")
+        return Response(error_xml(error, service), status_for(request, error), media_type="text/xml")
     name = _JSON_ERRORS.get(service, {}).get(error.code, error.code)
     headers = {"x-amzn-ErrorType": name}
     if service == "monitoring":  # clients report the code of its former Query protocol
         headers["x-amzn-query-error"] = f"{error.code};{'Sender' if error.status < 500 else 'Receiver'}"
-    return JSONResponse({"__type": name, "message": error.message}, error.status, headers)
+    return JSONResponse({"__type": name, "message": error.message}, status_for(request, error), headers)

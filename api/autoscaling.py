@@ -145,8 +145,9 @@ async def _apply(control: ControlClient, target: ApiRecord) -> None:
         max_readers=fields["MaxCapacity"],
         load=_LOADS[tracking["PredefinedMetricSpecification"]["PredefinedMetricType"]],
         target=float(tracking["TargetValue"]),
-        out_cooldown_s=tracking.get("ScaleOutCooldown", _COOLDOWN_S),
-        in_cooldown_s=tracking.get("ScaleInCooldown", _COOLDOWN_S),
+        # Terraform sends 0 for an omitted cooldown, and the control plane needs at least a second.
+        out_cooldown_s=max(1, tracking.get("ScaleOutCooldown", _COOLDOWN_S)),
+        in_cooldown_s=max(1, tracking.get("ScaleInCooldown", _COOLDOWN_S)),
     )
     is_suspended = fields["SuspendedState"][_SUSPENDED[0]]
     try:

@@ -10,3 +10,6 @@ REQUEST_ID: Final = ContextVar("request_id", default="")
 
 REQUEST_REGION: Final = ContextVar("region", default=REGION)
 """The region in the request's signature. The request's names, and the resources that it creates, belong to it."""
+
+IS_TERRAFORM: Final = ContextVar("is_terraform", default=False)
+"""Whether the client is Terraform's AWS provider."""

@@ -27,6 +27,23 @@ SOURCES: Final = {
     "snapshot": EventSource("db-cluster-snapshot", "cluster-snapshot"),
 }
 
+_OF_ALL: Final = ("configuration change", "creation", "deletion")
+PUBLISHED_CATEGORIES: Final = {
+    "db-cluster": (
+        *_OF_ALL,
+        "availability",
+        "backtrack",
+        "failover",
+        "failure",
+        "global-failover",
+        "maintenance",
+        "notification",
+    ),
+    "db-instance": (*_OF_ALL, "availability", "notification"),
+    "db-cluster-snapshot": (*_OF_ALL, "backup"),
+}
+"""The categories in which each type of source has events."""
+
 
 def region_of_topic(topic: str) -> str:
     """Return the region in the ARN of a standard SNS topic; empty for any other text."""

@@ -18,6 +18,13 @@ REGIONAL_NAME: Final = "regionalName"
 GLOBAL_CLUSTER: Final = "GlobalClusterIdentifier"
 """The field in which a cluster's record names its global cluster, which has one name in all regions."""
 
+GLOBAL_KIND: Final = "global-cluster"
+"""The resource type in a global cluster's ARN."""
+
+HAS_MAIN: Final = "HasSource"
+"""Only the record of the global cluster of `main` has this field. It is false once `main` is removed, and
+is deleted when a secondary cluster joins."""
+
 _STORED_LENGTH_MAX: Final = 63
 
 

@@ -18,7 +18,9 @@ from control_plane.machines.process_rules import managed_ids
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.pki.certificate_authority import adopt_ca
+from control_plane.state.addresses import with_released_addresses
 from control_plane.state.event_log import with_events
+from control_plane.state.state import State
 from control_plane.wiring import Components
 from launcher.data_directory import DataDirectory, DataDirectoryError
 from launcher.fork_server import ForkServer
@@ -42,9 +44,11 @@ async def serve(config: Config, fork_server: ForkServer | None, stop: asyncio.Ev
     leadership = Leadership(config.dir, config.machine, config.listen, clock, tls=config.tls)
     if (store := await leadership.open(stop)) is None:
         return 0
-    metadata = Metadata(
-        store, lambda old, new: leadership.files.replicate(with_events(old, new, clock.now())), key
-    )
+
+    def annotate(old: State, new: State) -> State:
+        return leadership.files.replicate(with_events(old, with_released_addresses(old, new), clock.now()))
+
+    metadata = Metadata(store, annotate, key)
     settings = await record_processes(config, metadata)
     machines = _machine_registry(config, metadata, fork_server, clock)
     machines.start(managed_ids(metadata.known))

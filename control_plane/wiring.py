@@ -5,6 +5,7 @@ Each feature has one `_add_` method here, which registers its handlers, its loop
 
 import random
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 from prometheus_client import CollectorRegistry
@@ -59,7 +60,7 @@ from control_plane.probes.rpc_clients import RpcClients
 from control_plane.regions.controller import RegionController
 from control_plane.regions.local_secondaries import LocalSecondaries
 from control_plane.regions.registry import RegionControllers
-from control_plane.regions.report import RegionMetrics
+from control_plane.regions.report import RegionMetrics, own_lag_s
 from control_plane.regions.router import RegionRouter
 from control_plane.regions.rpc import SecondaryHandlers
 from control_plane.rpc import ControlServer, own_status
@@ -300,7 +301,9 @@ class Components:
         return publisher
 
     def _add_meter(self) -> None:
-        meter = UsageMeter(self._metadata, self._poller, self._clock)
+        meter = UsageMeter(
+            self._metadata, self._poller, self._clock, partial(own_lag_s, self.regions, self._clock)
+        )
         handlers = MeterHandlers(meter)
         self.handlers |= METER.handlers_of(handlers)
         self.handlers |= LOAD.handlers_of(ClusterLoadHandlers(self._metadata, self.transport))

@@ -3,7 +3,7 @@
 Every instance has its own loopback address, so all instances use the same ports (cluster/routing/ports.py).
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
 from itertools import count
 from typing import Final
@@ -78,12 +78,17 @@ def next_name(cluster: str, taken: Collection[str]) -> str:
     return next(id for it in suffixes if (id := prefix[: _NAME_LENGTH_MAX - len(it)] + it) not in taken)
 
 
-def free_endpoint(spec: DeploymentSpec, endpoints: Iterable[str]) -> str:
-    """The cluster endpoint of a new clone, in a network that no instance and none of these endpoints uses."""
+def free_endpoint(
+    spec: DeploymentSpec, endpoints: Iterable[str], rank: Callable[[str], float] = lambda _: 0
+) -> str:
+    """The cluster endpoint of a new clone, in a network that no instance and none of these endpoints uses.
+
+    It has the first host of the lowest rank.
+    """
     taken = {_network(each) for each in (*endpoints, *(each.sql for each in spec.instances))}
-    for number in range(1, CLONES_MAX + 1):
-        if f"127.0.{number}" not in taken:
-            return f"127.0.{number}.1:{spec.base_port}"
+    hosts = (f"127.0.{number}.1" for number in range(1, CLONES_MAX + 1))
+    if free := [each for each in hosts if _network(each) not in taken]:
+        return f"{min(free, key=rank)}:{spec.base_port}"
     raise DataDirectoryError(
         f"a deployment on one machine can have at most {CLONES_MAX} clones; delete one first"
     )

@@ -182,6 +182,7 @@ class Cluster(_message.Message):
     CUSTOM_ENDPOINT_FIELD_NUMBER: _builtins.int
     ENCRYPTED_FIELD_NUMBER: _builtins.int
     HAS_REGIONS_FIELD_NUMBER: _builtins.int
+    IS_SECONDARY_FIELD_NUMBER: _builtins.int
     CAPACITY_FIELD_NUMBER: _builtins.int
     SCALING_FIELD_NUMBER: _builtins.int
     PAUSED_FIELD_NUMBER: _builtins.int
@@ -226,6 +227,8 @@ class Cluster(_message.Message):
     encrypted: _builtins.bool
     has_regions: _builtins.bool
     """it has other regions; not set by releases in which only main can have them"""
+    is_secondary: _builtins.bool
+    """another region is the primary"""
     paused: _builtins.bool
     paused_s: _builtins.float
     """when it was last auto-paused"""
@@ -289,6 +292,7 @@ class Cluster(_message.Message):
         custom_endpoint: _abc.Iterable[Global___CustomEndpoint] | None = ...,
         encrypted: _builtins.bool = ...,
         has_regions: _builtins.bool | None = ...,
+        is_secondary: _builtins.bool = ...,
         capacity: _capacity_pb2.Capacity | None = ...,
         scaling: _capacity_pb2.Scaling | None = ...,
         paused: _builtins.bool = ...,
@@ -306,7 +310,7 @@ class Cluster(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_has_regions", b"_has_regions", "capacity", b"capacity", "deletion_protection", b"deletion_protection", "has_regions", b"has_regions", "options", b"options", "requested", b"requested", "s3", b"s3", "scaling", b"scaling", "upgrade", b"upgrade"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_has_regions", b"_has_regions", "backup_schedule", b"backup_schedule", "capacity", b"capacity", "created_s", b"created_s", "creator", b"creator", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "deletion_protection", b"deletion_protection", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "engine_version", b"engine_version", "expires_s", b"expires_s", "has_regions", b"has_regions", "instance", b"instance", "is_snapshot", b"is_snapshot", "login", b"login", "moment_s", b"moment_s", "name", b"name", "next_refresh_s", b"next_refresh_s", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "refresh", b"refresh", "requested", b"requested", "s3", b"s3", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "upgrade", b"upgrade", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_has_regions", b"_has_regions", "backup_schedule", b"backup_schedule", "capacity", b"capacity", "created_s", b"created_s", "creator", b"creator", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "deletion_protection", b"deletion_protection", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "engine_version", b"engine_version", "expires_s", b"expires_s", "has_regions", b"has_regions", "instance", b"instance", "is_secondary", b"is_secondary", "is_snapshot", b"is_snapshot", "login", b"login", "moment_s", b"moment_s", "name", b"name", "next_refresh_s", b"next_refresh_s", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "refresh", b"refresh", "requested", b"requested", "s3", b"s3", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "upgrade", b"upgrade", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__deletion_protection: _TypeAlias = _typing.Literal["deletion_protection"]  # noqa: Y015
     _WhichOneofArgType__deletion_protection: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection"]  # noqa: Y015
@@ -1656,7 +1660,7 @@ class Event(_message.Message):
     """of the subject: "cluster", "instance" or "snapshot" """
     subject: _builtins.str
     category: _builtins.str
-    """"creation", "deletion", "failover", "availability", "backtrack", "maintenance", "configuration change", "failure" """
+    """"creation", "deletion", "failover", "global-failover", "availability", "backtrack", "maintenance", "configuration change", "failure" """
     message: _builtins.str
     def __init__(
         self,

@@ -239,6 +239,7 @@ class Series(_message.Message):
     IS_WRITER_FIELD_NUMBER: _builtins.int
     UPTIME_S_FIELD_NUMBER: _builtins.int
     USED_BYTES_FIELD_NUMBER: _builtins.int
+    IS_SECONDARY_FIELD_NUMBER: _builtins.int
     CONNECTIONS_FIELD_NUMBER: _builtins.int
     LAG_MS_FIELD_NUMBER: _builtins.int
     CPU_PERCENT_FIELD_NUMBER: _builtins.int
@@ -248,6 +249,7 @@ class Series(_message.Message):
     DB_LOAD_FIELD_NUMBER: _builtins.int
     DB_LOAD_CPU_FIELD_NUMBER: _builtins.int
     DB_LOAD_WAITING_FIELD_NUMBER: _builtins.int
+    REGION_LAG_MS_FIELD_NUMBER: _builtins.int
     TRANSACTIONS_FIELD_NUMBER: _builtins.int
     READS_FIELD_NUMBER: _builtins.int
     WRITES_FIELD_NUMBER: _builtins.int
@@ -272,6 +274,10 @@ class Series(_message.Message):
     def uptime_s(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]: ...
     @_builtins.property
     def used_bytes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]: ...
+    @_builtins.property
+    def is_secondary(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
+        """1 if its cluster is a secondary region whose lag is known"""
+
     @_builtins.property
     def connections(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """Means"""
@@ -303,6 +309,10 @@ class Series(_message.Message):
     @_builtins.property
     def db_load_waiting(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]: ...
     @_builtins.property
+    def region_lag_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
+        """how far its cluster is behind the primary region"""
+
+    @_builtins.property
     def transactions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """Counts"""
 
@@ -325,6 +335,7 @@ class Series(_message.Message):
         is_writer: _abc.Iterable[_builtins.float] | None = ...,
         uptime_s: _abc.Iterable[_builtins.float] | None = ...,
         used_bytes: _abc.Iterable[_builtins.float] | None = ...,
+        is_secondary: _abc.Iterable[_builtins.float] | None = ...,
         connections: _abc.Iterable[_builtins.float] | None = ...,
         lag_ms: _abc.Iterable[_builtins.float] | None = ...,
         cpu_percent: _abc.Iterable[_builtins.float] | None = ...,
@@ -334,6 +345,7 @@ class Series(_message.Message):
         db_load: _abc.Iterable[_builtins.float] | None = ...,
         db_load_cpu: _abc.Iterable[_builtins.float] | None = ...,
         db_load_waiting: _abc.Iterable[_builtins.float] | None = ...,
+        region_lag_ms: _abc.Iterable[_builtins.float] | None = ...,
         transactions: _abc.Iterable[_builtins.float] | None = ...,
         reads: _abc.Iterable[_builtins.float] | None = ...,
         writes: _abc.Iterable[_builtins.float] | None = ...,
@@ -342,7 +354,7 @@ class Series(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acus", b"acus", "cluster", b"cluster", "connections", b"connections", "cpu_percent", b"cpu_percent", "db_load", b"db_load", "db_load_cpu", b"db_load_cpu", "db_load_waiting", b"db_load_waiting", "engine", b"engine", "instance", b"instance", "is_writer", b"is_writer", "lag_ms", b"lag_ms", "load_acus", b"load_acus", "log_bytes", b"log_bytes", "max_acus", b"max_acus", "reads", b"reads", "region_bytes", b"region_bytes", "seconds", b"seconds", "time_s", b"time_s", "transactions", b"transactions", "uptime_s", b"uptime_s", "used_bytes", b"used_bytes", "writes", b"writes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acus", b"acus", "cluster", b"cluster", "connections", b"connections", "cpu_percent", b"cpu_percent", "db_load", b"db_load", "db_load_cpu", b"db_load_cpu", "db_load_waiting", b"db_load_waiting", "engine", b"engine", "instance", b"instance", "is_secondary", b"is_secondary", "is_writer", b"is_writer", "lag_ms", b"lag_ms", "load_acus", b"load_acus", "log_bytes", b"log_bytes", "max_acus", b"max_acus", "reads", b"reads", "region_bytes", b"region_bytes", "region_lag_ms", b"region_lag_ms", "seconds", b"seconds", "time_s", b"time_s", "transactions", b"transactions", "uptime_s", b"uptime_s", "used_bytes", b"used_bytes", "writes", b"writes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -35,11 +35,18 @@ class AuroraMetric(NamedTuple):
     """Whether only instances of a cluster with an ACU maximum have a value. Percent then refers to that
     maximum.
     """
+    of_secondary: bool = False
+    """Whether only a secondary region has a value."""
 
+
+_REGION_LAG: Final = AuroraMetric("Milliseconds", "region_lag_ms", of_cluster=max, of_secondary=True)
 
 METRICS: Final = {
     "ACUUtilization": AuroraMetric("Percent", "acus", of_capacity=True),
     "AuroraGlobalDBDataTransferBytes": AuroraMetric("Bytes", "region_bytes", of_cluster=sum),
+    "AuroraGlobalDBProgressLag": _REGION_LAG,
+    "AuroraGlobalDBRPOLag": _REGION_LAG,
+    "AuroraGlobalDBReplicationLag": _REGION_LAG,
     "AuroraReplicaLag": AuroraMetric("Milliseconds", "lag_ms", role="READER"),
     "AuroraReplicaLagMaximum": AuroraMetric("Milliseconds", "lag_ms", role="READER", of_cluster=max),
     "AuroraReplicaLagMinimum": AuroraMetric("Milliseconds", "lag_ms", role="READER", of_cluster=min),
@@ -82,6 +89,10 @@ def dimensions_of(metric: AuroraMetric, series: Series, at: int) -> list[Dimensi
     role = "WRITER" if series.is_writer[at] else "READER"
     if metric.role not in ("", role) or (metric.of_capacity and not series.max_acus[at]):
         return []
+    if series.is_secondary and series.is_secondary[at]:  # an older control plane lacks the column
+        role = "READER"
+    elif metric.of_secondary:
+        return []
     cluster = {CLUSTER: series.cluster}
     return [cluster] if metric.of_cluster else [cluster, {**cluster, ROLE: role}, {INSTANCE: series.instance}]
 
@@ -108,9 +119,9 @@ def periods(
 def _values(
     metric: AuroraMetric, dimensions: Dimensions, series: Series, span: range
 ) -> Iterator[tuple[int, float]]:
-    for at, (time_s, value) in enumerate(zip(series.time_s, getattr(series, metric.column), strict=True)):
+    for at, time_s in enumerate(series.time_s):
         if span.start <= time_s < span.stop and dimensions in dimensions_of(metric, series, at):
-            yield int(time_s), _in_unit(metric, value, series, at)
+            yield int(time_s), _in_unit(metric, getattr(series, metric.column)[at], series, at)
 
 
 def _in_unit(metric: AuroraMetric, value: float, series: Series, at: int) -> float:

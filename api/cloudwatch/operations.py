@@ -200,6 +200,8 @@ async def _values(control: ControlClient, inventory: Inventory, given: Fields) -
     if metric is None or given.get("Namespace") != NAMESPACE:
         raise invalid(f"Sixfold has only the namespace {NAMESPACE}, with the metrics {', '.join(METRICS)}")
     dimensions = {each["Name"]: each["Value"] for each in given.get("Dimensions", [])}
+    if given["MetricName"].startswith("AuroraGlobalDB"):
+        dimensions.pop("SourceRegion", None)  # a secondary has only one source at a time
     allowed = [[CLUSTER]] if metric.of_cluster else [[CLUSTER], [CLUSTER, ROLE], [INSTANCE]]
     if sorted(dimensions) not in allowed:
         choices = ", or ".join(" and ".join(each) for each in allowed)

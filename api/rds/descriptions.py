@@ -145,7 +145,7 @@ def cluster_fields(inventory: Inventory, cluster: pb.Cluster) -> Fields:
         "EarliestRestorableTime": cluster.readable_since_s or None,
         "EarliestBacktrackTime": cluster.readable_since_s or None,
         "LatestRestorableTime": time.time() if cluster.readable_since_s else None,
-        "DBClusterMembers": [_member(inventory, each) for each in cluster.instance],
+        "DBClusterMembers": [_member(inventory, cluster, each) for each in cluster.instance],
         SCALING: scaling_of(cluster.capacity, kept),
         PROTECTION: is_protected(cluster, kept),
         "Domain": _domain(kept),
@@ -284,10 +284,10 @@ def _apply_status(instance: pb.Instance) -> str:
     return "applying" if instance.applying else "pending-reboot" if instance.needs_restart else "in-sync"
 
 
-def _member(inventory: Inventory, instance: pb.Instance) -> Fields:
+def _member(inventory: Inventory, cluster: pb.Cluster, instance: pb.Instance) -> Fields:
     return {
         "DBInstanceIdentifier": inventory.identifier(instance.name, "db"),
-        "IsClusterWriter": instance.writes,
+        "IsClusterWriter": instance.writes and not cluster.is_secondary,
         "PromotionTier": instance.tier,
         "DBClusterParameterGroupStatus": _apply_status(instance),
     }

@@ -7,6 +7,7 @@ from typing import Final
 from api.arns import ACCOUNT
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_combination
+from api.rds.event_categories import check_categories
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.protocol.constraints import check_constraints
 from api.rds.protocol.listing import paged
@@ -79,6 +80,7 @@ def _changed(record: ApiRecord, given: Fields) -> ApiRecord:
     check_constraints(CODEC.model.shape_for("SourceType"), given.get("SourceType", ""), "SourceType")
     fields = pick(given, "SnsTopicArn", "SourceType", "Enabled")
     if "EventCategories" in given:
+        check_categories((record.fields | fields).get("SourceType", ""), given["EventCategories"])
         fields["EventCategoriesList"] = given["EventCategories"]
     if given.get("Enabled") is False:
         fields[POSITION] = None  # once it is enabled again, it continues with new events

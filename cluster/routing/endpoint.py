@@ -20,6 +20,11 @@ WRITER_ENDPOINT: Final = "~writer"
 GATEWAY_ENDPOINT: Final = "~gateway"
 """The gateway's own port, which every cluster with one writer has. It is not in the metadata."""
 
+GLOBAL_ENDPOINT: Final = "~global"
+"""The endpoint of a global cluster of the API, which routes to the primary. It has one of GLOBAL_HOSTS."""
+
+GLOBAL_HOSTS: Final = tuple(f"127.0.0.{number}" for number in range(100, 200))
+
 BUILT_IN_ENDPOINTS: Final = (WRITER_ENDPOINT, READER_ENDPOINT, SAME_PORT_READER_ENDPOINT)
 CUSTOM_ENDPOINTS_MAX: Final = 8
 

@@ -14,6 +14,7 @@ from cluster.routing.endpoint import (
 from cluster.settings.parameters import ClusterParameters, canonical_name
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.reports import without_ages
+from control_plane.state.clusters.local_regions import is_secondary
 from control_plane.state.clusters.s3_access import s3_access_of
 from control_plane.state.clusters.software import known_version
 from control_plane.state.models.core import Instance, InstanceReport
@@ -57,6 +58,7 @@ def _cluster(state: State, record: VolumeRecord, nodes: Reports) -> pb.Cluster:
         ready=bool(volume.groups) and volume.placement.is_writable,
         source=state.source_of(volume.name),
         has_regions=bool(state.region_state(volume.name).others),
+        is_secondary=is_secondary(state, volume.name),
         created_s=record.created_s,
         moment_s=spec.moment_s,
         expires_s=spec.expires_s,

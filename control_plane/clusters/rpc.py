@@ -30,6 +30,7 @@ from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.custom_endpoints import check_custom, check_not_cluster_endpoint, put_custom
 from control_plane.state import rules
 from control_plane.state.clusters import aurora, clone_tokens, clones, cluster_specs, operations
+from control_plane.state.clusters.global_clusters import assign_global_hosts, global_endpoints
 from control_plane.state.clusters.imports import set_import
 from control_plane.state.clusters.s3_access import note_roles
 from control_plane.state.clusters.software import request_software
@@ -310,7 +311,16 @@ class ClusterHandlers:
         return pb.GetRecordsReply(record=[pb.Record(**asdict(api_records[key])) for key in keys])
 
     async def put_records(self, request: pb.PutRecordsRequest) -> None:
-        await self._metadata.change(lambda state: start_subscriptions(with_records(state, request.record)))
+        await uninterrupted(self._put_records(request.record))
+
+    async def _put_records(self, records: Sequence[pb.Record]) -> None:
+        before = await self._metadata.state()
+        after = await self._metadata.change(
+            lambda state: assign_global_hosts(start_subscriptions(with_records(state, records)))
+        )
+        if set(global_endpoints(before)) != set(global_endpoints(after)):
+            self._clusters.routing_table.note_change()
+            self._clusters.wake()
 
     async def get_events(self, request: pb.GetEventsRequest) -> pb.GetEventsReply:
         await self.warning_collector.collect()

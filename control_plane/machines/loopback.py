@@ -4,6 +4,7 @@ The registry calls that agent's supervisor directly, so a dead writer is noticed
 kept in cluster.json and not in the metadata, because `sixfold faults kill` also works without a control plane.
 """
 
+import math
 import socket
 from collections.abc import Collection, Sequence
 from dataclasses import replace
@@ -11,9 +12,11 @@ from dataclasses import replace
 from cluster.processes import DesiredState, ProcessStatus
 from cluster.routing.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
 from cluster.routing.ports import READER_PORT
+from cluster.routing.released_addresses import owner_name
 from control_plane.config import instance_of
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
+from control_plane.state.addresses import released_in
 from control_plane.state.clusters.cluster_specs import PORTS
 from control_plane.state.models.core import Instance
 from control_plane.state.models.machines import LOOPBACK, Machine
@@ -25,6 +28,7 @@ from launcher.local_processes import ProcessSupervisor
 from proto import control_pb2 as pb
 from runtime.clock import Clock
 from runtime.network.addresses import host_and_port
+from runtime.network.endpoint_network import is_reached_by_host
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 
@@ -101,12 +105,20 @@ class LoopbackMachine(MachineRegistry):
 
     def endpoints_for(self, cluster: str, port: int, endpoints: Sequence[Endpoint]) -> list[Endpoint]:
         port = port or self.default_port
-        taken, spec = _writer_endpoints(endpoints), self._supervisor.spec()
-        host, present = host_and_port(taken.get(cluster) or free_endpoint(spec, taken.values()))
+        taken = _writer_endpoints(endpoints)
+        host, present = host_and_port(taken.get(cluster) or self._free_endpoint(cluster, taken.values()))
         wanted = endpoints_at(f"{host}:{port}", cluster)
         if port != present:
             self._check_port(cluster, port, {it.address for it in wanted} - {it.address for it in endpoints})
         return wanted
+
+    def _free_endpoint(self, cluster: str, taken: Collection[str]) -> str:
+        released, owner = released_in(self._metadata.known), owner_name(cluster, WRITER_ENDPOINT)
+        return free_endpoint(
+            self._supervisor.spec(),
+            taken,
+            lambda host: released.rank(host, owner) if is_reached_by_host(host) else math.inf,
+        )
 
     def _check_port(self, cluster: str, port: int, addresses: set[str]) -> None:
         if cluster == MAIN_VOLUME:

@@ -1,17 +1,27 @@
 """Assigns machines and ports to processes and endpoints. Pure.
 
 A machine uses the fixed ports of cluster/routing/ports.py.
-Other ports are the lowest free ones above them. Every machine listens on the ports of all endpoints; the metadata
+Other ports are the lowest free ones above them, except that clients' ports are reused last.
+Every machine listens on the ports of all endpoints; the metadata
 advertises one machine's host for them.
 """
 
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
 from cluster.routing.endpoint import READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
-from cluster.routing.ports import FIRST_FREE_PORT, FIXED_PORTS, READER_PORT, STORAGE_PORTS, metrics_port
+from cluster.routing.ports import (
+    FIREWALL_PORTS,
+    FIRST_FREE_PORT,
+    FIXED_PORTS,
+    READER_PORT,
+    STORAGE_PORTS,
+    metrics_port,
+)
+from cluster.routing.released_addresses import owner_name
+from control_plane.state.addresses import released_in
 from control_plane.state.models.core import Instance, Node, NodeId
 from control_plane.state.models.machines import Machine
 from control_plane.state.rules import put_nodes
@@ -47,11 +57,26 @@ def ports_of_processes(state: State, machine: str = "") -> set[int]:
 
 def free_ports(state: State, count: int, machine: str = "") -> int:
     """Return the first of `count` consecutive free ports."""
-    taken = ports_of_processes(state, machine) | {port_of(each.address) for each in state.endpoints}
-    for port in range(state.shared.base_port + FIRST_FREE_PORT, _PORTS_END - count + 1):
-        if taken.isdisjoint(range(port, port + count)):
-            return port
+    for port in _free_ranges(state, count, machine, _PORTS_END):
+        return port
     raise InvalidRequest(f"no port is left above the base port {state.shared.base_port}")
+
+
+def ports_for(state: State, owners: Sequence[str], machine: str = "") -> int:
+    """Like `free_ports`, with one port for each owner (cluster/routing/released_addresses.py)."""
+    released, end = released_in(state), min(state.shared.base_port + FIREWALL_PORTS, _PORTS_END)
+
+    def rank(first: int) -> int:
+        return max(released.rank(str(port), owner) for port, owner in enumerate(owners, first))
+
+    best = min(_free_ranges(state, len(owners), machine, end), key=rank, default=0)
+    return best or free_ports(state, len(owners), machine)
+
+
+def _free_ranges(state: State, count: int, machine: str, end: int) -> Iterator[int]:
+    taken = ports_of_processes(state, machine) | {port_of(each.address) for each in state.endpoints}
+    firsts = range(state.shared.base_port + FIRST_FREE_PORT, end - count + 1)
+    return (port for port in firsts if taken.isdisjoint(range(port, port + count)))
 
 
 def eligible_machines(state: State, az: str) -> list[Machine]:
@@ -101,7 +126,7 @@ def with_node(state: State, az: str, among: Sequence[Machine] = ()) -> State:
 
 
 def instance_on(state: State, instance: Instance, machine: Machine) -> Instance:
-    port = free_ports(state, 3, machine.name)
+    port = ports_for(state, 3 * [owner_name(instance.cluster)], machine.name)
     sql, address = machine.at_port(port), machine.at_port(port + 1)
     return replace(instance, az=instance.az or machine.az, address=address, sql=sql, machine=machine.name)
 
@@ -139,7 +164,7 @@ def advertised_machine(state: State, gone: Collection[str] = ()) -> Machine:
 
 def endpoints_for(state: State, cluster: str, port: int) -> list[Endpoint]:
     """Return a cluster's two built-in endpoints, on this port and the next one. Port 0 picks free ports."""
-    port = port or free_ports(state, 2)
+    port = port or ports_for(state, [owner_name(cluster, it) for it in (WRITER_ENDPOINT, READER_ENDPOINT)])
     built_in = {WRITER_ENDPOINT: port, READER_ENDPOINT: port + READER_PORT}
     return [
         endpoint_at(state, Endpoint(name, "", cluster=cluster), at, built_in) for name, at in built_in.items()

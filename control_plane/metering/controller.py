@@ -7,6 +7,7 @@ leader recovers what its predecessor has not saved.
 import asyncio
 import json
 from collections import Counter
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import fields, replace
 from functools import lru_cache
@@ -48,7 +49,14 @@ _PAGES_PER_READ: Final = {EngineName.POSTGRES: 2, EngineName.MYSQL: 4}
 class UsageMeter:
     """The loop that accumulates and saves the usage, and samples each instance's metrics."""
 
-    def __init__(self, metadata: Metadata, node_poller: NodePoller, clock: Clock) -> None:
+    def __init__(
+        self,
+        metadata: Metadata,
+        node_poller: NodePoller,
+        clock: Clock,
+        region_lag_s: Callable[[str], float | None] = lambda _: None,
+    ) -> None:
+        """`region_lag_s` returns the lag of a cluster that is a secondary region."""
         self.metering = Metering(MeterState())
         self.history: Final = MeterHistory()
         self.ready: Final = asyncio.Event()
@@ -59,6 +67,7 @@ class UsageMeter:
         self._metadata = metadata
         self._node_poller = node_poller
         self._clock = clock
+        self._region_lag_s = region_lag_s
         self._unsaved_requests = 0
 
     async def run(self) -> None:
@@ -155,12 +164,14 @@ class UsageMeter:
         new = self.metering.count(Reading(instance.id, instance.cluster, size, counts, per_read, is_elastic))
         self._unsaved_requests += new.pages_read + new.writes
         if 0 < new.age_s < _SAMPLE_S_MAX:
+            region_lag_s = self._region_lag_s(instance.cluster)
             sample = Sample(
                 self.metering.at_s,
                 new.age_s,
                 report.role == "writer",
                 counts.age_s,
                 report.used_bytes,
+                region_lag_s is not None,
                 report.connections,
                 report.lag_ms,
                 min(100.0, 100 * new.cpu_s / new.age_s / max(1, report.cpus)),
@@ -170,6 +181,7 @@ class UsageMeter:
                 report.db_load,
                 report.db_load_cpu,
                 report.db_load - report.db_load_cpu,
+                1000 * (region_lag_s or 0),
                 new.transactions,
                 new.pages_read / per_read,
                 new.writes,

@@ -20,6 +20,7 @@ class Sample(NamedTuple):
     is_writer: float
     uptime_s: float = 0.0
     used_bytes: float = 0.0
+    is_secondary: float = 0.0
     connections: float = 0.0
     lag_ms: float = 0.0
     cpu_percent: float = 0.0
@@ -29,6 +30,7 @@ class Sample(NamedTuple):
     db_load: float = 0.0
     db_load_cpu: float = 0.0
     db_load_waiting: float = 0.0
+    region_lag_ms: float = 0.0
     transactions: float = 0.0
     reads: float = 0.0
     writes: float = 0.0

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Final
 
-from cluster.event_subscriptions import SOURCES
+from cluster.event_subscriptions import PUBLISHED_CATEGORIES, SOURCES
 from control_plane.state.models.core import Event
 from control_plane.state.state import State
 from control_plane.state.subscriptions import AUTOMATED, KEY_START, Subscription, subject_fields
@@ -16,8 +16,16 @@ _IN_AURORA: Final = {
     "The cluster was renamed": (172, "notification"),
     "The cluster was stopped": (150, "notification"),
     "The cluster was started": (151, "notification"),
-    "Started a failover": (73, "failover"),
+    "Started a failover within": (72, "failover"),
+    "Started a failover to": (73, "failover"),
     "Completed the failover": (71, "failover"),
+    "Started a global switchover": (181, "global-failover"),
+    "The old primary": (182, "global-failover"),
+    "The new primary": (184, "global-failover"),
+    "Completed the global switchover": (185, "global-failover"),
+    "The global switchover has failed": (187, "global-failover"),
+    "Completed the global failover": (238, "global-failover"),
+    "The cluster was detached": (228, "notification"),
     "The admin's password was changed": (16, "configuration change"),
     "The instance was created": (5, "creation"),
     "The instance was deleted": (3, "deletion"),
@@ -28,22 +36,6 @@ _IN_AURORA: Final = {
 
 _AUTOMATED_SNAPSHOT_CREATED: Final = (169, "backup")
 _EVENT_ID_URL: Final = "http://docs.aws.amazon.com/AmazonRDS/latest/UserGuide/USER_Events.html#"
-
-_OF_ALL: Final = ("configuration change", "creation", "deletion")
-_CATEGORIES: Final = {
-    "db-cluster": (
-        *_OF_ALL,
-        "availability",
-        "backtrack",
-        "failover",
-        "failure",
-        "maintenance",
-        "notification",
-    ),
-    "db-instance": (*_OF_ALL, "availability", "notification"),
-    "db-cluster-snapshot": (*_OF_ALL, "backup"),
-}
-"""The categories in which each type of source has events."""
 
 
 def pending_events(state: State, subscription: Subscription) -> Iterator[tuple[int, Event]]:
@@ -66,7 +58,10 @@ def _is_wanted(subscription: Subscription, event: Event) -> bool:
 def never_published(subscription: Subscription) -> list[str]:
     """Return the subscription's source type or categories of which Sixfold has no events."""
     known = {
-        it for kind, each in _CATEGORIES.items() if subscription.source_type in ("", kind) for it in each
+        it
+        for kind, each in PUBLISHED_CATEGORIES.items()
+        if subscription.source_type in ("", kind)
+        for it in each
     }
     return sorted(subscription.categories - known) if known else [subscription.source_type]
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from cluster.regions import RegionState
 from control_plane.metadata.metadata import Metadata
 from control_plane.regions.controller import RegionController
+from control_plane.state.clusters.global_clusters import assign_global_hosts
 from control_plane.state.clusters.local_regions import with_present_addresses
 from runtime.loops import Signal
 from volume.errors import InvalidRequest, no_such_cluster
@@ -23,7 +24,7 @@ class RegionControllers:
 
     async def start(self, first: RegionState | None) -> None:
         """Load the region states. `first` is the initial state of `main` in a new secondary region."""
-        await self._metadata.change(with_present_addresses)
+        await self._metadata.change(lambda state: assign_global_hosts(with_present_addresses(state)))
         await self.of(MAIN_VOLUME).start(first)
         for cluster, _ in (await self._metadata.state()).region_states:
             await self.of(cluster).start(None)

@@ -6,7 +6,7 @@ from dataclasses import asdict
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
-from cluster.regions import Region, RegionFacts
+from cluster.regions import Progress, Region, RegionFacts
 from cluster.states import REGION_OK
 from control_plane.metadata.metadata import Metadata
 from control_plane.regions.controller import LOST, RegionController
@@ -53,11 +53,26 @@ def _member(region: Region, regions: RegionController, now_s: float, *, follows:
         unchecked=seen.unchecked,
         **regions.facts.get(region.name, RegionFacts())._asdict(),
     )
+    if follows and (lag_s := _lag_s(seen, now_s)) is not None:
+        found.lag_s = lag_s
     if follows and not seen.problem:
-        found.lag_s, found.lag_bytes = seen.lag_s, seen.lag_bytes
-    elif follows and seen.complete_s:
-        found.lag_s = max(0.0, now_s - seen.complete_s)
+        found.lag_bytes = seen.lag_bytes
     return found
+
+
+def _lag_s(seen: Progress, now_s: float) -> float | None:
+    """Return a secondary's lag, which keeps growing while it does not replicate."""
+    if not seen.problem:
+        return seen.lag_s
+    return max(0.0, now_s - seen.complete_s) if seen.complete_s else None
+
+
+def own_lag_s(controllers: RegionControllers, clock: Clock, cluster: str) -> float | None:
+    """Return the cluster's lag; None if that is unknown, or if it is no secondary region."""
+    for each in controllers.all():
+        if each.cluster == cluster and each.region_state.follows:
+            return _lag_s(each.progress_of(each.region_state.own), clock.now())
+    return None
 
 
 class RegionMetrics:

@@ -3,7 +3,6 @@
 On loopback, each gets its own host and the cluster's port, as Aurora's clients expect.
 """
 
-from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
@@ -14,7 +13,9 @@ from cluster.routing.endpoint import (
     WRITER_ENDPOINT,
     Endpoint,
 )
-from control_plane.machines.placement_rules import advertised_machine, endpoint_at, free_ports, port_of
+from cluster.routing.released_addresses import owner_name
+from control_plane.machines.placement_rules import advertised_machine, endpoint_at, port_of, ports_for
+from control_plane.state.addresses import released_in
 from control_plane.state.rules import put_endpoints
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
@@ -54,23 +55,25 @@ def put_custom(state: State, spec: Endpoint) -> State:
             state, [endpoint_at(state, spec, port_of(spec.address)) if state.machines else spec]
         )
     if not (address := addresses.get(spec.name)):
-        address = _free_port(state, addresses) if state.machines else _free_address(addresses)
+        choose = _free_port if state.machines else _free_address
+        address = choose(state, addresses, owner_name(spec.cluster, spec.name))
     return put_endpoints(state, [replace(spec, address=address)])
 
 
-def _free_port(state: State, names: Collection[str]) -> str:
-    """On several machines, each endpoint gets its own port. `names` lists the cluster's endpoints."""
-    if len(set(names) - set(BUILT_IN_ENDPOINTS)) >= CUSTOM_ENDPOINTS_MAX:
+def _free_port(state: State, addresses: dict[str, str], owner: str) -> str:
+    """On several machines, each endpoint gets its own port."""
+    if len(set(addresses) - set(BUILT_IN_ENDPOINTS)) >= CUSTOM_ENDPOINTS_MAX:
         raise InvalidRequest(_TOO_MANY)
-    return advertised_machine(state).at_port(free_ports(state, 1))
+    return advertised_machine(state).at_port(ports_for(state, [owner]))
 
 
-def _free_address(addresses: dict[str, str]) -> str:
+def _free_address(state: State, addresses: dict[str, str], owner: str) -> str:
     """Return a free loopback address. `addresses` maps the cluster's endpoint names to their addresses."""
     if SAME_PORT_READER_ENDPOINT not in addresses:
         raise InvalidRequest("custom endpoints are available only in a deployment on one machine")
     host, _, port = addresses[SAME_PORT_READER_ENDPOINT].rpartition(":")
-    for number in range(_FIRST_HOST, _FIRST_HOST + CUSTOM_ENDPOINTS_MAX):
-        if (address := f"{host.rpartition('.')[0]}.{number}:{port}") not in addresses.values():
-            return address
-    raise InvalidRequest(_TOO_MANY)
+    hosts = (f"{host.rpartition('.')[0]}.{_FIRST_HOST + number}" for number in range(CUSTOM_ENDPOINTS_MAX))
+    free = (each for each in hosts if f"{each}:{port}" not in addresses.values())
+    if not (host := released_in(state).best(free, owner)):
+        raise InvalidRequest(_TOO_MANY)
+    return f"{host}:{port}"

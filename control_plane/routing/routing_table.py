@@ -1,6 +1,6 @@
 """The routing table from endpoints to instances, for the endpoints process and `sixfold endpoints`."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -19,6 +19,8 @@ from cluster.routing.ports import GATEWAY_PORT
 from control_plane.metadata.metadata import Metadata
 from control_plane.routing.gateway_registry import GatewayRegistry
 from control_plane.state.clusters.cluster_specs import idle_reason
+from control_plane.state.clusters.global_clusters import global_endpoints
+from control_plane.state.clusters.local_regions import primary_of
 from control_plane.state.clusters.networks import admitted_networks
 from control_plane.state.clusters.proxies import proxy_endpoints
 from control_plane.state.clusters.upgrades import lineage_of
@@ -82,6 +84,7 @@ class RoutingTable:
                 found += self._to_writer(state, replace(each, spread=BalancingPolicy.WRITER))
         has_gateway = {each.cluster for each in found if each.name == GATEWAY_ENDPOINT}
         found += [each for each in proxy_endpoints(state) if each.cluster in has_gateway]
+        found += _to_primaries(state)
         return [
             it if it.cluster.startswith(PRIMARY_REGION) else replace(it, engine=state.engine_of(it.cluster))
             for it in found
@@ -129,6 +132,17 @@ class RoutingTable:
     def note_change(self) -> None:
         self.version += 1
         self.changed.set()
+
+
+def _to_primaries(state: State) -> Iterator[Endpoint]:
+    """Yield the global endpoints. Until a new primary serves, they have no target."""
+    for each in global_endpoints(state):
+        if primary_of(state, each.cluster) == each.cluster:
+            region = state.region_state(each.cluster)
+            if region.follows or (region.topology and not region.topology.primary_term.begun):
+                yield replace(each, cluster=_relayed_name(each.cluster))
+            else:
+                yield replace(each, gateway=state.spec(each.cluster).capacity.has_gateway)
 
 
 def _relayed_name(cluster: str) -> str:

@@ -6,6 +6,7 @@ whoever made the change. Only warnings, which say that a deadline has led to a w
 
 from collections.abc import Collection, Hashable, Iterator, Mapping
 from dataclasses import replace
+from itertools import chain
 from typing import Final
 
 from cluster.processes import WARNING_CATEGORY
@@ -14,6 +15,7 @@ from control_plane.state.clusters.upgrades import TERM_REASON
 from control_plane.state.models.core import Event, Instance
 from control_plane.state.models.machines import LOOPBACK, Machine
 from control_plane.state.models.upgrades import Upgrade
+from control_plane.state.region_events import region_events
 from control_plane.state.state import State, VolumeRecord
 from control_plane.state.subscriptions import with_event_regions
 from volume.ids import MAIN_VOLUME
@@ -81,11 +83,16 @@ def _events(old: State, new: State, now_s: float) -> Iterator[Event]:
             elif name not in after:
                 texts = _of_deletion(kind, before[name], now_s)
             else:
-                texts = _of_cluster(before[name], after[name])
+                texts = chain(
+                    _of_writer(new, before[name], after[name]), _of_cluster(before[name], after[name])
+                )
             # The members of a multi-writer cluster join and leave without a failover.
             if new.is_multi_writer(name):
                 texts = (each for each in texts if each[0] != "failover")
             yield from (Event(now_s, kind, name, *each) for each in texts)
+    for name, region_state in ((MAIN_VOLUME, new.main_region_state), *new.region_states):
+        texts = region_events(old.region_state(name), region_state)
+        yield from (Event(now_s, "cluster", name, *each) for each in texts)
     yield from _instance_events(old, new, now_s)
     known = {each.name: each for each in old.machines}
     for machine in new.machines:  # AWS's events have no machines, so these belong to `main`
@@ -146,7 +153,6 @@ def _of_deletion(kind: str, record: VolumeRecord, now_s: float) -> _EventText:
 
 
 def _of_cluster(old: VolumeRecord, new: VolumeRecord) -> _EventText:
-    yield from _of_writer(old, new)
     was, now = old.spec, new.spec
     if was.stopped != now.stopped:
         yield "availability", f"The cluster was {'stopped' if now.stopped else 'started'}"
@@ -172,7 +178,7 @@ def _of_cluster(old: VolumeRecord, new: VolumeRecord) -> _EventText:
             yield _CHANGE, f"The {what} changed"
 
 
-def _of_writer(old: VolumeRecord, new: VolumeRecord) -> _EventText:
+def _of_writer(state: State, old: VolumeRecord, new: VolumeRecord) -> _EventText:
     if not (old.writer_terms and new.writer_terms) or new.writer_terms[0].term == 1:
         return
     was, now = old.writer_terms[0], new.writer_terms[0]
@@ -182,7 +188,10 @@ def _of_writer(old: VolumeRecord, new: VolumeRecord) -> _EventText:
         if was.term != now.term:
             yield "backtrack", f"Started a {now.reason}"
     elif was.term != now.term:
-        yield "failover", f"Started a failover to {now.writer}: {now.reason}"
+        zones = {each.id: each.az for each in state.instances}
+        zone = zones.get(now.writer)
+        within = f" within {zone}" if zone and zone == zones.get(was.writer) else ""
+        yield "failover", f"Started a failover{within} to {now.writer}: {now.reason}"
     elif was.served_at_s is None and now.served_at_s is not None:
         yield "failover", f"Completed the failover to {now.writer} in {now.served_at_s - now.lost_at_s:.1f} s"
 

@@ -22,7 +22,7 @@ from container.network import choose_network, claim_network, own_interfaces
 from container.settings import CannotStart, accounts_of, cluster_environment, engine_of, up_command
 from db_instance.engines.programs import package_of
 from launcher.data_directory import DataDirectory, DataDirectoryError
-from runtime.network.endpoint_network import NETWORK_VARIABLE
+from runtime.network.endpoint_network import FIXED_PORTS_VARIABLE, NETWORK_VARIABLE
 from runtime.system import linux
 from volume.ids import MAIN_VOLUME
 
@@ -49,6 +49,7 @@ def main(arguments: list[str]) -> int:
         os.execvp(up[0], up)
     signal.pthread_sigmask(signal.SIG_BLOCK, (*_STOP_SIGNALS, signal.SIGCHLD))
     _check_container()
+    os.environ[FIXED_PORTS_VARIABLE] = "1"
     if wanted := os.environ.get(NETWORK_VARIABLE, "").strip():
         claim_network(network := choose_network(wanted, own_interfaces()))
         os.environ[NETWORK_VARIABLE] = str(network)

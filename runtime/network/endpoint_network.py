@@ -13,6 +13,9 @@ from typing import Final
 
 NETWORK_VARIABLE: Final = "SIXFOLD_ENDPOINT_NETWORK"
 
+FIXED_PORTS_VARIABLE: Final = "SIXFOLD_FIXED_PORTS"
+"""The container sets this, because its fixed ports lead only to the clusters with the lowest addresses."""
+
 PORT_PROXY_HOST: Final = "127.255.255.254"
 """The source address of the proxy's connections for clients of the container's fixed ports."""
 
@@ -44,6 +47,11 @@ def published(address: str) -> str:
     ):
         return address
     return f"{network[offset]}{found[3] or ''}"
+
+
+def is_reached_by_host(host: str) -> bool:
+    """Return whether clients can connect to this loopback host, or to its published form."""
+    return published(host) != host if endpoint_network() else not os.environ.get(FIXED_PORTS_VARIABLE)
 
 
 def network_proxy_host() -> str:

@@ -5,6 +5,7 @@ cluster/routing/ports.py has the ports. The hosts are:
 127.0.0.1     the cluster endpoint, and every process except the instances
 127.0.0.2     the reader endpoint once more, on the cluster endpoint's port
 127.0.0.11    the instance db1, whatever its role is; db2 has 127.0.0.12, and so on
+127.0.0.100   the first global endpoint of the API
 127.0.0.200   the first custom endpoint of the API, on the cluster endpoint's port
 127.0.n.*     the same for the n-th clone
 """

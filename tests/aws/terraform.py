@@ -1,6 +1,7 @@
-"""Runs Terraform against a cluster of the tests. `python -m tests.aws.terraform` fetches it from conda-forge, once."""
+"""Runs Terraform against a cluster of the tests. `python -m tests.aws.terraform [PROVIDER]` fetches it from conda-forge, once."""
 
 import asyncio
+import fcntl
 import json
 import os
 import shutil
@@ -14,37 +15,44 @@ from tests.harness.real_cluster import Cluster
 
 EXAMPLE: Final = Path(__file__).parents[2] / "examples/terraform/main.tf"
 
-_FOLDER: Final = Path(sys.prefix, "terraform")
-_PACKAGES: Final = ("terraform >=1.5,<2", "terraform-provider-aws >=5.100,<6")
+_PROVIDERS: Final = {5: ">=5.100,<6", 6: ">=6.46,<7"}
+_FOLDERS: Final = {5: Path(sys.prefix, "terraform"), 6: Path(sys.prefix, "terraform-6")}
 _RUN_S_MAX: Final = 600
 
 
-def _fetch() -> None:
+def _fetch(provider: int = 5) -> None:
     """Always conda-forge's, so that every machine tests the same. The folder appears whole or not at all."""
-    if not _FOLDER.exists():
-        print(f"fetching Terraform and AWS's provider into {_FOLDER} (only once)", flush=True)
-        unfinished = _FOLDER.with_suffix(".unfinished")
-        shutil.rmtree(unfinished, ignore_errors=True)
-        asyncio.run(asyncio.wait_for(_download(unfinished), _RUN_S_MAX))
-        unfinished.rename(_FOLDER)
+    folder = _FOLDERS[provider]
+    with open(__file__) as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not folder.exists():
+            print(f"fetching Terraform and AWS's provider into {folder} (only once)", flush=True)
+            unfinished = folder.with_suffix(".unfinished")
+            shutil.rmtree(unfinished, ignore_errors=True)
+            asyncio.run(asyncio.wait_for(_download(provider, unfinished), _RUN_S_MAX))
+            unfinished.rename(folder)
 
 
-async def _download(folder: Path) -> None:
+async def _download(provider: int, folder: Path) -> None:
     from rattler import Platform, VirtualPackage, install, solve
 
     platforms = [Platform.current(), Platform("noarch")]
+    wanted = ("terraform >=1.5,<2", f"terraform-provider-aws {_PROVIDERS[provider]}")
     packages = await solve(
-        ["conda-forge"], _PACKAGES, platforms=platforms, virtual_packages=VirtualPackage.detect()
+        ["conda-forge"], wanted, platforms=platforms, virtual_packages=VirtualPackage.detect()
     )
-    await install(packages, folder, alternative_target_prefix=_FOLDER, show_progress=False)
+    await install(packages, folder, alternative_target_prefix=_FOLDERS[provider], show_progress=False)
 
 
 class Terraform:
     """A Terraform working directory whose AWS provider points at a test cluster."""
 
-    def __init__(self, cluster: Cluster, folder: Path, text: str) -> None:
-        if not _FOLDER.exists():
-            subprocess.run([sys.executable, "-m", __name__], cwd=EXAMPLE.parents[2], check=True)
+    def __init__(self, cluster: Cluster, folder: Path, text: str, provider: int = 5) -> None:
+        self._programs = _FOLDERS[provider]
+        if not self._programs.exists():
+            subprocess.run(
+                [sys.executable, "-m", __name__, str(provider)], cwd=EXAMPLE.parents[2], check=True
+            )
         self._folder = folder
         folder.mkdir(exist_ok=True)
         (folder / "main.tf").write_text(text)
@@ -56,7 +64,7 @@ class Terraform:
             "TF_CLI_CONFIG_FILE": str(folder / "empty.tfrc"),
             "TF_INPUT": "0",
         }
-        mirror = next(_FOLDER.rglob("registry.terraform.io")).parent
+        mirror = next(self._programs.rglob("registry.terraform.io")).parent
         self.run("init", f"-plugin-dir={mirror}")
 
     def set(self, **variables: Any) -> None:
@@ -65,7 +73,7 @@ class Terraform:
     def run(self, *words: str) -> str:
         """Run a command that has to succeed. Returns what it prints."""
         done = subprocess.run(
-            [_FOLDER / "bin/terraform", *words],
+            [self._programs / "bin/terraform", *words],
             cwd=self._folder,
             env=self._environment,
             capture_output=True,
@@ -86,5 +94,5 @@ class Terraform:
 
 
 if __name__ == "__main__":
-    _fetch()
+    _fetch(*map(int, sys.argv[1:]))
     os._exit(0)  # see the end of db_instance/engines/programs.py

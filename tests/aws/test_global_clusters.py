@@ -42,6 +42,15 @@ def test_any_cluster_is_the_primary_of_a_global_cluster(rds):
         rds.describe_global_clusters(**WORLD)
 
 
+def test_a_deleted_proxys_host_returns_only_to_its_name(rds):
+    given = {"EngineFamily": "MYSQL", "RoleArn": "arn:aws:iam::000000000000:role/any", "VpcSubnetIds": ["a"]}
+    hosts = []
+    for name in ("former", "latter", "former"):
+        hosts.append(rds.create_db_proxy(DBProxyName=name, **given)["DBProxy"]["Endpoint"])
+        rds.delete_db_proxy(DBProxyName=name)
+    assert hosts[0] == hosts[2] != hosts[1]
+
+
 def test_a_cluster_of_the_api_gets_a_secondary_region_and_switches_over(cluster, rds, tmp_path):
     west, backup, named = Cluster(tmp_path), str(tmp_path / "backup"), {"GlobalClusterIdentifier": "earth"}
     other = "arn:aws:rds:west:000000000000:cluster:main"
@@ -106,6 +115,8 @@ def test_switchover_failover_and_removal_change_who_writes(tmp_path):
             assert members(answer) == {OWN: False, OTHER: True}
         assert two.regions()["primary"] == "region2"
         two.add(2)
+        with psycopg.connect(one.dsn, host=answer["GlobalCluster"]["Endpoint"]) as session:
+            assert session.execute("SELECT inet_server_port()").fetchone() == (two.port,)
         one.until_it_has({1, 2})
         one.until(lambda: one.follows(two))
 

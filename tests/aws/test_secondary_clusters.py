@@ -2,9 +2,10 @@
 
 import json
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from itertools import count
+from itertools import count, cycle
 
 import pytest
 
@@ -18,13 +19,15 @@ DISABLED_IN_A_COPY = {
 
 
 @contextmanager
-def load_on(member):
-    """Insert rows through a cluster endpoint, which follows the primary. Yields the acknowledged ones."""
+def load_on(member, hosts):
+    """Insert rows through these endpoints in turn, which follow the primary. Yields the acknowledged ones."""
     acknowledged, numbers, stop = [], count(1), threading.Event()
 
     def insert():
-        while not stop.wait(0.1):
-            with suppress(*ERRORS), member.connect() as session, session.cursor() as cursor:
+        for host in cycle(hosts):
+            if stop.wait(0.1):
+                return
+            with suppress(*ERRORS), member.connect(host) as session, session.cursor() as cursor:
                 while not stop.wait(0.02):
                     cursor.execute("INSERT INTO numbers VALUES (%s)", [number := next(numbers)])
                     acknowledged.append(number)
@@ -36,6 +39,18 @@ def load_on(member):
         finally:
             stop.set()
         client.result()
+
+
+def lag_points(aws, member):
+    return aws("cloudwatch", region_name=member.rds.meta.region_name).get_metric_statistics(
+        Namespace="AWS/RDS",
+        MetricName="AuroraGlobalDBReplicationLag",
+        Dimensions=[{"Name": "DBClusterIdentifier", "Value": member.name}],
+        StartTime=time.time() - 3600,
+        EndTime=time.time() + 60,
+        Period=60,
+        Statistics=["Maximum"],
+    )["Datapoints"]
 
 
 def lost_rows(cluster, member, status):
@@ -56,7 +71,8 @@ def lost_rows(cluster, member, status):
 def test_switchover_failover_and_failback_under_load(cluster, aws, rds, engine):
     name = engine.replace("aurora", "global")
     named = {"GlobalClusterIdentifier": name}
-    rds.create_global_cluster(**named, Engine=engine, DatabaseName="shop")
+    made = rds.create_global_cluster(**named, Engine=engine, DatabaseName="shop")
+    global_host = made["GlobalCluster"]["Endpoint"]
     one = Member(rds, name, engine, MasterUsername="keeper", MasterUserPassword=OLD_PASSWORD)
     one.add_instance()
     two = Member(aws("rds", region_name="eu-west-1"), name, engine, SourceRegion="us-west-2")
@@ -93,9 +109,11 @@ def test_switchover_failover_and_failback_under_load(cluster, aws, rds, engine):
         cluster.until(has_new_commit)
         return set(acknowledged[:known]) - found
 
-    with load_on(one) as acknowledged:
+    with load_on(one, [global_host, one.described["Endpoint"]]) as acknowledged:
         two.add_instance()
         assert not until_replicating(two)
+        cluster.until(lambda: lag_points(aws, two))
+        assert not lag_points(aws, one)
         rds.switchover_global_cluster(**named, TargetDbClusterIdentifier=two.arn)
         assert not until_replicating(one)
         assert not status(two)["instances"][0]["disabled"]
@@ -108,11 +126,12 @@ def test_switchover_failover_and_failback_under_load(cluster, aws, rds, engine):
     assert "They share its disks" in cluster.must("regions", "--cluster", name)
 
     rds.delete_db_instance(DBInstanceIdentifier=name)
-    two.sql("INSERT INTO numbers VALUES (-1)")
+    one.sql("INSERT INTO numbers VALUES (-1)")
     rds.remove_from_global_cluster(**named, DbClusterIdentifier=one.arn)
     one.add_instance()
     one.sql("INSERT INTO numbers VALUES (-2)")
-    assert [each.sql("SELECT n FROM numbers WHERE n < 0") for each in (one, two)] == [{-1, -2}, {-1}]
+    one.sql("INSERT INTO numbers VALUES (-3)", host=global_host)
+    assert [each.sql("SELECT n FROM numbers WHERE n < 0") for each in (one, two)] == [{-1, -2}, {-1, -3}]
     assert status(one)["instances"][0]["disabled"]
     for each in (one, two):
         each.rds.delete_db_instance(DBInstanceIdentifier=name)

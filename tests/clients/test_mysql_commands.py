@@ -37,6 +37,7 @@ def test_both_engines_share_a_directory_and_keep_their_data(tmp_path: Path) -> N
         backup = str(tmp_path / "backup")
         cluster.must("backups", "enable", backup, "--cluster", "shop", "--wait")
         assert "answered a query" in cluster.must("backups", "verify", "--cluster", "shop")
-        assert "mysql://sixfold@127.0.2.1" in cluster.must("restore", "--from", backup, "again")
+        printed = cluster.must("restore", "--from", backup, "again")
+        assert f"mysql://sixfold@{cluster.spec().endpoint_of('again')}" in printed
     finally:
         cluster.down()

@@ -65,7 +65,8 @@ def test_a_clone_and_its_source_are_independent(cluster: Cluster) -> None:
     assert "(0 rows)" in slots
 
     assert _ids(cluster.dsn.replace(f"port={cluster.port}", f"port={cluster.port + 1}")) == [1, 2, 4]
-    assert f"127.0.1.1:{cluster.port + 1}" in cluster.must("endpoints", "--cluster", "dev")
+    host = cluster.spec().endpoint_of("dev").partition(":")[0]
+    assert f"{host}:{cluster.port + 1}" in cluster.must("endpoints", "--cluster", "dev")
     readers = _dsn(cluster, "dev").replace(f"port={cluster.port}", f"port={cluster.port + 1}")
     cluster.until(lambda: _reads(readers, [1, 2, 3]))
 

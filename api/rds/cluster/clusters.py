@@ -8,7 +8,7 @@ from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combina
 from api.operations import delete_cluster
 from api.rds.cluster.automated_snapshots import changed_schedule, first_schedule, release_automated_snapshots
 from api.rds.cluster.failover import wait_until
-from api.rds.cluster.global_records import global_cluster
+from api.rds.cluster.global_records import global_cluster, global_clusters_in, replication_fields
 from api.rds.cluster.instances import modify_db_instance
 from api.rds.cluster.master_secret import password_change, secret_of
 from api.rds.cluster.regions import HAS_PRIMARYS_PASSWORDS, is_secondary
@@ -172,7 +172,12 @@ async def describe_db_clusters(control: ControlClient, given: Fields) -> Fields:
     inventory, name = await read_inventory(control), given.get("DBClusterIdentifier")
     names = [inventory.cluster(name).name] if name else inventory.listed("cluster").values()
     found = filtered(given, (cluster_fields(inventory, inventory.clusters[each]) for each in names), _FILTERS)
-    return paged(given, "DBClusters", found, "DBClusterIdentifier")
+    roles: dict[str, Fields] = {}
+    if any(inventory.clusters[each].has_regions for each in names):
+        for each in await global_clusters_in(control, inventory):
+            roles |= replication_fields(each)
+    with_roles = (fields | roles.get(fields["DBClusterArn"], {}) for fields in found)
+    return paged(given, "DBClusters", with_roles, "DBClusterIdentifier")
 
 
 async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
@@ -240,8 +245,10 @@ async def delete_db_cluster(control: ControlClient, given: Fields) -> Fields:
     check_unprotected(cluster.name, is_protected=fields[PROTECTION])
     if cluster.name == MAIN_VOLUME:
         raise invalid("cannot delete main; stop it with `sixfold down`")
-    if cluster.has_regions:
-        raise invalid_cluster_state(f"{cluster.name} has other regions: use RemoveFromGlobalCluster first")
+    if cluster.has_regions:  # on these words, Terraform retries for two minutes
+        raise invalid_cluster_state(
+            f"This cluster is a part of a global cluster: use RemoveFromGlobalCluster for {cluster.name} first"
+        )
     created = (each.name for each in cluster.instance if not each.scaled)  # Terraform knows no others
     names = ", ".join(inventory.identifier(each, "db") for each in created)
     if names and not given.get("DeleteDBInstances"):

@@ -138,7 +138,7 @@ def _common(inventory: Inventory, cluster: pb.Cluster, kind: str, address: str) 
         "DBClusterIdentifier": record.identifier,
         "Endpoint": host_and_port(address)[0],
         "EndpointType": kind,
-        "Status": "available",
+        "Status": "inactive" if kind == "WRITER" and cluster.is_secondary else "available",
     }
 
 

@@ -1,14 +1,14 @@
 """The operations on global clusters. secondaries.py adds their members."""
 
 import uuid
+from dataclasses import replace
 
 from api.arns import name_in, new_name
 from api.control_client import ControlClient
-from api.errors import ApiError, invalid_cluster_state, invalid_combination
+from api.current_request import IS_TERRAFORM
+from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
 from api.rds.cluster.global_records import (
-    HAS_MAIN,
     INVALID_STATE,
-    KIND,
     OF_THE_CLUSTER,
     Global,
     global_cluster,
@@ -16,16 +16,19 @@ from api.rds.cluster.global_records import (
     members_in,
     read_global_clusters,
 )
+from api.rds.cluster.global_versions import change_version
 from api.rds.cluster.regions import detach_secondary, fail_over, switch_over
-from api.rds.descriptions import cluster_fields, resource_id
+from api.rds.descriptions import cluster_answer, cluster_fields, resource_id
 from api.rds.engine.engines import ENGINES, engine_named
 from api.rds.engine.versions import checked_series
-from api.rds.inventory import Inventory
+from api.rds.inventory import Inventory, read_inventory
 from api.rds.protocol.listing import paged
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, pick, put_records
+from api.retries import may_retry
 from cluster.engines.software import DEFAULT_SERIES
-from cluster.regional_names import GLOBAL_CLUSTER
+from cluster.regional_names import GLOBAL_CLUSTER, GLOBAL_KIND, HAS_MAIN
+from cluster.routing.endpoint import GLOBAL_HOSTS
 from proto import regions_pb2 as pb
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import MAIN_VOLUME
@@ -33,6 +36,10 @@ from volume.ids import MAIN_VOLUME
 
 async def create_global_cluster(control: ControlClient, given: Fields) -> Fields:
     inventory, everyone = await read_global_clusters(control)
+    if len(everyone) >= len(GLOBAL_HOSTS):
+        raise ApiError(
+            "GlobalClusterQuotaExceededFault", f"a deployment can have {len(GLOBAL_HOSTS)} global clusters"
+        )
     record = _new_record(inventory, given[GLOBAL_CLUSTER]).with_fields(
         pick(given, "DeletionProtection", "EngineLifecycleSupport")
         | {"TagList": tags_in(given), "GlobalClusterResourceId": resource_id("global-cluster", uuid.uuid4())}
@@ -45,6 +52,9 @@ async def create_global_cluster(control: ControlClient, given: Fields) -> Fields
         return await _save(control, Global(inventory, record, pb.GlobalStatus()), record, "")
     source = inventory.cluster(given["SourceDBClusterIdentifier"])
     described = cluster_fields(inventory, source)
+    if IS_TERRAFORM.get() and given["SourceDBClusterIdentifier"] != described["DBClusterArn"]:
+        # The provider would wait for a member with exactly this ARN.
+        raise invalid(f"give the source cluster by its ARN, which is {described['DBClusterArn']}")
     for name in ("Engine", "EngineVersion", "DatabaseName", "StorageEncrypted"):
         if given.get(name) and given[name] != described.get(name):
             raise invalid_combination(
@@ -73,7 +83,7 @@ async def _create_for_main(
 
 
 def _new_record(inventory: Inventory, identifier: str) -> ApiRecord:
-    record = inventory.record(KIND, name := new_name(identifier))
+    record = inventory.record(GLOBAL_KIND, name := new_name(identifier))
     if record.version:
         raise ApiError("GlobalClusterAlreadyExistsFault", f"a global cluster named {name} already exists")
     return record
@@ -93,13 +103,13 @@ async def describe_global_clusters(control: ControlClient, given: Fields) -> Fie
 
 async def modify_global_cluster(control: ControlClient, given: Fields) -> Fields:
     found = await global_cluster(control, given)
-    if given.get("EngineVersion") not in (None, version := global_fields(found)["EngineVersion"]):
-        raise invalid_combination(
-            f"the version cannot be changed from {version} here: modify the member cluster"
-        )
     record = found.record.with_fields(pick(given, "DeletionProtection"))
     if (name := given.get("NewGlobalClusterIdentifier", found.name)).lower() != found.name:
         record = _new_record(found.inventory, name).with_fields(record.fields)
+    if given.get("EngineVersion"):
+        await change_version(control, found, given)
+        found = replace(found, inventory=await read_inventory(control))
+        record = record.with_fields(pick(given, "EngineVersion"))
     return await _save(control, found, record, found.source)
 
 
@@ -108,9 +118,8 @@ async def delete_global_cluster(control: ControlClient, given: Fields) -> Fields
     if found.record.fields.get("DeletionProtection"):
         raise invalid_combination(f"{found.name} is protected: disable deletion protection first")
     if found.members:
-        raise ApiError(
-            INVALID_STATE, f"{found.name} is not empty: RemoveFromGlobalCluster removes each member"
-        )
+        problem = "is not empty" if may_retry((control.folder, found.name)) else "still has members"
+        raise ApiError(INVALID_STATE, f"{found.name} {problem}: RemoveFromGlobalCluster removes each member")
     await put_records(control, found.record.removed())
     return {"GlobalCluster": global_fields(found) | {"Status": "deleting"}}
 
@@ -134,6 +143,18 @@ async def remove_from_global_cluster(control: ControlClient, given: Fields) -> F
         found = await global_cluster(control, given)
     record = found.record.with_fields({HAS_MAIN: stays}) if found.is_of_main else found.record
     return await _save(control, found, record, source if stays else "")
+
+
+async def promote_read_replica_db_cluster(control: ControlClient, given: Fields) -> Fields:
+    """Detach a secondary cluster, which is the only kind of replica cluster."""
+    inventory, everyone = await read_global_clusters(control)
+    name = inventory.cluster(given["DBClusterIdentifier"]).name
+    key = inventory.arn("cluster", name)
+    for each in everyone:
+        if key in each.members and each.members[key].role != "primary":
+            await remove_from_global_cluster(control, {GLOBAL_CLUSTER: each.name, "DbClusterIdentifier": key})
+            return await cluster_answer(control, name)
+    raise invalid_cluster_state(f"{name} cannot be promoted: it is not a secondary of a global cluster")
 
 
 async def switchover_global_cluster(control: ControlClient, given: Fields) -> Fields:

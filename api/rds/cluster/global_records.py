@@ -14,15 +14,10 @@ from api.rds.cluster.regions import may_have_regions, regions_of
 from api.rds.descriptions import cluster_fields
 from api.rds.inventory import Inventory, read_inventory
 from api.records import ApiRecord, Fields, pick
-from cluster.regional_names import GLOBAL_CLUSTER
+from cluster.regional_names import GLOBAL_CLUSTER, GLOBAL_KIND, HAS_MAIN
 from cluster.states import REGION_OK
 from proto import regions_pb2 as pb
 from volume.ids import MAIN_VOLUME
-
-KIND: Final = "global-cluster"
-HAS_MAIN: Final = "HasSource"
-"""Only the record of the global cluster of `main` has this field. It is false once `main` is removed, and
-is deleted when a secondary cluster joins."""
 
 INVALID_STATE: Final = "InvalidGlobalClusterStateFault"
 OF_THE_CLUSTER: Final = (
@@ -101,9 +96,13 @@ def members_in(inventory: Inventory, name: str) -> list[ApiRecord]:
 
 async def read_global_clusters(control: ControlClient) -> tuple[Inventory, list[Global]]:
     inventory = await read_inventory(control)
+    return inventory, await global_clusters_in(control, inventory)
+
+
+async def global_clusters_in(control: ControlClient, inventory: Inventory) -> list[Global]:
     clusters = filter(may_have_regions, inventory.clusters.values())
     regions = {each.name: await regions_of(control, each.name) for each in clusters}
-    records, everyone = inventory.records_of(KIND), []
+    records, everyone = inventory.records_of(GLOBAL_KIND), []
     for record in records.values():
         found = Global(inventory, record, pb.GlobalStatus())
         source = MAIN_VOLUME if found.is_of_main else found.source
@@ -111,16 +110,16 @@ async def read_global_clusters(control: ControlClient) -> tuple[Inventory, list[
     for name, of_cluster in regions.items():
         if of_cluster.members and not of_cluster.is_local and name not in records:
             everyone.append(Global(inventory, _unnamed_record(inventory, name), of_cluster))
-    return inventory, everyone
+    return everyone
 
 
 def _unnamed_record(inventory: Inventory, cluster: str) -> ApiRecord:
     """Return the record, which is not stored, for regions that only the command line has set up."""
     if cluster == MAIN_VOLUME:
-        return ApiRecord(arn(KIND, cluster), {HAS_MAIN: True})
+        return ApiRecord(arn(GLOBAL_KIND, cluster), {HAS_MAIN: True})
     described = cluster_fields(inventory, inventory.clusters[cluster])
     id = {"GlobalClusterResourceId": f"global-{described['DbClusterResourceId']}"}
-    return ApiRecord(arn(KIND, cluster), pick(described, *OF_THE_CLUSTER) | id)
+    return ApiRecord(arn(GLOBAL_KIND, cluster), pick(described, *OF_THE_CLUSTER) | id)
 
 
 async def global_cluster(control: ControlClient, given: Fields) -> Global:
@@ -142,22 +141,47 @@ def global_fields(found: Global) -> Fields:
         else {}
     )
     members = found.members
-    primary_term = (
-        found.regions.primary_terms[-1] if found.regions.primary_terms else pb.PrimaryTerm(begun=True)
-    )
-    transition = "failing-over" if primary_term.cut_s else "switching-over"
+    failover = _failover_state(found)
     secondaries = [key for key, each in members.items() if each.role != "primary"]
     usual = {"DeletionProtection": False, "TagList": []} | pick(source, *OF_THE_CLUSTER)
     real = {
         "GlobalClusterIdentifier": found.name,
         "GlobalClusterArn": found.record.key,
         "GlobalClusterResourceId": f"global-{source['DbClusterResourceId']}" if found.is_of_main else None,
-        "Status": "available" if primary_term.begun else transition,
-        "Endpoint": source["Endpoint"] if members else None,
+        "Status": failover["Status"] if failover else "available",
+        "FailoverState": failover,
         "GlobalClusterMembers": [_member_fields(key, each, secondaries) for key, each in members.items()],
     }
-    real |= pick(source, "EngineVersion") | pick(found.record.fields, "GlobalClusterResourceId")
+    real |= pick(source if members else {}, "EngineVersion") | pick(
+        found.record.fields, "GlobalClusterResourceId"
+    )
     return usual | found.record.fields | real
+
+
+def _failover_state(found: Global) -> Fields | None:
+    """Describe the change of primary, until the new one serves."""
+    terms = found.regions.primary_terms
+    if not terms or terms[-1].begun:
+        return None
+    arns = {each.name: key for key, each in found.members.items()}
+    return {
+        "Status": "failing-over" if terms[-1].cut_s else "switching-over",
+        "FromDbClusterArn": arns.get(terms[-2].primary),
+        "ToDbClusterArn": arns.get(terms[-1].primary),
+        "IsDataLossAllowed": bool(terms[-1].cut_s),
+    }
+
+
+def replication_fields(found: Global) -> dict[str, Fields]:
+    """Return the fields in which each member's own description shows its role, by ARN."""
+    members = found.members
+    primary = next((key for key, each in members.items() if each.role == "primary"), None)
+    of_primary: Fields = {"ReadReplicaIdentifiers": [key for key in members if key != primary]}
+    of_secondary: Fields = {"ReplicationSourceIdentifier": primary}
+    return {
+        key: (of_primary if key == primary else of_secondary) | {GLOBAL_CLUSTER: found.name}
+        for key in members
+    }
 
 
 def _member_fields(key: str, region: pb.RegionStatus, secondaries: list[str]) -> Fields:
@@ -167,5 +191,6 @@ def _member_fields(key: str, region: pb.RegionStatus, secondaries: list[str]) ->
         "DBClusterArn": key,
         "IsWriter": False,
         "Readers": [],
+        "GlobalWriteForwardingStatus": "disabled",
         "SynchronizationStatus": "connected" if region.state == REGION_OK else "pending-resync",
     }

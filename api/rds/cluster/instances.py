@@ -16,8 +16,10 @@ from api.rds.protocol.listing import filtered, paged
 from api.rds.protocol.model import fields_to_store
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields
+from api.retries import may_retry
 from launcher.local_instances import INSTANCES_MAX
 from proto import clusters_pb2 as pb
+from volume.errors import InvalidRequest
 from volume.limits import TIER_MAX
 
 _FILTERS: Final = {
@@ -160,5 +162,21 @@ async def delete_db_instance(control: ControlClient, given: Fields) -> Fields:
     cluster, instance = inventory.instance(given["DBInstanceIdentifier"])
     if given.get("FinalDBSnapshotIdentifier"):
         raise invalid_combination("a final snapshot belongs to DeleteDBCluster")
-    await control.change(pb.DropInstanceRequest(name=instance.name))
+    try:
+        await control.change(pb.DropInstanceRequest(name=instance.name))
+    except InvalidRequest:
+        # Concurrent requests may have deleted this instance, or the others.
+        cluster, _ = (await read_inventory(control)).instance(given["DBInstanceIdentifier"])
+        if cluster.has_regions and not cluster.is_secondary and len(cluster.instance) == 1:
+            raise _needed_by_secondaries(control, cluster) from None
+        raise
     return {"DBInstance": instance_fields(inventory, cluster, instance) | {"DBInstanceStatus": "deleting"}}
+
+
+def _needed_by_secondaries(control: ControlClient, cluster: pb.Cluster) -> ApiError:
+    advice = "Remove the secondary clusters first, or switch over to one of them"
+    if may_retry((control.folder, cluster.number)):
+        advice = "Delete the replica cluster before deleting it, or switch over"
+    return invalid_cluster_state(
+        f"This is the last instance of {cluster.name}, which is the primary of a global cluster. {advice}."
+    )

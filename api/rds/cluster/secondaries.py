@@ -12,7 +12,6 @@ from api.control_client import ControlClient
 from api.current_request import REQUEST_REGION
 from api.errors import ApiError, invalid_combination
 from api.rds.cluster.global_records import (
-    HAS_MAIN,
     INVALID_STATE,
     OF_THE_CLUSTER,
     Global,
@@ -23,7 +22,7 @@ from api.rds.engine.engines import ENGINES, engine_named
 from api.rds.engine.versions import checked_series
 from api.rds.inventory import Inventory, create
 from api.records import ApiRecord, Fields, pick
-from cluster.regional_names import GLOBAL_CLUSTER
+from cluster.regional_names import GLOBAL_CLUSTER, HAS_MAIN
 from proto import clusters_pb2 as pb
 from volume.errors import InvalidRequest
 

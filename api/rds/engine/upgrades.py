@@ -1,7 +1,7 @@
 """The major upgrade that `ModifyDBCluster` starts when `EngineVersion` names a later series."""
 
 from api.control_client import ControlClient
-from api.errors import ApiError, invalid_combination
+from api.errors import invalid_combination
 from api.rds.engine.versions import checked_series, running_series, version_of
 from api.rds.inventory import read_inventory
 from api.records import Fields, put_records
@@ -20,16 +20,22 @@ def upgrade_target(cluster: pb.Cluster, record: Fields, given: Fields) -> str:
         running_series(cluster)
     ):
         return ""
-    if not given.get("AllowMajorVersionUpgrade"):
-        if label == version_of(cluster, record):
-            return ""
-        raise invalid_combination(f"version {label} is a major upgrade, which needs AllowMajorVersionUpgrade")
+    is_allowed = given.get("AllowMajorVersionUpgrade")
+    if not is_allowed and label == version_of(cluster, record):
+        return ""
     if series not in OFFERED[engine]:
         raise invalid_combination(f"Cannot upgrade to {label}: Sixfold offers {', '.join(OFFERED[engine])}")
-    if cluster.stopped or not cluster.instance:
-        raise ApiError(
-            "InvalidDBClusterStateFault", f"{cluster.name} needs a running instance to be upgraded"
+    if cluster.has_regions:
+        raise invalid_combination(
+            f"Cannot upgrade to {label}: regions cannot replicate across major versions. Remove the secondary"
+            " clusters, upgrade, and add new ones"
         )
+    # Terraform would retry InvalidDBClusterStateFault, although nothing changes this state.
+    needs = [] if is_allowed else ["AllowMajorVersionUpgrade"]
+    if cluster.stopped or not cluster.instance:
+        needs.append(f"a running instance in {cluster.name}")
+    if needs:
+        raise invalid_combination(f"version {label} is a major upgrade, which needs {' and '.join(needs)}")
     return series
 
 

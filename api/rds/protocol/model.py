@@ -43,6 +43,6 @@ def fields_to_store(given: Fields, shape: str, before: Fields) -> Fields:
         fields["AssociatedRoles"] = [each | {"Status": "ACTIVE"} for each in given["AssociatedRoles"]]
     if "Domain" in given:
         domain = {"Domain": given["Domain"], "IAMRoleName": given.get("DomainIAMRoleName")}
-        fields["DomainMemberships"] = [] if given["Domain"] == "none" else [domain]
+        fields["DomainMemberships"] = [] if given["Domain"] in ("", "none") else [domain]
     fields.pop("DBSecurityGroups", None)  # only an empty list gets here, and its field has another type
     return {name: value for name, value in fields.items() if name in members}

@@ -12,7 +12,6 @@ from api.rds.proxy.proxies import proxy_fields
 from api.rds.proxy.records import DEFAULT, PROXY_ENDPOINT, Proxy, new_record, proxy_named, read_proxies, save
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, pick, put_records
-from cluster.routing.proxy_routes import PROXY_ENDPOINT_HOSTS
 from proto import clusters_pb2 as pb
 
 _NAME: Final = "DBProxyEndpointName"
@@ -24,7 +23,7 @@ async def create_db_proxy_endpoint(control: ControlClient, given: Fields) -> Fie
     proxy = proxy_named(proxies, given["DBProxyName"])
     if given.get("TargetRole", "READ_WRITE") not in ("READ_WRITE", "READ_ONLY"):
         raise invalid("TargetRole must be READ_WRITE or READ_ONLY")
-    record = new_record(inventory, PROXY_ENDPOINT, PROXY_ENDPOINT_HOSTS, "DBProxyEndpointQuotaExceededFault")
+    record = await new_record(control, inventory, PROXY_ENDPOINT, given[_NAME])
     own = {
         _NAME: _free_name(proxies, given[_NAME]),
         "ProxyHost": proxy.host,

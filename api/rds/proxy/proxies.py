@@ -23,7 +23,6 @@ from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, pick, put_records
 from cluster.engine import EngineName
 from cluster.regional_names import REGIONAL_NAME
-from cluster.routing.proxy_routes import PROXY_HOSTS
 from proto import control_pb2
 
 FAMILIES: Final[dict[str, str]] = {EngineName.POSTGRES: "POSTGRESQL", EngineName.MYSQL: "MYSQL"}
@@ -56,7 +55,7 @@ async def create_db_proxy(control: ControlClient, given: Fields) -> Fields:
     if given["EngineFamily"] not in FAMILIES.values():
         raise invalid(f"EngineFamily must be {' or '.join(FAMILIES.values())}")
     await _check_one_machine(control)
-    record = new_record(inventory, PROXY, PROXY_HOSTS, "DBProxyQuotaExceededFault")
+    record = await new_record(control, inventory, PROXY, name)
     own = {"DBProxyName": name, "CreatedDate": time.time(), "TagList": tags_in(given)}
     record = _changed(record.with_fields(own | {REGIONAL_NAME: record.name}), given)
     group = Proxy(inventory, record, ApiRecord("")).target_group

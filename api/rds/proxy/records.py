@@ -13,7 +13,8 @@ from api.control_client import ControlClient
 from api.errors import ApiError, invalid
 from api.rds.inventory import Inventory, read_inventory
 from api.records import ApiRecord, Fields, get_records, put_records
-from cluster.routing.proxy_routes import PROXY_ROUTE_PREFIX, ProxyRoute
+from cluster.routing.proxy_routes import PROXY_ENDPOINT_HOSTS, PROXY_HOSTS, PROXY_ROUTE_PREFIX, ProxyRoute
+from cluster.routing.released_addresses import RELEASED_KEY, ReleasedAddresses, owner_name
 from proto import clusters_pb2 as pb
 
 PROXY: Final = "db-proxy"
@@ -22,6 +23,10 @@ PROXY_ENDPOINT: Final = "db-proxy-endpoint"
 DEFAULT: Final = "default"
 """The name of a proxy's target group and of its own endpoint."""
 
+_HOSTS: Final = {
+    PROXY: (PROXY_HOSTS, "DBProxyQuotaExceededFault"),
+    PROXY_ENDPOINT: (PROXY_ENDPOINT_HOSTS, "DBProxyEndpointQuotaExceededFault"),
+}
 _ID_PREFIXES: Final = {PROXY: "prx", TARGET_GROUP: "prx-tg", PROXY_ENDPOINT: "prx-endpoint"}
 
 
@@ -67,11 +72,13 @@ def id_of(kind: str, host: str) -> str:
     return f"{_ID_PREFIXES[kind]}-{int(host.rpartition('.')[2]):017x}"
 
 
-def new_record(inventory: Inventory, kind: str, hosts: Sequence[str], quota_error: str) -> ApiRecord:
-    """Return the record for a new proxy or endpoint, with the first free host as its Endpoint."""
-    for host in hosts:
-        if (key := arn(kind, id_of(kind, host))) not in inventory.records:
-            return ApiRecord(key, {"Endpoint": host})
+async def new_record(control: ControlClient, inventory: Inventory, kind: str, name: str) -> ApiRecord:
+    """Return the record for a new proxy or endpoint, with a free host as its Endpoint."""
+    hosts, quota_error = _HOSTS[kind]
+    record = (await get_records(control, RELEASED_KEY)).get(RELEASED_KEY)
+    free = (each for each in hosts if arn(kind, id_of(kind, each)) not in inventory.records)
+    if host := ReleasedAddresses(record.fields if record else {}).best(free, owner_name(kind, name.lower())):
+        return ApiRecord(arn(kind, id_of(kind, host)), {"Endpoint": host})
     raise ApiError(quota_error, f"a deployment can have {len(hosts)} resources of the type {kind}")
 
 

@@ -67,7 +67,8 @@ def _targets(inventory: Inventory, cluster: pb.Cluster) -> list[Fields]:
 def _instance_target(inventory: Inventory, cluster: pb.Cluster, instance: pb.Instance) -> Fields:
     found = instance_fields(inventory, cluster, instance)
     is_available = instance.serves or (cluster.paused and not cluster.stopped)
-    failed = {"State": "UNAVAILABLE", "Reason": "CONNECTION_FAILED", "Description": found["DBInstanceStatus"]}
+    why = "its cluster is a secondary region" if cluster.is_secondary else found["DBInstanceStatus"]
+    failed = {"State": "UNAVAILABLE", "Reason": "CONNECTION_FAILED", "Description": why}
     return {
         "Type": "RDS_INSTANCE",
         "RdsResourceId": found["DBInstanceIdentifier"],
@@ -75,6 +76,6 @@ def _instance_target(inventory: Inventory, cluster: pb.Cluster, instance: pb.Ins
         "TrackedClusterId": found["DBClusterIdentifier"],
         "Endpoint": found["Endpoint"]["Address"],
         "Port": found["Endpoint"]["Port"],
-        "Role": "READ_WRITE" if instance.writes else "READ_ONLY",
-        "TargetHealth": {"State": "AVAILABLE"} if is_available else failed,
+        "Role": "READ_WRITE" if instance.writes and not cluster.is_secondary else "READ_ONLY",
+        "TargetHealth": {"State": "AVAILABLE"} if is_available and not cluster.is_secondary else failed,
     }

@@ -12,6 +12,7 @@ from cluster.instance_names import check_not_reserved
 from cluster.phase import STOPPED_PHASES, Phase, Transition
 from cluster.routing.endpoint import BUILT_IN_ENDPOINTS, READER_ENDPOINT, domain_of, label_of
 from cluster.settings.parameters import ClusterParameters, Sibling
+from control_plane.state.clusters.global_clusters import global_endpoints
 from control_plane.state.clusters.proxies import proxy_endpoints
 from control_plane.state.clusters.s3_access import s3_access_of
 from control_plane.state.models.core import Instance
@@ -173,7 +174,8 @@ def as_configured(state: State, configured: Instance) -> Instance:
 def assignment_of(state: State, name: str, writer: Instance, term: int) -> Assignment:
     """Return the assignment of a cluster's instances, with the writer and the engine's configuration."""
     spec, instances = state.spec(name), state.instances_of(name)
-    endpoints = [each.address for each in (*state.endpoints, *proxy_endpoints(state)) if each.cluster == name]
+    of_all = (*state.endpoints, *proxy_endpoints(state), *global_endpoints(state))
+    endpoints = [each.address for each in of_all if each.cluster == name]
     ports = sorted(int(each.rpartition(":")[2]) for each in endpoints) if state.machines else []
     if state.machines:  # every machine listens on the endpoints' ports, also on loopback
         endpoints = [each.at_port(port) for each in state.present_machines() for port in ports]

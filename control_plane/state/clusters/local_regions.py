@@ -5,16 +5,12 @@ instances is *headless*. Nothing replicates to it, so its volume is replaced wit
 before anything reads it.
 """
 
-import json
 from dataclasses import replace
 
 from cluster import volume_names
-from cluster.regional_names import GLOBAL_CLUSTER
 from cluster.regions import Region, RegionState
 from cluster.routing.endpoint import WRITER_ENDPOINT
-from cluster.security.protection import cluster_key, cluster_record
 from control_plane.state import rules
-from control_plane.state.api_records import put_api_records
 from control_plane.state.clusters import regions
 from control_plane.state.clusters.cluster_specs import set_parameters
 from control_plane.state.machine_versions import check_format_11
@@ -40,6 +36,12 @@ def primary_of(state: State, cluster: str) -> str:
         return cluster
     topologies = (regions.topology_of(state.region_state(each)) for each in members.values())
     return members.get(max(topologies, key=regions.rank).primary_term.primary, cluster)
+
+
+def is_secondary(state: State, cluster: str) -> bool:
+    if local_members(state, cluster):
+        return primary_of(state, cluster) != cluster
+    return state.region_state(cluster).follows
 
 
 def is_headless(state: State, cluster: str) -> bool:
@@ -128,17 +130,7 @@ def detach(state: State, cluster: str, id: str, now_s: float) -> State:
     state = regions.with_region_state(state, cluster, alone)
     state = regions.with_region_state(state, primary, regions.without(before, region))
     volume = state.volume(cluster).id
-    return _without_global_cluster(
-        rules.change_record(_agreed(state, primary), volume, owner=volume), cluster
-    )
-
-
-def _without_global_cluster(state: State, cluster: str) -> State:
-    """Update the cluster's API record, by which the API finds the members of a global cluster."""
-    if (record := state.api_records.get(cluster_key(cluster))) is None:
-        return state
-    fields = cluster_record(record.json) | {GLOBAL_CLUSTER: None}
-    return put_api_records(state, [replace(record, json=json.dumps(fields))])
+    return rules.change_record(_agreed(state, primary), volume, owner=volume)
 
 
 def share_admin(state: State, cluster: str) -> State:

@@ -20,6 +20,7 @@ from cluster.regions import (
     Region,
     RegionState,
 )
+from control_plane.state.clusters.global_clusters import leave_global_cluster
 from control_plane.state.clusters.upgrades import is_upgrading
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
@@ -49,10 +50,17 @@ def with_region_state(state: State, cluster: str, region_state: RegionState) -> 
         owner = 0 if cluster == MAIN_VOLUME else old.owner
         new = replace(old, owner=owner, histories_used=0, history=max(old.history, old.histories_used))
         state = replace(state, records={**state.records, old.volume.id: new})
+    if is_detached(before, region_state):
+        state = leave_global_cluster(state, cluster)
     region_state = replace(region_state, serial=before.serial + 1)
     if cluster == MAIN_VOLUME:
         return replace(state, main_region_state=region_state)
     return replace(state, region_states=tuple((dict(state.region_states) | {cluster: region_state}).items()))
+
+
+def is_detached(old: RegionState, new: RegionState) -> bool:
+    """Has the region left its global database in this change?"""
+    return bool(old.topology and new.topology and old.topology.id != new.topology.id)
 
 
 def check_can_be_primary(state: State, cluster: str) -> None:

@@ -5,7 +5,7 @@
 
 terraform {
   required_providers {
-    aws = { source = "hashicorp/aws", version = "~> 5.100" }
+    aws = { source = "hashicorp/aws", version = ">= 5.100, < 7" }
   }
 }
 
@@ -85,6 +85,11 @@ resource "aws_rds_cluster" "primary" {
   database_name   = aws_rds_global_cluster.atlas.database_name
   master_username = "root"
   master_password = var.password
+
+  # A secondary reports its primary here. Without this, the next apply would detach it, as on Aurora.
+  lifecycle {
+    ignore_changes = [replication_source_identifier]
+  }
 }
 
 resource "aws_rds_cluster_instance" "primary" {
@@ -156,6 +161,10 @@ resource "aws_rds_cluster" "secondary" {
 
   source_region = "eu-west-1"
   depends_on    = [aws_rds_cluster_instance.primary]
+
+  lifecycle {
+    ignore_changes = [replication_source_identifier]
+  }
 }
 
 resource "aws_rds_cluster_instance" "secondary" {
@@ -170,6 +179,10 @@ resource "aws_rds_cluster_instance" "secondary" {
   preferred_maintenance_window = "sun:05:00-sun:06:00"
   publicly_accessible          = false
   tags                         = { role = "secondary" }
+}
+
+output "global_writer" {
+  value = aws_rds_global_cluster.atlas.endpoint
 }
 
 output "writer" {

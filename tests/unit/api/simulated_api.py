@@ -36,6 +36,8 @@ class Api:
         address, caller = world.deployments[0].control, Caller(who, "127.0.0.1", "api")
         self.control = ControlClient(host, address, world.directory / "api", caller)
         self._service, self.region = service, region
+        self.message = ""
+        """The message of the last error."""
         self.model = rds.CODEC.model if service == "rds" else service_model(service)
         asyncio.get_running_loop().run_in_executor = _without_thread
 
@@ -53,6 +55,7 @@ class Api:
             common = _COMMON_TO_RDS if self._service == "rds" else ()
             assert error.code in (*common, *(each.error_code for each in operation.error_shapes)), action
             print(action, error.code, error.message)  # pytest shows it if the test fails
+            self.message = error.message
             return error.code
         received = {"body": response.body, "headers": {}, "status_code": 200}
         found = create_parser(protocol).parse(received, operation.output_shape)

@@ -238,3 +238,16 @@ async def test_a_viewer_sees_only_the_values_of_parameters_that_hold_no_secrets(
                 f"Describe{kind}Parameters", **{f"{kind}ParameterGroupName": "g"}, Source="user"
             )
             assert [each["ParameterValue"] for each in found["Parameters"]] == [value, "8192"]
+
+
+@simulated
+async def test_a_policy_may_have_the_cooldowns_that_terraform_sends_by_default(world):
+    deployment, scaling = await world.deploy(), Api(world, autoscaling.SERVICE)
+    target = SCALABLE | {"ResourceId": "cluster:main"}
+    await scaling.must("RegisterScalableTarget", **target, MinCapacity=0, MaxCapacity=1)
+    tracking = {"TargetValue": 50, "ScaleInCooldown": 0, "ScaleOutCooldown": 0}
+    tracking["PredefinedMetricSpecification"] = {"PredefinedMetricType": "RDSReaderAverageCPUUtilization"}
+    await scaling.must(
+        "PutScalingPolicy", **target, PolicyName="cpu", TargetTrackingScalingPolicyConfiguration=tracking
+    )
+    assert (await deployment.clusters())["main"].scaling.target == 50

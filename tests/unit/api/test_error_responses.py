@@ -7,7 +7,7 @@ from starlette.requests import Request
 from api.app import error_response
 from api.errors import from_control_error, invalid, invalid_combination
 from api.protocols.json_protocol import service_model
-from volume.errors import NotAllowed, VolumeError
+from volume.errors import NotAllowed, VolumeBusy, VolumeError
 
 
 def received(service, error):
@@ -28,3 +28,17 @@ def test_shared_errors_have_the_names_of_the_service(service):
 def test_cloudwatch_sends_both_the_shape_and_its_query_code(error):
     found, shape = received("monitoring", error), service_model("cloudwatch").shape_for_error_code(error.code)
     assert (found["Code"], found["QueryErrorCode"]) == (error.code, shape.name)
+
+
+@pytest.mark.parametrize(
+    ("client", "attempt", "status"),
+    [
+        ("terraform-provider-aws/6.46.0", 11, 503),
+        ("terraform-provider-aws/6.46.0", 12, 400),
+        ("Boto3/1", 12, 503),
+    ],
+)
+def test_terraform_stops_retrying_a_lasting_server_error(client, attempt, status):
+    headers = [(b"user-agent", client.encode()), (b"amz-sdk-request", b"attempt=%d; max=25" % attempt)]
+    request = Request({"type": "http", "headers": headers})
+    assert error_response(request, from_control_error(VolumeBusy("no"))).status_code == status

@@ -103,6 +103,8 @@ async def test_a_subscription_is_read_back_as_it_was_written(world):
         ({"SnsTopicArn": "alerts"}, "SNSInvalidTopic"),
         ({"SnsTopicArn": f"{TOPIC}alerts.fifo"}, "SNSInvalidTopic"),
         ({"SnsTopicArn": "arn:aws:sns:a.b/c:000000000000:alerts"}, "SNSInvalidTopic"),
+        ({"EventCategories": ["failovers"]}, "SubscriptionCategoryNotFound"),
+        ({"SourceType": "db-cluster", "EventCategories": ["low storage"]}, "SubscriptionCategoryNotFound"),
         ({"SourceType": "cluster"}, "InvalidParameterValue"),
         ({"SourceIds": ["main"]}, "InvalidParameterCombination"),
         ({"SourceType": "db-instance", "SourceIds": ["main"]}, "SourceNotFound"),
@@ -112,6 +114,16 @@ async def test_a_subscription_is_read_back_as_it_was_written(world):
     await rds.must("DeleteEventSubscription", **named)
     assert await rds("DescribeEventSubscriptions", **named) == "SubscriptionNotFound"
     assert await rds("DescribeEventSubscriptions") == {"EventSubscriptionsList": []}
+
+
+@simulated
+async def test_the_listed_categories_can_be_subscribed_to(world):
+    await world.deploy()
+    rds = Api(world)
+    for each in (await rds.must("DescribeEventCategories"))["EventCategoriesMapList"]:
+        await subscribe(rds, each["SourceType"], **each)
+    (found,) = (await rds.must("DescribeEventCategories", SourceType="db-cluster"))["EventCategoriesMapList"]
+    assert {"global-failover", "serverless"} < set(found["EventCategories"])
 
 
 @simulated
@@ -126,6 +138,10 @@ async def test_new_events_pass_the_filters_and_have_auroras_ids(world, sns):
     await subscribe(rds, "all")
     await deployment.ask(FailoverRequest())
     await deployment.until_serving()
+    await deployment.ask(pb.MakeInstanceRequest(name="near", az="az2"))
+    await deployment.until_serving()
+    await deployment.ask(FailoverRequest(to="near"))
+    await deployment.until_serving()
     await deployment.clone("dev")
     await deployment.ask(pb.ChangeInstanceRequest(name="dev-db1", restart=True))
     changes = [{"stopped": True}, {"stopped": False}, {"user": "keeper", "password": "a long one"}]
@@ -136,10 +152,10 @@ async def test_new_events_pass_the_filters_and_have_auroras_ids(world, sns):
     await snapshot(rds, "last")
 
     numbers = {number for _, number in await sns.until("all", ("last", 75))}
-    assert numbers == {0, 3, 5, 6, 16, 71, 73, 75, 150, 151, 169, 170, 171, 172}
-    assert sns.events("main") == [("main", 73), ("main", 71)]
+    assert numbers == {0, 3, 5, 6, 16, 71, 72, 73, 75, 150, 151, 169, 170, 171, 172}
+    assert sns.events("main") == [("main", 73), ("main", 71), ("main", 72), ("main", 71)]
     assert sns.events("backups") == [("rds:main-1", 169), ("last", 75)]
-    assert sns.events("instances") == [("dev-db1", 5)]
+    assert sns.events("instances") == [("near", 5), ("dev-db1", 5)]
     assert await problems(deployment) == {}
 
 

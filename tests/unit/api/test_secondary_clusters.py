@@ -1,11 +1,15 @@
 """Secondary clusters in their primary's deployment, through the API and a real control plane, in virtual time."""
 
 import asyncio
+import json
 from itertools import count
 
 import pytest
 
+from api import retries
+from api.current_request import IS_TERRAFORM
 from control_plane.metadata.encoding import decode
+from control_plane.notifications.rules import notification
 from control_plane.state.clusters.cluster_specs import move_to_port
 from control_plane.state.clusters.local_regions import with_present_addresses
 from proto import clusters_pb2 as pb
@@ -17,6 +21,7 @@ from volume.errors import InvalidRequest
 WORLD = {"GlobalClusterIdentifier": "world"}
 ENGINE = {"Engine": "aurora-postgresql"}
 COMBINATION, STATE = "InvalidParameterCombination", "InvalidGlobalClusterStateFault"
+CLUSTER_STATE = "InvalidDBClusterStateFault"
 
 
 class Member:
@@ -54,6 +59,21 @@ class Member:
 
     async def leave(self):
         return await self.rds("RemoveFromGlobalCluster", **WORLD, DbClusterIdentifier=self.arn)
+
+    async def described(self):
+        return (await self.rds.must("DescribeDBClusters", **self.named))["DBClusters"][0]
+
+    async def role(self):
+        found = await self.described()
+        endpoints = (await self.rds.must("DescribeDBClusterEndpoints", **self.named))["DBClusterEndpoints"]
+        (status,) = (each["Status"] for each in endpoints if each["EndpointType"] == "WRITER")
+        writes = found["DBClusterMembers"][0]["IsClusterWriter"]
+        return writes, status, found.get("ReplicationSourceIdentifier"), found["ReadReplicaIdentifiers"]
+
+    async def global_event_ids(self):
+        state = decode(await self.deployment.stored_values())
+        sent = (notification(state, each) for each in state.events.values() if each.subject == self.name)
+        return [id for each in sent if (id := int(json.loads(each["Message"])["Event ID"][-4:])) > 180]
 
     async def members(self):
         (found,) = (await self.rds.must("DescribeGlobalClusters"))["GlobalClusters"]
@@ -111,7 +131,7 @@ async def test_a_secondary_without_instances_costs_no_log_and_is_never_read_stal
 
     await two.add_instance()
     assert deployment.rows(two.name) == ["first"] and one.writer.engine.retains_log_for == {"us-east-2"}
-    assert await one.rds("DeleteDBInstance", DBInstanceIdentifier="one") == "InvalidParameterValue"
+    assert await one.rds("DeleteDBInstance", DBInstanceIdentifier="one") == CLUSTER_STATE
     await two.rds.must("DeleteDBInstance", DBInstanceIdentifier="one")
     await eventually(lambda: not one.writer.engine.retains_log_for)
 
@@ -220,3 +240,88 @@ async def test_the_topology_follows_an_endpoint_that_has_moved(world):
     assert with_present_addresses(state) == state
     moved = with_present_addresses(move_to_port(state, one.name, 7000))
     assert moved.region_state(one.name).topology.primary.sql == "127.0.0.1:7000"
+
+
+@simulated
+async def test_descriptions_and_events_show_each_change_of_role(world):
+    _, one, two = await global_cluster(world)
+    await two.join()
+    await two.add_instance()
+    for primary, secondary, how in ((two, one, {}), (one, two, {"AllowDataLoss": True})):
+        changing, states = asyncio.create_task(primary.become_primary(**how)), []
+        while not changing.done():
+            (found,) = (await one.rds.must("DescribeGlobalClusters"))["GlobalClusters"]
+            states.append(found.get("FailoverState"))
+        assert {
+            "Status": "failing-over" if how else "switching-over",
+            "FromDbClusterArn": secondary.arn,
+            "ToDbClusterArn": primary.arn,
+            "IsDataLossAllowed": bool(how),
+        } in states
+        assert "FailoverState" not in changing.result()["GlobalCluster"]
+        assert await primary.role() == (True, "available", None, [secondary.arn])
+        assert await secondary.role() == (False, "inactive", primary.arn, [])
+        await primary.insert(primary.name)
+        await secondary.until_it_has(*primary.writer.engine.rows)
+
+    assert await one.rds("PromoteReadReplicaDBCluster", **one.named) == CLUSTER_STATE
+    await two.rds.must("PromoteReadReplicaDBCluster", **two.named)
+    assert two.accepts_writes() and await one.role() == await two.role() == (True, "available", None, [])
+    assert await one.global_event_ids() == [181, 182, 185, 238]
+    assert await two.global_event_ids() == [181, 184, 185, 238, 228]
+
+
+@simulated
+async def test_a_new_version_reaches_all_members_or_stops_terraform(world):
+    _, one, two = await global_cluster(world)
+    await two.join()
+    upgrade = WORLD | {"AllowMajorVersionUpgrade": True}
+    found = await one.rds.must("ModifyGlobalCluster", **upgrade, EngineVersion="17.6")
+    assert found["GlobalCluster"]["EngineVersion"] == "17.6"
+    for version, reason in (("18.1", "across major versions"), ("seventeen", "Cannot find version")):
+        assert (
+            await one.rds("ModifyGlobalCluster", **upgrade, EngineVersion=version) == "InvalidParameterValue"
+        )
+        for words in (
+            reason,
+            "only supports Major Version Upgrades",
+            "doesn't support minor version upgrades",
+        ):
+            assert words in one.rds.message
+        for each in (one, two):  # Terraform's next request
+            assert await each.rds("ModifyDBCluster", **each.named, EngineVersion=version) == COMBINATION
+            assert reason in each.rds.message and (await each.described())["EngineVersion"] == "17.6"
+
+    await two.leave()
+    await one.leave()
+    major = {"EngineVersion": "18.1", "AllowMajorVersionUpgrade": True}
+    assert await two.rds("ModifyDBCluster", **two.named, **major) == COMBINATION
+    found = await one.rds.must("ModifyGlobalCluster", **WORLD, **major)
+    assert found["GlobalCluster"]["EngineVersion"] == "18.1"
+    assert await one.rds("ModifyGlobalCluster", **upgrade, EngineVersion="x") == "GlobalClusterNotFoundFault"
+
+
+@simulated
+async def test_terraform_waits_only_for_what_may_happen(world, monkeypatch):
+    monkeypatch.setattr(retries, "RETRY_S_MAX", 1)
+    _, one, two = await global_cluster(world)
+    await two.join()
+    for action, given, code, words in (
+        (
+            "DeleteDBInstance",
+            {"DBInstanceIdentifier": "one"},
+            CLUSTER_STATE,
+            "Delete the replica cluster before deleting",
+        ),
+        ("DeleteGlobalCluster", WORLD, STATE, "is not empty"),
+    ):
+        for is_retried in (True, True, False, True):  # the last request is that of the next run
+            assert (await one.rds(action, **given), words in one.rds.message) == (code, is_retried)
+            await asyncio.sleep(0.6)
+
+    IS_TERRAFORM.set(True)
+    source = {"GlobalClusterIdentifier": "other", "SourceDBClusterIdentifier": "main"}
+    assert await one.rds("CreateGlobalCluster", **source) == "InvalidParameterValue"
+    await one.rds.must(
+        "CreateGlobalCluster", **source | {"SourceDBClusterIdentifier": one.rds.message.split()[-1]}
+    )

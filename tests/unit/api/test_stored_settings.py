@@ -14,7 +14,6 @@ from api.records import put_records
 from api.secretsmanager import dispatch as secrets_api
 from clients.as_json import json_object
 from cluster.engine import EngineName
-from cluster.routing.proxy_routes import PROXY_HOSTS
 from cluster.settings.stored_only import STORED_ONLY, stored_only_in
 from proto import clusters_pb2 as pb
 from sixfold.display.status_warnings import warnings
@@ -164,7 +163,7 @@ async def reported(deployment, cluster):
 async def test_status_reports_each_setting_for_its_own_cluster(world):
     deployment, rds = await world.deploy(), Api(world)
     # CreateDBProxy refuses a deployment with machines, such as the simulated one.
-    proxy = new_record(await read_inventory(rds.control), PROXY, PROXY_HOSTS, "")
+    proxy = await new_record(rds.control, await read_inventory(rds.control), PROXY, "pool")
     await put_records(
         rds.control, proxy.with_fields({"DBProxyName": "pool", "EngineFamily": "POSTGRESQL"}).saved()
     )

@@ -38,6 +38,23 @@ def test_capacity_shows_only_with_a_maximum_and_is_zero_in_a_pause():
         }
 
 
+def test_a_region_has_a_lag_and_no_writer_only_while_it_is_a_secondary():
+    columns = {
+        "is_writer": [1] * 3,
+        "is_secondary": [0, 1, 0],
+        "region_lag_ms": [0, 40, 0],
+        "writes": [0] * 3,
+    }
+    found, span, lag = (
+        [Series(cluster="a", **columns, **TIMES)],
+        range(0, 999, 60),
+        METRICS["AuroraGlobalDBRPOLag"],
+    )
+    assert periods(lag, {CLUSTER: "a"}, found, span) == {120: [40]}
+    assert list(periods(METRICS["WriteIOPS"], {CLUSTER: "a", ROLE: "WRITER"}, found, span)) == [60, 180]
+    assert not periods(lag, {CLUSTER: "a"}, FOUND, span)
+
+
 def test_statistics():
     wanted = {
         "Average": 4,
