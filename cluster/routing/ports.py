@@ -48,8 +48,8 @@ FIRST_FREE_PORT: Final = 41
 # Derived values
 
 FIXED_PORTS: Final = range(CONTROL_PORT, FIRST_FREE_PORT)
+# Operators open so many ports between machines, so a port beyond them is used only if no other is free.
 FIREWALL_PORTS: Final = 200
-"""Operators open so many ports between machines, so a port beyond them is used only if no other is free."""
 BASE_PORT_MAX: Final = 65_535 - FIXED_PORTS[-1]
 
 
