@@ -16,6 +16,7 @@ resource "aws_db_cluster_snapshot" "orders" {
 resource "aws_rds_cluster_snapshot_copy" "orders" {
   source_db_cluster_snapshot_identifier = aws_db_cluster_snapshot.orders.db_cluster_snapshot_arn
   target_db_cluster_snapshot_identifier = "${local.name}-copy"
+  kms_key_id                            = aws_kms_key.database.arn
   shared_accounts                       = ["111111111111"]
 }
 
