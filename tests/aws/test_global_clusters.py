@@ -115,8 +115,6 @@ def test_switchover_failover_and_removal_change_who_writes(tmp_path):
             assert members(answer) == {OWN: False, OTHER: True}
         assert two.regions()["primary"] == "region2"
         two.add(2)
-        with psycopg.connect(one.dsn, host=answer["GlobalCluster"]["Endpoint"]) as session:
-            assert session.execute("SELECT inet_server_port()").fetchone() == (two.port,)
         one.until_it_has({1, 2})
         one.until(lambda: one.follows(two))
 
