@@ -114,7 +114,7 @@ class Sysbench:
         """Run until the generator is closed, which must happen after `seconds`."""
         words = [*self._command(writer, scale), f"--threads={CLIENTS}", f"--rate={rate}", "--percentile=99"]
         words += [f"--time={seconds + _CONNECT_S_MAX}", f"--report-interval={interval_s}"]
-        words += [f"--thread-init-timeout={_CONNECT_S_MAX}", "run"]
+        words.append("run")
         with _reports(words, _SYSBENCH_PROGRESS) as reports:
             for found in reports:
                 yield Progress(float(found[1]), float(found[2]) or 1000 * interval_s)
