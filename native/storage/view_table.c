@@ -66,8 +66,9 @@ static bool parse_view(PyObject *tuple, PyObject *layers, View *view) {
             return false;
     return GET_FIELD(tuple, view, volume) && GET_FIELD(tuple, view, group) && GET_FIELD(tuple, view, promised) &&
            GET_FIELD(tuple, view, timeline_epoch) && GET_FIELD(tuple, view, scl) && GET_FIELD(tuple, view, lsn_min) &&
-           GET_FIELD(tuple, view, lsn_max) && GET_FIELD(tuple, view, annulled) && GET_FIELD(tuple, view, is_saturated) &&
-           get_object(tuple, INTERNED("log"), &log) && (view->log = PyCapsule_GetPointer(log, "log"));
+           GET_FIELD(tuple, view, lsn_max) && GET_FIELD(tuple, view, annulled) &&
+           GET_FIELD(tuple, view, is_saturated) && get_object(tuple, INTERNED("log"), &log) &&
+           (view->log = PyCapsule_GetPointer(log, "log"));
 }
 
 /* Takes the table and a ReadView. Returns the handle for `take_page_count` and `withdraw_view`. */
