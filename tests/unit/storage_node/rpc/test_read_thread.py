@@ -46,6 +46,8 @@ class Node(RandomSegment):
         world.stack.push_async_callback(self.server.stop)
         self._client, self._stack = world.client(client_tls), world.stack
         self.stream = self.connect()
+        # A test may block the event loop for longer than a connection attempt lasts.
+        await wait_until_async(lambda: self.stream.has_room)
 
     def connect(self) -> Stream:
         stream = self._client.open_stream(self.server.address, "/sixfold.storage.Storage/ReadPages")

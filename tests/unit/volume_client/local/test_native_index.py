@@ -1,5 +1,6 @@
 """cache_index.h changes the local cache's index as its Python fallbacks do, and returns the same."""
 
+import mmap
 import os
 import random
 import tempfile
@@ -19,6 +20,7 @@ from volume_client.versions import Version
 pytestmark = pytest.mark.skipif(not native_pages.native, reason="no C extensions")
 
 _SLOTS = 50
+_MAP_LOCKED = 0x2000
 
 
 class _Disk:
@@ -28,6 +30,8 @@ class _Disk:
         self._cipher = cipher
         self.file = PageFile(fd, PAGE + AEAD_OVERHEAD_BYTES, cipher.open_chunk) if cipher else PageFile(fd)
         os.write(fd, bytes(_SLOTS * self.file.slot_bytes))
+        # C skips a page that the kernel has evicted, and `read_now` would not.
+        self._locked = mmap.mmap(fd, 0, mmap.MAP_SHARED | _MAP_LOCKED, mmap.PROT_READ)
         try:
             os.preadv(fd, [bytearray(1)], 0, os.RWF_NOWAIT)
         except OSError:
