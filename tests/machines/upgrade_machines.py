@@ -31,7 +31,12 @@ from tests.machines.three_machines import ThreeMachines
 from tests.machines.upgrade import final_findings, report
 from tests.machines.write_probe import WriteProbe
 
-RELEASES: Final = {"03c5d28": OLDER, "e43732c": "0.2.0.dev0", "20b907d": "0.2.0.dev1"}
+RELEASES: Final = {
+    "03c5d28": OLDER,
+    "e43732c": "0.2.0.dev0",
+    "20b907d": "0.2.0.dev1",
+    "9c14e26": "0.2.0.dev3",
+}
 """By commit: the version that it reports."""
 _LOGS: Final = ROOT / "build" / "upgrade-machines-logs"
 _NEW_FEATURES: Final = (
