@@ -3,6 +3,7 @@
 import os
 import random
 import subprocess
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -25,10 +26,12 @@ _STALL_S_MAX = 40
 
 @pytest.fixture
 def disk(tmp_path):
-    (tmp_path / "local").mkdir()
-    with disks([tmp_path / "local"]) as (disk,):
+    (folder := tmp_path / "disk").mkdir()
+    with disks([folder]) as (disk,):
+        # A pool's thread that an earlier test has started is outside the disk's mount namespace.
+        (tmp_path / "local").symlink_to(f"/proc/{threading.get_native_id()}/root{folder}")
         # New files inherit synchronous writes. Whether a buffered write waits depends on the kernel's caches.
-        subprocess.run(["chattr", "+S", tmp_path / "local"], check=True)
+        subprocess.run(["chattr", "+S", folder], check=True)
         yield disk
 
 
@@ -84,3 +87,4 @@ def test_a_temporary_table_waits_alone(disk, mounted):
         assert _read(table) == _CONTENT
         assert disk.is_queue_full and not writing.done()
     assert _read(temporary) == content
+    assert os.fstat(mounted._local.file.fd).st_dev == disk.device.stat().st_rdev
