@@ -420,7 +420,9 @@ def restart(world: World) -> None:
     region, name, _ = _any_cluster(world)
     with _maybe_load(world, region, name):
         region.succeed("down")
-        world.command(region, "up", "--detach")
+        cache = world.rng.choice(("off", world.folder / world.new_name("cache")))
+        zones = world.rng.choice(("auto", "own", "all"))
+        world.command(region, "up", "--detach", f"--cache-dir={cache}", f"--read-zones={zones}")
 
 
 @operation(1.5)
