@@ -210,22 +210,30 @@ def result_name(options: argparse.Namespace) -> str:
     return options.name or "-".join(["cloud", options.engine, *_variations(options), *only]).replace(" ", "-")
 
 
-def _run(options: argparse.Namespace, tables: list[TextTable], folder: Path) -> None:
+@contextmanager
+def machines_in(folder: Path, engine: EngineName) -> Iterator[None]:
+    """Within the block, test machines keep their disks in this folder, and their failures raise BenchFailed."""
     if os.geteuid() != 0:
         raise BenchFailed("the test machines need network namespaces and loop devices. Run this as root.")
-    if options.engine is EngineName.MYSQL:
+    if engine is EngineName.MYSQL:
         sysbench.check_installed()
-    results, factories = list[Series](), _factories(options)
-    tempfile.tempdir = str(folder)  # for the machines' disks
+    tempfile.tempdir = str(folder)
     try:
-        for turn in [[each] for each in factories] if options.in_turn else [factories]:
-            with machines(options, turn) as sides:
-                prepare(sides, options.scale)
-                measure(sides, options, results)
-    except (AssertionError, CommandFailed, subprocess.TimeoutExpired) as error:  # of the test machines
+        yield
+    except (AssertionError, CommandFailed, subprocess.TimeoutExpired) as error:
         raise BenchFailed(str(error)) from error
     finally:
         tempfile.tempdir = None
+
+
+def _run(options: argparse.Namespace, tables: list[TextTable], folder: Path) -> None:
+    results, factories = list[Series](), _factories(options)
+    try:
+        for turn in [[each] for each in factories] if options.in_turn else [factories]:
+            with machines_in(folder, options.engine), machines(options, turn) as sides:
+                prepare(sides, options.scale)
+                measure(sides, options, results)
+    finally:
         tables += tables_for(options, results)
 
 

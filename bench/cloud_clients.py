@@ -1,4 +1,4 @@
-"""The tables and the clients of bench/cloud.py: pgbench's TPC-B, and sysbench's `oltp_read_write`.
+"""The tables and the clients of bench/cloud.py and serial.py: pgbench's TPC-B, and sysbench's `oltp_read_write`.
 
 The clients use the network of the writer's machine, but not its memory. Their traffic therefore crosses no zone.
 """
@@ -27,7 +27,7 @@ MYSQL_USER: Final = "bench"
 """An account that needs no TLS, because sysbench 1.0 supports TLS only with a client certificate."""
 
 _CONNECT_S_MAX: Final = 120
-_ACCOUNTS_PER_BRANCH: Final = 100_000
+ACCOUNTS_PER_BRANCH: Final = 100_000
 _RANDOM_DIGITS: Final = 64
 """With this many random hexadecimal digits in each row, the accounts compress to about 60 %."""
 
@@ -63,6 +63,11 @@ class Pgbench:
         return f"host={server.host.address} port={server.port} {self._login}"
 
     def fill(self, writer: Server, scale: int) -> None:
+        self.load_rows(writer, scale)
+        self.finish_load(writer)
+
+    def load_rows(self, writer: Server, scale: int) -> None:
+        """Replace the tables, and fill them with COPY."""
         dsn = self.dsn(writer)
         run([PROGRAMS / "pgbench", "-i", "--init-steps=dt", "--fillfactor=90", dsn])
         with psycopg.connect(dsn) as connection:
@@ -74,17 +79,22 @@ class Pgbench:
             with connection.cursor().copy("COPY pgbench_accounts FROM STDIN (FREEZE)") as copy:
                 for branch in range(scale):
                     copy.write(_accounts(branch))
+
+    def finish_load(self, writer: Server) -> None:
+        """Vacuum and index the tables."""
+        dsn = self.dsn(writer)
         run([PROGRAMS / "pgbench", "-i", "--init-steps=vp", dsn], timeout_s=pgbench.FILL_S_MAX)
         with psycopg.connect(dsn, autocommit=True) as connection:
             connection.execute("CHECKPOINT")
 
     def work(
-        self, writer: Server, _scale: int, seconds: int, interval_s: int, rate: int
+        self, writer: Server, _scale: int, seconds: int, interval_s: int, rate: int, *, by_key: bool = False
     ) -> Generator[Progress, None, None]:
-        """Run until the generator is closed, which must happen after `seconds`."""
+        """Run until the generator is closed, which must happen after `seconds`. `by_key`: only read single rows."""
         words = [str(PROGRAMS / "pgbench"), "--no-vacuum", "--protocol=prepared", f"--client={CLIENTS}"]
         words += [f"--time={seconds + _CONNECT_S_MAX}", f"--progress={interval_s}"]
         words += [f"--rate={rate}"] if rate else []
+        words += ["--select-only"] if by_key else []
         with tempfile.TemporaryDirectory(prefix="sixfold-pgbench-") as folder:
             words += ["--log", f"--log-prefix={folder}/log", self.dsn(writer)]
             offset = 0
@@ -109,10 +119,11 @@ class Sysbench:
             run([*words, command], timeout_s=sysbench.FILL_S_MAX)
 
     def work(
-        self, writer: Server, scale: int, seconds: int, interval_s: int, rate: int
+        self, writer: Server, scale: int, seconds: int, interval_s: int, rate: int, *, by_key: bool = False
     ) -> Generator[Progress, None, None]:
-        """Run until the generator is closed, which must happen after `seconds`."""
-        words = [*self._command(writer, scale), f"--threads={CLIENTS}", f"--rate={rate}", "--percentile=99"]
+        """Run until the generator is closed, which must happen after `seconds`. `by_key`: only read single rows."""
+        words = self._command(writer, scale, sysbench.POINT_SELECT if by_key else sysbench.READ_WRITE)
+        words += [f"--threads={CLIENTS}", f"--rate={rate}", "--percentile=99"]
         words += [f"--time={seconds + _CONNECT_S_MAX}", f"--report-interval={interval_s}"]
         words.append("run")
         with _reports(words, _SYSBENCH_PROGRESS) as reports:
@@ -122,17 +133,15 @@ class Sysbench:
     def replication(self, writer: Server, reader: Server) -> AbstractContextManager[Replication | None]:
         return gtid_replication_at(writer.address, reader.address, MYSQL_USER)
 
-    def _command(self, writer: Server, scale: int) -> list[str]:
-        words = sysbench.command_at(
-            writer.address, MYSQL_USER, sysbench.READ_WRITE, sysbench.tables_at(scale)
-        )
+    def _command(self, writer: Server, scale: int, workload: str = sysbench.READ_WRITE) -> list[str]:
+        words = sysbench.command_at(writer.address, MYSQL_USER, workload, sysbench.tables_at(scale))
         return writer.host.in_network(*words)
 
 
 def _accounts(branch: int) -> str:
     """Return the accounts of a branch as input for COPY. The first branch is 0."""
-    fillers = os.urandom(_ACCOUNTS_PER_BRANCH * _RANDOM_DIGITS // 2).hex(" ", _RANDOM_DIGITS // 2).split()
-    first, middle = branch * _ACCOUNTS_PER_BRANCH + 1, f"\t{branch + 1}\t0\t"
+    fillers = os.urandom(ACCOUNTS_PER_BRANCH * _RANDOM_DIGITS // 2).hex(" ", _RANDOM_DIGITS // 2).split()
+    first, middle = branch * ACCOUNTS_PER_BRANCH + 1, f"\t{branch + 1}\t0\t"
     return "".join([f"{number}{middle}{filler}\n" for number, filler in enumerate(fillers, first)])
 
 

@@ -159,6 +159,12 @@ class CpuMeter:
         }
 
 
+def thread_cpu_seconds(pid: int) -> dict[int, float]:
+    """Return the CPU time that each living thread of a process has used so far."""
+    stats = {int(task.name): _read(pid, f"task/{task.name}/schedstat") for task in PROC.glob(f"{pid}/task/*")}
+    return {thread: int(text.split()[0]) / 1e9 for thread, text in stats.items() if text}
+
+
 def memory_bytes(roots: Iterable[int]) -> int:
     """Return the proportional set size (PSS) of these processes and their descendants. Shared memory counts once."""
     return sum(memory_bytes_by_class(dict.fromkeys(roots, ProcessClass.OTHERS)).values())
