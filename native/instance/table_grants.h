@@ -9,15 +9,16 @@ enum { TABLES_MAX = 8, ROUTES_MAX = 16 };
 typedef struct {
     u64 ino;
     PyObject *grant; /* None if the file is not granted. It owns the other objects. */
-    u64 size, write_alignment, blocks_max, built_below;
+    u64 size; /* including the run's writes */
+    u64 write_alignment, blocks_max, built_below;
     bool precedes_log, needs_old_content, skips_sync;
-    PyObject *extents, *written, *frozen, *holes_max;
+    PyObject *extents, *written, *frozen, *holes_max, *size_max;
     PyObject *memory, *overlay, *shared, *storage;
     PageFile overlay_file, cache_file;
     u64 slots;
     PyObject *tags, *hashes, *used;
     PyObject *holes; /* the blocks without a page that were written; NULL before the first write */
-    u64 holes_allowed; /* the result of `holes_max`; 0 before its call */
+    u64 holes_allowed, size_allowed; /* the results of `holes_max` and `size_max`; 0 before their calls */
     u64 added; /* how much the write buffer has grown */
     bool is_ordered;
     u64 newest_index;

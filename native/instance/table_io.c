@@ -79,28 +79,32 @@ static void classify_write(Table *file, const u8 *data, u64 first, int count) {
     u64 index = 0;
     bool has_index = innodb_index_of(first * PAGE, data, (u64)count * PAGE, &index);
     if (has_index && index > file->newest_index) file->newest_index = index;
-    if (!has_index || index >= file->built_below) file->is_ordered = true;
+    if (!has_index || index >= file->built_below || (first + (u64)count) * PAGE > file->size) file->is_ordered = true;
 }
 
-/* Returns 0 after an exception. */
-static u64 holes_allowed(Table *file) {
-    if (file->holes_allowed) return file->holes_allowed;
-    PyObject *number = PyObject_CallNoArgs(file->holes_max);
-    u64 allowed = number ? PyLong_AsUnsignedLongLong(number) : 0;
+/* Returns a limit of the grant, for which it calls Python unless `known` has it. Returns 0 after an exception. */
+static u64 limit_of(PyObject *function, u64 *known) {
+    if (*known) return *known;
+    PyObject *number = PyObject_CallNoArgs(function);
+    u64 limit = number ? PyLong_AsUnsignedLongLong(number) : 0;
     Py_XDECREF(number);
-    return file->holes_allowed = PyErr_Occurred() ? 0 : allowed;
+    return *known = PyErr_Occurred() ? 0 : limit;
 }
 
 static Outcome serve_table_write(Tables *tables, Table *file, const u8 *request, u64 first, int count) {
+    u64 end = (first + (u64)count) * PAGE;
+    bool grows = end > file->size;
+    if (grows && end > limit_of(file->size_max, &file->size_allowed)) return REFUSED;
     u64 holes = 0, before = (u64)PyDict_Size(file->written);
     for (int i = 0; i < count; i++) holes += !page_of(file, first + (u64)i);
     if (PyErr_Occurred() || tables->totals.added >= file->blocks_max ||
-        (holes && tables->totals.holes + holes > holes_allowed(file)))
+        (holes && tables->totals.holes + holes > limit_of(file->holes_max, &file->holes_allowed)))
         return REFUSED;
     if (!put_blocks(file, request + REQUEST_DATA, first, count)) return REFUSED;
     u64 added = (u64)PyDict_Size(file->written) - before;
     file->added += added, tables->totals.added += added, tables->totals.holes += holes, tables->totals.writes++;
     if (file->precedes_log) classify_write(file, request + REQUEST_DATA, first, count);
+    if (grows) file->size = end;
 
     u8 message[ANSWER_HEADER + 8];
     put64(message + ANSWER_HEADER, (u64)count * PAGE);
@@ -128,7 +132,9 @@ Outcome serve_table(Tables *tables, const u8 *request, size_t request_size) {
                                        : operation == FUSE_WRITE && size == request_size - REQUEST_DATA;
     if (!fits || !size || offset % PAGE || size % PAGE) return REFUSED;
     Table *file = table_of(tables, get64(request + REQUEST_NODE));
-    if (!file || offset > file->size || size > file->size - offset) return REFUSED;
+    if (!file || offset > file->size) return REFUSED;
+    /* Only a write may pass the file's end, and not the first one, which FileSystem.write may store as a hole. */
+    if (size > file->size - offset && (operation == FUSE_READ || !file->size)) return REFUSED;
     if (operation == FUSE_READ) return serve_table_read(tables, file, request, offset / PAGE, (int)(size / PAGE));
     if (!file->write_alignment || offset % file->write_alignment || size % file->write_alignment) return REFUSED;
     return serve_table_write(tables, file, request, offset / PAGE, (int)(size / PAGE));

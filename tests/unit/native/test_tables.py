@@ -101,7 +101,9 @@ class _Machine:
         ]
         written, frozen = ({block: _page(rng) for block in rng.sample(range(_BLOCKS), 3)} for _ in range(2))
         return TableGrant(
-            LentFile(_BLOCKS * PAGE - rng.choice([0, 0, 1]), extents, written, frozen),
+            LentFile(
+                _BLOCKS * PAGE - rng.choice([0, 0, 1, 4 * PAGE, 5 * PAGE + 1]), extents, written, frozen
+            ),
             rng.choice([0, PAGE, *[2 * PAGE] * 20]),
             rng.choice([0, 4, *[99] * 20]),
             partial(_holes_max, self.calls, rng.choice([0, 2, 99, 99])),
@@ -110,6 +112,7 @@ class _Machine:
             self.places,
             built_below=rng.choice([0, 5, 5, 2**63]),
             skips_sync=rng.random() < 0.9,
+            size_max=partial(int, rng.choice([0, _BLOCKS - 2, 99, 99]) * PAGE),
         )
 
     def _of_innodb(self, unique, ino):
@@ -148,12 +151,17 @@ class _Machine:
     def buffers(self):
         return {ino: grant.file.frozen | grant.file.written for ino, grant in self.grants.items()}
 
+    def sizes(self):
+        return {ino: grant.file.size for ino, grant in self.grants.items()}
+
     def grant(self, ino):
         self.calls.append(("grant", ino))
         return self.grants.get(ino)
 
     def book(self, written, reads, writes, cached_pages, waits=0):
         assert not waits
+        for ino, size, *_ in written:
+            self.grants[ino] = self.grants[ino]._replace(file=self.grants[ino].file._replace(size=size))
         self.calls.append(("book", written, reads, writes, cached_pages))
 
 
@@ -186,8 +194,8 @@ def _committed(grant, block):
     return content
 
 
-def _check_answers(machine, buffers):
-    """Apply the answered writes to `buffers`, and compare each answered read."""
+def _check_answers(machine, buffers, sizes):
+    """Apply the answered writes to `buffers` and `sizes`, and compare each answered read."""
     for request, answer in zip(machine.requests, machine.device.sent(), strict=False):
         header, payload = protocol.decode_header(request), b""
         grant, buffer = machine.grants[header.node], buffers[header.node]
@@ -195,7 +203,11 @@ def _check_answers(machine, buffers):
             assert grant.skips_sync
         else:
             _, offset, size = protocol.READ.unpack_from(request, protocol.HEADER_BYTES)
-            assert offset + size <= grant.file.size
+            if offset + size > sizes[header.node]:
+                assert header.operation == Operation.WRITE
+                assert offset <= sizes[header.node] and offset + size <= grant.size_max()
+                sizes[header.node] = offset + size
+                machine.calls.append(("grown",))
             blocks = range(offset // PAGE, (offset + size) // PAGE)
             if header.operation == Operation.READ:
                 payload = b"".join(buffer.get(block) or _committed(grant, block) for block in blocks)
@@ -203,15 +215,15 @@ def _check_answers(machine, buffers):
                 buffer.update((block, request[-size:][at * PAGE :][:PAGE]) for at, block in enumerate(blocks))
                 payload = protocol.WRITTEN.pack(size)
         assert answer == protocol.answer_header(header.unique, len(payload)) + payload
-    assert buffers == machine.buffers()
+    assert (buffers, sizes) == (machine.buffers(), machine.sizes())
 
 
 def _observe(seed):
     with ExitStack() as stack:
         machine = _Machine(stack, seed)
-        before, unserved = machine.buffers(), _in_c(machine)
+        buffers, sizes, unserved = machine.buffers(), machine.sizes(), _in_c(machine)
         assert machine.loop.hears_all()
-        _check_answers(machine, before)
+        _check_answers(machine, buffers, sizes)
         return unserved, machine.calls
 
 
@@ -237,7 +249,8 @@ def test_reads_return_the_newest_content_and_refused_writes_change_nothing(seeds
             refused=bool(unserved),
             many_files=len(reports) > 1,
             cached=any(cached for *_, cached in reports),
-            holes=any(holes for written, *_ in reports for _, _, holes, _, _ in written),
+            holes=any(holes for written, *_ in reports for *_, holes, _, _ in written),
+            grown=("grown",) in calls,
             logged=any(
                 index and not is_ordered for written, *_ in reports for *_, is_ordered, index in written
             ),
@@ -263,12 +276,14 @@ def test_a_grant_of_other_types_is_an_error(changes):
         assert not cold.device.sent()
 
 
-@pytest.mark.parametrize("holes_max", [None, lambda: None, lambda: -1])
-def test_no_hole_is_written_without_a_valid_limit(holes_max):
-    request = fuse_request(Operation.WRITE, 1, 1, protocol.READ.pack(0, 0, PAGE) + bytes(PAGE))
+@pytest.mark.parametrize("name", ["holes_max", "size_max"])
+@pytest.mark.parametrize("limit", [None, lambda: None, lambda: -1])
+def test_no_block_is_added_without_valid_limits(name, limit):
+    request = fuse_request(Operation.WRITE, 1, 1, protocol.READ.pack(0, PAGE, PAGE) + bytes(PAGE))
     with ExitStack() as stack:
         machine, file = _Machine(stack, 0), LentFile(PAGE, [], {}, {})
-        machine.grants = {1: TableGrant(file, PAGE, 9, holes_max, False, False, machine.places)}
+        grant = TableGrant(file, PAGE, 9, lambda: 9, False, False, machine.places, size_max=lambda: 9 * PAGE)
+        machine.grants = {1: grant._replace(**{name: limit})}
         machine.size, machine.buffer = len(request), bytearray(request)
         with pytest.raises((TypeError, OverflowError)):
             _in_c(machine)

@@ -1,0 +1,86 @@
+"""Writes that extend a table on the fast path of a real mount. No background flush commits them."""
+
+import errno
+import os
+import random
+from contextlib import contextmanager
+
+import pytest
+
+from db_instance.engines.mysql.files.file_names import FILE_NAMES
+from db_instance.mount import server
+from db_instance.mount.native_commit import HAS_FAST_PATH
+from runtime.rpc.socket_transport import SocketTransport
+from tests.harness.innodb_pages import PAGE_BYTES, innodb_page
+from tests.harness.mounted_volume import MountedVolume, needs_mount
+from volume.limits import VOLUME_BYTES_MAX
+
+pytestmark = [needs_mount, pytest.mark.skipif(not HAS_FAST_PATH, reason="no C extensions")]
+
+_PAGES = [innodb_page(number, content=b"rows" * 4000) for number in range(20)]
+
+
+@pytest.fixture
+def mounted(tmp_path):
+    with MountedVolume(tmp_path, sockets=SocketTransport(), file_names=FILE_NAMES) as mounted:
+        mounted.call(mounted._flushing.cancel)
+        mounted.run(mounted.files.call(mounted.files.tree.space.need, 8192))
+        yield mounted
+
+
+@contextmanager
+def _synced_file(path, content):
+    with path.open("w+b", buffering=0) as file:
+        file.write(content)
+        os.fsync(file.fileno())
+        yield file
+
+
+@pytest.mark.parametrize("synced", ["table", "log"])
+def test_appended_blocks_are_committed_with_their_table_and_before_the_log(mounted, synced):
+    mounted.files.tree.order.indexes.built_below = 1  # the log could overtake these pages within the file
+    path = mounted.folder / "t.ibd"
+    with _synced_file(path, _PAGES[0]) as table, _synced_file(mounted.folder / "binlog.1", b"a") as log:
+        for page in _PAGES[1:]:
+            table.write(page)
+        if synced == "log":
+            log.write(b"b")
+        os.fdatasync((log if synced == "log" else table).fileno())
+    assert mounted.call(lambda: mounted.files.fast_writes)
+    mounted.crash()
+    assert path.read_bytes() == b"".join(_PAGES)
+
+
+def test_a_full_volume_refuses_only_growth(mounted, monkeypatch):
+    mounted.mount.refuses_growth = True
+    with _synced_file(mounted.folder / "t.ibd", _PAGES[0]) as table:
+        table.write(_PAGES[1])
+        mounted.call(lambda: monkeypatch.setattr(server, "VOLUME_RESERVE_BYTES", VOLUME_BYTES_MAX))
+        os.pwrite(table.fileno(), _PAGES[0], 0)
+        with pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
+            table.write(_PAGES[2])
+
+
+def test_the_zeros_of_a_new_table_take_no_pages(mounted):
+    path = mounted.folder / "t.ibd"
+    path.write_bytes(b"\0" * PAGE_BYTES)
+    assert (path.stat().st_size, path.stat().st_blocks) == (PAGE_BYTES, 0)
+
+
+def test_writes_around_the_end_give_the_same_file_as_on_a_disk(mounted, tmp_path):
+    rng, paths = random.Random(1), (mounted.folder / "t.ibd", tmp_path / "plain")
+    with _synced_file(paths[0], b"") as table, _synced_file(paths[1], b"") as plain:
+        for _ in range(150):
+            size = paths[1].stat().st_size
+            offset = max(0, size // PAGE_BYTES + rng.choice([-1, 0, 0, 0, 1])) * PAGE_BYTES
+            data = rng.randbytes(8) * (rng.choice([800, PAGE_BYTES, PAGE_BYTES, 2 * PAGE_BYTES]) // 8)
+            cut, chance = max(0, size - rng.randrange(3 * PAGE_BYTES)), rng.random()
+            for file in table, plain:
+                if chance < 0.2:
+                    file.truncate(cut)
+                else:
+                    os.pwrite(file.fileno(), data, offset)
+            if chance > 0.8:
+                os.fsync(table.fileno())
+    mounted.reopen()
+    assert paths[0].read_bytes() == paths[1].read_bytes()
