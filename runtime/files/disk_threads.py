@@ -20,6 +20,8 @@ class DiskThreads:
     Unlike `asyncio.to_thread`, a stalled disk neither takes the threads of other work, nor delays Python's exit.
     """
 
+    name = "disk"
+
     def __init__(self, count: int, timeout_s: float = 0.0) -> None:
         """Without `timeout_s`, a caller waits for as long as the disk takes."""
         self._count = count
@@ -31,7 +33,7 @@ class DiskThreads:
         """Queue a call that raises nothing. Raises OSError."""
         if self._started < self._count:
             with suppress(RuntimeError):
-                threading.Thread(target=self._work, name="disk", daemon=True).start()
+                threading.Thread(target=self._work, name=self.name, daemon=True).start()
                 self._started += 1
         if not self._started:
             raise OSError("the process may start no more threads")
