@@ -20,15 +20,16 @@ static bool is_lz4_correct(const Lz4 *it) {
 }
 
 static const char *bind_lz4(void *library) {
-    void *(*create)(void) = dlsym(library, "LZ4_createStream");
     Lz4 it = {
+        .create = dlsym(library, "LZ4_createStream"),
+        .destroy = dlsym(library, "LZ4_freeStream"),
         .reset = dlsym(library, "LZ4_resetStream"),
         .load_dictionary = dlsym(library, "LZ4_loadDict"),
         .compress = dlsym(library, "LZ4_compress_fast_continue"),
         .decompress = dlsym(library, "LZ4_decompress_safe_usingDict"),
     };
-    if (!create || !it.reset || !it.load_dictionary || !it.compress || !it.decompress) return HIDDEN;
-    if (!(it.stream = create()) || !is_lz4_correct(&it)) return WRONG;
+    if (!it.create || !it.destroy || !it.reset || !it.load_dictionary || !it.compress || !it.decompress) return HIDDEN;
+    if (!(it.stream = it.create()) || !is_lz4_correct(&it)) return WRONG;
     lz4 = it;
     return NULL;
 }

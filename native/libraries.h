@@ -5,6 +5,8 @@
 
 typedef struct {
     void *stream; /* NULL unless lz4 is bound. Only a thread with the GIL may compress with it. */
+    void *(*create)(void); /* a stream for a thread without the GIL */
+    int (*destroy)(void *stream);
     void (*reset)(void *stream);
     int (*load_dictionary)(void *stream, const u8 *dictionary, int size);
     int (*compress)(void *stream, const u8 *from, u8 *to, int size, int capacity, int acceleration);

@@ -4,11 +4,11 @@
 
 #include <limits.h>
 
-u32 compress(const u8 *from, int size, const u8 *before, u8 *to) {
-    ASSERT(lz4.stream);
-    lz4.reset(lz4.stream);
-    if (before) lz4.load_dictionary(lz4.stream, before, PAGE_BYTES);
-    return (u32)lz4.compress(lz4.stream, from, to, size, PACKED_BYTES_MAX(size), 1);
+u32 compress(void *stream, const u8 *from, int size, const u8 *before, u8 *to) {
+    ASSERT(stream);
+    lz4.reset(stream);
+    if (before) lz4.load_dictionary(stream, before, PAGE_BYTES);
+    return (u32)lz4.compress(stream, from, to, size, PACKED_BYTES_MAX(size), 1);
 }
 
 bool decompress(Input packed, u8 *to, int size, const u8 *before) {

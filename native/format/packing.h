@@ -10,7 +10,7 @@ static const u8 ZERO_PAGE[PAGE_BYTES];
 #define PACKED_BYTES_MAX(size) ((size) + (size) / 255 + 16)
 
 /* `before` is a page that serves as the dictionary, or NULL. Returns the packed size. */
-u32 compress(const u8 *from, int size, const u8 *before, u8 *to);
+u32 compress(void *stream, const u8 *from, int size, const u8 *before, u8 *to);
 
 bool decompress(Input packed, u8 *to, int size, const u8 *before);
 

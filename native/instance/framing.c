@@ -19,12 +19,23 @@ typedef struct {
     u64 volume, epoch, pages_per_group, first_lsn, vdl;
     u64 whole_one_in, large_change_bytes, body_bytes_max;
     PyObject *pages, *versions, *next_stamp, *chain_of; /* borrowed */
+    bool releases_gil;
+    PyThreadState *thread; /* while the GIL is released */
+    void *lz4_stream;
     Input stamp;
     Change *changes;
     Py_ssize_t count;
     u8 *frame; /* space for one frame and one more record */
     PyObject *frames;
 } Commit;
+
+static void release_gil(Commit *commit) {
+    if (commit->releases_gil) commit->thread = PyEval_SaveThread();
+}
+
+static void take_gil(const Commit *commit) {
+    if (commit->releases_gil) PyEval_RestoreThread(commit->thread);
+}
 
 static const u8 *content_of(PyObject *bytes) {
     Input input;
@@ -68,9 +79,9 @@ static size_t put_record(const Commit *commit, Py_ssize_t index, u64 prev_lsn, u
     }
     u8 *packed = record + RECORD_HEADER + stamp_size;
     if (change->before && crc % commit->whole_one_in && memcmp(change->after, ZERO_PAGE, PAGE_BYTES))
-        size = compress(change->after, PAGE_BYTES, change->before, packed);
+        size = compress(commit->lz4_stream, change->after, PAGE_BYTES, change->before, packed);
     if (!size || size > commit->large_change_bytes) {
-        size = compress(change->after, PAGE_BYTES, NULL, packed);
+        size = compress(commit->lz4_stream, change->after, PAGE_BYTES, NULL, packed);
         flags |= FLAG_WHOLE_PAGE;
     }
     u8 *to = put64(put64(put64(record, commit->first_lsn + (u64)index), prev_lsn), change->page_prev_lsn);
@@ -78,7 +89,7 @@ static size_t put_record(const Commit *commit, Py_ssize_t index, u64 prev_lsn, u
     return RECORD_HEADER + stamp_size + size;
 }
 
-/* Adds a header to the records in `commit->frame`, and appends the frame to the result. */
+/* Adds a header to the records in `commit->frame`, takes the GIL, and appends the frame to the result. */
 static bool finish_frame(Commit *commit, u64 group, u32 records, size_t body_size, u64 last_lsn) {
     ASSERT(records && body_size >= records * RECORD_HEADER);
     u8 *frame = commit->frame, *first = frame + FRAME_HEADER;
@@ -87,6 +98,7 @@ static bool finish_frame(Commit *commit, u64 group, u32 records, size_t body_siz
     to = put64(put64(put64(put64(to, get64(first + RECORD_GROUP_PREV)), get64(first)), last_lsn), commit->vdl);
     to = put32(to, (u32)body_size);
     put32(to, frame_checksum(frame));
+    take_gil(commit);
     return append_new(commit->frames,
                       Py_BuildValue("(KKy#)", group, last_lsn, frame, (Py_ssize_t)(FRAME_HEADER + body_size)));
 }
@@ -101,12 +113,14 @@ static bool frame_group(Commit *commit, Py_ssize_t index) {
     u8 *body = commit->frame + FRAME_HEADER;
     size_t body_size = 0;
     u32 records = 0;
+    release_gil(commit);
     for (; index < commit->count; index++) {
         if (commit->changes[index].group != group) continue;
         commit->changes[index].is_framed = true;
         size_t size = put_record(commit, index, last_lsn, page_base, body + body_size);
         if (records && body_size + size > commit->body_bytes_max) {
             if (!finish_frame(commit, group, records, body_size, last_lsn)) return false;
+            release_gil(commit);
             memmove(body, body + body_size, size);
             body_size = records = 0;
         }
@@ -139,10 +153,10 @@ static bool parse_commit(PyObject *tuple, Commit *it) {
     return PARSE_FIELD(tuple, position, parse_position, it) && GET_DICT(tuple, it, pages) &&
            GET_LIST(tuple, it, versions) && GET_FIELD(tuple, it, next_stamp) && GET_FIELD(tuple, it, chain_of) &&
            GET_FIELD(tuple, it, vdl) && GET_FIELD(tuple, it, body_bytes_max) && GET_FIELD(tuple, it, whole_one_in) &&
-           GET_FIELD(tuple, it, large_change_bytes);
+           GET_FIELD(tuple, it, large_change_bytes) && GET_FIELD(tuple, it, releases_gil);
 }
 
-/* The two callbacks must not change `pages` or `versions`, whose bytes are borrowed. */
+/* Neither the two callbacks nor other threads may change `pages` or `versions`, whose bytes are borrowed. */
 PyObject *frame_pages(PyObject *Py_UNUSED(module), PyObject *grant) {
     PyObject *result = NULL;
     Commit commit = {.count = 0};
@@ -153,12 +167,14 @@ PyObject *frame_pages(PyObject *Py_UNUSED(module), PyObject *grant) {
     commit.changes = PyMem_Malloc(count * sizeof(Change));
     commit.frame = PyMem_Malloc(FRAME_HEADER + (all_bytes < commit.body_bytes_max ? all_bytes : commit.body_bytes_max) +
                                 2 * RECORD_BYTES_MAX);
+    commit.lz4_stream = commit.releases_gil ? lz4.create() : lz4.stream;
     commit.frames = PyList_New(0);
     PyObject *changed = PyList_New(0);
-    if (!commit.changes || !commit.frame || !commit.frames || !changed)
+    if (!commit.changes || !commit.frame || !commit.lz4_stream || !commit.frames || !changed)
         PyErr_NoMemory();
     else if (find_changes(&commit, changed) && (!commit.count || frame_changes(&commit)))
         result = PyTuple_Pack(2, changed, commit.frames);
+    if (commit.releases_gil && commit.lz4_stream) lz4.destroy(commit.lz4_stream);
     PyMem_Free(commit.changes);
     PyMem_Free(commit.frame);
     Py_XDECREF(commit.frames);

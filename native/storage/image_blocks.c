@@ -82,7 +82,8 @@ static int pack_block(const Search *search, Wanted wanted, bool omits_empty, boo
         if (end != page) memcpy(end, page, PAGE_BYTES);
         end += PAGE_BYTES;
     }
-    return end == pages ? 0 : BLOCK_HEADER + (int)compress(pages, (int)(end - pages), NULL, to + BLOCK_HEADER);
+    if (end == pages) return 0;
+    return BLOCK_HEADER + (int)compress(lz4.stream, pages, (int)(end - pages), NULL, to + BLOCK_HEADER);
 }
 
 /* Writes the index entry of a packed block, and returns the number of its pages. */

@@ -22,6 +22,7 @@ from control_plane.volumes.forks import Forks
 from runtime.clock import RealClock
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Handlers, Server, Transport
+from runtime.system.worker_threads import Workers
 from storage_node.native_reads import native_reads
 from storage_node.node import StorageNode
 from storage_node.rpc.server import StorageService
@@ -88,13 +89,13 @@ class SmallStorage:
                 await server.stop()
         assert not self._network.bugs, self._network.bugs
 
-    async def open(self, cache_bytes: int = 64 * MIB) -> Volume:
+    async def open(self, cache_bytes: int = 64 * MIB, workers: Workers | None = None) -> Volume:
         """Another writer opens the volume. The one before is fenced, and its lease over."""
         self._writers += 1
         name = f"w{self._writers}"
         control = self._control_of(name)
         self.clock.let_pass(LEASE_S)
-        settings = VolumeSettings(az="az1", cache_bytes=cache_bytes)
+        settings = VolumeSettings(az="az1", cache_bytes=cache_bytes, workers=workers)
         return await Volume.open(control, self.clock, self.rng, settings)
 
     async def open_snapshot(self, volume: Volume) -> ReadSnapshot:

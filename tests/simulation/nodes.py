@@ -169,6 +169,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     db_instance.management.space_reclamation: {"_POLL_S": 0.1, "_PAUSE_S": 0.01, "_PORTION_PAGES": 8},
     db_instance.files.inodes: {"_OPERATIONS_MAX": 5, "_OBJECTS_MAX": 3},
     db_instance.volume_io.volume_files: {"_DIRTY_BYTES_MAX": 100_000},
+    volume_client.writing.commit_framing: {"_WORKER_PAGES_MIN": 4},
     volume_client.writing.redo: {"_WHOLE_ONE_IN": 20},
     volume_client.reading.read_batcher: {"READ_PAGES_MAX": 8},
     control_plane.volumes.repair_rules: {"LEASE_S": LEASE_S},

@@ -86,6 +86,7 @@ class Outcome:
     bulk_files: int
     groups_written: int
     thread_reads: int
+    workers_overtaken: int
 
     def check_something_happened(self) -> None:
         """Fail a run that has tested nothing."""
@@ -184,6 +185,7 @@ async def _run_seed(seed: int, trace: Trace, seconds: float, faults: Sequence[Fa
         len(world.watch.bulk_files),
         sum(map(bool, volume.read_point().group_ends.values())),
         world.counts["thread_reads"],
+        world.counts["workers_overtaken"],
     )
     outcome.check_something_happened()
     await check_corrupt_layers(world, volume)

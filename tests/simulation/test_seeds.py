@@ -21,6 +21,7 @@ import volume_client.opening
 import volume_client.writing.durable_frontier
 from tests.simulation import backups, failovers
 from tests.simulation.high_pages import has_high_pages
+from tests.simulation.sim_workers import has_workers
 from tests.simulation.simulation import SECONDS, Outcome, simulate
 from tests.simulation.world import has_many_groups, is_encrypted
 
@@ -120,6 +121,12 @@ def test_guarantees_hold_for_pages_beyond_32_bits(worker: ProcessPoolExecutor) -
 def test_guarantees_hold_with_many_groups(worker: ProcessPoolExecutor, count: int, seconds: float) -> None:
     for seed in list(filter(has_many_groups, range(3000, 3200)))[:count]:
         assert worker.submit(simulate, seed, seconds=seconds).result().groups_written >= 3
+
+
+@pytest.mark.long
+def test_guarantees_hold_when_workers_finish_in_any_order(worker: ProcessPoolExecutor) -> None:
+    outcomes = worker.map(simulate, filter(has_workers, range(5001, 5004)))
+    assert sum(outcome.workers_overtaken for outcome in outcomes)
 
 
 @pytest.mark.long

@@ -36,6 +36,7 @@ from tests.simulation.sim_disk import KEY, SimDisk
 from tests.simulation.sim_mount import SimMount
 from tests.simulation.sim_read_threads import SimReadThreads
 from tests.simulation.sim_transport import Network
+from tests.simulation.sim_workers import SimWorkers, has_workers
 from tests.simulation.trace import Trace
 from volume.errors import VolumeError
 from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId
@@ -158,6 +159,7 @@ class World:
         self.rng = random.Random(seed)
         self.trace = trace
         self._has_saturated_disks = has_saturated_disks(seed)
+        self._has_workers = has_workers(seed)
         self.network = Network(self.rng)
         self.key = KEY if is_encrypted(seed) else None
         self.watch = DurabilityChecker(self.key)
@@ -396,7 +398,9 @@ class World:
         name = f"w{self.openings}"
         process = Process(name)
         settings = VolumeSettings(
-            az=self.rng.choice(["az1", "az2", "az3"]), cache_bytes=self._cache_mib * MIB
+            az=self.rng.choice(["az1", "az2", "az3"]),
+            cache_bytes=self._cache_mib * MIB,
+            workers=SimWorkers(self.rng, self.counts) if self._has_workers else None,
         )
         clock = SimClock()
         instance = Instance(

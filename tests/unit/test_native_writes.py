@@ -3,6 +3,7 @@
 import random
 import struct
 import tracemalloc
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
@@ -42,9 +43,9 @@ class Writer:
         for group in GROUPS:
             self.framer.add_group(group, group)
 
-    def commit(self, pages, time_s=5.0):
+    def commit(self, pages, time_s=5.0, encode=commit_framing.frame_commit):
         first = self.framer.next_lsn
-        framed = commit_framing.frame_commit(pages, self.redo, self.framer, time_s, 1 << 33, first - 1)
+        framed = encode(pages, self.redo, self.framer, time_s, 1 << 33, first - 1)
         for lsn, page in enumerate(framed.pages if framed else (), first):
             self.cache.commit(page, Version(lsn, pages[page]))
         return framed, self.framer.next_lsn, self.redo.last_stamp
@@ -72,6 +73,23 @@ def test_commits_become_the_same_frames(seed, monkeypatch):
             patch.setattr(commit_framing, "frame_pages", None)
             expected = twin.commit(pages, time_s)
         assert native.commit(pages, time_s) == expected
+
+
+def test_workers_pack_the_same_frames(monkeypatch):
+    rng, early, late = random.Random(1), Writer(), Writer()
+    monkeypatch.setattr(frame, "FRAME_BYTES_MAX", 30_000)
+    known = [group * GROUP_PAGES + place for group in GROUPS for place in (*range(1, 40), GROUP_PAGES)]
+    for writer in early, late:
+        writer.cache.commit(known[0], Version(0, ZERO_PAGE))
+    commits = [{known[0]: ZERO_PAGE}] * 2
+    for _ in range(30):
+        some = rng.sample(known, rng.choice([1, 150]))
+        commits.append({page: _content(rng, commits[-1].get(page, ZERO_PAGE)) for page in some})
+    numbered = [late.commit(pages, encode=commit_framing.number_commit) for pages in commits]
+    with ThreadPoolExecutor(3) as pool:
+        packed = pool.map(lambda each: (each[0] and each[0].pack(), *each[1:]), numbered)
+        expected = list(map(early.commit, commits))  # meanwhile, this thread packs with the GIL
+        assert list(packed) == expected
 
 
 def test_a_commit_that_fills_a_frame_exactly_has_one_frame(monkeypatch):

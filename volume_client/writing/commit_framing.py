@@ -5,7 +5,7 @@ The C module calls lz4 inside the Python package of that name, so both produce t
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple, cast
 
 from native import Capability, core, has
 from volume import frame
@@ -14,6 +14,9 @@ from volume_client.versions import Version
 from volume_client.writing.durable_frontier import SentCommit
 from volume_client.writing.frames import Frame, Framer, Position
 from volume_client.writing.redo import Redo
+
+_WORKER_PAGES_MIN: Final = 96
+"""A smaller commit costs the event loop hardly more than passing it to a worker."""
 
 
 class FramingGrant(NamedTuple):
@@ -28,6 +31,7 @@ class FramingGrant(NamedTuple):
     body_bytes_max: int
     whole_one_in: int
     large_change_bytes: int
+    releases_gil: bool = False
 
 
 frame_pages = core.frame_pages if has(Capability.LZ4) else None
@@ -65,4 +69,57 @@ def frame_commit(
     if not changed:
         return None
     frames = list(map(Frame._make, made))
-    return FramedCommit(changed, framer.on_framed(len(changed), frames, vdl), frames)
+    return FramedCommit(changed, framer.advance(len(changed), _ends_of(frames), vdl), frames)
+
+
+def _ends_of(frames: list[Frame]) -> dict[GroupId, Lsn]:
+    return {each.group: each.last_lsn for each in frames}
+
+
+class NumberedCommit(NamedTuple):
+    """A commit that has its LSNs and its stamp, but no frames yet. It refers to nothing that later commits change."""
+
+    pages: list[PageNumber]
+    commit: SentCommit
+    grant: FramingGrant
+
+    def pack(self) -> FramedCommit:
+        """Return what `frame_commit` would have returned. Any thread may call this."""
+        changed, made = core.frame_pages(self.grant)
+        frames = list(map(Frame._make, made))
+        assert changed == self.pages and _ends_of(frames) == dict(self.commit.ends)
+        return FramedCommit(self.pages, self.commit, frames)
+
+
+def is_worth_a_worker(pages: Mapping[PageNumber, bytes]) -> bool:
+    return frame_pages is not None and len(pages) >= _WORKER_PAGES_MIN
+
+
+def number_commit(
+    pages: Mapping[PageNumber, bytes], redo: Redo, framer: Framer, time_s: float, size_pages: int, vdl: Lsn
+) -> NumberedCommit | None:
+    """Like `frame_commit`, but leave the packing and the checksums for later."""
+    versions, position = redo.versions_of(pages), framer.position
+    changed = [
+        page
+        for (page, after), before in zip(pages.items(), versions, strict=True)
+        if before is None or not before.lsn or before.data != after
+    ]
+    if not changed:
+        return None
+    numbered, group_pages = enumerate(changed, position.first_lsn), position.pages_per_group
+    ends = cast("dict[GroupId, Lsn]", {(page - 1) // group_pages: lsn for lsn, page in numbered})
+    chains = {group: framer.chain_of(group) for group in ends}
+    stamp = redo.next_stamp(time_s, size_pages)
+    grant = FramingGrant(
+        dict(pages),
+        versions,
+        lambda: stamp,
+        chains.__getitem__,
+        position,
+        vdl,
+        frame.FRAME_BYTES_MAX,
+        *redo.limits,
+        releases_gil=True,
+    )
+    return NumberedCommit(changed, framer.advance(len(changed), ends, vdl), grant)

@@ -128,7 +128,9 @@ class FastLog:
     @property
     def is_open(self) -> bool:
         """False if `grant` would refuse any group."""
-        return self._quorum.is_thrifty and not self._lifetime.ended.done()
+        return (
+            self._quorum.is_thrifty and not self._log.packing.size_bytes and not self._lifetime.ended.done()
+        )
 
     def group_of(self, page: int) -> GroupId:
         return GroupId((page - 1) // self._opened.layout.pages_per_group)

@@ -6,7 +6,7 @@ a write quorum, from which the segment fetches them by gossip.
 """
 
 from collections import defaultdict, deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from volume.frame import encode_frames
@@ -103,10 +103,9 @@ class Framer:
         """Return the group's last record, and its `page_base`."""
         return self._ends[group], self._bases[group]
 
-    def on_framed(self, changes: int, frames: Iterable[Frame], vdl: Lsn) -> SentCommit:
-        """Advance past the next commit, which has this many changes and was encoded as these frames."""
+    def advance(self, changes: int, ends: Mapping[GroupId, Lsn], vdl: Lsn) -> SentCommit:
+        """Advance past the next commit, which has this many changes, and these last records in its groups."""
         assert changes <= self.lsns_left(vdl)
-        ends = {frame.group: frame.last_lsn for frame in frames}
         self._ends.update(ends)
         self.next_lsn = Lsn(self.next_lsn + changes)
         return SentCommit(Lsn(self.next_lsn - 1), tuple(ends.items()))
