@@ -20,6 +20,7 @@ from db_instance.mount.server import Mount
 from db_instance.volume_io.local_pages import LocalPages
 from db_instance.volume_io.volume_files import VolumeFiles
 from runtime.rpc.socket_transport import SocketTransport
+from runtime.system.worker_threads import Workers
 from tests.harness.small_storage import SmallStorage
 from volume.limits import MIB
 from volume_client.volume import Volume
@@ -70,6 +71,7 @@ class MountedVolume:
         sockets: SocketTransport | None = None,
         file_names: FileNames = FILE_NAMES,
         group_bytes: int = 64 * MIB,
+        workers: Workers | None = None,
     ) -> None:
         """With `sockets`, storage listens on loopback, and the mount has its fast paths."""
         self.folder = folder / "mounted"
@@ -79,6 +81,7 @@ class MountedVolume:
         self.files: VolumeFiles
         self.mount: Mount
         self._cache_bytes = cache_bytes
+        self._workers = workers
         self._write_back = write_back
         self.local_folder = folder / "local"
         self.local_folder.mkdir(parents=True, exist_ok=True)
@@ -127,7 +130,7 @@ class MountedVolume:
         self.run(self._open())
 
     async def _open(self) -> None:
-        self.volume = await self.storage.open(self._cache_bytes)
+        self.volume = await self.storage.open(self._cache_bytes, self._workers)
         self.files = VolumeFiles(self.volume, self.storage.clock, self._local, self._file_names)
         await self.files.open(os.getuid(), os.getgid())
         self._flushing = asyncio.ensure_future(self.files.run())
