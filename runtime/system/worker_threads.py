@@ -9,8 +9,8 @@ from runtime.system.cgroups import usable_cpus
 
 T = TypeVar("T")
 
-_THREADS_MAX: Final = 6
-"""One event loop cannot keep more threads busy."""
+_THREADS_MAX: Final = 4
+"""A large commit gives the workers less than three times the event loop's work, so more threads would be idle."""
 
 
 class Workers(Protocol):

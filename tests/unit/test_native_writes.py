@@ -86,6 +86,7 @@ def test_workers_pack_the_same_frames(monkeypatch):
         some = rng.sample(known, rng.choice([1, 150]))
         commits.append({page: _content(rng, commits[-1].get(page, ZERO_PAGE)) for page in some})
     numbered = [late.commit(pages, encode=commit_framing.number_commit) for pages in commits]
+    assert all(list(each.grant.pages) == each.pages for each, *_ in numbered if each)
     with ThreadPoolExecutor(3) as pool:
         packed = pool.map(lambda each: (each[0] and each[0].pack(), *each[1:]), numbered)
         expected = list(map(early.commit, commits))  # meanwhile, this thread packs with the GIL

@@ -107,6 +107,9 @@ def number_commit(
     ]
     if not changed:
         return None
+    if len(changed) < len(pages):  # the queue's limit counts only the changed pages, so keep no others
+        version_of = dict(zip(pages, versions, strict=True))
+        pages, versions = {page: pages[page] for page in changed}, [version_of[page] for page in changed]
     numbered, group_pages = enumerate(changed, position.first_lsn), position.pages_per_group
     ends = cast("dict[GroupId, Lsn]", {(page - 1) // group_pages: lsn for lsn, page in numbered})
     chains = {group: framer.chain_of(group) for group in ends}
