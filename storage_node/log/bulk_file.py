@@ -25,6 +25,9 @@ _LOAD_BYTES: Final = 2 * MIB
 _SMALL_FRAME_WEIGHT: Final = 16 * KIB
 """A small commit in a bulk file misses the fast path. That costs about as much as writing this many bytes twice."""
 
+_SATURATED_FACTOR: Final = 8
+"""A sync of a growing file also writes the file system's journal. On a saturated disk, those two requests cost far more."""
+
 _USED_SHARE_MIN: Final = 0.6
 """A file becomes a layer only if the index points to at least this share of its bytes.
 The rest is wasted until compaction."""
@@ -43,12 +46,12 @@ class LoadDetector:
         self._balance = 0
         """The recent bulk bytes, minus the weight of the small frames since."""
 
-    def on_frame(self, frame: bytes) -> None:
+    def on_frame(self, frame: bytes, *, is_saturated: bool) -> None:
         if is_bulk(frame):
             self._balance = min(self._balance + len(frame), 2 * _LOAD_BYTES)
             self.is_loading |= self._balance >= _LOAD_BYTES
         elif len(frame) < BULK_FRAME_BYTES:
-            self.on_small_frames(1)
+            self.on_small_frames(_SATURATED_FACTOR if is_saturated else 1)
 
     def on_small_frames(self, count: int) -> None:
         self._balance = max(0, self._balance - count * _SMALL_FRAME_WEIGHT)
