@@ -140,6 +140,7 @@ class Layers:
             volume=0, group=0, promised=0, timeline_epoch=0, scl=50, lsn_min=0, lsn_max=50, annulled=annulled
         )
         view.log, view.layers = core.share_log([]), tuple(map(core.share_layer, layers))
+        view.is_saturated = bool(odd_request[-1] % 2)
         handle = core.publish_view(self._table, view)
         requests = *[self._request] * 3, odd_request  # repetitions use the filters and the cached index
         core.serve_reads(
