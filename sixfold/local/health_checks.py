@@ -25,7 +25,7 @@ from runtime.installation import module_name
 from runtime.tls.directory import CERTIFICATE_FILE, Tls
 from sixfold.display.backup_status import backup_line
 from sixfold.display.clock_status import clock_warnings
-from sixfold.display.native_status import missing_line
+from sixfold.display.native_status import missing_line, native_notes
 from sixfold.display.output import size_text
 from sixfold.display.status_warnings import warnings
 from sixfold.local.other_users import WITHOUT_LIBRARY, admits_other_users
@@ -175,8 +175,10 @@ def _deployment(folder: DataDirectory) -> Iterator[Finding]:
         yield Finding("version", "warning", versions)
     elif status.machines and all(each.version for each in status.machines):
         yield Finding("version", "ok", f"All machines run Sixfold {status.machines[0].version}.")
+    lacking = [each.plain for each in native_notes(status)]
+    yield from (Finding("native code", "warning", each) for each in lacking)
     yield from _run("backup", lambda: _backup(status))
-    yield from _run("redundancy", lambda: _redundancy(status, [*clocks, versions]))
+    yield from _run("redundancy", lambda: _redundancy(status, [*clocks, versions, *lacking]))
 
 
 def _backup(status: pb.ClusterStatus) -> _Results:
