@@ -8,6 +8,7 @@ from typing import Any, cast
 import pytest
 
 from proto import storage_pb2 as pb
+from runtime.system.disk_load import DiskUse
 from storage_node.compaction import compactor
 from storage_node.layers.layer_file import LAYER_FORMAT, LOG_FORMAT, PAGES_FORMAT
 from storage_node.log import bulk_file
@@ -195,6 +196,23 @@ def test_large_frames_among_many_small_commits_open_no_bulk_file(monkeypatch: py
         assert loaded.disk.list("hot") == ["00000001.log", "00000002.bulk.log"]
         await loaded.open(loaded.disk.crash())
         loaded.check()
+
+    _with_node(work)
+
+
+@pytest.mark.parametrize("is_saturated", [False, True])
+def test_few_small_commits_prevent_a_bulk_file_only_on_a_saturated_disk(monkeypatch, is_saturated):
+    monkeypatch.setattr(bulk_file, "_LOAD_BYTES", 5_000)
+
+    async def work(loaded: LoadedNode) -> None:
+        loaded.disk.load = DiskUse(is_saturated)
+        for first in range(2, 300, 18):
+            for pages in (range(first, first + 18), [1], [1]):
+                await loaded.write(pages)
+        assert loaded.node.host.log.has_bulk_file(loaded.segment.key) != is_saturated
+        for first in range(400, 600, 18):
+            await loaded.write(range(first, first + 18))
+        assert loaded.node.host.log.has_bulk_file(loaded.segment.key)
 
     _with_node(work)
 
