@@ -61,6 +61,21 @@ def test_a_full_volume_refuses_only_growth(mounted, monkeypatch):
             table.write(_PAGES[2])
 
 
+def test_nothing_is_read_or_committed_after_a_run_has_lost_its_report(mounted, monkeypatch):
+    def fail(*_, **__):
+        raise MemoryError
+
+    path, files = mounted.folder / "t.ibd", mounted.files
+    with _synced_file(path, _PAGES[0]) as table:
+        mounted.call(lambda: monkeypatch.setattr(files.tree, "on_lent_written", fail))
+        table.write(_PAGES[1])
+        assert mounted.call(lambda: files.has_lost_writes and mounted.volume.is_lost)
+    with pytest.raises(MemoryError):
+        mounted.run(files.sync_all())
+    mounted.crash()
+    assert path.read_bytes() == _PAGES[0]
+
+
 def test_the_zeros_of_a_new_table_take_no_pages(mounted):
     path = mounted.folder / "t.ibd"
     path.write_bytes(b"\0" * PAGE_BYTES)
