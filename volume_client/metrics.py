@@ -29,7 +29,7 @@ def metrics_of(
     yield CounterMetricFamily("sixfold_table_pages_logged", "Changed pages of tables", value=redo.table_pages)
     yield CounterMetricFamily(
         "sixfold_table_pages_logged_whole",
-        "Those that are new, or whose old version was not at hand for a difference",
+        "Logged table pages that are new, or whose old version was not at hand for a difference",
         value=redo.whole_table_pages,
     )
     waiting = log.unacknowledged.size_bytes

@@ -37,7 +37,7 @@ VARIABLES: Final = {
         "AWS_SESSION_TOKEN": "The session token of a temporary access key.",
         "AWS_REGION AWS_DEFAULT_REGION": "The bucket's region. The first one that is set applies.",
         "AWS_ENDPOINT_URL_S3 AWS_ENDPOINT_URL AWS_ENDPOINT": "The URL of an S3-compatible server. The first one that is set applies.",
-        "AWS_CA_BUNDLE": "A PEM file with the certificate of the S3 server's private certificate authority.",
+        "AWS_CA_BUNDLE": "A PEM or DER file with the certificate of the S3 server's private certificate authority.",
         "GOOGLE_SERVICE_ACCOUNT_KEY": "The JSON key of a service account, for `gs://` locations.",
         "GOOGLE_APPLICATION_CREDENTIALS": "A file with that key. It applies if `GOOGLE_SERVICE_ACCOUNT_KEY` is not set.",
         "AZURE_STORAGE_ACCOUNT_NAME AZURE_STORAGE_ACCOUNT": "The storage account for `az://` locations. The first one that is set applies.",

@@ -61,7 +61,7 @@ class RecoveryFiles:
         cause = " ".join("; ".join(_CAUSE.findall(log)[-2:]).split()) or self._sandbox.exit_reason()
         raise EngineError(
             f"PostgreSQL did not start, because its recovery has failed: {cause}."
-            " Find the latest time that starts with `sixfold clone NAME --at TIME`, and return to it with"
+            " Find the latest time for which `sixfold clone NAME --at TIME` succeeds, and return to it with"
             f" `sixfold backtrack`. The last checkpoint began at {self._checkpoint_time}"
         ) from error
 
