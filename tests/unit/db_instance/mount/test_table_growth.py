@@ -3,7 +3,7 @@
 import errno
 import os
 import random
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import pytest
 
@@ -66,10 +66,11 @@ def test_nothing_is_read_or_committed_after_a_run_has_lost_its_report(mounted, m
         raise MemoryError
 
     path, files = mounted.folder / "t.ibd", mounted.files
-    with _synced_file(path, _PAGES[0]) as table:
+    with suppress(OSError), _synced_file(path, _PAGES[0]) as table:
         mounted.call(lambda: monkeypatch.setattr(files.tree, "on_lent_written", fail))
         table.write(_PAGES[1])
-        assert mounted.call(lambda: files.has_lost_writes and mounted.volume.is_lost)
+        mounted.call(mounted.mount.abort)  # the mount of a lost volume would not answer the close
+    assert mounted.call(lambda: files.has_lost_writes and mounted.volume.is_lost)
     with pytest.raises(MemoryError):
         mounted.run(files.sync_all())
     mounted.crash()
