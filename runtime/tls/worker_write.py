@@ -54,7 +54,8 @@ async def encrypt_and_send(
 def _work(tls: ssl.SSLObject, outgoing: ssl.MemoryBIO, fd: int | None, parts: Sequence[bytes]) -> list[bytes]:
     try:
         pieces = []
-        for part in map(memoryview, parts):
+        for whole in parts:
+            part = memoryview(whole)
             while part:
                 part = part[tls.write(part[:_PIECE_BYTES]) :]
                 pieces.append(outgoing.read())
