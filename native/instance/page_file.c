@@ -13,11 +13,21 @@ bool parse_page_file(PyObject *tuple, PageFile *file) {
     return fits || PyErr_Format(PyExc_ValueError, "a slot of %llu bytes holds no page", file->slot_bytes);
 }
 
-/* Returns true if these slots are not all in the kernel's page cache. Always false before Linux 6.5. */
+/* Returns how many of these pages of the file are in the kernel's page cache. Before Linux 6.5, all count as cached. */
+static u64 cached_pages(int fd, u64 first, u64 count) {
+    u64 page = (u64)getpagesize(), counts[5];
+    return syscall(SYS_CACHESTAT, fd, (u64[]){first * page, count * page}, counts, 0) == 0 ? counts[0] : count;
+}
+
 static bool lacks_cached_slots(PageFile file, u64 slot, int count) {
-    u64 at = slot * file.slot_bytes, size = (u64)count * file.slot_bytes, page = (u64)getpagesize(), counts[5];
-    return io == &linux_io && syscall(SYS_CACHESTAT, file.fd, (u64[]){at, size}, counts, 0) == 0 &&
-           counts[0] <= (at + size - 1) / page - at / page;
+    if (io != &linux_io) return false;
+    u64 page = (u64)getpagesize(), first = slot * file.slot_bytes / page;
+    u64 end = ((slot + (u64)count) * file.slot_bytes + page - 1) / page;
+    u64 cached = cached_pages(file.fd, first, end - first);
+    if (!cached || cached >= end - first) return !cached;
+    /* On a busy machine, some kernels count too few pages of a range. The answer for one page is exact. */
+    while (first < end && cached_pages(file.fd, first, 1)) first++;
+    return first < end;
 }
 
 bool read_slots(PageFile file, u64 slot, int count, u8 *to, int flags) {

@@ -89,9 +89,16 @@ def punch_hole(file: int, offset: int, size: int) -> None:
 
 def lacks_cached_pages(file: int, offset: int, size: int) -> bool:
     """Return True if this part of a file is not all in the page cache. Always False before Linux 6.5."""
-    part, counts = (ctypes.c_uint64 * 2)(offset, size), (ctypes.c_uint64 * 5)()
-    pages = (offset + size - 1) // _PAGE_BYTES - offset // _PAGE_BYTES + 1
-    return bool(_libc.syscall(_SYS_CACHESTAT, file, part, counts, 0) == 0 and counts[0] < pages)
+    pages = range(offset // _PAGE_BYTES, (offset + size - 1) // _PAGE_BYTES + 1)
+    if _cached_pages(file, pages.start, len(pages)) >= len(pages):
+        return False
+    # On a busy machine, some kernels count too few pages of a range. The answer for one page is exact.
+    return not all(_cached_pages(file, page, 1) for page in pages)
+
+
+def _cached_pages(file: int, first: int, count: int) -> int:
+    part, counts = (ctypes.c_uint64 * 2)(first * _PAGE_BYTES, count * _PAGE_BYTES), (ctypes.c_uint64 * 5)()
+    return int(counts[0]) if _libc.syscall(_SYS_CACHESTAT, file, part, counts, 0) == 0 else count
 
 
 def memfd_create(name: str) -> int:

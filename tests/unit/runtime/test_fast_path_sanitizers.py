@@ -59,7 +59,7 @@ def _run_tests(library: Path, plugins: str, settings: dict[str, str], tests: Ite
     program = f"{loading(library)}{plugins}\nimport pytest; sys.exit(pytest.main(sys.argv[1:], plugins))"
     command = [sys.executable, "-c", program, "-x", "--capture=no", *tests]
     ran = subprocess.run(command, cwd=_ROOT, env=os.environ | settings, capture_output=True, text=True)
-    assert ran.returncode == 0, ran.stdout[-3000:] + ran.stderr[:5000]
+    assert ran.returncode == 0, ran.stdout.rpartition("= FAILURES =")[2][:3000] + ran.stderr[:5000]
 
 
 @pytest.mark.long
