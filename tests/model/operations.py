@@ -420,7 +420,8 @@ def restart(world: World) -> None:
     region, name, _ = _any_cluster(world)
     with _maybe_load(world, region, name):
         region.succeed("down")
-        cache = world.rng.choice(("off", world.folder / world.new_name("cache")))
+        (folder := world.folder / "caches").mkdir(exist_ok=True)
+        cache = world.rng.choice(("off", folder))
         zones = world.rng.choice(("auto", "own", "all"))
         world.command(region, "up", "--detach", f"--cache-dir={cache}", f"--read-zones={zones}")
 
