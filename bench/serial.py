@@ -74,7 +74,8 @@ class ThreadMeter:
 
         def usage(pid: int) -> Usage:
             (before_s, before), (now_s, now) = self._before[pid], self._times(pid)
-            busiest_s = max(seconds - before.get(thread, 0.0) for thread, seconds in now.items())
+            living = [seconds - before.get(thread, 0.0) for thread, seconds in now.items()]
+            busiest_s = max(*living, now_s - before_s - sum(living))  # threads that have exited count as one
             return Usage(busiest_s / count, (now_s - before_s) / count, engine_s / count)
 
         return {role: max(map(usage, each)) for role, each in self._roles.items()}

@@ -6,7 +6,9 @@ import sys
 import pytest
 
 from bench.errors import BenchFailed
+from bench.processes import thread_cpu_seconds
 from bench.serial import ThreadMeter, Usage, row_of
+from tests.harness.waiting import wait_until
 
 _TWO_THREADS = """
 import threading, time
@@ -32,6 +34,20 @@ def test_the_busiest_thread_counts_from_the_start_of_the_meter():
     assert 0 == used.engine_s < used.busiest_thread_s < used.process_s
     with pytest.raises(BenchFailed, match="has exited"):
         meter.read(2)
+
+
+def test_a_thread_that_has_exited_still_counts():
+    program = _TWO_THREADS.replace("burn(0.05); print(flush=True); input()", "burn(0.2); print(flush=True)")
+    words = [sys.executable, "-Sc", f"{program}input()"]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as process:
+        process.stdout.readline()
+        meter = ThreadMeter({"instance": [process.pid]})
+        process.stdin.write(b"\n")
+        process.stdout.readline()
+        wait_until(lambda: len(thread_cpu_seconds(process.pid)) == 1)
+        used = meter.read(1)["instance"]
+        process.stdin.write(b"\n")
+    assert used.busiest_thread_s > 0.4 * used.process_s  # one of two threads has at least half
 
 
 def test_cores_are_the_median_of_the_rounds_ratios():
