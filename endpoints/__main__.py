@@ -23,6 +23,7 @@ from endpoints.gateway.gateways import STARTUP_HANDLERS, Gateway
 from endpoints.gateway.listener import GatewayListener
 from endpoints.gateway.metrics import registry_of
 from endpoints.relay import RegionRelay, Relay
+from endpoints.relay_threads import RelayThreads
 from runtime import logs
 from runtime.clock import RealClock
 from runtime.deployment import add_deployment_option
@@ -68,6 +69,7 @@ class Endpoints:
         self._control = control
         self.gateways: Final = Gateway(transport, control, host or "local", tls)
         self._relays: dict[Endpoint, Relay | GatewayListener] = {}
+        self._threads = RelayThreads()
         self._desired: list[Endpoint] = []
         self._lock = asyncio.Lock()
         self._reopen_needed = asyncio.Event()
@@ -103,6 +105,7 @@ class Endpoints:
         finally:
             for task in tasks:
                 task.cancel()
+            self._threads.close()
             self._desired = []
             await self._listen()
 
@@ -160,6 +163,7 @@ class Endpoints:
                 partial(self._choose, endpoint),
                 partial(self._resume_cluster, endpoint),
                 partial(self.gateways.client_filter.admits, endpoint.cluster),
+                self._threads,
             )
         try:
             await (_start_when_free(relay) if isinstance(relay, RegionRelay) else relay.start())

@@ -10,7 +10,9 @@ from typing import Any, Final
 
 from cluster.routing.endpoint import Target
 from endpoints.cancel_routing import Session, StartupParser, prefer_awaited
+from endpoints.relay_threads import RelayThreads
 from endpoints.sockets import client_of, connect_for, host_of, may_connect
+from native import core
 from runtime.logs import get_logger
 from runtime.loops import cancel_and_wait, poll_until
 from runtime.network.addresses import host_and_port, is_loopback
@@ -28,6 +30,9 @@ _TIMEOUT_S: Final = 10.0
 _LINGER_S: Final = 5.0
 """How long a client may keep its connection after the instance has closed the other one."""
 
+_READS_BEFORE_LENDING: Final = 16
+"""Lending a socket to a thread costs more than it saves for a short session, or while the receiver is slow."""
+
 _RETRY_S: Final = 0.2
 _LOCAL_HOSTS: Final = ("127.0.0.1", "::1", RELAYED_USER_HOST)
 
@@ -38,13 +43,23 @@ class _Connection(PipeEnd):
     def __init__(self) -> None:
         super().__init__()
         self._last_data_s = 0.0
-        """When the last data arrived."""
         self._peer: _Connection | None = None
         self._has_eof = False
+        self._threads: RelayThreads | None = None
+        self._read_count = 0
+        self._lent_fd: int | None = None
+        """The socket's descriptor, while a thread reads it."""
 
-    def link(self, peer: "_Connection") -> None:
+    def last_data_s(self) -> float:
+        """Return when the last data arrived."""
+        if self._lent_fd is None:
+            return self._last_data_s
+        return core.last_forwarded_s(self._lent_fd) or self._last_data_s
+
+    def link(self, peer: "_Connection", threads: RelayThreads | None) -> None:
         """Join the two connections, and forward an EOF that has arrived before."""
         self._peer, peer._peer = peer, self
+        self._threads = peer._threads = threads
         self.join(peer)
         for half in (self, peer):
             if half._has_eof:
@@ -53,6 +68,19 @@ class _Connection(PipeEnd):
     def data_received(self, data: bytes) -> None:
         self._last_data_s = time.monotonic()
         super().data_received(data)
+        self._read_count += 1
+        if self._read_count % _READS_BEFORE_LENDING == 0 and self._threads and self._threads.limit:
+            asyncio.get_running_loop().call_soon(self._lend)  # uvloop may defer the write until then
+
+    def take_back(self) -> None:
+        """Take both directions back from the threads."""
+        for half in (self, self._peer):
+            if self._threads and half and half._lent_fd is not None:
+                self._threads.take_back(half._lent_fd)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.take_back()  # the descriptor is closed next, and another session may get its number
+        super().connection_lost(error)
 
     def eof_received(self) -> bool:
         self._has_eof = True
@@ -67,6 +95,25 @@ class _Connection(PipeEnd):
             self.transport.close()
         elif not self._peer.transport.is_closing():
             self._peer.transport.write_eof()
+
+    def _lend(self) -> None:
+        """Let a thread forward what arrives here, unless earlier bytes still wait to be sent."""
+        assert self._peer is not None and self._threads is not None
+        source, target = self.transport, self._peer.transport
+        is_open = not (self._has_eof or source.is_closing() or target.is_closing())
+        if is_open and source.is_reading() and not target.get_write_buffer_size():
+            fd, target_fd = (each.get_extra_info("socket").fileno() for each in (source, target))
+            if self._threads.lend(fd, target_fd, self._on_return):
+                source.pause_reading()
+                self._lent_fd = fd
+
+    def _on_return(self, unsent: bytes | None) -> None:
+        self._last_data_s, self._lent_fd = self.last_data_s(), None
+        if unsent is None:
+            self.transport.abort()
+        else:
+            self.transport.resume_reading()  # first, because the write may pause it again
+            super().data_received(unsent)
 
 
 class _InstanceConnection(_Connection):
@@ -93,8 +140,9 @@ class _ClientConnection(_Connection):
 
     def waited_s(self, now_s: float) -> float:
         """Return how long the client has been waiting for a response."""
-        is_answered = self._peer is None or self._peer._last_data_s >= self._last_data_s
-        return 0.0 if is_answered else now_s - self._last_data_s
+        asked_s = self.last_data_s()
+        is_answered = self._peer is None or self._peer.last_data_s() >= asked_s
+        return 0.0 if is_answered else now_s - asked_s
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -116,6 +164,10 @@ class _ClientConnection(_Connection):
     def connection_lost(self, error: Exception | None) -> None:
         super().connection_lost(error)
         self._relay.on_client_lost(self)
+
+    def _lend(self) -> None:
+        if self.startup.is_over and not self.startup.cancel_request:
+            super()._lend()
 
 
 async def _send_cancel_request(address: str, request: bytes) -> None:
@@ -142,12 +194,14 @@ class Relay:
         choose: Callable[[Counter[str]], list[Target]],
         resume_cluster: Callable[[str, Callable[[], Awaitable[object]]], Awaitable[None]] | None = None,
         admits: Callable[[asyncio.BaseTransport], bool] = lambda _: True,
+        threads: RelayThreads | None = None,
     ) -> None:
         """`resume_cluster` returns once the cluster is not paused. It takes the client's address and a function that
-        waits for the client's first bytes.
+        waits for the client's first bytes. Without `threads`, the event loop forwards everything.
         """
         self._resume_cluster = resume_cluster
         self._admits = admits
+        self._threads = threads
         self.connections: Counter[str] = Counter()
         self._address = address
         self._choose = choose
@@ -172,6 +226,7 @@ class Relay:
         """Abort the connections to all other instances."""
         for client in [each for clients in self._clients.values() for each in clients]:
             if client.target is not None and client.target.id not in instances:
+                client.take_back()
                 client.transport.abort()
 
     def on_client(self, client: _ClientConnection) -> None:
@@ -265,7 +320,7 @@ class Relay:
         else:
             if not is_loopback(host):
                 enable_fast_keepalive(server.transport)
-            client.link(server)
+            client.link(server, self._threads)
         return True
 
 
@@ -277,6 +332,7 @@ class RegionRelay(Relay):
     async def close(self) -> None:
         """Also close all sessions, because none may continue with a region that is no longer the primary."""
         for client in [each for clients in self._clients.values() for each in clients]:
+            client.take_back()
             client.transport.close()
         await super().close()
 

@@ -36,6 +36,12 @@ PyObject *collect_reads(PyObject *module, PyObject *args);
 /* instance/table_io.c */
 PyObject *run_tables(PyObject *module, PyObject *args);
 
+/* sockets/forwarding.c */
+PyObject *run_forwarding(PyObject *module, PyObject *args);
+PyObject *start_forwarding(PyObject *module, PyObject *args);
+PyObject *stop_forwarding(PyObject *module, PyObject *descriptor);
+PyObject *last_forwarded_s(PyObject *module, PyObject *descriptor);
+
 /* storage/append.c */
 PyObject *run_append(PyObject *module, PyObject *tuple);
 

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import uvloop
 
+import native
 from cluster.routing.endpoint import Endpoint, Target
 from endpoints.__main__ import Endpoints
 from endpoints.relay import RegionRelay, Relay, _ClientConnection
@@ -168,7 +169,9 @@ def test_a_client_of_another_machine_never_reaches_an_instance_on_loopback() -> 
         assert relay._targets_for(client) == expected
 
 
-def test_only_the_sessions_of_an_unresponsive_reader_are_closed() -> None:
+def test_only_the_sessions_of_an_unresponsive_reader_are_closed(monkeypatch) -> None:
+    monkeypatch.setattr("endpoints.relay._READS_BEFORE_LENDING", 1)
+
     async def scene() -> None:
         server, endpoints = await _server(b"db:"), Endpoints(SocketTransport(), "127.0.0.1:1")
         db2, db3 = endpoints._targets = [replace(_target(id, server), writes=False) for id in ("db2", "db3")]
@@ -178,11 +181,15 @@ def test_only_the_sessions_of_an_unresponsive_reader_are_closed() -> None:
         for _ in range(2):
             sessions.append(await asyncio.open_connection("127.0.0.1", _PORT))
             assert await sessions[-1][0].readexactly(3) == b"db:"
+        sessions[0][1].write(b"now in a thread")
+        assert await sessions[0][0].readexactly(15) == b"now in a thread"
+        await wait_until_async(lambda: endpoints._threads._sources or not native.has())
         endpoints._targets = [replace(db2, serves=False, unresponsive=True), replace(db3, serves=False)]
         endpoints._disconnect_lost_instances()
         assert await asyncio.wait_for(sessions[0][0].read(), 10) == b""
         sessions[1][1].write(b"still here")
         assert await sessions[1][0].readexactly(10) == b"still here"
+        endpoints._threads.close()
         endpoints._desired = []
         await endpoints._listen()
         for each in (server, *(writer for _, writer in sessions)):

@@ -25,6 +25,7 @@ _TESTS: Final = (
 )
 
 _THREAD_TESTS: Final = (
+    "tests/unit/endpoints/test_relay_threads.py",
     "tests/unit/storage_node/rpc/test_read_thread.py",
     "tests/unit/native/test_tables.py",
     "tests/unit/native/test_remote_reads.py",
