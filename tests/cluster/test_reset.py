@@ -17,6 +17,8 @@ from tests.harness.workers import operations_of
 pytestmark = pytest.mark.long
 
 _EMAILS = "SELECT email FROM people ORDER BY id"
+_TOO_EARLY = ("earliest", "begins after", "does not go back")
+"""The last one comes once the storage nodes have released the history before a snapshot."""
 
 
 @pytest.fixture(scope="module", params=list(EngineName))
@@ -87,7 +89,7 @@ def test_nobody_sees_the_data_before_the_script(cluster, tmp_path):
     cluster.must("snapshots", "create", "kept", "--cluster", "masked")
     for name in ("masked", "kept"):
         early = cluster.run("clone", "never", "--cluster", name, "--at", unmasked)
-        assert early.returncode == 1 and ("earliest" in early.stderr or "begins after" in early.stderr)
+        assert early.returncode == 1 and any(each in early.stderr for each in _TOO_EARLY)
     assert cluster.run("backtrack", unmasked, "--cluster", "masked").returncode == 1
 
     _set_emails(cluster, "secret", "secret", "secret")
