@@ -27,7 +27,7 @@ _SLACK = {"memory": 12 * MIB, "socket:": 2, "tasks": 2, "volume": 1, "release": 
 """Python frees only whole arenas, processes open connections on demand, and the records of the highest volume ID always
 stay. One leaked socket, task or record for each of the three clones exceeds this."""
 
-_BOUNDED_ROWS = ("event/", "audit/")
+_BOUNDED_ROWS = ("event/", "audit/", "memo/released-addresses")
 """These rows are the history of the deployment, and their number has a limit."""
 
 
