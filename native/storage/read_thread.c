@@ -20,24 +20,13 @@
 enum { BATCH_MAX = 64, REQUEST_BYTES_MAX = 16 * 1024, FLUSH_BYTES = 64 * 1024, REPLIES_BYTES_MAX = 2 << 20 };
 enum { MEMORY_PAGE_BYTES_MAX = 64 * 1024 };
 
-enum { PARKED_BYTES_MAX = 256, RETRY_MS = 4, PARKED_US_MAX = 1000 * 1000 };
-
 typedef enum { ANSWERED, LACKS_VIEW, NEEDS_PYTHON, NEEDS_DISK } Answer;
-typedef enum { FIRST_TRY, RETRY, BLOCKING } Attempt;
 
 typedef struct {
     Input requests[BATCH_MAX];
     Answer answers[BATCH_MAX];
     int count, retried; /* the first `retried` requests have been declined before */
 } Batch;
-
-/* A request that waits for a saturated disk, while the thread serves others. The kernel does not report when a page
- * has arrived in its cache, so the request is tried again at intervals. */
-typedef struct {
-    size_t size; /* 0 in a free slot */
-    long long since_us;
-    u8 request[PARKED_BYTES_MAX];
-} Parked;
 
 /* read_thread.ServerSettings */
 typedef struct {
@@ -49,9 +38,6 @@ typedef struct {
     bool has_used_buffers;
     u8 *replies; /* those that are not sent yet */
     size_t replies_size;
-    Parked parked[BATCH_MAX];
-    int parked_count;
-    long long retry_us;
     ViewSearch searching;
 } Server;
 
@@ -125,7 +111,7 @@ static bool add_reply(Server *server, View *view, u64 id) {
     return true;
 }
 
-static Answer answer_request(Server *server, Input message, Attempt attempt) {
+static Answer answer_request(Server *server, Input message, bool may_wait) {
     ViewSearch *searching = &server->searching;
     u64 ask[ASK_FIELDS] = {0};
     if (server->link.has_ended || !parse_request(message, ask, &searching->search.asked)) return NEEDS_PYTHON;
@@ -133,58 +119,21 @@ static Answer answer_request(Server *server, Input message, Attempt attempt) {
     if (!view) return LACKS_VIEW;
     server->has_used_buffers = true;
     bool is_answered =
-        search_view(searching, view, ask[ASK_READ_LSN], attempt == BLOCKING) && add_reply(server, view, ask[ASK_ID]);
-    if (attempt == FIRST_TRY && view->is_saturated) view->extra_reads += searching->extra_reads;
+        search_view(searching, view, ask[ASK_READ_LSN], may_wait) && add_reply(server, view, ask[ASK_ID]);
+    if (!may_wait && view->is_saturated) view->extra_reads += searching->extra_reads;
     if (is_answered && searching->unfiltered) grow_filter(&searching->reader, searching->unfiltered, searching->blobs);
     release_view(view);
     return is_answered ? ANSWERED : searching->reader.would_wait ? NEEDS_DISK : NEEDS_PYTHON;
 }
 
-/* Parks the request that was searched last, if it is a small one on a saturated disk. */
-static bool park(Server *server, Input request) {
-    if (!server->searching.reader.saves_requests || server->parked_count == BATCH_MAX ||
-        request.left > PARKED_BYTES_MAX)
-        return false;
-    Parked *slot = server->parked;
-    while (slot->size) slot++;
-    memcpy(slot->request, request.at, slot->size = request.left);
-    slot->since_us = now_us();
-    if (!server->parked_count++) server->retry_us = slot->since_us + 1000 * RETRY_MS;
-    return true;
-}
-
-/* Adds the requests that it declines to the empty batch. At last a request blocks, which reveals a read error. */
-static void retry_parked(Server *server, Batch *batch) {
-    long long now = now_us();
-    if (now < server->retry_us) return;
-    server->retry_us = now + 1000 * RETRY_MS;
-    for (Parked *slot = server->parked; slot < server->parked + BATCH_MAX; slot++) {
-        if (!slot->size) continue;
-        Input request = {slot->request, slot->size};
-        bool may_wait = now - slot->since_us > PARKED_US_MAX;
-        if (may_wait) flush_replies(server);
-        Answer answer = answer_request(server, request, may_wait ? BLOCKING : RETRY);
-        if (answer == NEEDS_DISK) continue;
-        slot->size = 0;
-        server->parked_count--;
-        if (answer == ANSWERED) continue;
-        batch->requests[batch->count] = request;
-        batch->answers[batch->count++] = answer;
-    }
-    flush_replies(server);
-}
-
-/* Answers those requests first that need no disk. Returns whether all were answered or parked. */
+/* Answers those requests first that need no disk. Returns whether all were answered. */
 static bool answer_batch(Server *server, Batch *batch) {
     bool are_answered = true;
-    for (int i = 0; i < batch->count; i++) {
-        Answer answer = answer_request(server, batch->requests[i], FIRST_TRY);
-        batch->answers[i] = answer == NEEDS_DISK && park(server, batch->requests[i]) ? ANSWERED : answer;
-    }
+    for (int i = 0; i < batch->count; i++) batch->answers[i] = answer_request(server, batch->requests[i], false);
     for (int i = 0; i < batch->count; i++) {
         if (batch->answers[i] == NEEDS_DISK) {
             flush_replies(server);
-            batch->answers[i] = answer_request(server, batch->requests[i], BLOCKING);
+            batch->answers[i] = answer_request(server, batch->requests[i], true);
         }
         are_answered &= batch->answers[i] == ANSWERED;
     }
@@ -212,13 +161,12 @@ static void check_peer(Server *server, bool has_heard) {
     release_buffers(server);
 }
 
-/* Waits for requests, at most until a ping or a retry is due. Returns false if the event loop has woken it. */
+/* Waits for requests, at most until a ping is due. Returns false if the event loop has woken it. */
 static bool wait_for_requests(Server *server, const Turn *turn) {
-    if (turn->wake_fd < 0 && !server->parked_count) return check_peer(server, fill_link(&server->link)), true;
+    if (turn->wake_fd < 0) return check_peer(server, fill_link(&server->link)), true;
     struct pollfd ready[] = {{server->link.fd, turn->takes_requests ? POLLIN : POLLRDHUP, 0},
                              {turn->wake_fd, POLLIN, 0}};
-    int timeout_ms = server->parked_count ? RETRY_MS : (int)(1e3 * server->ping_s);
-    if (poll(ready, 2, timeout_ms) < 0) return server->link.has_ended |= errno != EINTR, true;
+    if (poll(ready, 2, (int)(1e3 * server->ping_s)) < 0) return server->link.has_ended |= errno != EINTR, true;
     server->link.has_ended |= ready[0].revents && !turn->takes_requests;
     check_peer(server, !turn->takes_requests || (ready[0].revents && fill_link(&server->link)));
     return !ready[1].revents;
@@ -234,8 +182,6 @@ static void serve_turn(Server *server, const Turn *turn, Batch *batch) {
         bool may_have_more = batch->count == BATCH_MAX;
         if (!answer_batch(server, batch)) return;
         batch->count = batch->retried = 0;
-        if (server->parked_count) retry_parked(server, batch);
-        if (batch->count) return;
         if (!may_have_more && !wait_for_requests(server, turn)) return;
     }
 }
