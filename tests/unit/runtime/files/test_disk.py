@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import resource
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
@@ -140,6 +141,20 @@ def test_one_short_stall_does_not_make_a_disk_slow(tmp_path: Path, sync_times, i
     file.on_appended(0, [0.0003] * 30 + sync_times)
     assert (file.lend_end() is not None) == is_quick
     file.close()
+
+
+def test_appends_do_not_read_evicted_zeros(tmp_path: Path) -> None:
+    file, record = RealDisk(tmp_path).open("log", create=True), b"x" * 3000
+    file.preallocate()
+    asyncio.run(file.sync())
+    file.forget(0, 0)
+    before = resource.getrusage(resource.RUSAGE_THREAD).ru_inblock
+    for _ in range(40):
+        file.append(record)
+    read_bytes = 512 * (resource.getrusage(resource.RUSAGE_THREAD).ru_inblock - before)
+    file.close()
+    assert read_bytes < 20 * len(record)  # the file system may read metadata
+    assert (tmp_path / "log").read_bytes() == 40 * record
 
 
 def test_zeros_are_preallocated_behind_the_appends_of_a_lent_file(tmp_path: Path) -> None:
