@@ -10,7 +10,6 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from storage_node.log.hot_log import SegmentKey
-from storage_node.store.cache_eviction import CacheEviction
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
 from volume.errors import VolumeBusy
@@ -66,7 +65,6 @@ class Flusher:
         self.priority: Callable[[], AbstractContextManager[None]] = nullcontext
         """Surrounds a flush for which a client waits. A node with a process of its own raises its CPU priority."""
         self._host = host
-        self._eviction = CacheEviction(host)
         self._share = rng.uniform(_FLUSH_SHARE_MIN, 1.0)
         self._flushed_at = WeakKeyDictionary[SegmentStore, float]()
         self._size_since = WeakKeyDictionary[SegmentStore, tuple[int, float]]()
@@ -125,7 +123,6 @@ class Flusher:
 
     async def flush_what_is_due(self) -> None:
         """Flush the segments that are due, and remove the hot log files that are then in layers."""
-        self._eviction.evict_what_is_due()
         due = self._due()
         for segment in due:
             await self.flush(segment)
@@ -136,7 +133,6 @@ class Flusher:
         """Write the segment's log from memory to a layer."""
         await self._host.guard(segment, segment.flush(lambda: self._host.end_bulk_file(segment)))
         self._flushed_at[segment] = self._host.clock.monotonic()
-        self._eviction.on_flushed(segment)
         self._size_since.pop(segment, None)
         self._count(segment, 0)
         segment.condition.wake()

@@ -75,25 +75,6 @@ def test_a_scrub_gives_way_and_finds_damage():
     with_node(work)
 
 
-@pytest.mark.parametrize(
-    ("load", "all_fits", "count"), [(SATURATED, False, 1), (SATURATED, True, 0), (DiskUse(), False, 0)]
-)
-def test_a_new_delta_leaves_a_scarce_page_cache(load, all_fits, count, monkeypatch):
-    evicted = []
-    monkeypatch.setattr(SimFile, "is_cached", lambda *_: all_fits)
-    monkeypatch.setattr(SimFile, "forget", lambda *range: evicted.append(range))
-
-    async def work(disk, log, node):
-        disk.load = load
-        await node.flusher.flush(await append_pages(node, log, [1]))
-        for expected in 0, count:
-            await node.flusher.flush_what_is_due()
-            assert len(evicted) == expected
-            await node.host.clock.sleep(4)
-
-    with_node(work)
-
-
 @pytest.mark.parametrize("is_encrypted", [False, True])
 async def test_direct_reads_return_the_same_bytes(tmp_path, is_encrypted):
     data = random.Random(1).randbytes(20_000)
