@@ -44,7 +44,8 @@ _EXPECTED_ROWS = """(SELECT aid, aid / 100000 + 1 AS bid, 0 AS abalance, 0 AS up
     FROM (SELECT generate_series(1, {rows}) AS aid) AS keys) AS expected"""
 _UPDATE = r"""\set table random(1, {tables})
 \set aid random(1, {rows})
-UPDATE accounts_:table SET updates = updates + 1 WHERE aid = :aid"""
+UPDATE accounts_:table SET updates = updates + 1 WHERE aid = :aid;
+"""
 
 
 class Data(NamedTuple):
@@ -90,10 +91,10 @@ def has_replayed(cluster: Cluster, address: str, lsn: str) -> bool:
 def verify(cluster: Cluster, address: str, data: Data, *, amcheck: bool = True) -> None:
     """Run pg_amcheck, and compare each table's checksum with that of the generated rows."""
 
-    def check(selection: str) -> None:
+    def check(*options: str) -> None:
         if amcheck:
-            program = [find_binaries(None).folder / "pg_amcheck", "--install-missing", "--heapallindexed"]
-            subprocess.run([*program, selection, f"postgresql://sixfold@{address}/main"], check=True)
+            program = [find_binaries(None).folder / "pg_amcheck", "--heapallindexed", *options]
+            subprocess.run([*program, f"postgresql://sixfold@{address}/main"], check=True)
 
     def checksum(rows: str) -> tuple[int, ...]:
         with cluster.connect(address) as connection:
@@ -107,7 +108,7 @@ def verify(cluster: Cluster, address: str, data: Data, *, amcheck: bool = True) 
         return updates
 
     expected = checksum(_EXPECTED_ROWS.format(**data._asdict()))[:2]
-    check("--exclude-table=accounts_*")
+    check("--install-missing", "--exclude-table=accounts_*")
     with ThreadPoolExecutor(2) as pool:
         updates = sum(pool.map(updates_of, range(1, data.tables + 1)))
     assert updates == _UPDATES, f"{address} has {updates} updates"
