@@ -12,7 +12,9 @@ replaces PostgreSQL. A model keeps the history of every volume (lineage.py).
 """
 
 import asyncio
+import random
 import sys
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -52,6 +54,7 @@ from tests.simulation.nodes import replaced, small_limits
 from tests.simulation.process import Process
 from tests.simulation.sim_cache import SimCacheFiles, compare_borrowed, compare_with_storage
 from tests.simulation.sim_clock import SimClock
+from tests.simulation.sim_workers import SimWorkers
 from tests.simulation.trace import Trace, stop_capturing
 from tests.simulation.virtual_loop import run
 from volume.errors import VolumeError
@@ -445,6 +448,10 @@ def simulate(
         stop_capturing()
 
 
+def _sim_workers() -> SimWorkers:
+    return SimWorkers(random.Random(asyncio.get_running_loop().time()), Counter())
+
+
 _WITH_LEASES: Final = (
     control_plane.volumes.repair_rules,
     control_plane.volumes.extended_leases,
@@ -471,7 +478,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     },
     volume_client.local.tracking: {"_STEP_LSNS": 3, "_CHUNK_PAGES": 16},
     db_instance.roles.role: {"_ACTIVITY_S": 0.3},
-    db_instance.roles.writer: {"LEASE_S": _LEASE_S},
+    db_instance.roles.writer: {"LEASE_S": _LEASE_S, "worker_threads": _sim_workers},
     **{module: {"LEASE_S": _LEASE_S} for module in _WITH_LEASES},
     volume_client.writing.lease_renewal: {
         "LEASE_S": _LEASE_S,

@@ -19,7 +19,8 @@ from tests.simulation.virtual_loop import run
 @pytest.mark.parametrize("rebases", [True, False])
 def test_a_reader_moves_to_a_newer_snapshot(rebases):
     limits = {
-        db_instance.roles.reader: {"PRIVATE_BYTES_MAX": 2**40},
+        # The simulation's short lease may expire between two renewals, which also restarts a reader.
+        db_instance.roles.reader: {"PRIVATE_BYTES_MAX": 2**40, "READER_LEASE_S": 10.0},
         db_instance.roles.rebasing: {"GROWTH_BYTES": 2**40, "_GROWTH_BYTES_MIN": math.inf},
         volume_client.pins: {"LIFETIME_S_MIN": 0, "_RENEW_S": 1},
     }

@@ -161,8 +161,8 @@ def test_backups_are_pruned_and_restore_what_clients_saw(worker: ProcessPoolExec
     pytest.fail(f"the seeds have met only {met}")
 
 
-def _digest(seed: int, hash_seed: str) -> str:
-    command = [sys.executable, "-m", "tests.simulation", "--quiet", "--seed", str(seed)]
+def _digest(seed: int, hash_seed: str, simulation: str = "tests.simulation") -> str:
+    command = [sys.executable, "-m", simulation, "--seed", str(seed)]
     environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
     ran = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=True)
     digest = re.search(r"digest='(\w+)'", ran.stdout)
@@ -173,6 +173,11 @@ def _digest(seed: int, hash_seed: str) -> str:
 @pytest.mark.parametrize("seed", [14, *(pytest.param(seed, marks=pytest.mark.long) for seed in (3, 4))])
 def test_a_seed_is_replayed_bit_for_bit(seed: int) -> None:
     assert _digest(seed, "1") == _digest(seed, "2")
+
+
+@pytest.mark.parametrize("simulation", ["tests.simulation.failovers", "tests.simulation.forks"])
+def test_the_other_simulations_are_replayed_too(simulation: str) -> None:
+    assert _digest(1, "1", simulation) == _digest(1, "2", simulation)
 
 
 def test_a_run_in_which_nothing_happened_counts_as_failed() -> None:

@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Coroutine, Iterable, Sequence
 from contextvars import Context
 from heapq import heapify, heappop, heappush
+from threading import get_ident
 from typing import Any, Final, TypeVar
 
 from tests.simulation.process import Process, current_process, is_outside
@@ -54,6 +55,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         super().__init__()
         self.now = 0.0
         self.created = 0
+        self._thread = get_ident()
         self.paused: list[Process] = []
         """The frozen processes."""
         self.runs = 0
@@ -166,7 +168,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
         raise AssertionError("threads would make a replay nondeterministic")
 
     def _write_to_self(self) -> None:
-        pass
+        if get_ident() != self._thread:
+            self.failures.append("a thread has called the loop, which makes a replay nondeterministic")
 
     def _on_failure(self, _loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error = context.get("exception")
