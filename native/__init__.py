@@ -31,6 +31,7 @@ class Capability(StrEnum):
     LZ4 = "lz4"
     XXHASH = "xxhash"
     LIBCRYPTO = "libcrypto"
+    LIBSSL = "libssl"
     LIBUV = "libuv"
 
 
@@ -39,6 +40,7 @@ _MODULES: Final = {
     Capability.LZ4: "lz4.block._block",
     Capability.XXHASH: "xxhash._xxhash",
     Capability.LIBCRYPTO: "_hashlib",
+    Capability.LIBSSL: "_ssl",
 }
 """The extension modules in which `core` finds these libraries."""
 

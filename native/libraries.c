@@ -2,6 +2,8 @@
 
 #include <dlfcn.h>
 
+Libssl libssl;
+_Thread_local NewSessions new_sessions;
 Lz4 lz4;
 Aes aes;
 u64 (*xxh3)(const void *data, size_t size);
@@ -69,10 +71,41 @@ static const char *bind_libcrypto(void *library) {
     return NULL;
 }
 
+/* OpenSSL's CRYPTO_EX_new */
+static void on_new_session(void *ssl, void *item, void *items, int index, long number, void *pointer) {
+    (void)item, (void)items, (void)index, (void)number, (void)pointer;
+    new_sessions = (NewSessions){new_sessions.count + 1, ssl};
+}
+
+static const char *bind_libssl(void *library) {
+    enum { CRYPTO_EX_INDEX_SSL = 0 };
+    int (*add_callback)(int, long, void *, typeof(on_new_session) *, void *, void *) =
+        dlsym(library, "CRYPTO_get_ex_new_index");
+    Libssl it = {
+        .read = dlsym(library, "SSL_read"),
+        .write = dlsym(library, "SSL_write"),
+        .error = dlsym(library, "SSL_get_error"),
+        .clear_errors = dlsym(library, "ERR_clear_error"),
+        .incoming = dlsym(library, "SSL_get_rbio"),
+        .outgoing = dlsym(library, "SSL_get_wbio"),
+        .bio_read = dlsym(library, "BIO_read"),
+        .bio_write = dlsym(library, "BIO_write"),
+        .bio_control = dlsym(library, "BIO_ctrl"),
+    };
+    if (!add_callback || !it.read || !it.write || !it.error || !it.clear_errors || !it.incoming || !it.outgoing ||
+        !it.bio_read || !it.bio_write || !it.bio_control)
+        return HIDDEN;
+    if (libssl.read) return NULL; /* a second callback would count each session twice */
+    if (add_callback(CRYPTO_EX_INDEX_SSL, 0, NULL, on_new_session, NULL, NULL) < 0) return "it refuses a callback";
+    libssl = it;
+    return NULL;
+}
+
 const char *bind_functions(const char *name, const char *path) {
     void *library = dlopen(path, RTLD_NOW | RTLD_NOLOAD);
     if (!library) return "it is not a loaded shared library";
     if (!strcmp(name, "lz4")) return bind_lz4(library);
     if (!strcmp(name, "xxhash")) return bind_xxhash(library);
+    if (!strcmp(name, "libssl")) return bind_libssl(library);
     return strcmp(name, "libcrypto") ? "it is unknown" : bind_libcrypto(library);
 }

@@ -24,10 +24,31 @@ typedef struct {
     int (*update)(void *context, u8 *to, int *size, const u8 *from, int from_size);
 } Aes;
 
+/* TLS, from libssl. sockets/tls.c uses it. */
+typedef struct {
+    int (*read)(void *ssl, void *to, int size);
+    int (*write)(void *ssl, const void *data, int size);
+    int (*error)(const void *ssl, int result);
+    void (*clear_errors)(void);
+    void *(*incoming)(const void *ssl);
+    void *(*outgoing)(const void *ssl);
+    int (*bio_read)(void *bio, void *to, int size);
+    int (*bio_write)(void *bio, const void *data, int size);
+    long (*bio_control)(void *bio, int command, long number, void *pointer);
+} Libssl;
+
+/* The sessions that libssl has created in this thread since it was bound. Python does not tell their addresses. */
+typedef struct {
+    u64 count;
+    void *last;
+} NewSessions;
+
+extern Libssl libssl;
+extern _Thread_local NewSessions new_sessions;
 extern Lz4 lz4;
 extern Aes aes;
 extern u64 (*xxh3)(const void *data, size_t size); /* NULL unless xxhash is bound */
 
-/* Binds "lz4", "xxhash" or "libcrypto", if it passes a known-answer test. `path` is a loaded extension module that has
- * the library or links to it, or NULL for the interpreter. Returns NULL, or why it has bound nothing. */
+/* Binds "libssl", or after a known-answer test "lz4", "xxhash" or "libcrypto". `path` is a loaded extension module that
+ * has the library or links to it, or NULL for the interpreter. Returns NULL, or why it has bound nothing. */
 const char *bind_functions(const char *name, const char *path);

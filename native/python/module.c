@@ -21,6 +21,7 @@ static PyObject *use_io(PyObject *Py_UNUSED(module), PyObject *address) {
 static PyMethodDef functions[] = {
     {"admit_pages", admit_pages, METH_VARARGS, NULL},
     {"bind_library", bind_library, METH_VARARGS, NULL},
+    {"capture_tls_session", capture_tls_session, METH_O, NULL},
     {"close_report_timer", close_report_timer, METH_O, NULL},
     {"collect_reads", collect_reads, METH_VARARGS, NULL},
     {"extend_over_frame", extend_over_frame, METH_VARARGS, NULL},

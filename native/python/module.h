@@ -42,6 +42,9 @@ PyObject *start_forwarding(PyObject *module, PyObject *args);
 PyObject *stop_forwarding(PyObject *module, PyObject *descriptor);
 PyObject *last_forwarded_s(PyObject *module, PyObject *descriptor);
 
+/* sockets/tls.c */
+PyObject *capture_tls_session(PyObject *module, PyObject *wrap_bio);
+
 /* storage/append.c */
 PyObject *run_append(PyObject *module, PyObject *tuple);
 

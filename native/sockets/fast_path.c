@@ -19,16 +19,21 @@ u8 *reserve(Buffer *buffer, size_t more) {
 enum { RECEIVE_BYTES = 64 * 1024 };
 
 bool parse_channel(PyObject *tuple, Channel *channel) {
-    return GET_FIELD(tuple, channel, fd) && GET_FIELD(tuple, channel, decrypt) && GET_FIELD(tuple, channel, encrypt);
+    return GET_FIELD(tuple, channel, fd) && GET_FIELD(tuple, channel, decrypt) && GET_FIELD(tuple, channel, encrypt) &&
+           PARSE_FIELD(tuple, session, parse_tls_session, &channel->session);
 }
 
+/* The event loop then sees the end of the connection. */
+static bool fail(const Channel *channel) { return io->shutdown(channel->fd, SHUT_RDWR), false; }
+
 bool receive(Channel *channel, bool (*handle)(void *, Input), void *context) {
-    u8 buffer[RECEIVE_BYTES];
-    ssize_t size = io->recv(channel->fd, buffer, sizeof buffer, MSG_DONTWAIT);
+    u8 buffer[RECEIVE_BYTES + TLS_RECORD_BYTES];
+    ssize_t size = io->recv(channel->fd, buffer, RECEIVE_BYTES, MSG_DONTWAIT);
     if (size <= 0) return size < 0 && errno == EAGAIN;
+    if (channel->session && (size = tls_decrypt(channel->session, buffer, (size_t)size)) < 0) return fail(channel);
     Input input = {buffer, (size_t)size}, rest, message;
     PyObject *plain = NULL;
-    if (channel->decrypt != Py_None) {
+    if (!channel->session && channel->decrypt != Py_None) {
         plain = PyObject_CallFunction(channel->decrypt, "y#", buffer, (Py_ssize_t)size);
         if (!plain || plain == Py_None || !open_input(plain, &input)) {
             Py_XDECREF(plain);
@@ -45,7 +50,11 @@ bool receive(Channel *channel, bool (*handle)(void *, Input), void *context) {
 bool send_packets(Channel *channel, const u8 *data, size_t size) {
     Input output = {data, size};
     PyObject *encrypted = NULL;
-    if (channel->encrypt != Py_None) {
+    u8 piece[TLS_ENCRYPTED_BYTES_MAX];
+    if (channel->session && size <= TLS_PIECE_BYTES) {
+        output = (Input){piece, tls_encrypt(channel->session, data, size, piece)};
+        if (!output.left) return fail(channel);
+    } else if (channel->encrypt != Py_None) {
         encrypted = PyObject_CallFunction(channel->encrypt, "y#", data, (Py_ssize_t)size);
         if (!encrypted || !open_input(encrypted, &output)) {
             Py_XDECREF(encrypted);

@@ -3,7 +3,7 @@
  * A function that returns false or NULL may have set an exception. The fast path then stops and raises it.
  */
 #pragma once
-#include "python/api.h"
+#include "sockets/tls.h"
 
 #include <poll.h>
 
@@ -22,6 +22,7 @@ u8 *reserve(Buffer *buffer, size_t more);
 typedef struct {
     int fd;
     PyObject *decrypt, *encrypt; /* borrowed; None without TLS */
+    TlsSession *session; /* if not NULL, it replaces those functions */
     PyObject *unread, *unsent; /* the bytes to hand back to the stream, or NULL */
 } Channel;
 

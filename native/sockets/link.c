@@ -6,7 +6,7 @@
 #include <errno.h>
 
 enum { LINK_MESSAGE_BYTES_MAX = 16 << 20 }; /* volume/limits.py */
-enum { LINK_READ_BYTES = 64 * 1024, TLS_READ_BYTES = 256 * 1024, TLS_RECORD_BYTES = 16 * 1024 };
+enum { LINK_READ_BYTES = 64 * 1024, TLS_READ_BYTES = 256 * 1024 };
 
 /* Drops the consumed bytes, and makes room for `more`. */
 static bool reserve_on_link(Link *link, size_t more) {
@@ -24,29 +24,21 @@ static bool reserve_on_link(Link *link, size_t more) {
 
 int parse_link(PyObject *tuple, void *into) {
     Link *link = into;
-    struct {
-        PyObject *decrypt, *encrypt;
-        Input unread;
-    } given;
-    *link = (Link){.message_bytes_max = LINK_MESSAGE_BYTES_MAX};
-    if (!GET_FIELD(tuple, link, fd) || !GET_FIELD(tuple, &given, decrypt) || !GET_FIELD(tuple, &given, encrypt) ||
-        !GET_FIELD(tuple, &given, unread))
+    Input unread;
+    *link = (Link){.owner = Py_NewRef(tuple), .message_bytes_max = LINK_MESSAGE_BYTES_MAX};
+    if (!GET_FIELD(tuple, link, fd) || !GET_FIELD(tuple, link, decrypt) || !GET_FIELD(tuple, link, encrypt) ||
+        !PARSE_FIELD(tuple, session, parse_tls_session, &link->session) ||
+        !get_input(tuple, INTERNED("unread"), &unread))
         return 0;
-    link->decrypt = Py_NewRef(given.decrypt);
-    link->encrypt = Py_NewRef(given.encrypt);
-    if (!reserve_on_link(link, given.unread.left + LINK_READ_BYTES) ||
-        (link->decrypt != Py_None && !(link->encrypted = malloc(TLS_READ_BYTES))))
-        return PyErr_NoMemory(), 0;
-    link->size = given.unread.left;
-    memcpy(link->data, given.unread.at, link->size);
+    if (!reserve_on_link(link, unread.left + LINK_READ_BYTES)) return PyErr_NoMemory(), 0;
+    link->size = unread.left;
+    memcpy(link->data, unread.at, link->size);
     return 1;
 }
 
 void clear_link(Link *link) {
-    Py_XDECREF(link->decrypt);
-    Py_XDECREF(link->encrypt);
+    Py_XDECREF(link->owner);
     free(link->data);
-    free(link->encrypted);
     *link = (Link){.fd = -1, .has_ended = true};
 }
 
@@ -63,11 +55,12 @@ bool next_message(Link *link, Input *message) {
     return false;
 }
 
-/* Decrypts the first `size` bytes of `encrypted` to the end of `data`. Returns the size of the plaintext, or -1. */
+/* Decrypts the `size` bytes after the end of `data` in place. Returns the size of the plaintext, or -1. */
 static ssize_t decrypt_received(Link *link, size_t size) {
+    if (link->session) return tls_decrypt(link->session, link->data + link->size, size);
     Py_ssize_t room = (Py_ssize_t)(link->capacity - link->size);
     PyGILState_STATE gil = PyGILState_Ensure();
-    PyObject *from = PyMemoryView_FromMemory((char *)link->encrypted, (Py_ssize_t)size, PyBUF_READ);
+    PyObject *from = PyMemoryView_FromMemory((char *)link->data + link->size, (Py_ssize_t)size, PyBUF_READ);
     PyObject *to = from ? PyMemoryView_FromMemory((char *)link->data + link->size, room, PyBUF_WRITE) : NULL;
     PyObject *count = to ? PyObject_CallFunctionObjArgs(link->decrypt, from, to, NULL) : NULL;
     ssize_t plain = count ? PyLong_AsSsize_t(count) : -1;
@@ -91,9 +84,7 @@ bool fill_link(Link *link) {
     ssize_t size = -1;
     /* The new bytes may complete a TLS record that began earlier. */
     if (!link->has_ended && reserve_on_link(link, wanted + TLS_RECORD_BYTES)) {
-        do
-            size = io->recv(link->fd, is_plain ? link->data + link->size : link->encrypted, wanted,
-                            waits_for_all ? MSG_WAITALL : 0);
+        do size = io->recv(link->fd, link->data + link->size, wanted, waits_for_all ? MSG_WAITALL : 0);
         while (size < 0 && errno == EINTR);
         if (size < 0 && errno == EAGAIN) return false;
     }
@@ -116,6 +107,17 @@ bool send_parts(int fd, struct iovec *parts, size_t count, int flags) {
 }
 
 static bool send_encrypted(Link *link, const u8 *data, size_t size, int flags) {
+    u8 piece[TLS_ENCRYPTED_BYTES_MAX];
+    for (size_t count; size; data += count, size -= count) {
+        count = size < TLS_PIECE_BYTES ? size : TLS_PIECE_BYTES;
+        struct iovec encrypted = {piece, tls_encrypt(link->session, data, count, piece)};
+        if (!encrypted.iov_len) return io->shutdown(link->fd, SHUT_RDWR), false;
+        if (!send_parts(link->fd, &encrypted, 1, flags)) return false;
+    }
+    return true;
+}
+
+static bool send_through_python(Link *link, const u8 *data, size_t size, int flags) {
     u8 copy[TLS_RECORD_BYTES]; /* a small packet is sent from here, so that the GIL is taken only once */
     Input output = {NULL, 0};
     PyGILState_STATE gil = PyGILState_Ensure();
@@ -139,7 +141,8 @@ static bool send_encrypted(Link *link, const u8 *data, size_t size, int flags) {
 }
 
 bool send_on_link(Link *link, const u8 *data, size_t size, int flags) {
-    if (link->encrypt != Py_None) return send_encrypted(link, data, size, flags);
+    if (link->session) return send_encrypted(link, data, size, flags);
+    if (link->encrypt != Py_None) return send_through_python(link, data, size, flags);
     return send_parts(link->fd, &(struct iovec){(void *)data, size}, 1, flags);
 }
 

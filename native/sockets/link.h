@@ -1,19 +1,22 @@
 /* The blocking socket of a stream that a thread owns (runtime/rpc/link.py).
  *
- * One thread may receive while another one sends. Only `parse_link` and `clear_link` need the GIL. With TLS, the other
- * functions take it, so their callers must not hold a lock for which a thread with the GIL may wait.
+ * One thread may receive while another one sends. Only `parse_link` and `clear_link` need the GIL. With TLS but no
+ * `session`, the other functions take it, so their callers must not hold a lock for which a thread with the GIL may
+ * wait.
  */
 #pragma once
-#include "python/api.h"
+#include "sockets/tls.h"
 
 #include <sys/uio.h>
 
 typedef struct {
     int fd;
+    PyObject *owner; /* the link.Link, which owns the next three */
     PyObject *decrypt, *encrypt; /* None without TLS */
+    TlsSession *session; /* if not NULL, it replaces those functions */
     /* The rest belongs to the receiving thread. */
     size_t message_bytes_max;
-    u8 *data, *encrypted;
+    u8 *data;
     size_t at, size, capacity; /* the bytes of `data` from `at` up to `size` are not consumed yet */
     bool has_ended; /* the connection is closed, or the peer has sent something other than messages and pings */
 } Link;

@@ -24,6 +24,8 @@ class Link(NamedTuple):
     encrypt: Callable[[memoryview], bytes] | None = None
     unread: bytes = b""
     """The packets that the stream had received, but not delivered. The last one may be incomplete."""
+    session: object = None
+    """`TlsLayer.native_session`, which C prefers to the functions."""
 
 
 class OwnedSocket:
@@ -39,8 +41,10 @@ class OwnedSocket:
                 socket.SOL_SOCKET, option, _TIMEVAL.pack(*divmod(round(seconds * 1e6), 10**6))
             )
         self._socket.setblocking(True)
-        plain = Link(self._socket.fileno(), unread=unread)
-        self.link: Final = plain if tls is None else plain._replace(decrypt=tls.decrypt, encrypt=tls.encrypt)
+        fd = self._socket.fileno()
+        self.link: Final = (
+            Link(fd, tls.decrypt, tls.encrypt, unread, tls.native) if tls else Link(fd, unread=unread)
+        )
 
     def shut_down(self) -> None:
         """Close the connection, which wakes a thread that waits for it. The descriptor stays valid."""

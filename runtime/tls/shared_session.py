@@ -12,7 +12,11 @@ _PIECE_BYTES: Final = 96 * 1024
 class SharedSession:
     """A TLS session with which one thread may decrypt while another one encrypts. Its methods raise SSLError."""
 
-    def __init__(self, tls: ssl.SSLObject, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO) -> None:
+    def __init__(
+        self, tls: ssl.SSLObject, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, native: object
+    ) -> None:
+        self.native: Final = native
+        """`TlsLayer.native_session`. It has a lock of its own, so use either it or the methods."""
         self._read = cast(Callable[[int, memoryview], int], tls.read)
         self._write = tls.write
         self._incoming, self._outgoing = incoming, outgoing
@@ -21,7 +25,7 @@ class SharedSession:
     def decrypt(self, data: memoryview, into: memoryview) -> int:
         """Return the size of the plaintext, or -1 if the peer has closed the session.
 
-        `into` must have room for the data and for one more record, which may have begun earlier.
+        `into` must have room for the data and for one more record, which may have begun earlier. The two may overlap.
         """
         filled, incoming = 0, self._incoming
         with self._lock:
