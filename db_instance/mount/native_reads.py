@@ -1,4 +1,4 @@
-"""Performs the reads of volume_io/remote_reads.py with native/instance/remote_reads.c: one thread for each connection to a storage node."""
+"""Performs the reads of volume_io/remote_reads.py with native/instance/remote_reads.c: two threads for each connection to a storage node."""
 
 import mmap
 import threading
@@ -32,6 +32,15 @@ def _take_buffer(size: int) -> memoryview | None:
     return None
 
 
+def _start(body: Callable[[object], None], connection: object, name: str) -> threading.Thread:
+    thread = threading.Thread(target=body, args=[connection], name=name, daemon=True)
+    try:
+        thread.start()
+    except RuntimeError as error:
+        raise PeerUnavailable(f"{name}: {error}") from error
+    return thread
+
+
 class NativeReads:
     """The `ReadThreads` of a real mount. The descriptor `timer` is readable while a report is due."""
 
@@ -49,24 +58,18 @@ class NativeReads:
 
     @contextmanager
     def serving(self, node: str, socket: OwnedSocket) -> Iterator[object]:
-        """Serve the replies on this socket in a thread, and close it afterwards. Raises PeerUnavailable."""
+        """Serve this socket in threads, and close it afterwards. Raises PeerUnavailable."""
         with closing(socket):
             connection = core.new_read_connection(self.capsule, node, socket.link)
-            thread = threading.Thread(
-                target=core.serve_read_connection,
-                args=[connection],
-                name=f"reads from {node}",
-                daemon=True,
-            )
+            threads = []
             try:
-                thread.start()
-            except RuntimeError as error:
-                raise PeerUnavailable(f"read from {node}: {error}") from error
-            try:
+                threads.append(_start(core.serve_read_connection, connection, f"reads from {node}"))
+                threads.append(_start(core.send_read_requests, connection, f"requests to {node}"))
                 yield connection
             finally:
                 socket.shut_down()
-                thread.join()  # it waits only for this socket
+                for thread in threads:
+                    thread.join()  # it waits only for this socket
 
     def request_report(self) -> None:
         core.request_report(self.capsule)

@@ -5,6 +5,7 @@
 #include <errno.h>
 
 enum { CONNECTION_READS_MAX = 64 }; /* in flight */
+enum { SENDER_READS_MIN = 3 }; /* with fewer in flight, waking the sender would only add latency */
 enum { REPORT_PAGES = 2048 }; /* this many are reported at once, without a delay */
 
 /* These functions need the lock. */
@@ -68,7 +69,9 @@ bool assign_read(Connection *connection, RemoteRead *read) {
     ASSERT(!read->connection);
     RemoteReads *all = connection->all;
     pthread_mutex_lock(&all->lock);
-    bool is_usable = !connection->is_closed && !connection->is_stalled && connection->in_flight < CONNECTION_READS_MAX;
+    bool is_usable = !connection->is_closed && !connection->is_stalled &&
+                     connection->in_flight < CONNECTION_READS_MAX &&
+                     connection->queued_size + sizeof connection->unsent <= QUEUED_BYTES_MAX;
     if (is_usable) {
         Py_INCREF(connection->capsule);
         read->connection = connection;
@@ -85,13 +88,26 @@ bool assign_read(Connection *connection, RemoteRead *read) {
     return is_usable;
 }
 
+static bool pass_to_sender(Connection *connection) {
+    pthread_mutex_lock(&connection->all->lock);
+    bool passes = connection->queued_size || (connection->has_sender && connection->in_flight >= SENDER_READS_MIN);
+    if (passes) {
+        ASSERT(connection->queued_size + connection->unsent_size <= QUEUED_BYTES_MAX);
+        memcpy(connection->queued + connection->queued_size, connection->unsent, connection->unsent_size);
+        connection->queued_size += connection->unsent_size;
+    }
+    pthread_mutex_unlock(&connection->all->lock);
+    if (passes) pthread_cond_signal(&connection->wakes_sender);
+    return passes;
+}
+
 void send_batch(RemoteReads *all) {
     if (!all || !all->batch_size) return;
     PyObject *type, *value, *traceback;
     PyErr_Fetch(&type, &value, &traceback);
     for (int i = 0; i < all->batch_size; i++) {
         Connection *connection = all->batch[i];
-        if (connection->unsent_size)
+        if (connection->unsent_size && !pass_to_sender(connection))
             send_on_link(&connection->link, connection->unsent, connection->unsent_size, MSG_DONTWAIT);
         connection->unsent_size = 0;
     }
@@ -177,6 +193,7 @@ void serve_replies(Connection *connection) {
     while (fill_link(&connection->link));
     pthread_mutex_lock(&all->lock);
     connection->is_closed = true;
+    pthread_cond_signal(&connection->wakes_sender);
     for (RemoteRead **link = &all->sent.first; *link;) {
         if ((*link)->connection == connection)
             end_read(all, take_sent(all, link), READ_FAILED);
@@ -184,4 +201,24 @@ void serve_replies(Connection *connection) {
             link = &(*link)->next;
     }
     pthread_mutex_unlock(&all->lock);
+}
+
+/* A connection's sender */
+
+void send_requests(Connection *connection) {
+    pthread_mutex_t *lock = &connection->all->lock;
+    pthread_mutex_lock(lock);
+    connection->has_sender = true;
+    while (!connection->is_closed) {
+        size_t size = connection->queued_size;
+        if (!size) {
+            pthread_cond_wait(&connection->wakes_sender, lock);
+            continue;
+        }
+        pthread_mutex_unlock(lock);
+        send_on_link(&connection->link, connection->queued, size, MSG_DONTWAIT);
+        pthread_mutex_lock(lock);
+        memmove(connection->queued, connection->queued + size, connection->queued_size -= size);
+    }
+    pthread_mutex_unlock(lock);
 }

@@ -17,6 +17,7 @@
 enum { UNREPORTED_PAGES_MAX = 8192 }; /* the memory of a mount's reads: 32 MiB */
 enum { BATCH_READS_MAX = 8, COMMON_FIELDS_BYTES_MAX = 64, SCANS = 16 };
 enum { ASK_BYTES_MAX = PACKET_HEAD + COMMON_FIELDS_BYTES_MAX + 5 * (1 + VARINT_BYTES_MAX) + 5 * READ_PAGES_MAX };
+enum { QUEUED_BYTES_MAX = 32 * 1024 };
 
 static const char READS_CAPSULE[] = "remote reads", CONNECTION_CAPSULE[] = "read connection";
 
@@ -76,10 +77,14 @@ struct Connection {
     RemoteReads *all;
     PyObject *capsule; /* borrowed: it owns this struct */
     PyObject *owner, *node; /* the capsule of `all`, and the node's name */
-    /* The lock guards these three. */
+    /* The lock guards these five. */
     int in_flight;
     bool is_closed;
     bool is_stalled; /* a read was late, and no reply has arrived since */
+    bool has_sender;
+    size_t queued_size; /* while this is not 0, only the sender may send */
+    pthread_cond_t wakes_sender;
+    u8 queued[QUEUED_BYTES_MAX];
     size_t unsent_size;
     u8 unsent[BATCH_READS_MAX * ASK_BYTES_MAX];
 };
@@ -105,7 +110,8 @@ void free_read(RemoteRead *read);
 /* Lists the read as sent on this connection, unless that is closed, stalled or busy. */
 bool assign_read(Connection *connection, RemoteRead *read);
 
-/* Sends the waiting requests, and keeps any exception. After a failure, the connection's thread fails its reads. */
+/* Sends the waiting requests or passes them to the senders, and keeps any exception. After a failure, the connection's
+ * thread fails its reads. */
 void send_batch(RemoteReads *all);
 
 /* Call this after each request of a run. A send costs more than the rest of a small read, so the reads that the kernel
@@ -116,3 +122,8 @@ void send_batch_if_due(RemoteReads *all);
 
 /* Answers reads until the connection is closed, or has been silent for the socket's timeout. Then fails the others. */
 void serve_replies(Connection *connection);
+
+/* A connection's sender: a second thread, which is optional */
+
+/* Encrypts and sends the requests of a busy connection, until `serve_replies` has returned. */
+void send_requests(Connection *connection);

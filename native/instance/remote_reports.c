@@ -48,6 +48,7 @@ PyObject *new_remote_reads(PyObject *Py_UNUSED(module), PyObject *settings) {
 static void free_read_connection(PyObject *capsule) {
     Connection *connection = PyCapsule_GetPointer(capsule, CONNECTION_CAPSULE);
     clear_link(&connection->link);
+    pthread_cond_destroy(&connection->wakes_sender);
     Py_DECREF(connection->node);
     Py_DECREF(connection->owner);
     PyMem_Free(connection);
@@ -64,18 +65,28 @@ PyObject *new_read_connection(PyObject *Py_UNUSED(module), PyObject *args) {
         connection ? PyCapsule_New(connection, CONNECTION_CAPSULE, free_read_connection) : PyErr_NoMemory();
     if (!capsule) return PyMem_Free(connection), NULL;
     *connection = (Connection){.all = all, .capsule = capsule, .owner = Py_NewRef(owner), .node = Py_NewRef(node)};
+    pthread_cond_init(&connection->wakes_sender, NULL);
     if (!parse_link(link, &connection->link)) Py_CLEAR(capsule);
     return capsule;
 }
 
-/* The body of a connection's thread. */
-PyObject *serve_read_connection(PyObject *Py_UNUSED(module), PyObject *capsule) {
+static PyObject *run_without_gil(void (*body)(Connection *), PyObject *capsule) {
     Connection *connection = PyCapsule_GetPointer(capsule, CONNECTION_CAPSULE);
     if (!connection) return NULL;
     Py_BEGIN_ALLOW_THREADS
-    serve_replies(connection);
+    body(connection);
     Py_END_ALLOW_THREADS
     return Py_NewRef(Py_None);
+}
+
+/* The body of a connection's thread. */
+PyObject *serve_read_connection(PyObject *Py_UNUSED(module), PyObject *capsule) {
+    return run_without_gil(serve_replies, capsule);
+}
+
+/* The body of its sender. */
+PyObject *send_read_requests(PyObject *Py_UNUSED(module), PyObject *capsule) {
+    return run_without_gil(send_requests, capsule);
 }
 
 /* Lets the timer expire now. */

@@ -47,6 +47,7 @@ static PyMethodDef functions[] = {
     {"run_commits", run_commits, METH_O, NULL},
     {"run_forwarding", run_forwarding, METH_VARARGS, NULL},
     {"run_tables", run_tables, METH_VARARGS, NULL},
+    {"send_read_requests", send_read_requests, METH_O, NULL},
     {"serve_read_connection", serve_read_connection, METH_O, NULL},
     {"serve_reads", serve_reads, METH_VARARGS, NULL},
     {"share_layer", share_layer, METH_O, NULL},

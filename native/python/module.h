@@ -29,6 +29,7 @@ PyObject *write_pieces(PyObject *module, PyObject *args);
 PyObject *new_remote_reads(PyObject *module, PyObject *settings);
 PyObject *new_read_connection(PyObject *module, PyObject *args);
 PyObject *serve_read_connection(PyObject *module, PyObject *capsule);
+PyObject *send_read_requests(PyObject *module, PyObject *capsule);
 PyObject *request_report(PyObject *module, PyObject *capsule);
 PyObject *close_report_timer(PyObject *module, PyObject *capsule);
 PyObject *collect_reads(PyObject *module, PyObject *args);
