@@ -6,8 +6,9 @@ stale instead, even while the run is in flight. Every page that is not stale the
 
 from bisect import bisect_left, bisect_right, insort
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Final
 
 from volume.limits import PAGE_SIZE_BYTES
 from volume_client.versions import Version, Versions
@@ -30,11 +31,15 @@ class RunCache:
     def __init__(self) -> None:
         self.size_pages = 0
         """The total size of the runs that have arrived."""
-        self._by_first: dict[int, CachedRun] = {}
-        self._firsts: list[int] = []
+        self._by_first: Final[dict[int, CachedRun]] = {}
+        self._firsts: Final[list[int]] = []
         """The first pages of the runs, ascending."""
         self.arrived: deque[tuple[int, CachedRun]] = deque()
         """The runs that have arrived, oldest first, each with its arrival time on the caller's clock."""
+
+    def lend(self) -> tuple[Sequence[int], Mapping[int, CachedRun]]:
+        """Return the ascending first pages, and the run of each, for native/instance/table_misses.c. They stay current."""
+        return self._firsts, self._by_first
 
     def find(self, page: int) -> CachedRun | None:
         at = bisect_right(self._firsts, page)

@@ -19,6 +19,7 @@ from runtime.rpc.transport import Stream
 from volume.errors import VolumeError
 from volume.ids import GroupId, Lsn, PageNumber, group_of, page_base
 from volume.quorum_set import Member
+from volume_client.reading.read_batcher import ExpectedPages
 from volume_client.reading.storage_access import LargeRead, StorageAccess
 from volume_client.versions import new_version
 
@@ -53,8 +54,7 @@ class Route(NamedTuple):
     """A read is late after `hedge_s`, plus this for each of its pages."""
     read_lsn: Lsn
     required: Lsn
-    expects: Callable[[int], bool] | None
-    """Returns whether the general path has a page in a run, or is fetching it. None if there is no such page."""
+    expected: ExpectedPages
 
 
 class Outcome(IntEnum):
@@ -145,8 +145,7 @@ class RemoteReads:
             choice = self._choices[read.group] = self._choose(storage, read.group, read.required)
         if choice.unconnected:
             self._connections.want(choice.unconnected, now_s)
-        expects = batcher.expects if batcher.expects_any else None
-        route = Route(*choice.route, read.read_lsn, read.required, expects)
+        route = Route(*choice.route, read.read_lsn, read.required, batcher.expected)
         return route if route.connections else None
 
     def _choose(self, storage: StorageAccess, group: GroupId, required: Lsn) -> _Choice:

@@ -62,6 +62,7 @@ void end_read(RemoteReads *all, RemoteRead *read, ReadOutcome outcome) {
 void free_read(RemoteRead *read) {
     if (read->connection) Py_DECREF(read->connection->capsule);
     Py_XDECREF(read->buffer);
+    for (int i = 0; i < read->single_count; i++) Py_DECREF(read->singles[i].object);
     PyMem_Free(read);
 }
 
@@ -115,10 +116,10 @@ void send_batch(RemoteReads *all) {
     PyErr_Restore(type, value, traceback);
 }
 
+bool extend_batch(RemoteReads *all) { return all && all->batch_size && ++all->batch_age < BATCH_READS_MAX; }
+
 void send_batch_if_due(RemoteReads *all) {
-    if (!all || !all->batch_size) return;
-    if (++all->batch_age >= BATCH_READS_MAX || io->poll(&(struct pollfd){all->device, POLLIN, 0}, 1, 0) <= 0)
-        send_batch(all);
+    if (!extend_batch(all) || io->poll(&(struct pollfd){all->device, POLLIN, 0}, 1, 0) <= 0) send_batch(all);
 }
 
 /* A connection's thread */
@@ -176,8 +177,11 @@ static void serve_reply(Connection *connection, Input message) {
     RemoteReads *all = connection->all;
     RemoteRead *read = claim_read(connection, message);
     if (!read) return;
+    if (!read->buffer) read->fetched = connection->unpacked;
     bool is_verified = unpack_remote_read(read, message);
     if (is_verified) answer_remote_read(all->device, read);
+    for (int i = 0; is_verified && i < read->single_count; i++)
+        memcpy(read->singles[i].content, read->fetched + i * PAGE, PAGE);
     pthread_mutex_lock(&all->lock);
     end_read(all, read, is_verified ? READ_ANSWERED : READ_FAILED);
     postpone_timer(all, read);

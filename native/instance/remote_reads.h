@@ -7,6 +7,7 @@
  * the lock takes the GIL.
  */
 #pragma once
+#include "instance/local_reads.h"
 #include "sockets/link.h"
 #include "format/fuse_messages.h"
 #include "format/packets.h"
@@ -26,6 +27,12 @@ typedef struct Connection Connection;
 /* remote_reads.Outcome */
 typedef enum { READ_ANSWERED, READ_FAILED, READ_LATE, READ_CANCELLED } ReadOutcome;
 
+/* A bytes object for the caches. Nobody else has it before the report, so a thread fills it without the GIL. */
+typedef struct {
+    PyObject *object;
+    u8 *content;
+} SinglePage;
+
 /* A READ of `blocks` blocks, of which `count` come from storage. One allocation has the read and its arrays. */
 typedef struct RemoteRead {
     struct RemoteRead *next;
@@ -39,6 +46,8 @@ typedef struct RemoteRead {
     u32 *numbers; /* as storage numbers them, ascending */
     u8 *fetched, *local; /* the content of both kinds of blocks, in their order */
     PyObject *buffer; /* owns `fetched` in a large read; else NULL */
+    SinglePage *singles; /* in a small read, a copy of each fetched page */
+    int single_count;
     u64 lsns[];
 } RemoteRead;
 
@@ -87,6 +96,7 @@ struct Connection {
     u8 queued[QUEUED_BYTES_MAX];
     size_t unsent_size;
     u8 unsent[BATCH_READS_MAX * ASK_BYTES_MAX];
+    u8 unpacked[SMALL_READ_PAGES * PAGE]; /* `fetched` of the small read that the thread is answering */
 };
 
 /* These functions need the lock. */
@@ -114,8 +124,11 @@ bool assign_read(Connection *connection, RemoteRead *read);
  * thread fails its reads. */
 void send_batch(RemoteReads *all);
 
-/* Call this after each request of a run. A send costs more than the rest of a small read, so the reads that the kernel
- * has already queued share one. */
+/* Counts a request of a run, and returns whether there is a batch that may wait for one more. A send costs more than
+ * the rest of a small read, so the reads that the kernel has already queued share one. */
+bool extend_batch(RemoteReads *all);
+
+/* Sends the batch, unless `extend_batch` allows another request and the kernel has one. */
 void send_batch_if_due(RemoteReads *all);
 
 /* A connection's thread */

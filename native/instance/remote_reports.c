@@ -152,9 +152,8 @@ static bool report_pages(ReadReport *report, const RemoteRead *read) {
         return append_new(report->large, large) &&
                list_pages(read, PyTuple_GetItem(large, 0), PyTuple_GetItem(large, 1));
     }
-    for (int i = 0; i < read->count; i++)
-        if (!append_new(report->contents, PyBytes_FromStringAndSize((const char *)read->fetched + i * PAGE, PAGE)))
-            return false;
+    for (int i = 0; i < read->single_count; i++)
+        if (PyList_Append(report->contents, read->singles[i].object) < 0) return false;
     return list_pages(read, report->pages, report->lsns);
 }
 

@@ -29,7 +29,7 @@ typedef struct {
     PyObject *owner; /* it owns the other objects */
     u64 group, first_page, last_page, page_base, read_lsn, required;
     Input common_fields;
-    PyObject *connections, *expects;
+    PyObject *connections, *in_flight, *run_firsts, *runs;
     double hedge_s, hedge_s_per_page;
 } Route;
 

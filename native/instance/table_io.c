@@ -152,7 +152,12 @@ PyObject *run_tables(PyObject *Py_UNUSED(module), PyObject *args) {
     if (size < 0 || size > request.len) size = 0, PyErr_Format(PyExc_ValueError, "the request exceeds its buffer");
     watch(&loop, tables.device);
     for (int last = 0; size > 0 && serve_table(&tables, request.buf, (size_t)size) != REFUSED;) {
-        send_batch_if_due(tables.remote);
+        if (last || PyErr_Occurred())
+            send_batch_if_due(tables.remote);
+        else if (extend_batch(tables.remote) && (size = io->read(tables.device, request.buf, (size_t)request.len)) > 0)
+            continue; /* the requests of a batch need no poll */
+        else
+            send_batch(tables.remote);
         if (last || PyErr_Occurred() || !wait_for_input(&loop, loop.until_us, 0)) last++;
         size =
             !PyErr_Occurred() && last <= LAST_REQUESTS ? io->read(tables.device, request.buf, (size_t)request.len) : 0;

@@ -42,13 +42,18 @@ static bool continues_scan(RemoteReads *all, u64 ino, u64 first, int blocks) {
     return scan->continued >= SCAN_CONTINUATIONS;
 }
 
+/* read_batcher.ExpectedPages */
+static bool parse_expected(PyObject *tuple, Route *route) {
+    return GET_DICT(tuple, route, in_flight) && GET_LIST(tuple, route, run_firsts) && GET_DICT(tuple, route, runs);
+}
+
 static bool parse_route(Route *route) {
     PyObject *it = route->owner;
     if (!GET_FIELD(it, route, group) || !GET_FIELD(it, route, first_page) || !GET_FIELD(it, route, last_page) ||
         !GET_FIELD(it, route, page_base) || !GET_FIELD(it, route, common_fields) ||
         !GET_FIELD(it, route, connections) || !GET_FIELD(it, route, hedge_s) ||
         !GET_FIELD(it, route, hedge_s_per_page) || !GET_FIELD(it, route, read_lsn) || !GET_FIELD(it, route, required) ||
-        !GET_FIELD(it, route, expects))
+        !PARSE_FIELD(it, expected, parse_expected, route))
         return false;
     return (PyTuple_Check(route->connections) && route->common_fields.left <= COMMON_FIELDS_BYTES_MAX) ||
            PyErr_Format(PyExc_ValueError, "the route to pg%llu is not valid", route->group);
@@ -72,13 +77,36 @@ static const Route *route_to(Tables *tables, const Table *file, u64 page) {
     return &tables->routes[tables->route_count++];
 }
 
+/* Returns the last CachedRun that begins at or before the page, or NULL. The reference is borrowed. */
+static PyObject *run_before(const Route *route, u64 page) {
+    Py_ssize_t low = 0, high = PyList_Size(route->run_firsts);
+    while (low < high && !PyErr_Occurred()) {
+        Py_ssize_t middle = (low + high) / 2;
+        if (page < PyLong_AsUnsignedLongLong(PyList_GetItem(route->run_firsts, middle)))
+            high = middle;
+        else
+            low = middle + 1;
+    }
+    return low && !PyErr_Occurred() ? PyDict_GetItemWithError(route->runs, PyList_GetItem(route->run_firsts, low - 1))
+                                    : NULL;
+}
+
+static bool has_page(PyObject *collection, u64 page) {
+    PyObject *number = PyLong_FromUnsignedLongLong(page);
+    bool has = number && PySequence_Contains(collection, number) > 0;
+    Py_XDECREF(number);
+    return has;
+}
+
 /* Returns whether the general path has the page in a run, or is fetching it. Returns true after an exception. */
 static bool is_expected(const Route *route, u64 page) {
-    if (route->expects == Py_None) return false;
-    PyObject *answer = PyObject_CallFunction(route->expects, "K", page);
-    bool is_false = answer == Py_False;
-    Py_XDECREF(answer);
-    return !is_false;
+    struct {
+        PyObject *pages, *stale;
+    } it;
+    PyObject *run = run_before(route, page);
+    bool is_in_run = run && GET_FIELD(run, &it, pages) && has_page(it.pages, page) && GET_FIELD(run, &it, stale) &&
+                     !has_page(it.stale, page);
+    return is_in_run || dict_item(route->in_flight, page) || PyErr_Occurred();
 }
 
 /* The pages of a large read arrive in Python's memory, where the caches keep them without a copy. */
@@ -87,16 +115,24 @@ static bool take_large_buffer(const RemoteReads *all, RemoteRead *read) {
     return read->buffer && read->buffer != Py_None && (read->fetched = memory_of(read->buffer, read->count));
 }
 
+static bool allocate_singles(RemoteRead *read) {
+    while (read->single_count < read->count) {
+        PyObject *object = PyBytes_FromStringAndSize(NULL, PAGE);
+        if (!object) return PyErr_Clear(), false; /* an exception would fail the whole mount */
+        read->singles[read->single_count++] = (SinglePage){object, (u8 *)PyBytes_AsString(object)};
+    }
+    return true;
+}
+
 static RemoteRead *allocate_read(const Miss *miss) {
-    size_t count = (size_t)miss->count, blocks = (size_t)miss->blocks,
-           own_pages = count > SMALL_READ_PAGES ? blocks - count : blocks;
-    RemoteRead *read = PyMem_Malloc(sizeof *read + count * sizeof(u64) + own_pages * PAGE + count * sizeof(u32) +
-                                    blocks * sizeof(bool));
+    size_t count = (size_t)miss->count, blocks = (size_t)miss->blocks, local_bytes = (blocks - count) * PAGE;
+    RemoteRead *read = PyMem_Malloc(sizeof *read + count * (sizeof(u64) + sizeof(SinglePage) + sizeof(u32)) +
+                                    local_bytes + blocks * sizeof(bool));
     if (!read) return NULL;
     *read = (RemoteRead){.blocks = miss->blocks, .count = miss->count};
-    read->local = (u8 *)(read->lsns + count);
-    read->fetched = read->local + (blocks - count) * PAGE;
-    read->numbers = (u32 *)(read->local + own_pages * PAGE);
+    read->singles = (SinglePage *)(read->lsns + count);
+    read->local = (u8 *)(read->singles + count);
+    read->numbers = (u32 *)(read->local + local_bytes);
     read->is_remote = (bool *)(read->numbers + count);
     return read;
 }
@@ -116,7 +152,7 @@ static bool prepare_read(const RemoteReads *all, const Table *file, const Route 
     read->sent_us = now_us();
     read->hedge_us = (long long)(1e6 * (route->hedge_s + read->count * route->hedge_s_per_page));
     read->deadline_us = read->sent_us + read->hedge_us;
-    return read->count <= SMALL_READ_PAGES || take_large_buffer(all, read);
+    return read->count <= SMALL_READ_PAGES ? allocate_singles(read) : take_large_buffer(all, read);
 }
 
 /* Assigns the read to the connection of its stripe, or else to the next one that is usable. */

@@ -35,6 +35,8 @@ from volume.packed_pages import PackedPages
 from volume.page import checksum, pack_page
 from volume.page_parts import PageParts
 from volume_client.places import NO_CACHE, NO_PLACES, LentCache, PagePlaces
+from volume_client.reading.read_batcher import ExpectedPages
+from volume_client.run_cache import CachedRun, RunCache
 from volume_client.versions import Version
 
 pytestmark = pytest.mark.skipif(not has(), reason="no C extensions")
@@ -69,6 +71,13 @@ def _reply(asked, fault=""):
 
 def _grant(extents, places, written=None):
     return TableGrant(LentFile(2**30, extents, written or {}, {}), 0, 0, int, False, False, places)
+
+
+def _expected(in_flight=(), runs=(), stale=()):
+    cached = RunCache()
+    for pages in runs:
+        cached.add(CachedRun(pages, set(stale)))
+    return ExpectedPages(dict.fromkeys(in_flight), *cached.lend())
 
 
 class _InC:
@@ -157,9 +166,9 @@ def _observe(seed):
     def route(storage, page):
         group, hedge_s = (page - 1) // _GROUP_PAGES, rng.choice([0.0, *[_NEVER_S] * 6])
         before, lsn = group * _GROUP_PAGES, rng.getrandbits(60)
-        expects = rng.choice([None, lambda page: page % 9 == 0])
+        expected = rng.choice([_expected(), _expected([page + 2], [range(page + 4, page + 20)], [page + 6])])
         place = group, before + 1, before + _GROUP_PAGES, before if base else 0
-        found = Route(*place, _COMMON_FIELDS, connections, hedge_s, 0.0, lsn, lsn // 2, expects)
+        found = Route(*place, _COMMON_FIELDS, connections, hedge_s, 0.0, lsn, lsn // 2, expected)
         return found if rng.random() < 0.95 else None
 
     with ExitStack() as stack:
@@ -214,7 +223,7 @@ class _OneFile(_InC):
     def __init__(self, stack):
         grant = _grant([Extent(0, 1, 2**18)], NO_PLACES._replace(storage="storage"))
         super().__init__(stack, lambda ino: grant, lambda storage, page: self.route)
-        self.route = Route(0, 1, 2**18, 0, _COMMON_FIELDS, (), _NEVER_S, 0.0, 9, 8, None)
+        self.route = Route(0, 1, 2**18, 0, _COMMON_FIELDS, (), _NEVER_S, 0.0, 9, 8, _expected())
 
     def add(self, connection):
         self.route = self.route._replace(connections=(*self.route.connections, connection))
@@ -260,7 +269,9 @@ def _answer(unique, block, count):
         {"connections": (5,)},
         {"common_fields": bytes(65)},
         {"required": -1},
-        {"expects": 5},
+        {"expected": ExpectedPages([], [], {})},
+        {"expected": ExpectedPages({}, ["1"], {})},
+        {"expected": ExpectedPages({}, [1], {1: CachedRun(range(1, 3), None)})},
     ],
 )
 def test_a_route_of_other_types_is_an_error(mount, changes):
@@ -269,6 +280,20 @@ def test_a_route_of_other_types_is_an_error(mount, changes):
     with pytest.raises((TypeError, ValueError, OverflowError)):
         mount.run(_read(1, 0, 2))
     assert not mount.asked(connection)
+
+
+def test_pages_in_flight_or_in_a_run_are_left_to_the_general_path(mount):
+    mount.add(mount.connect("a"))
+    runs = [range(3, 6), range(6, 8), range(12, 14)]
+    mount.route = mount.route._replace(expected=_expected(in_flight=[10], runs=runs, stale=[4]))
+    refused = {page for page in range(16, 0, -1) if mount.run(_read(page, page - 1, 1))}
+    assert refused == {3, 5, 6, 7, 10, 12, 13}
+
+
+def test_queued_misses_delay_the_event_loop_only_for_a_few_requests(mount):
+    mount.add(connection := mount.connect("a"))
+    assert not mount.run(*(_read(unique, 10 * unique, 2) for unique in range(40)))
+    assert 1 < len(mount.asked(connection)) <= 24
 
 
 @pytest.mark.parametrize(("pages", "reads_max"), [(1, 64), (256, 32)])

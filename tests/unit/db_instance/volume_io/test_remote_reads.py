@@ -132,6 +132,19 @@ def test_fetched_pages_are_counted_and_enter_both_caches(count):
     _with_writer(scenario)
 
 
+def test_the_pages_of_a_large_read_are_not_fetched_again():
+    async def scenario(world, writer):
+        await writer.connect()
+        pages_read = writer.volume.traffic()[0]
+        writer.volume.runs.local = None
+        for block, count in (10, 32), (20, 2):
+            assert await writer.read(block, count) == _content(block, count)
+            writer.remote.book()
+        assert writer.volume.traffic()[0] - pages_read == 32
+
+    _with_writer(scenario)
+
+
 @pytest.mark.parametrize(("count", "is_evicted"), list(itertools.product([2, 32], [False, True])))
 def test_a_page_that_changes_before_the_report_is_not_cached(count, is_evicted):
     async def scenario(world, writer):
