@@ -22,8 +22,8 @@ bool book_tables(Tables *tables) {
     PyObject *written = has_served && !PyErr_Occurred() ? PyList_New(0) : NULL;
     for (Table *file = tables->files; file < tables->files + tables->count; file++) {
         if (written && file->holes &&
-            !append_new(written, Py_BuildValue("(KKKOiK)", file->ino, file->size, file->added, file->holes,
-                                               file->is_ordered, file->newest_index)))
+            !append_new(written, Py_BuildValue("(KKKKOiK)", file->ino, file->size, file->write_end, file->added,
+                                               file->holes, file->is_ordered, file->newest_index)))
             Py_CLEAR(written);
         Py_XDECREF(file->holes);
         Py_DECREF(file->grant);
@@ -61,7 +61,8 @@ static bool parse_table(Table *it) {
     return PARSE_FIELD(tuple, file, parse_lent_file, it) && GET_FIELD(tuple, it, write_alignment) &&
            GET_FIELD(tuple, it, blocks_max) && GET_FIELD(tuple, it, holes_max) && GET_FIELD(tuple, it, precedes_log) &&
            GET_FIELD(tuple, it, needs_old_content) && PARSE_FIELD(tuple, places, parse_places, it) &&
-           GET_FIELD(tuple, it, built_below) && GET_FIELD(tuple, it, skips_sync) && GET_FIELD(tuple, it, size_max);
+           GET_FIELD(tuple, it, built_below) && GET_FIELD(tuple, it, skips_sync) && GET_FIELD(tuple, it, size_max) &&
+           GET_FIELD(tuple, it, write_from) && GET_FIELD(tuple, it, may_read);
 }
 
 Table *table_of(Tables *tables, u64 ino) {

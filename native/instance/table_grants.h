@@ -10,8 +10,8 @@ typedef struct {
     u64 ino;
     PyObject *grant; /* None if the file is not granted. It owns the other objects. */
     u64 size; /* including the run's writes */
-    u64 write_alignment, blocks_max, built_below;
-    bool precedes_log, needs_old_content, skips_sync;
+    u64 write_alignment, write_from, blocks_max, built_below;
+    bool precedes_log, needs_old_content, skips_sync, may_read;
     PyObject *extents, *written, *frozen, *holes_max, *size_max;
     PyObject *memory, *overlay, *shared, *storage;
     PageFile overlay_file, cache_file;
@@ -21,7 +21,7 @@ typedef struct {
     u64 holes_allowed, size_allowed; /* the results of `holes_max` and `size_max`; 0 before their calls */
     u64 added; /* how much the write buffer has grown */
     bool is_ordered;
-    u64 newest_index;
+    u64 newest_index, write_end;
 } Table;
 
 /* remote_reads.Route */

@@ -105,6 +105,7 @@ static Outcome serve_table_write(Tables *tables, Table *file, const u8 *request,
     file->added += added, tables->totals.added += added, tables->totals.holes += holes, tables->totals.writes++;
     if (file->precedes_log) classify_write(file, request + REQUEST_DATA, first, count);
     if (grows) file->size = end;
+    file->write_end = end;
 
     u8 message[ANSWER_HEADER + 8];
     put64(message + ANSWER_HEADER, (u64)count * PAGE);
@@ -133,6 +134,7 @@ Outcome serve_table(Tables *tables, const u8 *request, size_t request_size) {
     if (!fits || !size || offset % PAGE || size % PAGE) return REFUSED;
     Table *file = table_of(tables, get64(request + REQUEST_NODE));
     if (!file || offset > file->size) return REFUSED;
+    if (operation == FUSE_READ ? !file->may_read : offset < file->write_from) return REFUSED;
     /* Only a write may pass the file's end, and not the first one, which FileSystem.write may store as a hole. */
     if (size > file->size - offset && (operation == FUSE_READ || !file->size)) return REFUSED;
     if (operation == FUSE_READ) return serve_table_read(tables, file, request, offset / PAGE, (int)(size / PAGE));

@@ -46,6 +46,7 @@ from volume_client.writing.fast_log import LogReport
 _ENDS: Final = 0.03
 """The chance that a run ends after a step."""
 
+_BULK_LOGS: Final = 0.2
 _WITHOUT_CACHE: Final = 0.6
 """The chance that a grant lacks the local cache, which would leave few reads for storage."""
 
@@ -220,6 +221,10 @@ class SimMount:
         return self._fast is not None and serve_table(self._io, self._tables, self._request)
 
     def _grant_table(self, ino: int) -> TableGrant | None:
+        # No log is large enough here. The seeds without workers were selected for their coverage, and stay the same.
+        may_be_bulk = self._run is None and self._volume._log.workers and self._tree.is_log(ino)
+        if may_be_bulk and self._rng.random() < _BULK_LOGS:
+            return self._fast_tables.grant_log(ino)
         if (grant := self._fast_tables.grant(ino)) is None:
             return None
         cache = (
