@@ -4,6 +4,7 @@
 #include "python/module.h"
 #include "sockets/fast_path.h"
 #include "format/innodb_pages.h"
+#include "format/packing.h"
 #include "libraries.h"
 #include "io.h"
 
@@ -57,13 +58,20 @@ static void warm_old_content(const Table *file, u64 first, int count) {
     }
 }
 
+/* Engines extend a table with zeros, so those pages share one object. */
+static PyObject *page_object(const u8 *data) {
+    static PyObject *zeros;
+    if (memcmp(data, ZERO_PAGE, PAGE)) return PyBytes_FromStringAndSize((const char *)data, PAGE);
+    return Py_XNewRef(zeros ?: (zeros = PyBytes_FromStringAndSize((const char *)data, PAGE)));
+}
+
 /* Puts all of the blocks into the file's write buffer, or none. */
 static bool put_blocks(Table *file, const u8 *data, u64 first, int count) {
     PyObject *fresh = PyDict_New();
     bool is_ok = fresh && (file->holes || (file->holes = PyList_New(0)));
     for (int i = 0; is_ok && i < count; i++) {
         PyObject *block = PyLong_FromUnsignedLongLong(first + (u64)i);
-        PyObject *content = PyBytes_FromStringAndSize((const char *)data + i * PAGE, PAGE);
+        PyObject *content = page_object(data + i * PAGE);
         is_ok = block && content && PyDict_SetItem(fresh, block, content) == 0 &&
                 (page_of(file, first + (u64)i) || PyList_Append(file->holes, block) == 0);
         Py_XDECREF(block);
