@@ -100,3 +100,50 @@ def test_writes_around_the_end_give_the_same_file_as_on_a_disk(mounted, tmp_path
                 os.fsync(table.fileno())
     mounted.reopen()
     assert paths[0].read_bytes() == paths[1].read_bytes()
+
+
+def _write_bulk_log(mounted, file):
+    """Return what was written, in pieces of half a block."""
+    content, before = (
+        random.Random(1).randbytes(41 * PAGE_BYTES // 2),
+        mounted.call(lambda: mounted.files.fast_writes),
+    )
+    for at in range(0, len(content), PAGE_BYTES // 2):
+        file.write(content[at : at + PAGE_BYTES // 2])
+    assert mounted.call(lambda: mounted.files.fast_writes) > before + 20
+    return content
+
+
+@pytest.fixture
+def redo(mounted):
+    (mounted.folder / "#innodb_redo").mkdir()
+    return mounted.folder / "#innodb_redo/1"
+
+
+def test_a_bulk_redo_log_is_committed_before_the_binary_log(mounted, redo):
+    binlog = mounted.folder / "binlog.1"
+    with _synced_file(redo, _PAGES[0]) as first, _synced_file(binlog, _PAGES[0]) as second:
+        expected = [_PAGES[0] + _write_bulk_log(mounted, each) for each in (first, second)]
+        os.fdatasync(second.fileno())
+    mounted.crash()
+    assert [redo.read_bytes(), binlog.read_bytes()] == expected
+
+
+def test_the_background_flush_commits_the_whole_blocks_of_a_bulk_log(mounted, redo):
+    with _synced_file(redo, _PAGES[0]) as file:
+        content = _write_bulk_log(mounted, file)
+        mounted.run(mounted.files.sync_all())
+    mounted.crash()
+    assert redo.read_bytes() == _PAGES[0] + content[: -PAGE_BYTES // 2]
+
+
+def test_a_checkpoint_in_a_bulk_redo_log_is_committed_after_the_tables(mounted, redo):
+    mounted.files.tree.order.indexes.built_below = 1
+    path, changed = mounted.folder / "t.ibd", innodb_page(0, content=b"changed")
+    with _synced_file(path, _PAGES[0]) as table, _synced_file(redo, _PAGES[0]) as log:
+        os.pwrite(table.fileno(), changed, 0)
+        _write_bulk_log(mounted, log)
+        os.pwrite(log.fileno(), _PAGES[1], 0)
+        os.fdatasync(log.fileno())
+    mounted.crash()
+    assert path.read_bytes() == changed
