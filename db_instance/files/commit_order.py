@@ -74,6 +74,10 @@ class CommitOrder:
         self._forget_committed()
         return bool(self._logged)
 
+    def has_half_write(self) -> bool:
+        """Return True if the last ordered write to a table may be incomplete, so that a log's sync would leave it out."""
+        return any(_file(inode).half_block != NO_BLOCK for inode in self._ordered.values())
+
     def _forget_committed(self) -> None:
         self._logged = {ino: inode for ino, inode in self._logged.items() if self._has_changes(inode)}
 

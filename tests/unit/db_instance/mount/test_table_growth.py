@@ -147,3 +147,14 @@ def test_a_checkpoint_in_a_bulk_redo_log_is_committed_after_the_tables(mounted, 
         os.fdatasync(log.fileno())
     mounted.crash()
     assert path.read_bytes() == changed
+
+
+def test_a_bulk_redo_log_follows_a_table_write_that_has_ended_inside_a_block(mounted, redo):
+    path, changed = mounted.folder / "t.ibd", b"x" * (PAGE_BYTES // 2)
+    with _synced_file(path, _PAGES[0]) as table, _synced_file(redo, _PAGES[0]) as log:
+        _write_bulk_log(mounted, log)
+        os.pwrite(table.fileno(), changed, 0)
+        log.write(_PAGES[1])
+        mounted.run(mounted.files.sync_all())
+    mounted.crash()
+    assert path.read_bytes().startswith(changed)
