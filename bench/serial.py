@@ -6,6 +6,7 @@
 
 "Cores" is the engine's CPU time, divided by that of the process's busiest thread. Threads may also wait for each
 other's GIL, so "At least" divides by the time of the whole process. Times are for one row or transaction.
+From its second round on, a load includes freeing the previous tables.
 
 It needs root. The three test machines have TLS, fast disks, small buffers, and neither a reader nor a local cache.
 The clients connect to the endpoint on the writer's machine.
