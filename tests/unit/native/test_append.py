@@ -4,6 +4,7 @@ import mmap
 import os
 import random
 import socket
+import ssl
 import struct
 from collections import Counter
 from collections.abc import Callable
@@ -13,8 +14,10 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from runtime.fast_path import FileEnd
+from native import core
+from runtime.fast_path import Channel, FileEnd
 from runtime.rpc.log_messages import encode_ack, encode_log
+from runtime.tls.directory import new_context
 from storage_node.fast_append import SEGMENTS_MAX, WRITERS_MAX, GrantedWriter
 from storage_node.native_append import AppendRun
 from tests.harness.lent_sockets import (
@@ -28,6 +31,7 @@ from tests.harness.lent_sockets import (
     packet,
     varint,
 )
+from tests.harness.tls_sessions import TlsSessions, needs_libssl, with_wrong_tag
 from volume.frame import FRAME_FORMAT, split_frames
 from volume.page import checksum
 
@@ -215,3 +219,25 @@ def test_a_grant_that_is_too_large_is_refused(writers: int, segments: int) -> No
 
 def test_no_memory_leaks() -> None:
     assert leaked_bytes(lambda seed: _observe(_case(seed)), range(100)) < 500
+
+
+@needs_libssl
+def test_a_run_accepts_a_split_record_and_closes_the_connection_at_a_damaged_one(tmp_path):
+    with ExitStack() as stack:
+        sessions, wire = TlsSessions(tmp_path), Wire(stack, Link(), print)
+        wire.channel = Channel(wire.near.fileno(), session=sessions.ours.native)
+        frames = (_frame(prev=lsn - 1, first=lsn, last=lsn) for lsn in (2, 3))
+        second, third = (sessions.from_peer(encode_log(1, 1, 0, [each])) for each in frames)
+        for piece in second[:9], second[9:], with_wrong_tag(third):
+            wire.feed(piece)
+        stack.callback(os.close, log := os.memfd_create("log"))
+        _in_c(_one_frame(), EventLoop(stack, [wire]), [wire], FileEnd(log, 0))
+        assert sessions.to_peer(b"".join(wire.sent())) == [encode_ack(0, 1), encode_ack(0, 2)]
+        assert wire.far.recv(1) == b""
+
+
+@needs_libssl
+def test_an_ambiguous_session_is_left_to_python():
+    wrap = partial(new_context(None).wrap_bio, ssl.MemoryBIO(), ssl.MemoryBIO())
+    assert core.capture_tls_session(lambda: (wrap(), wrap())[0])[1] is None
+    assert core.capture_tls_session(object)[1] is None

@@ -1,9 +1,11 @@
 """The fast path's reads from storage: its threads answer each read at most once, and only with verified pages."""
 
+import ctypes
 import os
 import random
 import select
 import socket
+import struct
 import tempfile
 import threading
 from array import array
@@ -31,6 +33,7 @@ from runtime.rpc.storage_messages import pages_message
 from runtime.rpc.stream_format import HEAD, PING
 from tests.harness.fuse_requests import fuse_request
 from tests.harness.lent_sockets import EventLoop, Link, Wire, drain, leaked_bytes, messages_in, packet
+from tests.harness.tls_sessions import TlsSessions, needs_libssl, with_wrong_tag
 from volume.packed_pages import PackedPages
 from volume.page import checksum, pack_page
 from volume.page_parts import PageParts
@@ -356,3 +359,48 @@ def test_each_read_is_answered_or_returned_exactly_once_while_threads_race_with_
                 _answer(unique, *part) for unique, part in reads.items()
             )
             assert sum(len(report.answered) for report in reports) == len(reads)
+
+
+def _ask_over_tls(mount, sessions, counts):
+    """Send reads of these numbers of pages. Return the node's socket and its encrypted replies."""
+    (near, node), asked = map(mount._stack.enter_context, socket.socketpair()), []
+    owned = link.OwnedSocket(near.fileno(), sessions.ours, b"", 600, 600)
+    mount.add(mount._stack.enter_context(mount.reads.serving("a", owned)))
+    for unique, count in enumerate(counts):
+        assert not mount.run(_read(unique, 100 * unique, count))
+    while len(asked) < len(counts):
+        asked += map(pb.ReadPagesRequest.FromString, sessions.to_peer(node.recv(1 << 16)))
+    return node, [sessions.from_peer(_reply(each)) for each in asked]
+
+
+@pytest.mark.parametrize("is_native", [True, False])
+@needs_libssl
+def test_a_busy_connection_keeps_the_order_of_its_requests(mount, tmp_path, is_native):
+    counts, answered = [18, *[1] * 20], 0
+    node, replies = _ask_over_tls(mount, TlsSessions(tmp_path, is_native=is_native), counts)
+    for at in range(0, len(data := b"".join(replies)), 97):
+        node.sendall(data[at : at + 97])
+    while answered < len(counts):
+        report = mount.next_report()
+        assert not report.returned
+        answered += len(report.answered)
+    assert mount.device.sent() == [_answer(at, 100 * at, count) for at, count in enumerate(counts)]
+
+
+@needs_libssl
+def test_a_read_is_answered_while_another_thread_holds_the_gil(mount, tmp_path):
+    node, (reply,) = _ask_over_tls(mount, TlsSessions(tmp_path), [2])
+    with_gil = ctypes.PyDLL(None)
+    device = ctypes.create_string_buffer(struct.pack("ihh", mount.device.far.fileno(), select.POLLIN, 0))
+    assert with_gil.write(node.fileno(), reply, len(reply)) == len(reply)
+    assert with_gil.poll(device, 1, 20_000) == 1
+    assert mount.device.sent() == [_answer(0, 0, 2)]
+
+
+@pytest.mark.parametrize("is_native", [True, False])
+@needs_libssl
+def test_a_damaged_record_fails_the_reads_of_its_connection(mount, tmp_path, is_native):
+    node, (first, second) = _ask_over_tls(mount, TlsSessions(tmp_path, is_native=is_native), [2, 2])
+    node.sendall(with_wrong_tag(first) + second)
+    assert len(mount.next_report().returned) == 2
+    assert not mount.device.sent()

@@ -29,7 +29,6 @@ _THREAD_TESTS: Final = (
     "tests/unit/storage_node/rpc/test_read_thread.py",
     "tests/unit/native/test_tables.py",
     "tests/unit/native/test_remote_reads.py",
-    "tests/unit/native/test_tls.py",
     "tests/unit/test_native_writes.py::test_workers_pack_the_same_frames",
 )
 """The tests in which several threads run C. They also run under ThreadSanitizer."""
