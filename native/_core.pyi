@@ -1,12 +1,11 @@
 # C reads the fields of a grant by name. The callers define these NamedTuples, and the reports.
 from collections.abc import Callable, Mapping, Sequence
 from ssl import SSLObject
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 _Grant: TypeAlias = tuple[object, ...]
 _Capsule: TypeAlias = object
 _Blobs: TypeAlias = tuple[bytes, bytes, int, int]
-_Version = TypeVar("_Version")
 
 def bind_library(name: str, path: bytes, /) -> None: ...
 def use_io(address: int, /) -> None: ...
@@ -35,9 +34,7 @@ def unpack_reply(
     message: bytes, pages: Sequence[int], into: memoryview | None = None, /
 ) -> tuple[bytes, bytes | memoryview] | None: ...
 def hash_pages(data: bytes | memoryview, /) -> bytes: ...
-def read_versions(
-    cache: _Grant, pages: tuple[int, ...], new_version: Callable[[tuple[int, bytes]], _Version], /
-) -> dict[int, _Version]: ...
+def read_versions(cache: _Grant, pages: tuple[int, ...], /) -> dict[int, tuple[Any, bytes]]: ...
 def forget_pages(cache: _Grant, pages: tuple[int, ...], /) -> list[int]: ...
 def admit_pages(
     cache: _Grant, versions: Mapping[Any, _Grant], may_grow: bool, /

@@ -1,6 +1,5 @@
 """The C functions for the per-page work of reads and of the local cache. Without them, Python fallbacks do the same work."""
 
-from collections.abc import Callable
 from typing import Protocol
 
 from native import Capability, core, has
@@ -27,9 +26,7 @@ class NativePages(Protocol):
     def hash_pages(self, data: bytes | memoryview, /) -> bytes:
         """Hash each page. The Python fallback is the function of this name in local/index.py."""
 
-    def read_versions(
-        self, cache: LentCache, pages: tuple[int, ...], new_version: Callable[[tuple[int, bytes]], Version], /
-    ) -> dict[int, Version]:
+    def read_versions(self, cache: LentCache, pages: tuple[int, ...], /) -> dict[int, Version]:
         """Do the work of local/old_versions.py, which has the Python fallback."""
 
     def forget_pages(self, cache: LentCache, pages: tuple[int, ...], /) -> list[int]:

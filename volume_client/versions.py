@@ -1,22 +1,18 @@
 """Versions of pages: one at a time, or many in one buffer. Pure."""
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, cast
 
 from volume.ids import Lsn
 from volume.limits import PAGE_SIZE_BYTES
 
+Version = tuple[Lsn, bytes]
+"""One version of a page: the LSN of its last change (0 if unknown), and its content.
 
-class Version(NamedTuple):
-    """One version of a page: the LSN of its last change (0 if unknown), and its content."""
-
-    lsn: Lsn
-    data: bytes
-
-
-new_version: Final[Callable[[tuple[int, bytes]], Version]] = partial(tuple.__new__, Version)
-"""Version._make, without a call of Python code."""
+It is a plain tuple, because a named one costs a second allocation, and the garbage collector never stops scanning it.
+"""
+LSN: Final = 0
+DATA: Final = 1
 
 
 class Versions:
@@ -29,7 +25,7 @@ class Versions:
         self.data = data
 
     @classmethod
-    def of(cls, versions: Iterable[tuple[Lsn, bytes]]) -> "Versions":
+    def of(cls, versions: Iterable[Version]) -> "Versions":
         lsns, contents = zip(*versions, strict=True)
         return cls(lsns, b"".join(contents))
 
@@ -38,9 +34,9 @@ class Versions:
 
     def __getitem__(self, index: int) -> Version:
         at = index * PAGE_SIZE_BYTES
-        return Version(Lsn(self.lsns[index]), bytes(self.data[at : at + PAGE_SIZE_BYTES]))
+        return Lsn(self.lsns[index]), bytes(self.data[at : at + PAGE_SIZE_BYTES])
 
     def __iter__(self) -> Iterator[Version]:
         data = bytes(self.data)
         contents = [data[at : at + PAGE_SIZE_BYTES] for at in range(0, len(data), PAGE_SIZE_BYTES)]
-        return map(new_version, zip(self.lsns, contents, strict=True))
+        return zip(cast("Sequence[Lsn]", self.lsns), contents, strict=True)

@@ -83,7 +83,12 @@ class Extents:
         while (at := len(pages)) < len(blocks):
             page, length = self.find(blocks[at])
             some, shift = blocks[at : bisect_left(blocks, blocks[at] + length, at + 1)], page - blocks[at]
-            pages += [block + shift for block in some] if page else [NO_PAGE] * len(some)
+            if not page:
+                pages += [NO_PAGE] * len(some)
+            elif some[-1] - some[0] < len(some):
+                pages += range(page, page + len(some))
+            else:
+                pages += [block + shift for block in some]
         return cast(list[PageNumber], pages)
 
     def put(self, block: int, page: PageNumber, count: int) -> None:

@@ -21,7 +21,6 @@ from volume.ids import GroupId, Lsn, PageNumber, group_of, page_base
 from volume.quorum_set import Member
 from volume_client.reading.read_batcher import ExpectedPages
 from volume_client.reading.storage_access import LargeRead, StorageAccess
-from volume_client.versions import new_version
 
 REPORT_S: Final = 0.1
 """How long an answered read may wait for its report. Each report ends a run of the fast path."""
@@ -186,7 +185,7 @@ class RemoteReads:
         self._files.remote_reads += len(nodes)
         self._connections.used_nodes.update(nodes)
         storage.chooser.on_fast_reads(nodes, seconds, pages)
-        versions = map(new_version, zip(report.lsns, report.contents, strict=True))
+        versions = zip(report.lsns, report.contents, strict=True)
         storage.keep(report.read_lsn, dict(zip(report.pages, versions, strict=True)), report.large)
         if (local := storage.batcher.local) and not local.is_nearly_full:
             self._on_misses(misses)

@@ -4,6 +4,7 @@
 #include "instance/page_file.h"
 #include "python/fields.h"
 #include "python/module.h"
+#include "python/page_arguments.h"
 #include "libraries.h"
 
 #include <sys/uio.h>
@@ -73,7 +74,7 @@ static PyObject *verified_page(PageFile file, Slot slot, const u8 *stored) {
 
 /* Adds the versions of the cached pages from `first` on that lie in adjacent slots. Returns how many pages it has
  * passed. */
-static int read_run(const Index *index, PyObject *pages, Py_ssize_t first, PyObject *new_version, PyObject *found) {
+static int read_run(const Index *index, PyObject *pages, Py_ssize_t first, PyObject *found) {
     Slot slots[RUN_PAGES_MAX];
     int count = 0;
     for (; count < RUN_PAGES_MAX && first + count < PyTuple_Size(pages); count++) {
@@ -84,7 +85,7 @@ static int read_run(const Index *index, PyObject *pages, Py_ssize_t first, PyObj
     if (!count || !read_slots(index->file, slots[0].number, count, stored, RWF_NOWAIT)) return count ?: 1;
     for (int i = 0; i < count && !PyErr_Occurred(); i++) {
         PyObject *page = verified_page(index->file, slots[i], stored + (u64)i * index->file.slot_bytes);
-        PyObject *version = page ? PyObject_CallFunction(new_version, "((KN))", get64(slots[i].lsn), page) : NULL;
+        PyObject *version = page ? Py_BuildValue("(KN)", get64(slots[i].lsn), page) : NULL;
         if (version) PyDict_SetItem(found, PyTuple_GetItem(pages, first + i), version);
         Py_XDECREF(version);
     }
@@ -92,12 +93,11 @@ static int read_run(const Index *index, PyObject *pages, Py_ssize_t first, PyObj
 }
 
 PyObject *read_versions(PyObject *Py_UNUSED(module), PyObject *args) {
-    PyObject *lent, *pages, *new_version;
-    if (!PyArg_ParseTuple(args, "OO!O", &lent, &PyTuple_Type, &pages, &new_version)) return NULL;
+    PyObject *lent, *pages;
+    if (!PyArg_ParseTuple(args, "OO!", &lent, &PyTuple_Type, &pages)) return NULL;
     Index index;
     PyObject *found = open_index(lent, &index) ? PyDict_New() : NULL;
-    for (Py_ssize_t at = 0; !PyErr_Occurred() && at < PyTuple_Size(pages);)
-        at += read_run(&index, pages, at, new_version, found);
+    for (Py_ssize_t at = 0; !PyErr_Occurred() && at < PyTuple_Size(pages);) at += read_run(&index, pages, at, found);
     return close_index(&index, found);
 }
 
@@ -125,19 +125,17 @@ static bool wins(Slot slot, bool may_grow) {
 
 /* Enters a Version into its slot, and returns the piece that must be written. */
 static PyObject *enter_version(Slot slot, PyObject *version) {
-    struct {
-        u64 lsn;
-        PyObject *data;
-    } it;
+    u64 lsn;
+    PyObject *data;
     Input page;
-    if (!GET_FIELD(version, &it, lsn) || !GET_FIELD(version, &it, data) || !open_input(it.data, &page)) return NULL;
+    if (!parse_version(version, &lsn, &data) || !open_input(data, &page)) return NULL;
     if (page.left != PAGE_BYTES || slot.wanted_tag > UINT32_MAX)
         return PyErr_Format(PyExc_ValueError, "the page does not fit slot %llu", slot.number);
     put32(slot.tag, (u32)slot.wanted_tag);
     put64(slot.hash, xxh3(page.at, PAGE_BYTES));
-    put64(slot.lsn, it.lsn);
+    put64(slot.lsn, lsn);
     *slot.used = 1;
-    return Py_BuildValue("(KO)", slot.number * PAGE_BYTES, it.data);
+    return Py_BuildValue("(KO)", slot.number * PAGE_BYTES, data);
 }
 
 PyObject *admit_pages(PyObject *Py_UNUSED(module), PyObject *args) {

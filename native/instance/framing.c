@@ -2,6 +2,7 @@
  * same bytes. */
 #include "python/fields.h"
 #include "python/module.h"
+#include "python/page_arguments.h"
 #include "format/frames.h"
 #include "format/packing.h"
 #include "libraries.h"
@@ -50,8 +51,7 @@ static bool parse_change(PyObject *page, PyObject *content, PyObject *version, C
     if (PyErr_Occurred() || !version || !(change->after = content_of(content))) return false;
     if (!change->page) return PyErr_Format(PyExc_ValueError, "there is no page 0");
     if (version == Py_None) return true;
-    if (!get_u64(version, INTERNED("lsn"), &change->page_prev_lsn) || !get_object(version, INTERNED("data"), &content))
-        return false;
+    if (!parse_version(version, &change->page_prev_lsn, &content)) return false;
     return !change->page_prev_lsn || (change->before = content_of(content));
 }
 

@@ -13,6 +13,14 @@ bool parse_pages(PyObject *list, Pages *pages) {
     return true;
 }
 
+bool parse_version(PyObject *version, u64 *lsn, PyObject **data) {
+    if (!PyTuple_Check(version) || PyTuple_Size(version) != 2)
+        return PyErr_Format(PyExc_TypeError, "a version is a pair of an LSN and a page");
+    *data = PyTuple_GetItem(version, 1);
+    *lsn = PyLong_AsUnsignedLongLong(PyTuple_GetItem(version, 0));
+    return !PyErr_Occurred();
+}
+
 u8 *memory_of(PyObject *view, Py_ssize_t count) {
     Py_buffer buffer;
     if (!PyMemoryView_Check(view)) return (u8 *)PyErr_Format(PyExc_TypeError, "the pages need a memoryview");

@@ -4,10 +4,10 @@ from functools import partial
 
 from runtime.rpc.transport import Transport
 from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId
-from volume_client.page_cache import Version
 from volume_client.reading.node_stream import NodeStream
 from volume_client.reading.read_plan import GroupRead
 from volume_client.segment_calls import NO_EPOCH
+from volume_client.versions import Version
 
 
 class DirectReads:

@@ -175,8 +175,9 @@ class SimMount:
         async def general() -> None:
             runs = await self._volume_files.call(self._tree.runs_in, ino, 0, size)
             cache = self._volume.runs.cache
-            for page in (pages := sorted(cache.present(itertools.chain(*runs)))):
-                cache._pages.move_to_end(page, last=False)
+            pages = cache.present(itertools.chain(*runs))
+            for page in [page for page in cache.singles if page not in pages]:
+                cache.get(page)
             usual, cache._pages_max = cache._pages_max, cache.size_bytes // BYTES_PER_PAGE - len(pages)
             cache.trim()
             cache._pages_max = usual

@@ -20,7 +20,7 @@ from tests.unit.storage_node.log_model import GroupLog, cut, frame_of
 from volume import frame
 from volume.ids import WIDE_FIRST
 from volume.page import ZERO_PAGE, extend_checksum
-from volume_client.page_cache import PageCache, Version
+from volume_client.page_cache import PageCache
 from volume_client.writing import commit_framing, redo
 from volume_client.writing.frames import Framer
 
@@ -47,7 +47,7 @@ class Writer:
         first = self.framer.next_lsn
         framed = encode(pages, self.redo, self.framer, time_s, 1 << 33, first - 1)
         for lsn, page in enumerate(framed.pages if framed else (), first):
-            self.cache.commit(page, Version(lsn, pages[page]))
+            self.cache.commit(page, (lsn, pages[page]))
         return framed, self.framer.next_lsn, self.redo.last_stamp
 
 
@@ -64,7 +64,7 @@ def test_commits_become_the_same_frames(seed, monkeypatch):
     monkeypatch.setattr(redo, "_WHOLE_ONE_IN", 8)
     known = [group * GROUP_PAGES + place for group in GROUPS for place in (*range(1, 60), GROUP_PAGES)]
     for writer in native, twin:
-        writer.cache.commit(known[0], Version(0, ZERO_PAGE))  # storage has no record of this page
+        writer.cache.commit(known[0], (0, ZERO_PAGE))  # storage has no record of this page
     for _ in range(15):
         some = rng.sample(rng.choice([known, known[:60]]), rng.choice([0, 1, 1, 3, 60]))
         pages = {page: _content(rng, (twin.cache.get(page) or (0, ZERO_PAGE))[1]) for page in some}
@@ -80,7 +80,7 @@ def test_workers_pack_the_same_frames(monkeypatch):
     monkeypatch.setattr(frame, "FRAME_BYTES_MAX", 30_000)
     known = [group * GROUP_PAGES + place for group in GROUPS for place in (*range(1, 40), GROUP_PAGES)]
     for writer in early, late:
-        writer.cache.commit(known[0], Version(0, ZERO_PAGE))
+        writer.cache.commit(known[0], (0, ZERO_PAGE))
     commits = [{known[0]: ZERO_PAGE}] * 2
     for _ in range(30):
         some = rng.sample(known, rng.choice([1, 150]))

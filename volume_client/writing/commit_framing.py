@@ -9,8 +9,8 @@ from typing import Final, NamedTuple, cast
 
 from native import Capability, core, has
 from volume import frame
-from volume.ids import GroupId, Lsn, PageNumber
-from volume_client.versions import Version
+from volume.ids import GroupId, Lsn, PageNumber, group_of
+from volume_client.versions import DATA, LSN, Version
 from volume_client.writing.durable_frontier import SentCommit
 from volume_client.writing.frames import Frame, Framer, Position
 from volume_client.writing.redo import Redo
@@ -95,6 +95,15 @@ def is_worth_a_worker(pages: Mapping[PageNumber, bytes]) -> bool:
     return frame_pages is not None and len(pages) >= _WORKER_PAGES_MIN
 
 
+def _last_lsns(pages: list[PageNumber], position: Position) -> dict[GroupId, Lsn]:
+    """Return the last LSN that these pages get in each group."""
+    size = position.pages_per_group
+    if (group := group_of(min(pages), size)) == group_of(max(pages), size):
+        return {group: Lsn(position.first_lsn + len(pages) - 1)}
+    numbered = enumerate(pages, position.first_lsn)
+    return cast("dict[GroupId, Lsn]", {(page - 1) // size: lsn for lsn, page in numbered})
+
+
 def number_commit(
     pages: Mapping[PageNumber, bytes], redo: Redo, framer: Framer, time_s: float, size_pages: int, vdl: Lsn
 ) -> NumberedCommit | None:
@@ -103,15 +112,14 @@ def number_commit(
     changed = [
         page
         for (page, after), before in zip(pages.items(), versions, strict=True)
-        if before is None or not before.lsn or before.data != after
+        if before is None or not before[LSN] or before[DATA] != after
     ]
     if not changed:
         return None
     if len(changed) < len(pages):  # the queue's limit counts only the changed pages, so keep no others
         version_of = dict(zip(pages, versions, strict=True))
         pages, versions = {page: pages[page] for page in changed}, [version_of[page] for page in changed]
-    numbered, group_pages = enumerate(changed, position.first_lsn), position.pages_per_group
-    ends = cast("dict[GroupId, Lsn]", {(page - 1) // group_pages: lsn for lsn, page in numbered})
+    ends = _last_lsns(changed, position)
     chains = {group: framer.chain_of(group) for group in ends}
     stamp = redo.next_stamp(time_s, size_pages)
     grant = FramingGrant(

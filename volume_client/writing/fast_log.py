@@ -12,7 +12,7 @@ from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId, page_base
 from volume.redo_record import STAMP_PAGES_MAX
 from volume_client.lifetime import Lifetime
 from volume_client.opening import OpenResult
-from volume_client.page_cache import PageCache, Version
+from volume_client.page_cache import PageCache
 from volume_client.writing.frames import Frame
 from volume_client.writing.log_writer import LogWriter
 from volume_client.writing.node_client import NodeClient
@@ -178,7 +178,7 @@ class FastLog:
         if report.commit_sizes:
             self._redo.last_stamp = report.stamp
             for page, lsn, data in report.pages:
-                self._cache.commit(page, Version(lsn, data))
+                self._cache.commit(page, (lsn, data))
             self._on_committed([page for page, _, _ in report.pages])
             self._book_frames(grant, report)
         for chain, (_, _, scls) in zip(grant.end.chains, report.chains, strict=True):

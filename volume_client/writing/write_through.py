@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 from volume.ids import PageNumber
 from volume.page import ZERO_PAGE
 from volume_client.reading.read_batcher import ReadBatcher
+from volume_client.versions import DATA, LSN
 
 
 class WriteThrough:
@@ -27,6 +28,6 @@ class WriteThrough:
                 {
                     page: it
                     for page in pages
-                    if (it := get(page)) and 0 < it.lsn <= vdl and it.data != ZERO_PAGE
+                    if (it := get(page)) and 0 < it[LSN] <= vdl and it[DATA] != ZERO_PAGE
                 }
             )

@@ -40,7 +40,6 @@ from volume.page_parts import PageParts
 from volume_client.places import NO_CACHE, NO_PLACES, LentCache, PagePlaces
 from volume_client.reading.read_batcher import ExpectedPages
 from volume_client.run_cache import CachedRun, RunCache
-from volume_client.versions import Version
 
 pytestmark = pytest.mark.skipif(not has(), reason="no C extensions")
 
@@ -132,7 +131,7 @@ def _random_grant(stack, rng, base):
         tags[page % slots] = (page // slots + 1) * (rng.random() < share)
     local = LentCache(PageFile(file.fileno()), slots, tags, array("Q"), bytearray(slots))
     places = PagePlaces(
-        {page: Version(1, _content(2**50 + page)) for page in rng.sample(pages, 12)},
+        {page: (1, _content(2**50 + page)) for page in rng.sample(pages, 12)},
         {page: slot for slot, page in enumerate(rng.sample(pages, 5))},
         PageFile(file.fileno()),
         rng.choice([local, NO_CACHE, NO_CACHE]),

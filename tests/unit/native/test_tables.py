@@ -27,7 +27,7 @@ from tests.harness.fuse_requests import fuse_request
 from tests.harness.innodb_pages import INDEX, LOB, PAGE_BYTES, ROLLBACK_SEGMENT, UNDO_LOG, innodb_page
 from tests.harness.lent_sockets import EventLoop, Link, Wire, any_number, damaged, leaked_bytes
 from volume_client.places import NO_CACHE, LentCache, PagePlaces
-from volume_client.versions import Version
+from volume_client.versions import DATA
 
 pytestmark = pytest.mark.skipif(not has(), reason="no C extensions")
 
@@ -74,7 +74,7 @@ class _Machine:
             hashes[page % _SLOTS] ^= rng.random() < 0.01
         cache = LentCache(_page_file(stack, cached, decrypt), _SLOTS, tags, hashes, bytearray(_SLOTS))
         self.places = PagePlaces(
-            {page: Version(1, _page(rng)) for page in rng.sample(pages, 20)},
+            {page: (1, _page(rng)) for page in rng.sample(pages, 20)},
             {page: slot for slot, page in enumerate(rng.sample(pages, 10))},
             _page_file(stack, [_page(rng) for _ in range(10)], decrypt),
             cache if rng.random() < 0.9 else NO_CACHE,
@@ -185,7 +185,7 @@ def _committed(grant, block):
     if not (page := page if places.shared is None else _mapped(places.shared, page)):
         return bytes(PAGE)
     if page in places.memory:
-        return places.memory[page].data
+        return places.memory[page][DATA]
     content, slot = _stored(places.cache.file, page % _SLOTS), page % _SLOTS
     assert (places.cache.tags[slot], places.cache.hashes[slot]) == (
         page // _SLOTS + 1,

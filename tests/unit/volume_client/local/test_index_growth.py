@@ -4,7 +4,6 @@ import pytest
 
 from volume.page import ZERO_PAGE
 from volume_client.local import index
-from volume_client.page_cache import Version
 
 
 @pytest.mark.parametrize("is_committed", [False, True])
@@ -13,7 +12,7 @@ def test_far_pages_are_admitted_after_some_steps(is_committed: bool, monkeypatch
     cache, run, counts = index.CacheIndex(100), range(25, 27), []
     for _ in range(3):
         if is_committed:
-            cache.admit_each(dict.fromkeys(run, Version(1, ZERO_PAGE)))
+            cache.admit_each(dict.fromkeys(run, (1, ZERO_PAGE)))
         else:
             cache.admit(run, 2 * ZERO_PAGE, [1, 1])
         counts.append(cache.count)

@@ -15,7 +15,6 @@ from volume.limits import PAGE_SIZE_BYTES as PAGE
 from volume_client import native_pages
 from volume_client.local.index import CacheIndex
 from volume_client.local.old_versions import read_versions
-from volume_client.versions import Version
 
 pytestmark = pytest.mark.skipif(not native_pages.native, reason="no C extensions")
 
@@ -66,7 +65,7 @@ def _history(seed):
             assert found[-1].items() <= newest.items()
             others.append(index.forget(_pages(rng, base)))
             index.may_grow, lsns = rng.random() < 0.7, [0, *[2**40 + step] * 9]
-            versions = {page: Version(rng.choice(lsns), rng.randbytes(PAGE)) for page in _pages(rng, base)}
+            versions = {page: (rng.choice(lsns), rng.randbytes(PAGE)) for page in _pages(rng, base)}
             newest |= versions
             disk.write(rng, pieces := index.admit_each(versions))
             others += [pieces, index.count, [bytes(each) for each in index.lend()[2:]]]
@@ -84,10 +83,13 @@ def test_c_and_fallback_agree(seed, monkeypatch):
 @pytest.mark.parametrize(
     "versions",
     [
-        {1: Version(1, b"short")},
-        {1: Version(1, None)},
-        {-1: Version(1, bytes(PAGE))},
-        {2**60: Version(1, bytes(PAGE))},
+        {1: (1, b"short")},
+        {1: (1, None)},
+        {1: (1,)},
+        {1: [1, bytes(PAGE)]},
+        {1: (-1, bytes(PAGE))},
+        {-1: (1, bytes(PAGE))},
+        {2**60: (1, bytes(PAGE))},
     ],
 )
 def test_a_wrong_version_is_not_admitted(versions):

@@ -12,7 +12,6 @@ from volume.limits import GIB, MIB, PAGE_SIZE_BYTES
 from volume_client.local import index
 from volume_client.local.cache import FREE_BYTES_MIN, LocalCache
 from volume_client.local.size import default_bytes
-from volume_client.versions import Version
 from volume_client.volume import Volume
 
 PAGES = {PageNumber(number): page(str(number)) for number in range(1, 41)}
@@ -71,7 +70,7 @@ def test_a_large_index_is_saved_in_steps_without_newer_pages(monkeypatch: pytest
         saving = asyncio.create_task(cache._save(stamp := cache._source.stamp()))
         await asyncio.sleep(0)
         cache.forget([PageNumber(20)])
-        cache.keep_committed({PageNumber(20): Version(Lsn(volume.vdl + 1), page("newer"))})
+        cache.keep_committed({PageNumber(20): (Lsn(volume.vdl + 1), page("newer"))})
         await saving
         saved, its_stamp = index.CacheIndex.decode(files.index)
         assert (saved.among(PAGES), its_stamp) == (list(range(11, 20)), stamp)

@@ -15,9 +15,9 @@ from volume.limits import READ_PAGES_MAX
 from volume.page import ZERO_PAGE
 from volume_client import page_cache
 from volume_client.lifetime import Lifetime
-from volume_client.page_cache import PageCache, Version
+from volume_client.page_cache import PageCache
 from volume_client.reading.read_batcher import ReadBatcher
-from volume_client.versions import Versions
+from volume_client.versions import DATA, LSN, Version, Versions
 
 _SMALL = 4
 
@@ -46,8 +46,8 @@ class Storage:
         asyncio.get_running_loop().call_later(self._rng.random(), done, answer)
 
     def newest(self, page: PageNumber, lsn: Lsn) -> Version:
-        known = [version for version in self.versions.get(page, ()) if version.lsn <= lsn]
-        return known[-1] if known else Version(Lsn(0), ZERO_PAGE)
+        known = [version for version in self.versions.get(page, ()) if version[LSN] <= lsn]
+        return known[-1] if known else (Lsn(0), ZERO_PAGE)
 
 
 commits = st.tuples(st.just("commit"), st.sets(st.integers(1, 8), min_size=1, max_size=3))
@@ -76,13 +76,16 @@ def test_reads_give_the_newest_content(steps: list[tuple[str, object]], cached_p
 
         async def read(wanted: list[PageNumber]) -> None:
             found = await pages.read(wanted)
-            assert found == [storage.newest(page, last).data for page in wanted]
+            assert found == [storage.newest(page, last)[DATA] for page in wanted]
 
         def check_memory() -> None:
             for page in map(PageNumber, range(1, 9)):
                 assert cache.get(page) in (None, storage.newest(page, last))
                 run = range(page, min(9, page + 3))
-                assert pages.get_run(run) in (None, b"".join(storage.newest(each, last).data for each in run))
+                assert pages.get_run(run) in (
+                    None,
+                    b"".join(storage.newest(each, last)[DATA] for each in run),
+                )
 
         async def scan(run: range) -> None:
             fetched = asyncio.Event()
@@ -93,7 +96,7 @@ def test_reads_give_the_newest_content(steps: list[tuple[str, object]], cached_p
         wrong = []
 
         def check_direct(run: range, content: bytes | None) -> None:
-            if content not in (None, b"".join(storage.newest(page, last).data for page in run)):
+            if content not in (None, b"".join(storage.newest(page, last)[DATA] for page in run)):
                 wrong.append(run)
 
         reading = []
@@ -103,7 +106,7 @@ def test_reads_give_the_newest_content(steps: list[tuple[str, object]], cached_p
                 for page in sorted(what):
                     last = Lsn(last + 1)
                     content = f"{page} at {last}".encode().ljust(len(ZERO_PAGE))
-                    version = Version(last, content if step == "commit" else ZERO_PAGE)
+                    version = (last, content if step == "commit" else ZERO_PAGE)
                     storage.versions.setdefault(page, []).append(version)
                     cache.commit(page, version)
                 cache.trim()
@@ -186,7 +189,7 @@ def test_a_run_never_gives_a_page_that_a_commit_has_changed(
     commit_after_s: float | None, is_durable: bool
 ) -> None:
     async def main() -> None:
-        (pages, _, _), page, version = _batcher(64), PageNumber(5), Version(Lsn(1), b"x" * len(ZERO_PAGE))
+        (pages, _, _), page, version = _batcher(64), PageNumber(5), (Lsn(1), b"x" * len(ZERO_PAGE))
         cache = pages.cache
         if commit_after_s is None:
             cache.commit(page, version)
@@ -195,7 +198,7 @@ def test_a_run_never_gives_a_page_that_a_commit_has_changed(
             await asyncio.sleep(commit_after_s)
             cache.commit(page, version)
         await asyncio.sleep(2)
-        assert pages.get_run(range(4, 6)) == ZERO_PAGE + version.data
+        assert pages.get_run(range(4, 6)) == ZERO_PAGE + version[DATA]
         cache.vdl = Lsn(is_durable)
         await pages.read([PageNumber(other) for other in range(100, 150)])
         assert cache.get(page) == (None if is_durable else version)

@@ -8,7 +8,7 @@ from volume.ids import Lsn, PageNumber
 from volume.limits import PAGE_SIZE_BYTES
 from volume.page import ZERO_PAGE
 from volume.redo_record import FLAG_CPL, FLAG_WHOLE_PAGE, RedoRecord, apply_records, encode_record
-from volume_client.page_cache import PageCache, Version
+from volume_client.page_cache import PageCache
 from volume_client.writing import redo
 from volume_client.writing.redo import Redo
 
@@ -41,7 +41,7 @@ def test_records_give_the_pages(commits: list[tuple[dict, set]], whole_one_in: i
                 after = apply_records(change.page, known.get(change.page, ZERO_PAGE), encode_record(record))
                 assert after == content[change.page]
                 known[change.page] = after
-                cache.commit(change.page, Version(Lsn(lsn), after))
+                cache.commit(change.page, (Lsn(lsn), after))
                 assert change.flags & FLAG_WHOLE_PAGE or whole_one_in > 1
             for page in forgotten:
                 cache._pages.pop(page, None)
