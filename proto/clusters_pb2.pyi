@@ -520,6 +520,7 @@ class MakeClusterRequest(_message.Message):
     DELETION_PROTECTION_FIELD_NUMBER: _builtins.int
     IS_STAGING_FIELD_NUMBER: _builtins.int
     PREPARE_SCRIPT_FIELD_NUMBER: _builtins.int
+    KEEPS_WAL_FIELD_NUMBER: _builtins.int
     LOGIN_FIELD_NUMBER: _builtins.int
     IMPORTING_FIELD_NUMBER: _builtins.int
     CLAIM_FIELD_NUMBER: _builtins.int
@@ -546,6 +547,8 @@ class MakeClusterRequest(_message.Message):
     """a script runs in this clone, so it admits only administrators"""
     prepare_script: _builtins.str
     """every reset must run it again"""
+    keeps_wal: _builtins.bool
+    """a PostgreSQL clone keeps its source's last WAL, so that a command can read it"""
     @_builtins.property
     def at(self) -> _control_pb2.Moment: ...
     @_builtins.property
@@ -590,13 +593,14 @@ class MakeClusterRequest(_message.Message):
         deletion_protection: _builtins.bool = ...,
         is_staging: _builtins.bool = ...,
         prepare_script: _builtins.str | None = ...,
+        keeps_wal: _builtins.bool = ...,
         login: _instance_pb2.CloneLogin | None = ...,
         importing: _instance_pb2.Import | None = ...,
         claim: _operations_pb2.Claim | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "at", b"at", "capacity", b"capacity", "claim", b"claim", "importing", b"importing", "login", b"login", "options", b"options", "prepare_script", b"prepare_script"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "at", b"at", "aurora_defaults", b"aurora_defaults", "capacity", b"capacity", "claim", b"claim", "deletion_protection", b"deletion_protection", "engine", b"engine", "engine_version", b"engine_version", "importing", b"importing", "is_staging", b"is_staging", "login", b"login", "name", b"name", "options", b"options", "own_options", b"own_options", "port", b"port", "prepare_script", b"prepare_script", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "at", b"at", "aurora_defaults", b"aurora_defaults", "capacity", b"capacity", "claim", b"claim", "deletion_protection", b"deletion_protection", "engine", b"engine", "engine_version", b"engine_version", "importing", b"importing", "is_staging", b"is_staging", "keeps_wal", b"keeps_wal", "login", b"login", "name", b"name", "options", b"options", "own_options", b"own_options", "port", b"port", "prepare_script", b"prepare_script", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__prepare_script: _TypeAlias = _typing.Literal["prepare_script"]  # noqa: Y015
     _WhichOneofArgType__prepare_script: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script"]  # noqa: Y015

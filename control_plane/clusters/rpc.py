@@ -2,7 +2,8 @@
 
 import os
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
+from typing import Final
 
 from clients.capacity import capacity_from
 from clients.instance import clone_login_from, import_from, import_message, software_from
@@ -50,6 +51,8 @@ from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_DEFAULT
 
+_KEEP_WAL: Final = {"wal_keep_size": "128MB"}
+
 
 class ClusterHandlers:
     """The RPC handlers for clusters, snapshots, instances, custom endpoints, API records and events."""
@@ -91,6 +94,8 @@ class ClusterHandlers:
         if request.own_options:
             inherited = ClusterParameters(admin=inherited.admin)
         options = _initial_parameters(engine, inherited, request.options)
+        if request.keeps_wal and engine is EngineName.POSTGRES:
+            options = replace(options, settings=tuple(sorted((dict(options.settings) | _KEEP_WAL).items())))
         software = _initial_software(state, engine, request)
 
         def finish(state: State) -> State:

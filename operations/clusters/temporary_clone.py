@@ -51,10 +51,13 @@ def temporary_clone(
     time_us: int,
     *,
     is_staging: bool = False,
+    keeps_wal: bool = False,
 ) -> Iterator[TemporaryClone]:
     """Clone a cluster or a snapshot at a point in time (0: now), and delete the clone when the block exits."""
     name = f"{source[:_SOURCE_LENGTH_MAX]}-at-{secrets.token_hex(6)}"
-    request = MakeClusterRequest(name=name, source=source, at=Moment(time_us=time_us), is_staging=is_staging)
+    request = MakeClusterRequest(
+        name=name, source=source, at=Moment(time_us=time_us), is_staging=is_staging, keeps_wal=keeps_wal
+    )
     with _owning(client, request):
         created = make_cluster(client, request)
         try:

@@ -9,6 +9,7 @@ from cluster.engines.table_name import TableName
 from operations.comparison.coverage import Compared
 from operations.comparison.tables import Table, TableReader, Value
 from operations.history.undo_dialect import UndoDialect
+from operations.text import counted
 
 ANSWER_ROWS_MAX: Final = 1000
 
@@ -42,6 +43,30 @@ class Result(NamedTuple):
     row_count: int
 
 
+class Transactions(NamedTuple):
+    """The number of transactions that have committed between two states, in all databases of the cluster."""
+
+    committed: int
+    is_exact: bool = True
+    """False if the engine's log covers only a part of the span, so that there may be more."""
+
+    def __str__(self) -> str:
+        if self.is_exact:
+            return counted(self.committed, "transaction")
+        return (
+            f"at least {counted(self.committed, 'transaction')}"
+            if self.committed
+            else "an unknown number of transactions"
+        )
+
+    def exceeds(self, limit: int) -> bool:
+        """Return True unless there are certainly at most `limit`."""
+        return self.committed > limit or not self.is_exact
+
+
+UNCOUNTED: Final = Transactions(0, is_exact=False)
+
+
 class HistoryEngine(Protocol):
     """An engine's driver. Failures raise `ERROR`, or CommandFailed."""
 
@@ -65,6 +90,9 @@ class HistoryEngine(Protocol):
 
     def undo_dialect(self, old: Any, new: Any, live: Any) -> UndoDialect:
         """Return the dialect for three results of `reader`."""
+
+    def transactions_between(self, old: Server, new: Server) -> Transactions:
+        """Count the transactions that the temporary clone `new` has, and `old` lacks."""
 
     def has_database(self, server: Server) -> bool:
         """Return whether the login's database exists. `reader` must have succeeded."""

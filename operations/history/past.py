@@ -16,7 +16,7 @@ from operations.deployment.engines import client_bindir, use_password
 from operations.deployment.sql_target import connection_target
 from operations.errors import CommandFailed
 from operations.history.bisection import Commit
-from operations.history.engine import HistoryEngine, Server
+from operations.history.engine import UNCOUNTED, HistoryEngine, Server, Transactions
 from proto.control_pb2 import FindPointReply, FindPointRequest, Moment
 from volume.errors import QuorumLost, VolumeBusy, no_such_cluster
 
@@ -92,8 +92,14 @@ class Past:
             if not each.time_us:
                 catch_up(self.client, each.source)
         with ExitStack() as stack:
-            clones = [stack.enter_context(temporary_clone(self.client, *each)) for each in states]
+            clones = [
+                stack.enter_context(temporary_clone(self.client, *each, keeps_wal=True)) for each in states
+            ]
             yield list(map(self._server_of, clones))
+
+    def transactions_between(self, old: Server, new: Server) -> Transactions:
+        """Count the transactions between two results of `opened`. A backtrack reverses an unknown number."""
+        return self.engine.transactions_between(old, new) if old.time_us <= new.time_us else UNCOUNTED
 
     def _server_of(self, clone: TemporaryClone) -> Server:
         status = clone.wait(self.client, self.dir)

@@ -24,9 +24,13 @@ _SCHEMA_CHARACTERS_MAX: Final = 100_000
 
 def when(run: Run) -> None:
     with _past(run) as past:
-        change, clones = find_change(past, run.cluster, run.arguments["sql"], run.arguments["since_us"], 0)
+        change, transactions, clones = find_change(
+            past, run.cluster, run.arguments["sql"], run.arguments["since_us"], 0
+        )
     old, new = side_of(change.old_us, change.old), side_of(change.new_us, change.new)
-    run.saved.update(cluster=run.cluster, old=old, new=new, clones=clones)
+    run.saved.update(
+        cluster=run.cluster, old=old, new=new, transactions=transactions._asdict(), clones=clones
+    )
 
 
 def diff(run: Run) -> None:

@@ -6,7 +6,7 @@ from typing import Final
 from operations.comparison.text import printable
 from operations.errors import CommandFailed
 from operations.history.bisection import Bisection, Change
-from operations.history.engine import ANSWER_ROWS_MAX, Answer, Server
+from operations.history.engine import ANSWER_ROWS_MAX, Answer, Server, Transactions
 from operations.history.past import Past, State
 from operations.reporting import Update, progress
 from operations.text import counted
@@ -17,8 +17,8 @@ _ANSWER_WIDTH: Final = 200
 
 def find_change(
     past: Past, cluster: str, query: str, since_us: int, until_us: int
-) -> tuple[Change[Answer], int]:
-    """Return the change, and the number of clones that were asked. A time of 0 means no limit."""
+) -> tuple[Change[Answer], Transactions, int]:
+    """Return the change, its transactions, and the number of clones that were asked. A time of 0 means no limit."""
     with progress() as show:
         now_us = past.now_us(cluster)
         until_us = min(until_us or now_us, now_us)
@@ -32,7 +32,9 @@ def find_change(
                 f" {format_time_us(start_us)} and at {format_time_us(until_us)}. If it differed in between,"
                 " pass such a time as --since"
             )
-    return change, search.commits_asked
+        show("Counting the transactions of the change")
+        with past.opened(State(cluster, change.old_us), State(cluster, change.new_us)) as sides:
+            return change, past.transactions_between(*sides), search.commits_asked
 
 
 class _Asker:

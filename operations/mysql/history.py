@@ -9,7 +9,7 @@ import pymysql
 from pymysql.constants import ER
 
 from cluster.engines.mysql_names import quote_name
-from operations.history.engine import ANSWER_ROWS_MAX, Answer, Result, Server
+from operations.history.engine import ANSWER_ROWS_MAX, Answer, Result, Server, Transactions
 from operations.mysql.connections import connect as connect
 from operations.mysql.connections import connect_as_user
 from operations.mysql.connections import execute as execute
@@ -104,6 +104,20 @@ def reader(server: Server) -> Iterator[MysqlReader]:
 
 def undo_dialect(old: MysqlReader, new: MysqlReader, live: MysqlReader) -> MysqlUndo:
     return MysqlUndo(old, live)
+
+
+def transactions_between(old: Server, new: Server) -> Transactions:
+    """Count GTIDs. Each clone adds those of its own server, and purges a single one of a random server."""
+    with reader(old) as opened:
+        [(before,)] = opened.query("SELECT @@global.gtid_executed")
+    with reader(new) as opened:
+        [(added, purged, own)] = opened.query(
+            f"SELECT gtid_subtract(@@global.gtid_executed, {quote_text(before)}), @@global.gtid_purged, @@server_uuid"
+        )
+    markers = {each for each in re.split(r",\s*", purged) if each.partition(":")[2] == "1"}
+    sets = [each for each in re.split(r",\s*", added) if not each.startswith(own) and each not in markers]
+    ranges = re.findall(r":(\d+)(?:-(\d+))?", ",".join(sets))
+    return Transactions(sum(int(last or first) - int(first) + 1 for first, last in ranges))
 
 
 def has_database(server: Server) -> bool:

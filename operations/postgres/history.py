@@ -17,6 +17,7 @@ from operations.postgres import connections
 from operations.postgres.connections import error_text as error_text
 from operations.postgres.table_reader import PostgresReader
 from operations.postgres.table_restore.restore_table import restore_table as restore_table
+from operations.postgres.transactions import transactions_between as transactions_between
 from operations.postgres.undo_dialect import PostgresUndo
 from runtime.sql.environment import program_environment
 

@@ -8,7 +8,7 @@ import typer
 from operations.history.past import State, open_past
 from operations.history.queries import side_of
 from operations.history.search import answer_text, find_change
-from operations.reporting import command
+from operations.reporting import command, notice
 from operations.times import parse_time_us
 from runtime.files.user_files import checked_utf8, chunks_of, decode_text
 from sixfold.display.output import console, json_result
@@ -68,15 +68,24 @@ def when(
     if until_us and since_us > until_us:
         raise typer.BadParameter("--since must be before --until")
     with open_past(cluster, dir, control, database) as past:
-        change, clones = find_change(past, cluster, query, since_us, until_us)
+        change, transactions, clones = find_change(past, cluster, query, since_us, until_us)
     old, new = side_of(change.old_us, change.old), side_of(change.new_us, change.new)
     options = (*(("--database", database) if database else ()), "--at", old["time"], "--to", new["time"])
-    with json_result(as_json, cluster=cluster, old=old, new=new, clones=clones):
+    with json_result(
+        as_json, cluster=cluster, old=old, new=new, transactions=transactions._asdict(), clones=clones
+    ):
         console.out(f"Until {old['time']}: {answer_text(change.old)}")
         console.out(f"From  {new['time']}: {answer_text(change.new)}")
-        for purpose, name in (("see", "diff"), ("reverse", "undo")):
+        if transactions.exceeds(1):
+            notice(
+                f"this span has {transactions}, so the undo below refuses to run. Check the span with the diff"
+            )
+        for purpose, words in (
+            ("see", ("diff", *options)),
+            ("reverse", ("undo", *options, "--max-transactions", "1")),
+        ):
             console.out(
-                f"To {purpose} the change: {command(name, *options, dir=dir, control=control, cluster=cluster)}"
+                f"To {purpose} the change: {command(*words, dir=dir, control=control, cluster=cluster)}"
             )
 
 
@@ -138,6 +147,10 @@ def undo(
     skip_changed: Annotated[
         bool, typer.Option("--skip-changed", help="Keep the rows that have changed since, and undo the rest.")
     ] = False,
+    max_transactions: Annotated[
+        int | None,
+        typer.Option(metavar="N", min=1, help="Refuse if more transactions have committed in the span."),
+    ] = None,
     database: Database = None,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
@@ -157,7 +170,16 @@ def undo(
     if old.time_us >= new.time_us:
         raise typer.BadParameter("--at must be before --to")
     with open_past(cluster, dir, control, database) as past:
-        undo_span(past, old, new, tables or [], apply=apply, skip_changed=skip_changed, as_json=as_json)
+        undo_span(
+            past,
+            old,
+            new,
+            tables or [],
+            apply=apply,
+            skip_changed=skip_changed,
+            max_transactions=max_transactions,
+            as_json=as_json,
+        )
 
 
 def restore_table(

@@ -13,6 +13,7 @@ from operations.comparison.compare import TableDifference, other_differences
 from operations.comparison.text import difference_json, printable, summary_lines
 from operations.deployment.control_client import SLOW_S_MAX
 from operations.errors import CommandFailed
+from operations.history.engine import Transactions
 from operations.history.past import Past, State
 from operations.history.selection import select_tables
 from operations.history.undo_script import UndoScript
@@ -26,10 +27,18 @@ from volume.errors import VolumeError
 
 
 def undo_span(
-    past: Past, old: State, new: State, tables: list[str], *, apply: bool, skip_changed: bool, as_json: bool
+    past: Past,
+    old: State,
+    new: State,
+    tables: list[str],
+    *,
+    apply: bool,
+    skip_changed: bool,
+    max_transactions: int | None,
+    as_json: bool,
 ) -> None:
     with ExitStack() as stack:
-        script, differences = _prepare(past, old, new, tables, stack)
+        script, differences, transactions = _prepare(past, old, new, tables, max_transactions, stack)
         with text_output(as_json=as_json or not apply):
             print_lines(summary_lines(differences))
             if not any(each.rows_differ for each in differences):
@@ -45,11 +54,12 @@ def undo_span(
                 console.out(f"A snapshot has the state before the undo. To delete it: {how}")
             elif not script.is_empty:
                 console.out("Nothing was changed. Add --apply to run the SQL.")
-            console.out(str(script.compared))
+            console.out(f"{script.compared} The span has {transactions}.")
         result = {
             "cluster": old.source,
             "tables": list(map(difference_json, differences)),
             "compared": asdict(script.compared),
+            "transactions": transactions._asdict(),
             "rows": script.rows,
             "skipped": script.conflicts,
             "related": script.related,
@@ -62,8 +72,8 @@ def undo_span(
 
 
 def _prepare(
-    past: Past, old: State, new: State, tables: list[str], stack: ExitStack
-) -> tuple[UndoScript, list[TableDifference]]:
+    past: Past, old: State, new: State, tables: list[str], max_transactions: int | None, stack: ExitStack
+) -> tuple[UndoScript, list[TableDifference], Transactions]:
     engine, writer = past.engine, past.writer_of(old.source)
     with (
         past.opened(old, new) as sides,
@@ -74,6 +84,13 @@ def _prepare(
     ):
         if len({each.login.database for each in (*sides, writer)}) > 1:
             raise CommandFailed("the default database was dropped or renamed: choose one with --database")
+        transactions = past.transactions_between(*sides)
+        if max_transactions and transactions.exceeds(max_transactions):
+            raise CommandFailed(
+                f"nothing was undone, because that span has {transactions}, and an undo reverses all of them."
+                " Check it with `sixfold diff --rows`. If the mistake made every change, or every change of the"
+                " tables that you choose with --table, repeat the undo without --max-transactions"
+            )
         notices = []
         if engine.schema_text(sides[0]) != engine.schema_text(sides[1]):
             notices.append(
@@ -91,7 +108,7 @@ def _prepare(
     for each in script.notices:
         notice(printable(each))
     script.notices += left_out
-    return script, differences
+    return script, differences, transactions
 
 
 def _report_conflicts(script: UndoScript, *, skip: bool) -> None:

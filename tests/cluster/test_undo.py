@@ -5,8 +5,10 @@ import os
 import shlex
 import signal
 import subprocess
+import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import UTC, datetime
 
@@ -42,11 +44,14 @@ def deployment(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPath
         cluster.down()
 
 
+def _connect(cluster: Cluster):
+    scheme = "mysql" if cluster.engine is EngineName.MYSQL else "postgresql"
+    return DRIVERS[cluster.engine].connect(f"{scheme}://sixfold@127.0.0.1:{cluster.port}/main")
+
+
 @pytest.fixture
 def session(deployment: Cluster) -> Iterator:
-    scheme = "mysql" if deployment.engine is EngineName.MYSQL else "postgresql"
-    url = f"{scheme}://sixfold@127.0.0.1:{deployment.port}/main"
-    with closing(DRIVERS[deployment.engine].connect(url)) as opened:
+    with closing(_connect(deployment)) as opened:
         run_transactions(opened, _SHOP)
         yield opened
     assert _names(deployment, "-at-") == []
@@ -86,6 +91,61 @@ def test_when_finds_the_bad_transaction_and_undo_removes_only_that(deployment: C
         assert found["old"]["rows"] == [["0"]]
         deployment.must("undo", "--at", found["old"]["time"], "--to", found["new"]["time"], "--apply")
         assert history.contents(session) == without.contents(session)
+
+
+def _printed_undo(cluster: Cluster, question: str, since: str) -> list[str]:
+    printed = cluster.must("when", question, "--since", since).splitlines()
+    return [*shlex.split(printed[3].partition(": ")[2])[1:], "--apply"]
+
+
+def test_savepoints_and_rollbacks_do_not_count_as_transactions(deployment: Cluster, session) -> None:
+    since = _now()
+    run_transactions(session, ["INSERT INTO orders (customer) VALUES (2)"])
+    if deployment.engine is EngineName.POSTGRES:  # the mistake then takes more than a WAL segment
+        run_transactions(session, ["ALTER TABLE customers ALTER name SET STORAGE EXTERNAL"])
+    wide = "INSERT INTO customers SELECT {0} * 100 + a.id * 10 + b.id, repeat('x', 60000) FROM orders a, orders b"
+    run_transactions(session, ["DELETE FROM orders WHERE id = 3", "ROLLBACK"])
+    mistake = [
+        "SAVEPOINT a",
+        "DELETE FROM orders WHERE id = 1",
+        "SAVEPOINT b",
+        *map(wide.format, range(1, 9)),
+    ]
+    run_transactions(session, mistake, ["INSERT INTO orders (customer) VALUES (2)"])
+    undo = _printed_undo(deployment, "SELECT count(*) FROM orders WHERE id = 1", since)
+    assert "The span has 1 transaction." in deployment.must(*undo)
+    assert rows(session, "SELECT count(*) FROM orders UNION ALL SELECT count(*) FROM customers") == [
+        (5,),
+        (2,),
+    ]
+
+
+def test_undo_refuses_more_transactions_than_its_limit(deployment: Cluster, session) -> None:
+    before = _now()
+    run_transactions(session, *([f"DELETE FROM orders WHERE id = {id}"] for id in (1, 2, 3)))
+    undo = ("undo", "--at", before, "--to", _now(), "--apply", "--json", "--max-transactions")
+    assert "has 3 transactions" in _refusal(deployment, *undo, "2")
+    assert rows(session, "SELECT count(*) FROM orders") == [(0,)]
+    assert json.loads(deployment.must(*undo, "3"))["transactions"] == {"committed": 3, "is_exact": True}
+    assert rows(session, "SELECT count(*) FROM orders") == [(3,)]
+
+
+def test_the_printed_undo_keeps_the_commits_that_share_the_flush(deployment: Cluster, session) -> None:
+    since, committing = _now(), threading.Barrier(12)
+
+    def commit(statement: str) -> None:
+        with closing(_connect(deployment)) as client, client.cursor() as cursor:
+            cursor.execute("BEGIN")
+            cursor.execute(statement)
+            committing.wait()
+            cursor.execute("COMMIT")
+
+    with ThreadPoolExecutor(committing.parties) as clients:
+        others = ["INSERT INTO orders (customer) VALUES (2)"] * (committing.parties - 1)
+        list(clients.map(commit, [*others[:5], "DELETE FROM orders WHERE id = 1", *others[5:]]))
+    result = deployment.run(*_printed_undo(deployment, "SELECT count(*) FROM orders WHERE id = 1", since))
+    assert result.returncode == 0 or "transactions, and an undo reverses all of them" in result.stderr
+    assert rows(session, "SELECT count(*) FROM orders WHERE id > 3") == [(len(others),)]
 
 
 def test_diff_and_undo_of_a_cascade(deployment: Cluster, session) -> None:

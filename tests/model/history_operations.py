@@ -54,6 +54,8 @@ def when(world: World) -> None:
     world.write(region, name)
     question = f"SELECT count(*) FROM numbers WHERE id = {victim}"
     found = _result(world.command(region, "when", question, "--cluster", name, "--since", since, "--json"))
+    if found["transactions"] != {"committed": 1, "is_exact": True}:
+        raise Violation("wrong count", f"`when` counts {found['transactions']} for a single DELETE")
     for side, expected in (("old", before), ("new", before - {victim})):
         query = "SELECT concat('n=', id) AS marked FROM numbers"
         printed = region.succeed("sql", "--cluster", name, "--at", found[side]["time"], query)

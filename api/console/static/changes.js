@@ -28,10 +28,13 @@ const answerText = ({ rows, error }) =>
 export function findChange(cluster, sql, time_s) {
   request("when", { cluster, sql, time_s }, "Searching the history with temporary clones…", (found) => {
     const line = (label, side) => h("tr", {}, h("td", {}, `${label} ${side.time}`), h("td", {}, answerText(side)));
-    const undo = h("pre", {}, `sixfold undo --cluster ${cluster} --at '${found.old.time}' --to '${found.new.time}'`);
+    const undo = h("pre", {}, `sixfold undo --cluster ${cluster} --at '${found.old.time}' --to '${found.new.time}' --max-transactions 1`);
+    const { committed, is_exact } = found.transactions ?? {};
+    const shared = `This span has ${is_exact ? committed : "an unknown number of"} transactions, so the undo refuses to run.`;
     const onclick = () => compare(cluster, found.old.time_s, found.new.time_s, undo);
     return [
       table("The change", ["Time", "Answer"], [line("Until", found.old), line("From", found.new)]),
+      ...(is_exact && committed <= 1 ? [] : [h("p", {}, shared)]),
       undo,
       h("button", { id: "show-change", onclick }, "Show what changed"),
     ];
