@@ -5,7 +5,7 @@ It replaces the text between `<!-- bench: NAME -->` and the next `<!-- end -->`.
 
 import argparse
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -61,9 +61,9 @@ def one_machine(results: Results) -> tuple[str, list[Bar]]:
     return table.compact() if bars else "", bars
 
 
-def three_machines(results: Results) -> tuple[str, list[Bar]]:
-    """Return the table and the bars of the runs of bench/cloud.py, PostgreSQL's first."""
-    table, bars, notes = TextTable(("Run", *_CLOUD_COLUMNS, "Cores busy")), list[Bar](), ""
+def three_machines(results: Results) -> str:
+    """Return the table of the runs of bench/cloud.py, PostgreSQL's first."""
+    table, notes = TextTable(("Run", *_CLOUD_COLUMNS, "Cores busy")), ""
     for name in sorted(results, key=lambda each: ("mysql" in each, each)):
         for run in rows_of(results[name], "Conditions"):
             load = run["Conditions"].replace("oltp_read_write", "MySQL read-write")
@@ -74,25 +74,12 @@ def three_machines(results: Results) -> tuple[str, list[Bar]]:
                 table.add(title if side is sides[0] else "", *cells, detail["Cores busy"])
             if "slow disk" in load:
                 notes += _slow_disk_note(sides)
-            if "fixed rate" not in load:
-                bars += _cloud_bars(load, sides)
-    return table.compact() + notes if table.rows else "", bars
+    return table.compact() + notes if table.rows else ""
 
 
 def _slow_disk_note(sides: list[dict[str, str]]) -> str:
     factors = (f"{each['p99, second half to second quarter']} ({each['Database']})" for each in sides)
     return f"\nWhen the writer's disk slows to a tenth, p99 changes by a factor of {' and '.join(factors)}.\n"
-
-
-def _cloud_bars(load: str, sides: list[dict[str, str]]) -> Iterator[Bar]:
-    ours = [each for each in sides if each["Database"].startswith("Sixfold")]
-    for peer in (each for each in sides if each not in ours and "Ratio" in each):
-        for side in ours:
-            yield Bar(
-                load + side["Database"].removeprefix("Sixfold"),
-                _number(side["Ratio"]) / _number(peer["Ratio"]),
-                f"{side['Memory, MiB']} against {peer['Memory, MiB']} MiB",
-            )
 
 
 def with_section(page: str, name: str, text: str) -> str:
@@ -106,18 +93,13 @@ def with_section(page: str, name: str, text: str) -> str:
 
 
 def generated(results: Results) -> dict[Path, str]:
-    """Return the contents of the page and of the chart."""
-    (cloud, cloud_bars), (local, local_bars) = three_machines(results), one_machine(results)
+    """Return the contents of the page and of the chart. Runs on three machines are no steady state, so it omits them."""
+    cloud, (local, bars) = three_machines(results), one_machine(results)
     panels = (
-        Panel(
-            "Three machines, limited by their disks",
-            "Machines and disks are simulated. The peer has two standbys. Right: a machine's memory, Sixfold's against the peer's.",
-            cloud_bars,
-        ),
         Panel(
             "One machine, limited by CPU",
             "All processes share the cores and one disk, without a memory limit. Busy tables exceed the buffers; small ones fit.",
-            local_bars,
+            bars,
         ),
     )
     return {

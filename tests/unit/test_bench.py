@@ -411,12 +411,8 @@ def _cloud_result(*words):
     return {cloud.result_name(options): "\n".join(str(each) for each in tables if each.rows)}
 
 
-def test_the_chart_compares_with_each_peer_but_not_at_a_fixed_rate():
-    text, bars = page.three_machines(_cloud_result() | _cloud_result("--rate=50", "--slow-disk"))
-    assert bars == [
-        ("TPC-B, no reader", 3.0, "512 against 512 MiB"),
-        ("TPC-B, no reader", 2.0, "512 against 1,024 MiB"),
-    ]
+def test_the_page_has_each_run_on_three_machines():
+    text = page.three_machines(_cloud_result() | _cloud_result("--rate=50", "--slow-disk"))
     assert "| Sixfold, no reader | 512 | 300 (300 to 300) | 3.00 |" in text
     assert "1.50 (Sixfold, no reader)" in text
 
