@@ -26,7 +26,7 @@ from tests.harness.waiting import wait_until
 
 STORED: Final = Path(__file__).parents[1] / "stored"
 
-_FORMAT_2, _FORMAT_3, _FORMAT_5 = "03c5d28", "e43732c", "9c14e26"
+_FORMAT_2, _FORMAT_3, _FORMAT_4 = "03c5d28", "e43732c", "20b907d"
 _MAIN: Final = Database("127.0.0.1", 5440)
 """The default address, in the writer's own network."""
 _COMMAND_S_MAX: Final = 300
@@ -101,7 +101,7 @@ class _SampleWriter:
         return facts
 
     def write_later_format(self, commit: str) -> dict[str, str]:
-        self._start_main(*(("--segment-size", "16MiB") if commit == _FORMAT_5 else ()))
+        self._start_main(*(() if commit in (_FORMAT_3, _FORMAT_4) else ("--segment-size", "16MiB")))
         (script := self._folder.parent / "mask.sql").write_text("UPDATE item SET name = 'masked';")
         self._run("clone", "masked", "--prepare", str(script))
         self._run("create", "old", "--engine", "postgres", "--engine-version", "16")

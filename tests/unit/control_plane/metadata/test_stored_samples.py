@@ -74,7 +74,7 @@ async def test_format_3_becomes_typed_and_is_written_again_as_it_was(tmp_path):
     assert parsed(encode_changes(State(), to_format_8(state))) == parsed(before)
 
 
-@pytest.mark.parametrize("commit", ["03c5d28", "e43732c", "20b907d", "9c14e26"])
+@pytest.mark.parametrize("commit", ["03c5d28", "e43732c", "20b907d", "9c14e26", "8da9920"])
 def test_a_backups_index_is_written_again_as_it_was(commit):
     stored = _extracted(sample_of(commit).archive, r"(^|/)backup/.*index/\w+")
     assert wrap(unwrap(BackupIndex, stored, "the index"), INDEX_FORMAT) == stored
