@@ -12,6 +12,7 @@ from cluster.operations import UNCHANGED_DATABASES, OperationStep, unchanged_tex
 from launcher.data_directory import DataDirectory
 from operations.clusters.catch_up import catch_up
 from operations.clusters.creation import make_cluster, wait_for_new_cluster
+from operations.clusters.script_databases import replaces_database, split_database
 from operations.clusters.scripts import check_needs_no_client, run_as_sql, with_commits
 from operations.clusters.software import described
 from operations.clusters.temporary_clone import temporary_clone
@@ -127,13 +128,22 @@ def prepare(server: Server, script: str, in_client: Callable[[str], bool] | None
                 f"the clone omits the source's prepared transactions ({count}), whose rows no script can see"
             )
         before = set(staging.fingerprints(server).values())
+        database, text = split_database(server.engine, script)
+        creates_it = database and (
+            replaces_database(server.engine, text, database) or not staging.has_database(server, database)
+        )
     except staging.ERROR as error:
         if not in_client:
             raise Declined(f"the worker cannot inspect the clone ({error})") from error
         raise CommandFailed(f"the script has failed to start, so nothing was changed: {error}") from error
+    script = text if creates_it else script  # it then begins in the default database
     if not (in_client(with_commits(server.engine, script)) if in_client else run_as_sql(server, script)):
         raise CommandFailed("the script has failed, so nothing was changed")
     try:
+        if creates_it and not staging.has_database(server, database):
+            raise CommandFailed(
+                f"the database {database!r} does not exist after the script, so nothing was changed. Check --database"
+            )
         after = staging.fingerprints(server)
         staging.renew_statistics(server)
     except staging.ERROR as error:

@@ -9,10 +9,16 @@ from urllib.parse import quote, unquote
 
 from cluster.engine import EngineName
 from cluster.engines.mysql_names import quote_name
+from operations.postgres.script_parts import PartKind, Script
 
 _HEADER: Final = re.compile(r"(?:USE|\\connect) .*? /\* --database (\S+) \*/")
 _CONNECT: Final = re.compile(
     r"""\\c(?:onnect)?\s+(?:-reuse-previous=on\s+)?(?:"((?:[^"]|"")+)"|'([^'"\\]+)'|(\w[\w.$-]*));*\s*(?:\\\\)?"""
+)
+_NAME: Final = rb'((?:"[^"]*")+|[^\s;(]+)'
+_REMOVES: Final = re.compile(
+    rb"drop\s+database\s+(?:if\s+exists\s+)?%b|alter\s+database\s+%b\s+(?:rename|set\s+tablespace)\b"
+    % (_NAME, _NAME)
 )
 
 
@@ -32,6 +38,18 @@ def split_database(engine: EngineName, script: str) -> tuple[str, str]:
     database = unquote(found[1]) if (found := _HEADER.match(script)) else ""
     header = with_database(engine, database, "")
     return (database, script.removeprefix(header)) if script.startswith(header) else ("", script)
+
+
+def replaces_database(engine: EngineName, script: str, database: str) -> bool:
+    """Return True if the script's first session drops or renames the database, which PostgreSQL refuses within it."""
+    for part in Script([script.encode()]).parts() if engine is EngineName.POSTGRES else ():
+        if part.kind is PartKind.COMMAND and re.match(rb"\\c(onnect)?\b", part.text):
+            break
+        if found := _REMOVES.match(part.code):
+            name = part.text[slice(*found.span(1 if found[1] else 2))].decode()
+            if database == (name[1:-1].replace('""', '"') if name.startswith('"') else name.lower()):
+                return True
+    return False
 
 
 def connect_target(command: str) -> str:

@@ -1,5 +1,6 @@
 """What Sixfold does in MySQL's staging clone before and after the script. The functions raise `ERROR`."""
 
+from functools import partial
 from typing import Final
 
 import pymysql
@@ -7,6 +8,7 @@ import pymysql
 from cluster.engines.mysql_names import quote_name
 from operations.history.engine import Server
 from operations.mysql.connections import connect, rows_of
+from operations.mysql.table_reader import stored_database
 
 ERROR: Final = pymysql.Error
 
@@ -20,6 +22,11 @@ _WRITES: Final = """SELECT convert(object_schema USING utf8mb4) COLLATE utf8mb4_
 _SPACE_IDS: Final = """SELECT convert(substring_index(name, '/', 1) USING utf8mb4) COLLATE utf8mb4_bin, sum(space)
   FROM information_schema.innodb_tablespaces_brief GROUP BY 1"""
 """TRUNCATE writes no rows, but gives the table a new tablespace."""
+
+
+def has_database(server: Server, name: str) -> bool:
+    with connect(server) as session:
+        return stored_database(partial(rows_of, session), name) is not None
 
 
 def roll_back_prepared(server: Server) -> int:

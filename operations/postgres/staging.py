@@ -34,6 +34,11 @@ _OTHER_SESSIONS: Final = """SELECT 1 FROM pg_stat_activity
 _EXIT_S_MAX: Final = 10.0
 
 
+def has_database(server: Server, name: str) -> bool:
+    with _connect_to_any(server) as session:
+        return bool(session.execute("SELECT FROM pg_database WHERE datname = %s::name", [name]).rowcount)
+
+
 def roll_back_prepared(server: Server) -> int:
     """Roll back all prepared transactions, and return their number."""
     with connect(server) as first:

@@ -92,7 +92,29 @@ def test_the_databases_that_a_script_misses_are_reported(postgres, in_client) ->
         with connect(in_database(server, odd)) as session:
             assert session.execute("TABLE public.t").fetchall() == [("kept",)]
         assert run(f"UPDATE s.t SET a = 0; ALTER DATABASE {quoted} RENAME TO renamed") == ["renamed"]
-        with pytest.raises(CommandFailed, match="script has failed"):
-            run(script)
+        with pytest.raises(CommandFailed, match="nothing was changed"):
+            run(with_database(server.engine, odd, "SELECT 1"))
     finally:
         postgres.run(f"DROP DATABASE IF EXISTS {quoted}", "DROP DATABASE IF EXISTS renamed")
+
+
+def test_a_script_may_create_or_replace_its_database(database) -> None:
+    server = database.server
+
+    def run(text):
+        prepare(server, with_database(server.engine, "made", text))
+
+    try:
+        with pytest.raises(CommandFailed, match="'made' does not exist after the script"):
+            run("SELECT 1")
+        run("CREATE DATABASE made")
+        run("CREATE TABLE old (a int)")
+        run("/* first */ DROP DATABASE IF EXISTS made; CREATE DATABASE made")
+        run("CREATE TABLE old (a int)")  # this fails unless the database is new
+        if server.engine is EngineName.POSTGRES:
+            run(
+                'CREATE DATABASE fresh; ALTER DATABASE "made" RENAME TO gone; ALTER DATABASE fresh RENAME TO made'
+            )
+            run("CREATE TABLE old (a int);\n\\c gone\nDROP DATABASE made; CREATE DATABASE made; TABLE old")
+    finally:
+        database.run("DROP DATABASE IF EXISTS made", "DROP DATABASE IF EXISTS gone")
