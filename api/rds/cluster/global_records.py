@@ -9,6 +9,7 @@ from typing import Final
 
 from api.arns import ACCOUNT, arn, name_in
 from api.control_client import ControlClient
+from api.current_request import IS_TERRAFORM
 from api.errors import ApiError
 from api.rds.cluster.regions import may_have_regions, regions_of
 from api.rds.descriptions import cluster_fields
@@ -155,7 +156,16 @@ def global_fields(found: Global) -> Fields:
     real |= pick(source if members else {}, "EngineVersion") | pick(
         found.record.fields, "GlobalClusterResourceId"
     )
+    real["Endpoint"] = found.record.fields.get("Endpoint") or _members_endpoint(found)
     return usual | found.record.fields | real
+
+
+def _members_endpoint(found: Global) -> str | None:
+    """Return the endpoint of the primary, or else of this deployment's member, for lack of a host of its own."""
+    primaries = (each.cluster for each in found.regions.members if each.role == "primary")
+    name = next(primaries, "") if found.regions.is_local else found.source
+    cluster = found.inventory.clusters.get(name)
+    return cluster_fields(found.inventory, cluster)["Endpoint"] if cluster else None
 
 
 def _failover_state(found: Global) -> Fields | None:
@@ -177,7 +187,8 @@ def replication_fields(found: Global) -> dict[str, Fields]:
     members = found.members
     primary = next((key for key, each in members.items() if each.role == "primary"), None)
     of_primary: Fields = {"ReadReplicaIdentifiers": [key for key in members if key != primary]}
-    of_secondary: Fields = {"ReplicationSourceIdentifier": primary}
+    # Terraform would detach a secondary whose configuration neither sets nor ignores this field.
+    of_secondary: Fields = {} if IS_TERRAFORM.get() else {"ReplicationSourceIdentifier": primary}
     return {
         key: (of_primary if key == primary else of_secondary) | {GLOBAL_CLUSTER: found.name}
         for key in members

@@ -86,7 +86,7 @@ resource "aws_rds_cluster" "primary" {
   master_username = "root"
   master_password = var.password
 
-  # A secondary reports its primary here. Without this, the next apply would detach it, as on Aurora.
+  # On Aurora, a secondary reports its primary here. Without this, the next apply would detach it.
   lifecycle {
     ignore_changes = [replication_source_identifier]
   }

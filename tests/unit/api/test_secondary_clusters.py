@@ -272,6 +272,25 @@ async def test_descriptions_and_events_show_each_change_of_role(world):
 
 
 @simulated
+async def test_a_global_cluster_without_a_host_of_its_own_has_the_endpoint_of_its_primary(world):
+    _, one, two = await global_cluster(world)
+    await two.join()
+    await two.add_instance()
+    for primary in (two, one):
+        found = (await primary.become_primary())["GlobalCluster"]
+        assert found["Endpoint"] == (await primary.described())["Endpoint"]
+
+
+@simulated
+async def test_terraform_sees_no_replication_source_which_it_would_remove(world):
+    _, one, two = await global_cluster(world)
+    await two.join()
+    assert (await two.described())["ReplicationSourceIdentifier"] == one.arn
+    IS_TERRAFORM.set(True)
+    assert "ReplicationSourceIdentifier" not in await two.described()
+
+
+@simulated
 async def test_a_new_version_reaches_all_members_or_stops_terraform(world):
     _, one, two = await global_cluster(world)
     await two.join()
