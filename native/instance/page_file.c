@@ -2,6 +2,8 @@
 #include "python/fields.h"
 #include "io.h"
 
+#include <errno.h>
+#include <sys/mman.h>
 #include <unistd.h>
 
 enum { SYS_CACHESTAT = 451 }; /* on x86-64 and arm64 */
@@ -30,11 +32,34 @@ static bool lacks_cached_slots(PageFile file, u64 slot, int count) {
     return first < end;
 }
 
+/* overlayfs and tmpfs refuse RWF_NOWAIT, and `cachestat` finds no page on overlayfs. A read beyond the end asks no
+ * disk. */
+static bool refuses_nowait(int fd) {
+    struct iovec part = {&(u8){0}, 1};
+    return io == &linux_io && preadv2(fd, &part, 1, INT64_MAX / 2, RWF_NOWAIT) < 0 && errno == EOPNOTSUPP;
+}
+
+/* This works on every file system, but needs a mapping. */
+static bool is_in_memory(int fd, u64 at, size_t size) {
+    u8 cached[256];
+    u64 page = (u64)getpagesize(), skip = at % page, count = (skip + size + page - 1) / page;
+    ASSERT(count <= sizeof cached);
+    void *map = mmap(NULL, count * page, PROT_READ, MAP_SHARED, fd, (off_t)(at - skip));
+    if (map == MAP_FAILED) return false;
+    bool has_all = !mincore(map, count * page, cached);
+    munmap(map, count * page);
+    while (has_all && count) has_all = cached[--count] & 1;
+    return has_all;
+}
+
 bool read_slots(PageFile file, u64 slot, int count, u8 *to, int flags) {
-    /* Despite RWF_NOWAIT, recent kernels start to read missing pages, and wait while the disk's queue is full. */
-    if (flags && lacks_cached_slots(file, slot, count)) return false;
     struct iovec part = {to, (size_t)count * file.slot_bytes};
-    return io->preadv2(file.fd, &part, 1, (off_t)(slot * file.slot_bytes), flags) == (ssize_t)part.iov_len;
+    u64 at = slot * file.slot_bytes;
+    /* Despite RWF_NOWAIT, recent kernels start to read missing pages, and wait while the disk's queue is full. */
+    bool may_read = !flags || !lacks_cached_slots(file, slot, count);
+    if (may_read && io->preadv2(file.fd, &part, 1, (off_t)at, flags) == (ssize_t)part.iov_len) return true;
+    return flags && refuses_nowait(file.fd) && is_in_memory(file.fd, at, part.iov_len) &&
+           read_slots(file, slot, count, to, 0);
 }
 
 bool decrypt_page(PageFile file, u64 slot, const u8 *stored, u8 *to) {

@@ -24,7 +24,7 @@ def is_cached(fd: int, offset: int, size: int) -> bool:
         with mmap.mmap(fd, end - start, access=mmap.ACCESS_COPY, offset=start) as mapped:
             address = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(mapped)))
             return not _LIBC.mincore(address, ctypes.c_size_t(end - start), pages) and 0 not in pages.raw
-    except OSError:
+    except (OSError, ValueError):  # ValueError: the file has just become shorter
         return False
 
 

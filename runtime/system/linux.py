@@ -15,7 +15,6 @@ _timers: Final = _libc if hasattr(_libc, "timer_create") else ctypes.CDLL("librt
 _SYS_PIDFD_SEND_SIGNAL: Final = 424
 _SYS_PIDFD_OPEN: Final = 434
 _SYS_PIDFD_GETFD: Final = 438
-_SYS_CACHESTAT: Final = 451
 """x86-64 and arm64 use the same numbers."""
 
 _M_TRIM_THRESHOLD: Final = -1
@@ -37,7 +36,6 @@ _DETACH: Final = 2
 
 _PUNCH_HOLE_KEEP_SIZE: Final = 3
 _MFD_CLOEXEC: Final = 1
-_PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
 _PR_SET_PDEATHSIG: Final = 1
 _CLOCK_BOOTTIME: Final = 7
@@ -85,20 +83,6 @@ def punch_hole(file: int, offset: int, size: int) -> None:
     """Free a part of a file on the disk. It then reads as zeros."""
     result = _libc.fallocate(file, _PUNCH_HOLE_KEEP_SIZE, ctypes.c_int64(offset), ctypes.c_int64(size))
     _check(result, "punch a hole")
-
-
-def lacks_cached_pages(file: int, offset: int, size: int) -> bool:
-    """Return True if this part of a file is not all in the page cache. Always False before Linux 6.5."""
-    pages = range(offset // _PAGE_BYTES, (offset + size - 1) // _PAGE_BYTES + 1)
-    if _cached_pages(file, pages.start, len(pages)) >= len(pages):
-        return False
-    # On a busy machine, some kernels count too few pages of a range. The answer for one page is exact.
-    return not all(_cached_pages(file, page, 1) for page in pages)
-
-
-def _cached_pages(file: int, first: int, count: int) -> int:
-    part, counts = (ctypes.c_uint64 * 2)(first * _PAGE_BYTES, count * _PAGE_BYTES), (ctypes.c_uint64 * 5)()
-    return int(counts[0]) if _libc.syscall(_SYS_CACHESTAT, file, part, counts, 0) == 0 else count
 
 
 def memfd_create(name: str) -> int:

@@ -227,17 +227,7 @@ def _observe(seed):
         return unserved, machine.calls
 
 
-@pytest.fixture
-def reads_without_waiting():
-    with ExitStack() as stack:
-        try:
-            os.preadv(_page_file(stack, [bytes(PAGE)]).fd, [bytearray(1)], 0, os.RWF_NOWAIT)
-        except OSError:
-            pytest.skip("the file system of /var/tmp leaves every read to a thread")
-
-
 @pytest.mark.timeout(600)
-@pytest.mark.usefixtures("reads_without_waiting")
 @pytest.mark.parametrize("seeds", [400, pytest.param(10_000, marks=pytest.mark.long)])
 def test_reads_return_the_newest_content_and_refused_writes_change_nothing(seeds):
     met = Counter()
@@ -258,7 +248,6 @@ def test_reads_return_the_newest_content_and_refused_writes_change_nothing(seeds
     assert min(met.values()) >= seeds // 200, met
 
 
-@pytest.mark.usefixtures("reads_without_waiting")
 def test_no_memory_leaks():
     assert leaked_bytes(_observe, range(60)) < 500
 

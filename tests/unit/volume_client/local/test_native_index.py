@@ -31,10 +31,6 @@ class _Disk:
         os.write(fd, bytes(_SLOTS * self.file.slot_bytes))
         # C skips a page that the kernel has evicted, and `read_now` would not.
         self._locked = mmap.mmap(fd, 0, mmap.MAP_SHARED | _MAP_LOCKED, mmap.PROT_READ)
-        try:
-            os.preadv(fd, [bytearray(1)], 0, os.RWF_NOWAIT)
-        except OSError:
-            pytest.skip("the file system of /var/tmp cannot read without waiting")
 
     def write(self, rng, pieces):
         for offset, data in self._cipher.seal_pieces(pieces) if self._cipher else pieces:
