@@ -14,7 +14,8 @@ JUMP_US: Final = int(1e6 * JUMP_S)
 _TIME_BITS: Final = 53
 _TIME_MAX: Final = (1 << _TIME_BITS) - 1
 _PERIOD_MAX: Final = 1022
-"""Stamps stay below 2**63 - 1, which stands for any time."""
+ANY_TIME: Final = 2**63 - 1
+"""Stands for any time. Stamps stay below it."""
 
 
 def make_stamp(period: int, time_us: int) -> int:

@@ -18,6 +18,7 @@ from control_plane.state.models.core import (
     SlotHolder,
     shared_members,
 )
+from volume.commit_stamps import ANY_TIME as ANY_TIME
 from volume.commit_stamps import Neighbors, wall_us
 from volume.errors import InvalidRequest, QuorumLost
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn
@@ -35,7 +36,6 @@ A writer that logs 100,000 records a second needs four months to use them up.
 
 
 ANY_LSN: Final = Lsn(2**63 - 1)
-ANY_TIME: Final = 2**63 - 1
 
 
 class Bound(NamedTuple):
