@@ -2,8 +2,9 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Final, NamedTuple
 
-from volume.ids import Epoch, GroupId, Lsn, VolumeId
+from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, VolumeId
 
 
 @dataclass(frozen=True, slots=True)
@@ -16,6 +17,18 @@ class ReadPoint:
     """A segment with an older timeline must not serve the read: it may hold annulled records at or below `lsn`."""
     group_ends: Mapping[GroupId, Lsn]
     """Each group's last record at or below `lsn`. A segment whose SCL has reached that record can serve the read."""
+
+
+class StampedCommit(NamedTuple):
+    """Identifies a commit, and so the history up to it. Copies of a volume reuse its LSNs, but at other times."""
+
+    lsn: Lsn
+    group: GroupId
+    """The group of the commit's last record, which carries the stamp."""
+    stamp: int
+
+
+UNKNOWN_COMMIT: Final = StampedCommit(LSN_ZERO, GroupId(0), 0)
 
 
 @dataclass(frozen=True, slots=True)

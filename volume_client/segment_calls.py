@@ -8,13 +8,14 @@ from proto import storage_pb2 as pb
 from runtime.loops import for_each
 from runtime.rpc.storage_messages import tail_of
 from runtime.rpc.transport import Stream, Transport
+from volume.commit_stamps import ANY_TIME
 from volume.errors import DeadlineExceeded, InvalidRequest, PeerUnavailable, VolumeError, error_from_text
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, PageNumber, VolumeId
 from volume.limits import CALL_TIMEOUT_S
 from volume.quorum_set import Member
 from volume.read_point import ReadPoint
 from volume.recovery import SegmentTail
-from volume.timeline import Timeline
+from volume.timeline import EMPTY_TIMELINE, Timeline
 
 T = TypeVar("T")
 
@@ -188,6 +189,14 @@ class SegmentCalls:
         )
         reply = await self._node(address).ask(request, pb.ChangedPagesReply)
         return list(map(PageNumber, reply.page))
+
+    async def commit_stamp(self, address: str, group: GroupId, lsn: Lsn) -> int:
+        """Return the stamp of the commit that ends at this LSN, even if it is annulled, or 0 if the segment knows none."""
+        request = pb.LookBackRequest(
+            volume=self._volume, group=group, lsn=lsn, time_us=ANY_TIME, timeline=EMPTY_TIMELINE.encode()
+        )
+        reply = await self._node(address).ask(request, pb.LookBackReply)
+        return reply.commit_us if reply.commit_lsn == lsn else 0
 
     async def pin(self, address: str, holder: str, lsn: Lsn) -> tuple[frozenset[GroupId], bool]:
         """Keep the LSN readable for PIN_S. Return the groups that the node can read at this LSN, and whether its

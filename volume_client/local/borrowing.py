@@ -26,6 +26,9 @@ events = get_logger("volume_client.local_cache")
 _BORROW_S: Final = 600.0
 """After this time, the instance has cached what it uses, and frees the memory of the sibling's index."""
 
+_ATTEMPTS_MAX: Final = 4
+"""How many siblings are tried. The labels do not show which of them belong to a copy of the deployment."""
+
 _WAITS_MAX: Final = 8
 """How often one read waits for the disk. One request to storage is faster for the remaining pages."""
 
@@ -70,10 +73,17 @@ class BorrowedPages:
     async def run(self, own: CacheFiles, source: CacheSource, above: Lsn) -> None:
         """Use a sibling's pages for a while, if they are newer than this LSN."""
         with suppress(OSError):
-            files = choose_sibling(await own.siblings(), source.lineage(), above)
-            if files is not None and await self._open(files, source):
-                events.info("local_cache.borrows", pages=self.index.count)
-                await asyncio.sleep(_BORROW_S)
+            siblings = list(await own.siblings())
+            for _ in range(_ATTEMPTS_MAX):
+                if self._committed is None or not (
+                    files := choose_sibling(siblings, source.lineage(), above)
+                ):
+                    break
+                if await self._open(files, source):
+                    events.info("local_cache.borrows", pages=self.index.count)
+                    await asyncio.sleep(_BORROW_S)
+                    break
+                siblings.remove(files)
         self.stop()
 
     async def _open(self, files: SiblingFiles, source: CacheSource) -> bool:

@@ -12,7 +12,7 @@ class CacheStamp(NamedTuple):
 
     volume: VolumeId
     first_opened_us: int
-    """Distinguishes volumes of different deployments that have the same ID. 0 if unknown."""
+    """Distinguishes unrelated volumes that have the same ID, but not copies of one volume. 0 if unknown."""
     lsn: Lsn
 
     def has_volume_of(self, other: "CacheStamp") -> bool:
@@ -33,7 +33,10 @@ def lineage_of(stamp: CacheStamp, ancestors: Sequence[Ancestor]) -> Lineage:
 
 
 def common_state(cached: Lineage, now: Lineage) -> CacheStamp | None:
-    """Return the last state that is in both histories, or None if none is known."""
+    """Return the last state that is in both histories, or None if none is known.
+
+    This compares only names and LSNs. `CacheSource.validate` also proves that the cached state is not from a copy.
+    """
     if cached[0].has_volume_of(now[0]) and cached[0].lsn > now[0].lsn:
         return None  # storage may have been replaced by an older copy, which uses these LSNs again
     return next((min(one, other) for one in cached for other in now if one.has_volume_of(other)), None)

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from volume.ids import LSN_ZERO, GroupId, Lsn
 from volume.quorum import WRITE_QUORUM
 from volume.quorum_set import QuorumSet
+from volume.read_point import UNKNOWN_COMMIT, StampedCommit
 
 
 class SentCommit(NamedTuple):
@@ -23,6 +24,8 @@ class SentCommit(NamedTuple):
     """The LSN of the commit's last record, its consistency point."""
     ends: tuple[tuple[GroupId, Lsn], ...]
     """Each group that the commit changes, with the commit's last record in the group."""
+    stamp: int = 0
+    """The commit stamp, or 0 if it is unknown."""
 
 
 class DurableFrontier:
@@ -39,6 +42,12 @@ class DurableFrontier:
         self.durable_end: dict[GroupId, Lsn] = {}
         """Each group's last record at or below the VDL. A segment whose SCL has reached it can serve reads."""
         self._commits: deque[SentCommit] = deque()
+        self._stamped = SentCommit(LSN_ZERO, ())
+
+    def stamped_commit(self) -> StampedCommit:
+        """Return this writer's last durable commit whose stamp is known."""
+        lsn, ends, stamp = self._stamped
+        return next((StampedCommit(lsn, group, stamp) for group, end in ends if end == lsn), UNKNOWN_COMMIT)
 
     def add_group(self, group: GroupId, members: QuorumSet, end: Lsn) -> None:
         """Start to track a group. Its records up to `end` are durable."""
@@ -116,6 +125,8 @@ class DurableFrontier:
             oldest = commits.popleft()
             self.vdl = oldest.lsn
             self.durable_end.update(oldest.ends)
+            if oldest.stamp:
+                self._stamped = oldest
         assert vdl_before <= self.vdl <= self.last_sent
         return self.vdl > vdl_before
 

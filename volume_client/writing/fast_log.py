@@ -193,7 +193,9 @@ class FastLog:
         chains = list(zip(grant.end.chains, report.chains, strict=True))
         durable = [Frame(chain.group, lsn, data) for chain, ((lsn, data), _, _) in chains if data]
         in_flight = [Frame(chain.group, lsn, data) for chain, (_, (lsn, data), _) in chains if data]
-        self._log.on_sent((durable, in_flight), report.commit_sizes, report.commit_times, report.waited_s)
+        self._log.on_sent(
+            (durable, in_flight), report.commit_sizes, report.commit_times, report.waited_s, report.stamp
+        )
         batch = Batch(durable + in_flight)
         for client in grant.clients:
             client.on_sent(batch)

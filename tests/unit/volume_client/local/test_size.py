@@ -67,6 +67,7 @@ def test_a_cache_of_the_default_size_leaves_as_much_space_as_it_takes(shares_dis
 def test_a_large_index_is_saved_in_steps_without_newer_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scene(world: World) -> None:
         volume, cache, files = await _open(world)
+        await cache._note_commit(cache._source)
         saving = asyncio.create_task(cache._save(stamp := cache._source.stamp()))
         await asyncio.sleep(0)
         cache.forget([PageNumber(20)])
