@@ -33,7 +33,7 @@ from runtime.system.processor_time import process_tree_cpu_s
 from volume.errors import VolumeError
 from volume_client.local.bypass import BypassRule
 from volume_client.local.encrypted_files import EncryptedCacheFiles
-from volume_client.local.files import CacheDirectory, CacheFiles, make_private_directory
+from volume_client.local.files import CacheDirectory, CacheFiles
 
 _POLL_S: Final = 0.01
 
@@ -61,9 +61,9 @@ async def serve(config: InstanceConfig, policy: OwnersOnly, stopping: asyncio.Ev
             )
         while engine_lock.is_held(config.dir) and not stopping.is_set():
             await asyncio.sleep(_POLL_S)
-        if config.cache_dir:
-            make_private_directory(config.cache_dir)
-        cache_files: CacheFiles = CacheDirectory(config.pages_dir / "cache")
+        cache_files: CacheFiles = CacheDirectory(
+            config.pages_dir / "cache", creates_parent=bool(config.cache_dir)
+        )
         if key := load_data_key(config.encryption):
             cache_files = EncryptedCacheFiles(cache_files, key)
         instance = DbInstance(

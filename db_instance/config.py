@@ -56,7 +56,7 @@ class InstanceConfig:
 
     @property
     def pages_dir(self) -> Path:
-        """The directory of the local cache and of a reader's overlay."""
+        """The directory of the local cache."""
         return self.cache_dir or self.dir
 
     @property

@@ -98,6 +98,11 @@ class LocalOverlay(TransientStore):
     def local(self) -> LocalCache | None:
         return self.snapshot.runs.local
 
+    @property
+    def disk(self) -> Path:
+        """A path on the overlay's disk."""
+        return self._pages.local.path
+
     def traffic(self) -> tuple[int, int, int]:
         return self._pages_read + self.snapshot.traffic()[0], 0, 0
 

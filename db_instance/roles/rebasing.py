@@ -1,12 +1,12 @@
 """Decides when a reader moves to a newer read snapshot, and waits until that is safe (overlay/rebase.py)."""
 
 import asyncio
-import shutil
 from typing import Final, Protocol
 
 from clients.instance import WriterState
 from db_instance.engines.engine import EngineError
 from db_instance.overlay.evict import FileParts
+from db_instance.overlay.location import is_low
 from db_instance.overlay.memory_budget import MemoryBudget
 from db_instance.overlay.rebase import evict_from_kernel, rebase
 from db_instance.overlay.store import LocalOverlay
@@ -20,7 +20,6 @@ from runtime.uninterrupted import uninterruptible_exit_stack
 from volume.errors import VolumeError
 from volume.limits import GIB, MIB
 from volume.read_point import ReadPoint
-from volume_client.local.cache import FREE_BYTES_MIN
 from volume_client.view import ReadSnapshot
 
 GROWTH_BYTES: Final = 2 * GIB
@@ -82,7 +81,7 @@ class Rebasing:
         if not self.works:
             await asyncio.Future()
         clock, least_bytes = self._context.clock, 0
-        disk = load_of(self._context.config.pages_dir)
+        disk = load_of(self._overlay.disk)
         while True:
             await clock.sleep(_RETRY_S if self._errors.reason else until_tick(_POLL_S))
             self._memory.observe(clock.monotonic(), is_saturated=disk.use().is_saturated)
@@ -100,7 +99,7 @@ class Rebasing:
         by_memory = self._memory.growth_bytes_max(self._shared_files)
         if grown_bytes > min(GROWTH_BYTES, by_cache, by_memory) or self._overlay.snapshot.overdue_s:
             return True
-        return grown_bytes > GROWTH_BYTES // 8 and shutil.disk_usage(config.pages_dir).free < FREE_BYTES_MIN
+        return grown_bytes > GROWTH_BYTES // 8 and is_low(self._overlay.disk)
 
     async def _until_checkpoint(self) -> None:
         """Return when the writer has completed a checkpoint that covers every change in the overlay so far."""

@@ -40,6 +40,11 @@ class LocalPages:
         self.is_closed = False
         self._cipher = AeadCipher(Key.random()) if encrypted else None
 
+    @property
+    def path(self) -> Path:
+        """A path on the pages' disk. It stays valid if their directory is deleted."""
+        return Path(f"/proc/self/fd/{self.file.fd}") if self.file.fd >= 0 else self._folder
+
     def get(self, number: int) -> bytes:
         fd, slot_bytes, decrypt = self.file
         stored = os.pread(fd, slot_bytes, number * slot_bytes)

@@ -6,7 +6,6 @@ is validated like the instance's own. A page that no longer has its hash comes f
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from operator import sub
 from typing import Final, cast
 
@@ -72,7 +71,7 @@ class BorrowedPages:
 
     async def run(self, own: CacheFiles, source: CacheSource, above: Lsn) -> None:
         """Use a sibling's pages for a while, if they are newer than this LSN."""
-        with suppress(OSError):
+        try:
             siblings = list(await own.siblings())
             for _ in range(_ATTEMPTS_MAX):
                 if self._committed is None or not (
@@ -84,6 +83,10 @@ class BorrowedPages:
                     await asyncio.sleep(_BORROW_S)
                     break
                 siblings.remove(files)
+        except OSError:
+            pass  # the sibling reports its own disk
+        except Exception as error:
+            events.error("local_cache.bug", exc_info=error)
         self.stop()
 
     async def _open(self, files: SiblingFiles, source: CacheSource) -> bool:

@@ -1,6 +1,7 @@
 """The default size of the local cache."""
 
 import shutil
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -21,5 +22,9 @@ def default_bytes(disk_bytes: int, memory_bytes: int) -> int:
 
 def default_bytes_in(folder: Path) -> int:
     """Return the default size for a cache in this absolute directory, which need not exist yet."""
-    existing = next(each for each in (folder, *folder.parents) if each.exists())
-    return default_bytes(shutil.disk_usage(existing).total, usable_bytes())
+    disk_bytes = 0
+    for each in (folder, *folder.parents):
+        with suppress(OSError):  # the cache reports what is wrong with its directory
+            disk_bytes = shutil.disk_usage(each).total
+            break
+    return default_bytes(disk_bytes, usable_bytes())
