@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
+import tests.model.copy_operations
 import tests.model.history_operations
 import tests.model.import_operations
 import tests.model.region_operations  # noqa: F401 - registers its operations

@@ -31,6 +31,14 @@ def test_a_stored_operation_completes_after_its_worker_is_killed_at_any_step(tmp
     assert failure is None, f"{failure.violation}\nTo reproduce it: {plan.command()}"
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("configuration", ["postgres", "mysql,encrypted"])
+def test_a_copy_that_is_put_back_has_only_its_own_rows(tmp_path, configuration):
+    plan = Plan(Configuration.parse(configuration), (Step("roll-back"),))
+    failure = run(plan, tmp_path, print)
+    assert failure is None, f"{failure.violation}\nTo reproduce it: {plan.command()}"
+
+
 def test_the_printed_command_names_the_same_plan():
     for plan in (plan_of(seed, 20) for seed in range(20)):
         *_, configuration, _, steps = shlex.split(plan.command())
