@@ -23,7 +23,7 @@ from runtime.rpc.transport import Transport
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
 from volume.limits import CALL_TIMEOUT_S
-from volume.read_point import ReadPoint
+from volume.read_point import ReadPoint, StampedCommit
 from volume.typed_json import MALFORMED, as_object, typed
 
 INSTANCE: Final = Service(pb.DESCRIPTOR)
@@ -69,8 +69,9 @@ async def ask_writer(
     if len(point.group) != len(point.group_end):
         raise InvalidRequest(f"read point of {writer}: groups and ends do not pair up")
     ends = {GroupId(group): Lsn(end) for group, end in zip(point.group, point.group_end, strict=True)}
+    commit = StampedCommit(Lsn(point.commit_lsn), GroupId(point.commit_group), point.commit_stamp)
     return WriterState(
-        ReadPoint(Lsn(point.lsn), Epoch(point.timeline_epoch), ends),
+        ReadPoint(Lsn(point.lsn), Epoch(point.timeline_epoch), ends, commit),
         point.stalled,
         login_from(point.login),
         point.position,

@@ -1,22 +1,10 @@
 """Read points: consistent states of a volume. Later commits do not change what is read at a read point."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, VolumeId
-
-
-@dataclass(frozen=True, slots=True)
-class ReadPoint:
-    """A durable commit to read at, with what a segment must have to serve that read."""
-
-    lsn: Lsn
-    """The last LSN of a durable commit."""
-    timeline_epoch: Epoch
-    """A segment with an older timeline must not serve the read: it may hold annulled records at or below `lsn`."""
-    group_ends: Mapping[GroupId, Lsn]
-    """Each group's last record at or below `lsn`. A segment whose SCL has reached that record can serve the read."""
 
 
 class StampedCommit(NamedTuple):
@@ -29,6 +17,20 @@ class StampedCommit(NamedTuple):
 
 
 UNKNOWN_COMMIT: Final = StampedCommit(LSN_ZERO, GroupId(0), 0)
+
+
+@dataclass(frozen=True, slots=True)
+class ReadPoint:
+    """A durable commit to read at, with what a segment must have to serve that read."""
+
+    lsn: Lsn
+    """The last LSN of a durable commit."""
+    timeline_epoch: Epoch
+    """A segment with an older timeline must not serve the read: it may hold annulled records at or below `lsn`."""
+    group_ends: Mapping[GroupId, Lsn]
+    """Each group's last record at or below `lsn`. A segment whose SCL has reached that record can serve the read."""
+    commit: StampedCommit = field(default=UNKNOWN_COMMIT, compare=False)
+    """The commit at `lsn` or one shortly before it, if the writer knows its stamp."""
 
 
 @dataclass(frozen=True, slots=True)

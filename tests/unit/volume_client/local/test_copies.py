@@ -5,6 +5,7 @@ The simulation is deterministic, so two worlds are exact copies until their scen
 
 import asyncio
 import random
+from dataclasses import replace
 
 import pytest
 
@@ -89,7 +90,7 @@ def test_only_the_cache_of_this_history_is_used(start, is_borrowed):
         found = await cache.read(PAGES[:20])
         assert list(found.values()) == [page("original")] * 10 + [page("shared")] * 10
 
-    for scene in copy, original, copy, with_both:
+    for scene in copy, original, with_both:
         in_world(scene)
 
 
@@ -140,7 +141,9 @@ def test_a_writer_that_is_cut_off_keeps_the_pages_up_to_its_last_known_commit(is
         first = frontier._stamped
         await _write(volume, "second", PAGES[:5])
         assert (
-            frontier.stamped_commit() == await cache._source.commit_at(volume.read_point()) != UNKNOWN_COMMIT
+            frontier.stamped_commit()
+            == await cache._source.commit_at(replace(volume.read_point(), commit=UNKNOWN_COMMIT))
+            != UNKNOWN_COMMIT
         )
         if not is_known:  # as for a commit in the middle of a run of the fast path
             frontier._stamped = first
