@@ -49,6 +49,7 @@ static bool has_bytes(void *bio) { return libssl.bio_control(bio, BIO_CTRL_PENDI
 
 static int decrypt_locked(const TlsSession *session, u8 *data, int size) {
     if (libssl.bio_write(session->incoming, data, size) != size) return -1;
+    libssl.clear_errors(); /* SSL_get_error would report one that other code has left in this thread's queue */
     int filled = 0;
     while (has_bytes(session->incoming)) {
         int count = libssl.read(session->ssl, data + filled, size + TLS_RECORD_BYTES - filled);

@@ -1,5 +1,7 @@
 """An established TLS session for C, with Python's `ssl` as its peer."""
 
+import _ssl
+import ctypes
 import ssl
 from contextlib import suppress
 from functools import partial
@@ -45,6 +47,13 @@ class TlsSessions:
             while True:
                 plain += self._peer.read()
         return messages_in(plain)
+
+
+def leave_openssl_error():
+    """Leave an error in this thread's queue, as another library in the process may."""
+    library = ctypes.CDLL(getattr(_ssl, "__file__", None))
+    library.BIO_new_file(b"", b"r")
+    assert library.ERR_peek_error()
 
 
 def with_wrong_tag(records):

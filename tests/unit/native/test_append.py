@@ -31,7 +31,7 @@ from tests.harness.lent_sockets import (
     packet,
     varint,
 )
-from tests.harness.tls_sessions import TlsSessions, needs_libssl, with_wrong_tag
+from tests.harness.tls_sessions import TlsSessions, leave_openssl_error, needs_libssl, with_wrong_tag
 from volume.frame import FRAME_FORMAT, split_frames
 from volume.page import checksum
 
@@ -231,6 +231,7 @@ def test_a_run_accepts_a_split_record_and_closes_the_connection_at_a_damaged_one
         for piece in second[:9], second[9:], with_wrong_tag(third):
             wire.feed(piece)
         stack.callback(os.close, log := os.memfd_create("log"))
+        leave_openssl_error()
         _in_c(_one_frame(), EventLoop(stack, [wire]), [wire], FileEnd(log, 0))
         assert sessions.to_peer(b"".join(wire.sent())) == [encode_ack(0, 1), encode_ack(0, 2)]
         assert wire.far.recv(1) == b""
