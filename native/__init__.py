@@ -4,7 +4,7 @@
     io.h        the system calls of the loops, which the simulation replaces
     format/     frames, records, replies and checksums, without Python and without I/O
     sockets/    the connections that an event loop lends to a run, or gives to a thread
-    instance/   commits, tables, reads and the local cache
+    instance/   commits, tables, reads, the local cache, and skipping of PostgreSQL's WAL
     storage/    appends, bulk log, layer search and read threads
     gateway/    skipping of result rows
     preload/    the separate library `_preload`, which the engines load

@@ -41,6 +41,19 @@ def admit_pages(
 ) -> tuple[list[tuple[int, bytes]], int]: ...
 def write_pieces(fd: int, pieces: list[tuple[int, bytes | memoryview]], /) -> None: ...
 
+# instance/: PostgreSQL's WAL
+def skip_wal(
+    segment: bytes,
+    start: int,
+    page_bytes: int,
+    at: int,
+    previous: int,
+    kinds: bytes,
+    owners: bytes,
+    seen: bytearray,
+    /,
+) -> tuple[int, int]: ...
+
 # sockets/: TLS, and the relay's threads
 def capture_tls_session(wrap_bio: Callable[[], SSLObject], /) -> tuple[SSLObject, _Capsule | None]: ...
 def run_forwarding(epoll_fd: int, stop_fd: int, buffer: bytearray, /) -> int: ...

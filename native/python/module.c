@@ -53,6 +53,7 @@ static PyMethodDef functions[] = {
     {"share_layer", share_layer, METH_O, NULL},
     {"share_log", share_log, METH_O, NULL},
     {"skip", (PyCFunction)(void (*)(void))skip, METH_FASTCALL, NULL},
+    {"skip_wal", skip_wal, METH_VARARGS, NULL},
     {"sort_frames", sort_frames, METH_VARARGS, NULL},
     {"start_forwarding", start_forwarding, METH_VARARGS, NULL},
     {"stop_forwarding", stop_forwarding, METH_O, NULL},

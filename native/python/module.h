@@ -37,6 +37,9 @@ PyObject *collect_reads(PyObject *module, PyObject *args);
 /* instance/table_io.c */
 PyObject *run_tables(PyObject *module, PyObject *args);
 
+/* instance/wal_skipping.c */
+PyObject *skip_wal(PyObject *module, PyObject *args);
+
 /* sockets/forwarding.c */
 PyObject *run_forwarding(PyObject *module, PyObject *args);
 PyObject *start_forwarding(PyObject *module, PyObject *args);
