@@ -45,6 +45,7 @@ class WriterState(NamedTuple):
     last_cut: str
     allows_skipping: bool
     redo: int = 0
+    has_spare_slot: bool = False
 
 
 async def ask_writer(
@@ -79,6 +80,7 @@ async def ask_writer(
         point.last_cut,
         point.allows_skipping,
         point.redo,
+        point.has_spare_slot,
     )
 
 

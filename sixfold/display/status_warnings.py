@@ -144,9 +144,13 @@ def _instance_notes(instance: pb.Instance) -> Iterator[Text]:
     if report.holds_vacuum_s >= HOLDS_VACUUM_S:
         yield Text(
             f"{instance.id} has held VACUUM back for {report.holds_vacuum_s // 60} minutes, so tables grow. Finish its"
-            " oldest transaction (see backend_xmin in its pg_stat_activity), let its replay catch up, or turn"
-            " hot_standby_feedback off.",
+            " oldest transaction (see backend_xmin in its pg_stat_activity), drop its unused replication slots, let its"
+            " replay catch up, or turn hot_standby_feedback off.",
             style="yellow",
+        )
+    if problem := report.reader_wal_problem:
+        yield Text(
+            f"{instance.id} keeps no WAL for readers that fall behind, because {problem}.", style="yellow"
         )
     if report.excess_deltas:
         yield Text(

@@ -154,6 +154,7 @@ def test_json_has_the_fields_of_a_report_only_while_the_instance_answers() -> No
         "awaits_restart",
         "holds_vacuum_s",
         "reader_wal_bytes",
+        "reader_wal_problem",
         "needs_restart",
         "options_problem",
         "without_effect",

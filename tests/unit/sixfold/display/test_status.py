@@ -163,6 +163,11 @@ async def test_a_control_plane_without_typed_status_is_named_as_older(
         await transport.close()
 
 
+def test_a_writer_says_why_it_keeps_no_wal_for_readers() -> None:
+    text = drawn(instances=[{"id": "db1", "report": {"reader_wal_problem": "no slot is free"}}])
+    assert "db1 keeps no WAL for readers that fall behind, because no slot is free." in text
+
+
 def test_a_reader_is_named_once_it_has_held_vacuum_back_for_long() -> None:
     text = drawn(instances=[{"id": f"db{s}", "report": {"holds_vacuum_s": s}} for s in (299, 420)])
     assert "db420 has held VACUUM back for 7 minutes" in text and "db299 has held" not in text
