@@ -10,6 +10,9 @@ from typing import Final
 SILENCE_S_MAX: Final = 120.0
 """How long the log is kept for a reader that has stopped reporting. It outlasts a stalled disk or a short partition."""
 
+UNASSIGNED_S_MAX: Final = 10.0
+"""The same for a reader that is not assigned: it was removed, or has got its assignment before the writer."""
+
 UNKNOWN: Final = 0
 """The position of a reader that has not reported to this writer yet. It may need all log that is still kept."""
 
@@ -18,24 +21,30 @@ class ReaderPositions:
     """The position from which each of a writer's readers needs the log."""
 
     def __init__(self) -> None:
-        self._positions: dict[str, int | None] = {}
-        self._heard_s: dict[str, float] = {}
+        self._assigned: list[str] = []
+        self._reports: dict[str, tuple[int, float]] = {}
+        """Each reader's last position, and when it arrived."""
 
     def assign(self, readers: Iterable[str]) -> None:
         """Set the cluster's readers, and forget those that were removed."""
-        self._positions = {each: self._positions.get(each, UNKNOWN) for each in readers}
-        self._heard_s = {each: at for each, at in self._heard_s.items() if each in self._positions}
+        before, self._assigned = self._assigned, list(readers)
+        for removed in {*before} - {*self._assigned}:
+            self._reports.pop(removed, None)
 
-    def note(self, reader: str, position: int, now_s: float) -> None:
-        """Record a report. A reader without a running engine needs no log, and reports 0."""
-        if reader in self._positions:
-            self._positions[reader], self._heard_s[reader] = position or None, now_s
+    def note(self, reader: str, position: int, now_s: float) -> bool:
+        """Record a report. Return True if no log may have been kept for this reader so far."""
+        if not reader:  # an older release
+            return False
+        last, heard_s = self._reports.get(reader, (UNKNOWN, now_s))
+        self._reports[reader] = position, now_s
+        return last == UNKNOWN or now_s - heard_s >= SILENCE_S_MAX
 
     def needed(self, now_s: float) -> list[int]:
         """Return the positions of the readers that need the log. Silence counts from the first call, because a writer
         that is recovering takes no reports."""
-        return [
-            position
-            for reader, position in self._positions.items()
-            if now_s - self._heard_s.setdefault(reader, now_s) < SILENCE_S_MAX and position is not None
-        ]
+        self._reports = dict.fromkeys(self._assigned, (UNKNOWN, now_s)) | {
+            reader: (position, heard_s)
+            for reader, (position, heard_s) in self._reports.items()
+            if reader in self._assigned or now_s - heard_s < UNASSIGNED_S_MAX
+        }
+        return [position for position, heard_s in self._reports.values() if now_s - heard_s < SILENCE_S_MAX]

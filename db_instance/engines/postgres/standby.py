@@ -42,6 +42,10 @@ from volume.limits import READER_STALL_S
 
 _POLL_S: Final = 0.02
 
+_TEMPORARY_SLOT: Final = "wal_receiver_create_temp_slot"
+_WITHOUT_SLOT: Final = {"primary_slot_name": "", _TEMPORARY_SLOT: "off"}
+"""A reader must not inherit these settings: with a slot that the writer cannot give it, it would receive nothing."""
+
 
 class Standby:
     """Starts a server that replicates another one, and reports how it follows. `engine.Engine` describes the methods."""
@@ -55,7 +59,7 @@ class Standby:
         self._takeover = takeover
         self._monitor = monitor
         self._reader_name = ""
-        self._is_secondary = False
+        self._is_secondary = self._asks_for_slot = False
         self._reconnecting = asyncio.Lock()
         self._directories = 0
         self._directories_changed = Signal()
@@ -77,7 +81,7 @@ class Standby:
         if await self._takeover.was_copied():
             self._server.settings = copies.inherited(self._server.settings)
         self.upstream, self._server.sessions.hint, self._reader_name = writer, writer.login, name
-        await self._data.prepare_reader(self._to_writer(writer, name))
+        await self._data.prepare_reader({"primary_conninfo": self._to_writer(writer, name), **_WITHOUT_SLOT})
         self._sizes = sizes_of_writer(control)
         await self._server.start({**READER, **self._like_writer(control)})
 
@@ -142,8 +146,20 @@ class Standby:
     async def _reconnect(self) -> None:
         async with self._reconnecting:
             assert self.upstream is not None
-            await self._data.follow(self._to_writer(self.upstream, self._reader_name))
+            await self._data.alter({"primary_conninfo": self._to_writer(self.upstream, self._reader_name)})
             self._server.signal(signal.SIGHUP)
+
+    async def _choose_slot(self) -> None:
+        """Stream through a temporary slot once the reader has a logical one, if the writer can spare it.
+
+        Without a slot, the writer keeps the dead rows of all tables for that feedback, instead of only the catalogs'.
+        """
+        assert self.upstream is not None
+        is_useful = self._monitor.sends_catalog_xmin and self.upstream.has_spare_slot
+        if (wanted := is_useful or self._monitor.streams_through_slot) != self._asks_for_slot:
+            await self._data.alter({_TEMPORARY_SLOT: "on" if wanted else "off"})
+            self._server.signal(signal.SIGHUP)
+            self._asks_for_slot = wanted
 
     async def announce_promotion(self) -> None:
         with suppress(psycopg.Error, TimeoutError):
@@ -189,6 +205,7 @@ class Standby:
             self._directories_changed.set()
         if self._batching is not None:
             self._batching.follow(self._monitor.receiver)
+            await self._choose_slot()
         if self._monitor.paused:
             for setting, size in sizes_of_writer(await self._server.control()).items():
                 if size > self._sizes[setting]:

@@ -113,8 +113,8 @@ def of_parameters(chosen: ClusterParameters) -> dict[str, str]:
 def effective(name: str, parameters: Mapping[str, str], altered: str, chosen: Mapping[str, str]) -> str:
     """Return the user's value of a setting; empty if there is none. `altered` is the file that ALTER SYSTEM writes."""
     values = [value for key, value in parameters.items() if key.lower() == name]
-    values += re.findall(rf"^{name} = '(.*)'$", altered, re.MULTILINE)
-    values += [value for key, value in chosen.items() if key.lower() == name]
+    values += re.findall(rf"^{name} = '(.*)'$", altered, re.MULTILINE | re.IGNORECASE)
+    values += [value for key, value in chosen.items() if key.lower().replace("-", "_") == name]
     return values[-1] if values else ""
 
 

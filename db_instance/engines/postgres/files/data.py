@@ -73,16 +73,14 @@ class DataDirectory(EngineDataDirectory):
             _prepared(standby=standby) + ("" if keep_empty_history else f" && {DELETE_EMPTY_HISTORY}")
         )
 
-    async def prepare_reader(self, connection: str) -> None:
+    async def prepare_reader(self, settings: Mapping[str, str]) -> None:
         """Prepare a read snapshot of the writer's directory for a standby that replicates from the writer."""
         writer_files = " ".join(f"{folder}/*" for folder in _OF_WRITER)
-        await self.run(
-            f"{_prepared(standby=True)} && rm -rf {writer_files} && {_primary_conninfo_script(connection)}"
-        )
+        await self.run(f"{_prepared(standby=True)} && rm -rf {writer_files} && {_altering(settings)}")
 
-    async def follow(self, connection: str) -> None:
-        """Set `primary_conninfo`. A running server loads the new value when it gets SIGHUP."""
-        await self.run(_primary_conninfo_script(connection))
+    async def alter(self, settings: Mapping[str, str]) -> None:
+        """Change settings as ALTER SYSTEM does. A running server loads them when it gets SIGHUP."""
+        await self.run(_altering(settings))
 
     async def status(self) -> str:
         """Return the status in postmaster.pid: "ready" if clients are served, "standby" if the server only replays WAL."""
@@ -98,6 +96,5 @@ def _prepared(*, standby: bool) -> str:
     return f"rm -f {' '.join(_LEFTOVERS)}" + (f" && touch {_STANDBY}" if standby else "")
 
 
-def _primary_conninfo_script(connection: str) -> str:
-    setting = configuration({"primary_conninfo": connection})
-    return f"printf %s {shlex.quote(setting)} >> {_SETTINGS}"
+def _altering(settings: Mapping[str, str]) -> str:
+    return f"printf %s {shlex.quote(configuration(settings))} >> {_SETTINGS}"

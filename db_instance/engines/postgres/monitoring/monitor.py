@@ -1,6 +1,7 @@
 """Queries a running PostgreSQL for its activity: connections, WAL and, on a reader, the state of replication."""
 
 import asyncio
+from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 import psycopg
@@ -38,8 +39,11 @@ coalesce((SELECT min(CASE backend_type WHEN 'walsender' THEN 'replication' ELSE 
 (SELECT rolname FROM pg_authid WHERE rolsuper AND rolcanlogin ORDER BY oid LIMIT 1) AS superuser,
 (SELECT datname FROM pg_database WHERE {IS_OPEN}
   ORDER BY datname <> '{Login().database}', datistemplate, datname = '{MAINTENANCE}', oid LIMIT 1) AS database,
-(SELECT coalesce(restart_lsn - '0/0', 0)::bigint FROM pg_get_replication_slots()
-  WHERE slot_name = '{READER_SLOT}' AND slot_type = 'physical') AS kept_from,
+(SELECT (restart_lsn - '0/0')::bigint FROM pg_get_replication_slots() WHERE slot_name = '{READER_SLOT}') AS kept_from,
+coalesce((SELECT CASE WHEN slot_type <> 'physical' OR active THEN 'taken' WHEN wal_status = 'lost' THEN 'lost'
+                      WHEN restart_lsn IS NULL OR num_nonnulls(xmin, catalog_xmin) > 0 THEN 'altered' ELSE 'valid' END
+            FROM pg_get_replication_slots() WHERE slot_name = '{READER_SLOT}'), 'missing') AS slot_state,
+coalesce(current_setting('idle_replication_slot_timeout', true), '0') <> '0' AS slots_expire,
 (SELECT current_setting('max_replication_slots')::int - count(*) FROM pg_get_replication_slots()) AS free_slots,
 {MUST_LEAVE}
 """
@@ -65,8 +69,15 @@ SELECT {_COMMON},
        coalesce(pg_last_wal_receive_lsn() - '0/0', 0)::bigint AS received,
        current_setting('hot_standby_feedback')::bool AS sends_feedback,
        -- A snapshot that is no older than a new one holds nothing back, or a transaction on the writer does so too.
-       ARRAY(SELECT backend_xmin::text FROM pg_stat_get_activity(NULL) WHERE pid <> pg_backend_pid()
-                AND age(backend_xmin) > age(pg_snapshot_xmin(pg_current_snapshot())::xid)) AS old_snapshots,
+       -- Without a slot of the receiver, the writer applies a catalog_xmin to all tables.
+       ARRAY(SELECT horizon::text FROM (
+               SELECT backend_xmin FROM pg_stat_get_activity(NULL) WHERE pid <> pg_backend_pid()
+               UNION ALL SELECT unnest(ARRAY[xmin, CASE WHEN receiver.slot_name IS NULL THEN catalog_xmin END])
+                 FROM pg_get_replication_slots() WHERE wal_status IS DISTINCT FROM 'lost') AS held (horizon)
+              WHERE age(horizon) > age(pg_snapshot_xmin(pg_current_snapshot())::xid)) AS old_snapshots,
+       EXISTS (SELECT FROM pg_get_replication_slots()
+                WHERE catalog_xmin IS NOT NULL AND wal_status IS DISTINCT FROM 'lost') AS keeps_catalogs,
+       coalesce(status = 'streaming' AND slot_name IS NOT NULL, false) AS streams_through_slot,
        coalesce(latest_end_lsn - '0/0', 0)::bigint AS known_end,
        greatest(0, extract(epoch FROM now() - pg_last_xact_replay_timestamp()))::float8 AS commit_age_s,
        CASE status WHEN 'streaming' THEN pid ELSE 0 END AS receiver,
@@ -90,12 +101,37 @@ class CheckpointSettings(NamedTuple):
     timeout_s: float
 
 
+class SlotState(StrEnum):
+    """The state of READER_SLOT."""
+
+    MISSING = "missing"
+    VALID = "valid"
+    LOST = "lost"
+    """PostgreSQL has invalidated it."""
+    TAKEN = "taken"
+    """A client streams through it, or a logical slot has its name."""
+    ALTERED = "altered"
+    """A client has left its feedback in it, or has created it without a position."""
+
+
 class Slots(NamedTuple):
     """The state of a server's replication slots."""
 
-    kept_from: int | None = None
-    """The position of READER_SLOT; None if it does not exist, and 0 if PostgreSQL has invalidated it."""
+    state: SlotState = SlotState.MISSING
+    kept_from: int = 0
+    """The position of READER_SLOT; 0 if it has none."""
     free: int = 0
+    expire: bool = False
+    """True if PostgreSQL invalidates slots that nobody uses."""
+
+    @property
+    def has_spare(self) -> bool:
+        """The last free slot is left to users."""
+        return self.free > 1
+
+
+def _slots(row: Any) -> Slots:
+    return Slots(SlotState(row.slot_state), row.kept_from or 0, row.free_slots, row.slots_expire)
 
 
 class Monitor:
@@ -108,6 +144,8 @@ class Monitor:
         """Reader only: True if it is streaming from the writer, or if its users block the replay."""
         self.receiver = 0
         """Reader only: the process id of its WAL receiver while that streams, else 0."""
+        self.sends_catalog_xmin = self.streams_through_slot = False
+        """Reader only: whether its feedback includes a logical slot's, and whether its receiver has a slot."""
         self.directories = 0
         """Reader only: a hash that changes when a database is created, moved or dropped."""
         self.checkpoints = CheckpointSettings(0, 0.0)
@@ -128,7 +166,7 @@ class Monitor:
     async def of_writer(self) -> Activity:
         row = await self.query(_OF_WRITER)
         self.checkpoints = CheckpointSettings(row.max_wal_bytes, row.checkpoint_timeout_s)
-        self.slots = Slots(row.kept_from, row.free_slots)
+        self.slots = _slots(row)
         if row.superuser and row.database:
             self._sessions.hint = Login(row.superuser, row.database)
         return Activity(
@@ -156,7 +194,9 @@ class Monitor:
             self._heard_s = max(self._heard_s, now_s - row.message_age_s)
         self.paused, self.follows = bool(row.paused), bool(row.receiver or row.held_up)
         self.receiver, self.directories = row.receiver, row.directories
-        self.slots = Slots(row.kept_from, row.free_slots)
+        self.sends_catalog_xmin = row.sends_feedback and row.keeps_catalogs
+        self.streams_through_slot = row.streams_through_slot
+        self.slots = _slots(row)
         lag_bytes = max(row.position, row.known_end, writer_position) - row.position
         return Activity(
             row.connections,
@@ -180,7 +220,7 @@ class Monitor:
         )
 
     def _holds_vacuum_s(self, row: Any, now_s: float, *, lags: bool) -> float:
-        """Return the age of the oldest dead rows that the writer keeps for this reader's snapshots or its lag."""
+        """Return the age of the oldest dead rows that the writer keeps for this reader's snapshots, slots or lag."""
         self._old_since_s = {each: self._old_since_s.get(each, now_s) for each in row.old_snapshots}
         if not lags:
             self._current_s = now_s

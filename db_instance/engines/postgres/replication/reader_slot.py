@@ -12,11 +12,10 @@ import psycopg
 
 from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import Activity
-from db_instance.engines.postgres.configuration.settings import READER_SLOT, effective
+from db_instance.engines.postgres.configuration.settings import DEFAULTS, READER_SLOT, effective
 from db_instance.engines.postgres.files.wal_files import lsn_text
-from db_instance.engines.postgres.monitoring.monitor import MUST_LEAVE, Monitor
+from db_instance.engines.postgres.monitoring.monitor import MUST_LEAVE, Monitor, SlotState
 from db_instance.engines.postgres.postmaster import Postmaster
-from runtime.loops import ErrorLog
 from volume.limits import GIB, MIB
 
 KEPT_BYTES_MAX: Final = 4 * GIB
@@ -28,6 +27,21 @@ _FILE_BYTES: Final = 4 * MIB
 _BACKLOG_BYTES: Final = 4 * _FILE_BYTES
 """Removing this much old WAL is worth a checkpoint."""
 
+_NAME, _DATABASE = slice(16, 16 + len(READER_SLOT)), slice(80, 84)
+"""Fields in a slot's file `state` (slot.h). Only a logical slot has a database."""
+
+_INTERRUPTED: Final = "57"
+"""The class of errors that only say that a statement or its session was terminated."""
+
+_NO_SLOT: Final = "fewer than two replication slots are free. Raise max_replication_slots"
+_TAKEN: Final = (
+    f"a client has taken the replication slot {READER_SLOT}. Give that client a slot with another name"
+)
+_LOST: Final = (
+    f"PostgreSQL has invalidated the replication slot {READER_SLOT}."
+    " Raise max_slot_wal_keep_size, or idle_replication_slot_timeout if that is set"
+)
+
 
 class ReaderSlot:
     """The slot in one run of a writer, also that of a secondary region."""
@@ -37,8 +51,9 @@ class ReaderSlot:
         """See `engine.KeepsLogForReaders`. None on a reader."""
         self._server = server
         self._monitor = monitor
-        self._errors = ErrorLog("instance.warning", psycopg.Error)
-        self._has_warned = self._has_backlog = False
+        self._problem = ""
+        self._warned: set[str] = set()
+        self._had_readers = self._has_changed = self._has_backlog = False
         self._position = 0
         self._checkpoint: asyncio.Task[None] | None = None
         server.on_exit.callback(self._close)
@@ -46,21 +61,21 @@ class ReaderSlot:
     @property
     def is_settled(self) -> bool:
         """False if even an idle server needs another `update`."""
-        has_slot = self._monitor.slots.kept_from is not None
-        is_wanted = bool(self.needed) if has_slot else any(self.needed or ()) and self._monitor.slots.free > 1
-        return has_slot == is_wanted and not self._has_backlog
+        return self._had_readers == bool(self.needed) and not (self._has_changed or self._has_backlog)
 
     async def before_start(self) -> None:
-        """Delete the slot if PostgreSQL would refuse to start with it."""
+        """Delete the slot if PostgreSQL would refuse to start with it, or if it may be why the last start has failed."""
         server, data = self._server, self._server.data
-        if not await data.read(f"pg_replslot/{READER_SLOT}/state"):
+        state = await data.read(f"pg_replslot/{READER_SLOT}/state")
+        has_failed = server.sandbox.failed_start.exists()
+        if not (state or has_failed) or (state[_NAME] == READER_SLOT.encode() and any(state[_DATABASE])):
             return
         sources = (server.parameters.at_start, await data.altered(), server.settings)
-        fits = effective("wal_level", *sources).lower() != "minimal"
-        if fits and (limit := effective("max_replication_slots", *sources)):
-            slots = (await output_of("ls", data.path / "pg_replslot") or "").split()
-            fits = limit.isdecimal() and len(slots) < int(limit)
-        if not fits:
+        limit = effective("max_replication_slots", *sources) or DEFAULTS["max_replication_slots"]
+        slots = (await output_of("ls", data.path / "pg_replslot") or "").split()
+        fits = limit.isdecimal() and len(slots) <= int(limit)
+        is_minimal = effective("wal_level", *sources).lower() == "minimal"
+        if READER_SLOT in slots and (has_failed or is_minimal or not fits):
             await self.delete()
 
     async def delete(self) -> None:
@@ -70,14 +85,19 @@ class ReaderSlot:
             f"if [ -d {slot} ]; then rm -rf {slot}.tmp && mv {slot} {slot}.tmp && rm -r {slot}.tmp; fi"
         )
 
-    async def update(self, activity: Activity) -> int:
-        """Call this after each query of the monitor. Return how much WAL before the last checkpoint the slot keeps."""
+    async def update(self, activity: Activity) -> Activity:
+        """Call this after each query of the monitor. Return the activity with what it should say about slots."""
         if self.needed is None:
-            return 0
-        with self._errors:
-            await self._reconcile(self.needed, activity.position)
+            return activity
+        self._had_readers, self._has_changed, slots = bool(self.needed), False, self._monitor.slots
+        needed = () if activity.refuses_readers else self.needed
+        try:
+            self._report(await self._reconcile(needed, activity.position))
+        except psycopg.Error as error:
+            if error.sqlstate and not error.sqlstate.startswith(_INTERRUPTED):
+                self._report(f"PostgreSQL refuses to change {READER_SLOT}: {error.diag.message_primary}")
         redo = activity.position - activity.redo_bytes
-        kept_bytes = max(0, redo - (self._monitor.slots.kept_from or redo))
+        kept_bytes = max(0, redo - slots.kept_from) if slots.state is SlotState.VALID else 0
         if kept_bytes > _BACKLOG_BYTES:
             self._has_backlog = True
         elif self._has_backlog and activity.position == self._position:
@@ -85,29 +105,37 @@ class ReaderSlot:
             self._close()
             self._has_backlog, self._checkpoint = False, asyncio.create_task(self._server.checkpoint())
         self._position = activity.position
-        return kept_bytes
+        return activity._replace(
+            reader_log_bytes=kept_bytes, reader_log_problem=self._problem, has_spare_slot=slots.has_spare
+        )
 
-    async def _reconcile(self, needed: Sequence[int], position: int) -> None:
-        kept_from, free = self._monitor.slots
-        if kept_from is None:
-            if any(needed):
-                await self._create(free)
-        elif not (needed and kept_from and free):
-            await self._call("pg_drop_replication_slot(%s)")
-        else:
+    def _report(self, problem: str) -> None:
+        """Show the problem in `status` while it lasts, and add an event for each kind once."""
+        self._problem = problem
+        if (kind := problem.partition(":")[0]) and kind not in self._warned:
+            self._warned.add(kind)
+            self._server.env.progress.warn(f"it keeps no WAL for readers that fall behind, because {problem}")
+
+    async def _reconcile(self, needed: Sequence[int], position: int) -> str:
+        """Create, advance or drop the slot. Return why it does not keep what is needed."""
+        state, kept_from, free, expires = self._monitor.slots
+        if state is SlotState.TAKEN:
+            return _TAKEN if needed else ""
+        if state is SlotState.VALID and needed and free:
             target = max(min(position, *needed), position - KEPT_BYTES_MAX)
-            if target // _FILE_BYTES > kept_from // _FILE_BYTES:
-                await self._call("pg_replication_slot_advance(%s, %s)", lsn_text(target))
-
-    async def _create(self, free: int) -> None:
-        if free > 1:  # the last one is left to users
-            await self._call("pg_create_physical_replication_slot(%s, true)")
-        elif not self._has_warned:
-            self._has_warned = True
-            self._server.env.progress.warn(
-                "it keeps no WAL for readers that fall behind, because fewer than two replication slots are free."
-                " Raise max_replication_slots"
-            )
+            if expires or target // _FILE_BYTES > kept_from // _FILE_BYTES:  # each call counts as a use
+                await self._call("pg_replication_slot_advance(%s, %s)", lsn_text(max(target, kept_from)))
+            return _LOST if self._problem == _LOST and min(needed) < kept_from else ""
+        if state is not SlotState.MISSING:
+            await self._call("pg_drop_replication_slot(%s)")
+            free, self._has_changed = free + 1, True
+        if not needed:
+            return ""
+        if free < 2:  # the last one is left to users
+            return _NO_SLOT
+        await self._call("pg_create_physical_replication_slot(%s, true)")
+        self._has_changed = True
+        return _LOST if state is SlotState.LOST else ""
 
     async def _call(self, function: str, *values: str) -> None:
         """Use the monitor's session, which stays available when clients have taken all connections."""
