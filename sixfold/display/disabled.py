@@ -22,7 +22,11 @@ def print_disabled(status: ClusterStatus) -> None:
 
 def _sentences(item: Disabled) -> Iterator[str]:
     where = f" in database {item.database}" if item.database else ""
-    wording = {"more": "Disabled {} more.", "unchecked database": "Could not check database {}."}
+    wording = {
+        "more": "Disabled {} more.",
+        "unchecked database": "Could not check database {}.",
+        "unsafe recovery": "Warning: {}.",
+    }
     if item.kind in wording:
         yield wording[item.kind].format(item.name)
     else:

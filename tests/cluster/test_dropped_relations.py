@@ -8,10 +8,14 @@ from pathlib import Path
 
 import pytest
 
+import native
 from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import EngineError, EngineKilled
+from db_instance.engines.postgres.files.file_records import invalid_database
 from db_instance.engines.postgres.files.replay_files import ReplayFiles
 from db_instance.engines.postgres.files.wal_files import lsn_bytes
+from db_instance.engines.postgres.files.wal_records import RecordFilter
+from db_instance.engines.postgres.startup.replay_plan import Hazards, ReplayPlan
 from runtime.system.processor_time import children_of
 from tests.harness.engine_host import EngineHost
 from tests.harness.waiting import wait_until
@@ -137,3 +141,51 @@ async def test_the_instance_reads_the_same_records_as_pg_waldump(host_folder):
         for line in lines
         if "SWITCH" not in line
     ]
+
+
+@pytest.mark.parametrize(
+    "compression", ["pglz", *(pytest.param(it, marks=long) for it in ("off", "lz4", "zstd"))]
+)
+async def test_a_filter_passes_few_records_and_all_that_a_recovery_needs(host_folder, compression):
+    async with EngineHost(host_folder) as host:
+        await host.start(
+            checkpoint_timeout="1h", autovacuum="off", wal_level="logical", wal_compression=compression
+        )
+        await host.sql("CREATE TABLE users (id serial); INSERT INTO users DEFAULT VALUES")
+        await host.sql("CREATE DATABASE copy TEMPLATE main OID 20001")
+        await host.sql("CREATE DATABASE gone OID 20002")
+        async with await host.connect() as session:
+            await session.execute(
+                f"{_TABLE}; {_INDEX}; CREATE UNLOGGED TABLE u (id serial); SET synchronous_commit = off"
+            )
+            await session.execute(
+                "DO $$ BEGIN FOR n IN 1..50000 LOOP INSERT INTO users DEFAULT VALUES; COMMIT; END LOOP; END $$"
+            )
+            for each in (
+                "DELETE FROM t",
+                "DROP TABLE t",
+                "SELECT pg_switch_wal()",
+                "RESET synchronous_commit",
+            ):
+                await session.execute(each)
+            control = await host.engine._server.control()
+            await session.execute("SELECT pg_create_physical_replication_slot('keeps_wal', true)")
+            await session.execute("SELECT pg_backup_start('nightly', true)")
+            await session.execute("DROP DATABASE gone")
+        await host.kill()
+        files, everything, filtered = await ReplayFiles.of(host.engine._server.data, control), [], []
+        await files.read_wal(everything.append)
+        await files.read_wal(filtered.append, RecordFilter(Hazards.KINDS))
+        expected, found = _fed(Hazards(2**64), everything), _fed(Hazards(2**64), filtered)
+        assert vars(found) == vars(expected)
+        assert [each.database for each in found.sequences] == [20001] and len(found.init_forks) == 2
+        assert 20002 in map(invalid_database, filtered)
+        await files.read_wal((plan := ReplayPlan(2**64, 2**64)).add, RecordFilter(plan.KINDS, found.owners))
+        assert plan.destroyed == _fed(ReplayPlan(2**64, 2**64), everything).destroyed
+        assert len(filtered) < len(everything) / 50 or not native.has()
+
+
+def _fed(search, records):
+    for each in records:
+        search.add(each)
+    return search

@@ -1,4 +1,7 @@
-"""A short history of everything that discards PostgreSQL's buffers or files. Each phase works without the others."""
+"""A short history of everything that discards PostgreSQL's buffers or files, or copies a sequence.
+
+Each phase works without the others.
+"""
 
 import asyncio
 from argparse import Namespace
@@ -11,6 +14,7 @@ from typing import Final
 
 import psycopg
 
+from db_instance.engines.postgres import primary as primary_module
 from db_instance.engines.postgres.binaries import find_binaries
 from db_instance.engines.postgres.files.file_names import FILE_NAMES
 from db_instance.engines.postgres.replication.shipping import slot_of
@@ -21,8 +25,9 @@ from db_instance.scratch import MemoryStore
 from tests.crash_points.postgres_driver import Driver, until
 from tests.crash_points.postgres_judge import start_secondary
 from tests.crash_points.recording import RecordingStore, mounted
+from tests.harness.engine_host import nothing
 
-RULES: Final = ("init-forks", "placeholders")
+RULES: Final = ("init-forks", "placeholders", "sequences")
 
 _COLUMNS: Final = """id bigserial, k int DEFAULT 3, ranged int DEFAULT 1, tags int[] DEFAULT '{1}', flag int DEFAULT 1,
   at point DEFAULT point(random(), random()), note text DEFAULT md5(random()::text)"""
@@ -75,7 +80,9 @@ async def recorded(
             await start_secondary(history.recorded, binaries, primary.host.port)
         history.recorded.served.files._holds_tables = True  # as on a real volume
         yield history
-    if options.without:
+    if options.without == "sequences":
+        primary_module.advance_sequences = lambda *_: nothing()
+    elif options.without:
         setattr(recovery_files, f"_{options.without.replace('-', '_')}", lambda *_: ())
 
 
@@ -176,6 +183,15 @@ async def drop_database(history: Driver) -> None:
     await history.race(change, partial(history.run, "DROP DATABASE scratch"))
 
 
+async def drop_during_backup(history: Driver) -> None:
+    """The record that marks the database has a page image instead of the row."""
+    await _create_database(history, "scratch")
+    await history.run("SET wal_compression = pglz", "SELECT pg_backup_start('nightly', true)")
+    change = partial(history.run, _fill("t"), database="scratch")
+    await history.race(change, partial(history.run, "DROP DATABASE scratch"))
+    await history.run("SELECT pg_backup_stop(false)", "RESET wal_compression")
+
+
 async def copies(history: Driver) -> None:
     await _create_database(history, "source")
     await history.run("CREATE DATABASE copy TEMPLATE source STRATEGY WAL_LOG")
@@ -190,6 +206,41 @@ async def copies(history: Driver) -> None:
         await history.run("ALTER DATABASE source SET TABLESPACE other")
         await history.checkpoint()
     await history.run("DROP DATABASE source")
+
+
+async def sequences(history: Driver) -> None:
+    """Each statement that copies a sequence, followed by numbers that PostgreSQL does not log."""
+
+    async def use(database: str) -> None:
+        await history.run(_fill("t", 3), database=database)
+        with history.marked():
+            await history.run(_fill("t"), database=database)
+
+    await history.run("CREATE DATABASE seed")
+    await history.run(_create("t", kind="UNLOGGED", rows=2), database="seed")
+    for statement in ("ALTER TABLE t SET LOGGED", "ALTER SEQUENCE t_id_seq START 5"):
+        await history.run(statement, database="seed")
+        await use("seed")
+        await history.checkpoint()
+        await history.run(_fill("t"), database="seed")
+    for strategy in ("FILE_COPY", "WAL_LOG"):
+        await history.run(f"CREATE DATABASE tenant TEMPLATE seed STRATEGY {strategy}")
+        if strategy == "FILE_COPY":
+            await history.checkpoint()
+        await use("tenant")
+        await history.checkpoint()  # a secondary region's WAL no longer shows the copy
+        with history.marked():
+            await history.run(_fill("kept"))
+        await history.run("DROP DATABASE tenant")
+    with history.changing_source_of_copy():
+        await history.run("ALTER DATABASE seed SET TABLESPACE other")
+        await history.checkpoint()
+    await use("seed")
+    await history.run("ALTER SEQUENCE t_id_seq START 6", database="seed")
+    await use("seed")
+    with history.marked():
+        await history.restart()
+    await history.run("DROP DATABASE seed")
 
 
 async def failed_copy(history: Driver) -> None:
@@ -241,7 +292,9 @@ PHASES: Final = {
         prepared,
         unlogged,
         drop_database,
+        drop_during_backup,
         copies,
+        sequences,
         failed_copy,
         recoveries,
         minimal,

@@ -43,6 +43,7 @@ _DATABASES: Final = (
 _TABLES: Final = """SELECT relname, relpersistence = 'p', (SELECT count(*) FROM pg_index WHERE indrelid = oid)
   FROM pg_class WHERE relnamespace = 'public'::regnamespace AND relkind = 'r'"""
 _ROWS: Final = "SELECT count(*), sum(hashtext(t::text)) FROM {} t WHERE {}"
+_REPEATED: Final = "SELECT id FROM {} GROUP BY id HAVING count(*) > 1"
 _SEARCHES: Final = (
     "id > 0",
     "k = 3",
@@ -143,6 +144,7 @@ async def _check(host: EngineHost, binaries: Binaries, database: str) -> None:
         await session.execute("SET enable_seqscan = off; SET jit = off")
         for table, _, indexes in await rows(session, _TABLES):
             await session.execute(f"INSERT INTO {table} DEFAULT VALUES")
+            assert not await rows(session, _REPEATED.format(table)), f"{database}.{table} repeats an ID"
             for search in _SEARCHES if indexes else ():
                 scanned = await rows(session, _ROWS.format(table, f"({search})::int = 1"))
                 assert await rows(session, _ROWS.format(table, search)) == scanned, f"{table}: {search}"

@@ -47,6 +47,7 @@ def test_postgres_recovers(version, volume) -> None:
     ("rule", "phase", "symptom"),
     [
         ("init-forks", "unlogged", "sequence"),
+        ("sequences", "sequences", "repeats an ID"),
         ("placeholders", "drop-database", "PANIC"),
         ("placeholders", "brin", "Segmentation fault"),
         ("placeholders", "rollbacks", "invalid pages"),

@@ -1,5 +1,6 @@
 """A secondary region never copies a PostgreSQL database again from a template that has changed."""
 
+import asyncio
 import os
 import shutil
 import signal
@@ -15,6 +16,9 @@ from db_instance.engines.engine import NotYet
 from db_instance.engines.postgres.binaries import find_binaries
 from db_instance.engines.postgres.files.data import DataDirectory
 from db_instance.engines.postgres.replication.database_copies import unsafe_copy
+from proto.status_pb2 import ClusterStatus
+from sixfold.display.disabled import print_disabled
+from tests.harness.engine_host import EngineHost, nothing
 from tests.harness.plain_servers import plain_server
 from tests.harness.ports import free_ports
 from tests.harness.real_regions import global_database
@@ -83,7 +87,9 @@ def plain_pair():
                 server.send_signal(signal.SIGQUIT)
 
 
-async def test_a_start_is_unsafe_from_a_change_of_the_template_until_the_restartpoint(plain_pair):
+async def test_a_start_is_unsafe_from_a_change_of_the_template_until_the_restartpoint(
+    plain_pair, tmp_path, capsys
+):
     url, standby, path = plain_pair
 
     async def read(name, part=None):
@@ -101,6 +107,12 @@ async def test_a_start_is_unsafe_from_a_change_of_the_template_until_the_restart
     assert not await problem_after("postgres", "CREATE DATABASE shop STRATEGY file_copy OID 77777")
     assert not await problem_after("shop", change)
     assert "OID 77777" in await problem_after("template1", change)
+    async with EngineHost(tmp_path) as clone:
+        await asyncio.to_thread(shutil.copytree, path, clone.volume / "data")
+        await clone.engine.take_over(7, 0, nothing)
+        disabled = [each._asdict() for each in clone.engine._primary._takeover.disabled]
+    print_disabled(ClusterStatus(instances=[{"report": {"disabled": disabled}}]))
+    assert "Warning: recovery copies the database with OID 77777" in capsys.readouterr().out
     standby.execute("CHECKPOINT")
     assert not await problem_after("template1", change)
 

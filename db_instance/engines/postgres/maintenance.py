@@ -33,14 +33,14 @@ class Maintenance:
 
     async def begin(self, connection: psycopg.AsyncConnection) -> None:
         """Mark the indexes that clients must not use, lift the server's restrictions, and start the rest."""
-        if new_icu := await self._server.has_new_icu():
+        if await self._server.has_new_icu():
             self.stale_indexes = await mark_stale_indexes(self._sessions, new_icu=True)
         elif await self._data.read_marker(MISSING_STATISTICS):  # `reindex` may follow an upgrade at once
             self.stale_indexes = await mark_stale_indexes(self._sessions)
         if await self._data.read_marker(ICU) != self._server.binaries.icu:
             await self._data.write_marker(ICU, self._server.binaries.icu)
         self._server.restrictions.close()
-        if new_icu:
+        if self._server.refuses_clients:
             await connection.execute("SELECT pg_reload_conf()")
         self._server.run_in_background(self._watch_indexes())
         self._server.run_in_background(complete_statistics(self._data, self._sessions, self._clock))

@@ -32,6 +32,7 @@ from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import Sessions, has_rows
 from db_instance.engines.postgres.shutdown import FastShutdown
 from db_instance.engines.postgres.startup.recovery_files import RecoveryFiles
+from db_instance.engines.postgres.startup.sequences import SEQUENCES
 from db_instance.engines.postgres.startup.two_phase import delete_unfinished_state_files
 from db_instance.engines.process import EngineProcess
 from db_instance.tasks import start
@@ -71,6 +72,8 @@ class Postmaster:
         self.s3: Final = S3Transfers(env.key_file.parent if env.key_file else None, clock)
         self.restrictions: Final = ExitStack()
         """Restrictions on a starting writer, which are lifted once it has prepared the database with SQL."""
+        self.refuses_clients = False
+        """True if one of those restrictions is a pg_hba.conf that admits only the instance."""
         self.on_exit: Final = ExitStack()
         """Closed when the server's processes have exited."""
         self.shipping: Final = WalShipping(self.data, self.sandbox, Monitor(self.sessions, clock))
@@ -103,11 +106,13 @@ class Postmaster:
     async def has_new_icu(self) -> bool:
         return await self.data.read_marker(ICU) not in ("", self.binaries.icu)
 
-    async def start(self, fixed: Mapping[str, str], *, stops_subscriptions: bool = False) -> None:
+    async def start(
+        self, fixed: Mapping[str, str], *, as_primary: bool = False, stops_subscriptions: bool = False
+    ) -> None:
         """Start the server. `fixed` are the settings of its role, which override all others."""
         env, folder = self.env, self.sandbox.folder
         await delete_unfinished_state_files(self.data, self.binaries)
-        await self.recovery_files.before_start(await self.control())
+        await self.recovery_files.before_start(await self.control(), as_primary=as_primary)
         await until_free(ip_addresses_of(env.addresses), env.port)
         if env.identity is not None:
             env.identity.write(folder.write)
@@ -115,7 +120,10 @@ class Postmaster:
             folder.make_certificate()
         chosen = {"ssl": "on", **self.settings} if env.identity else self.settings
         options = folder.write_settings(ip_addresses_of(env.addresses), env.port, chosen, fixed)
-        if await self.has_new_icu():
+        self.refuses_clients = await self.has_new_icu() or bool(
+            as_primary and await self.data.read_marker(SEQUENCES)
+        )
+        if self.refuses_clients:
             self.restrictions.enter_context(folder.clients_refused())
         server = shlex.join([self.binaries.program("postgres"), "-D", DATA, *options])
         folders = {

@@ -35,6 +35,7 @@ from db_instance.engines.postgres.sessions import RESTORE_LOGIN, NoLoginAccepted
 from db_instance.engines.postgres.startup.creating import create_database
 from db_instance.engines.postgres.startup.recovery_check import RecoveryCheck
 from db_instance.engines.postgres.startup.replay_prefetch import prefetch_catalogs, prefetch_for_replay
+from db_instance.engines.postgres.startup.sequences import advance_sequences
 from db_instance.engines.postgres.startup.single_user import run_single_user
 from db_instance.engines.postgres.startup.takeover import Takeover
 from db_instance.engines.postgres.startup.unlogged_indexes import rebuild_empty_indexes
@@ -81,10 +82,10 @@ class Primary:
 
     async def take_over(self, owner: int, histories_used: int, alone: UntilSoleWriter) -> None:
         await self._recovery.refuse_if_failed()
-        await self._warn_of_unsafe_copy()
         chosen = self._server.settings
         if await self._takeover.plan(owner, histories_used):
             self._server.settings = copies.inherited(chosen)
+        await self._warn_of_unsafe_copy()
         is_new_copy = bool(self._takeover.new_owner)
         if prefetch := self._server.env.prefetch:
             self._server.run_in_background(self._prefetch(prefetch))
@@ -115,12 +116,14 @@ class Primary:
 
     async def _warn_of_unsafe_copy(self) -> None:
         """A refusal would make all other databases of a promoted region unavailable, too."""
-        warn = self._server.env.progress.warn
         try:
-            if problem := await unsafe_copy(self._data, await self._server.control()):
-                warn(f"{problem}. That database is wrong: restore it from a backup")
+            if not (problem := await unsafe_copy(self._data, await self._server.control())):
+                return
+            warning = f"{problem}. That database is wrong: restore it from a backup"
         except NotYet as error:
-            warn(f"{error}. Check each database that was copied with FILE_COPY just before the crash")
+            warning = f"{error}. Check each database that was copied with FILE_COPY just before the crash"
+        self._server.env.progress.warn(warning)
+        await self._takeover.record([copies.unsafe_recovery(warning)])
 
     async def _prefetch(self, prefetch: Prefetch) -> None:
         """Fetch what the start will read. The server does not wait for this, and reads on demand what is missing."""
@@ -153,6 +156,7 @@ class Primary:
         no_jobs = copies.WITHOUT_CRON if self._takeover.new_owner else {}
         await self._server.start(
             {**WRITER, **implied(self._server.settings, await self._data.altered()), **follows, **no_jobs},
+            as_primary=True,
             stops_subscriptions=self._takeover.stops_subscriptions,
         )
         if promotes:
@@ -183,6 +187,7 @@ class Primary:
         if self._server.env.keeps_password:
             await set_own_password(connection, self._server.env.password)
         await self._complete_takeover(connection)
+        await advance_sequences(self._data, self._server.sessions, self._server.env.progress.warn)
         await rebuild_empty_indexes(self._server, connection)
         await self._maintenance.begin(connection)
         self._is_prepared.set()

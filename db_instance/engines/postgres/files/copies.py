@@ -155,6 +155,10 @@ def unchecked(database: str) -> DisabledLink:
     return DisabledLink("unchecked database", database, advice=advice)
 
 
+def unsafe_recovery(warning: str) -> DisabledLink:
+    return DisabledLink("unsafe recovery", warning)
+
+
 def take_timelines(present: int, used: int) -> str:
     """Return a script after which the next promotion from the timeline `present` chooses the timeline `used` + 1."""
     taken = " ".join(f"pg_wal/{number:08X}.history" for number in range(present + 1, used + 1))

@@ -6,6 +6,8 @@ The layouts are the same in PostgreSQL 15 to 18 (xact.h, storage_xlog.h, dbcomma
 import struct
 from typing import Final, NamedTuple
 
+from db_instance.engines.postgres.files.page_images import row_in
+from db_instance.engines.postgres.files.pages import is_sequence
 from db_instance.engines.postgres.files.wal_records import (
     GLOBAL_TABLESPACE,
     INIT_FORK,
@@ -16,7 +18,7 @@ from db_instance.engines.postgres.files.wal_records import (
 )
 
 # Values of `Record.kind`
-HINT: Final = 0x00A0
+HINT, PAGE_IMAGES = 0x00A0, 0x00B0
 TRANSACTION_ENDS: Final = (0x0180, 0x01A0, 0x01B0, 0x01C0)
 """Commit and abort, also of a prepared transaction, if the record has more than a time."""
 CREATE_FORK, TRUNCATE = 0x0210, 0x0220
@@ -31,6 +33,9 @@ _TRUNCATES_MAIN_FORK: Final = 1
 _DATABASE_ROW: Final = struct.Struct("=I76xi")
 """The OID and `datconnlimit`."""
 _INVALID: Final = -2
+_SEQUENCE_ROW: Final = struct.Struct("=8xqx")
+"""`log_cnt`, in the last bytes of a sequence's row."""
+_FIRST_USER_OID: Final = 16384
 
 
 class Folder(NamedTuple):
@@ -75,8 +80,12 @@ def invalid_database(record: Record) -> int | None:
     """Return the database that the record marks as invalid. No other shared catalog is updated in place."""
     if record.kind != OVERWRITE_ROW:
         return None
-    block, _, row = record.references[0]
-    if block.tablespace != GLOBAL_TABLESPACE or len(row) < _DATABASE_ROW.size:
+    block, _, row, image = record.references[0]
+    if block.tablespace != GLOBAL_TABLESPACE:
+        return None
+    if image and not row:
+        row = row_in(image.page(), *struct.unpack_from("=H", record.data))
+    if len(row) < _DATABASE_ROW.size:
         return None
     database, limit = _DATABASE_ROW.unpack_from(row)
     return int(database) if limit == _INVALID else None
@@ -95,3 +104,19 @@ def init_fork(record: Record) -> tuple[Block, bytes] | None:
     if record.kind == SEQUENCE and (block := record.references[0].block).fork == INIT_FORK:
         return block, record.data[RELATION.size :]
     return None
+
+
+def copied_sequence(record: Record) -> Block | None:
+    """Return the block of a sequence that the record copies with a `log_cnt` above 0."""
+    if record.kind not in (SEQUENCE, PAGE_IMAGES):
+        return None
+    block, _, _, image = record.references[0]
+    if block.number or block.fork or block.relation < _FIRST_USER_OID:
+        return None
+    if record.kind == SEQUENCE:
+        row = record.data
+    elif image and is_sequence(page := image.page()):
+        row = row_in(page, 1)
+    else:
+        return None
+    return block if _SEQUENCE_ROW.unpack(row[-_SEQUENCE_ROW.size :])[0] > 0 else None

@@ -4,9 +4,8 @@ import struct
 from functools import lru_cache
 from typing import Final
 
+from db_instance.engines.postgres.files.page_images import BLOCK_BYTES
 from db_instance.engines.postgres.files.wal_records import aligned
-
-BLOCK_BYTES: Final = 8192
 
 _HEADER: Final = struct.Struct("=Q4xHHHH4x")
 """A page's LSN, the bounds of its free space, its special space, and its size and version."""
@@ -38,6 +37,10 @@ def sequence_page(row: bytes) -> bytes:
     pointer = struct.pack("=I", upper | 1 << 15 | len(row) << 17)
     head = _HEADER.pack(0, _HEADER.size + len(pointer), upper, special, _VERSION) + pointer
     return _with_checksum((head.ljust(upper, b"\0") + row).ljust(special, b"\0") + _SEQUENCE_SPECIAL, 0)
+
+
+def is_sequence(page: bytes) -> bool:
+    return page[_HEADER.unpack_from(page)[3] :] == _SEQUENCE_SPECIAL
 
 
 def _with_checksum(page: bytes, number: int) -> bytes:

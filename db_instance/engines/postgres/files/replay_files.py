@@ -2,7 +2,7 @@
 
 import asyncio
 import math
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Mapping
 from typing import Final, Self
 
 from db_instance.engines.postgres.files.data import DataDirectory
@@ -13,6 +13,7 @@ from db_instance.engines.postgres.files.wal_records import (
     INIT_FORK,
     Block,
     Record,
+    RecordFilter,
     RecordReader,
 )
 
@@ -53,10 +54,10 @@ class ReplayFiles:
         return b""
 
     async def read_wal(
-        self, add: Callable[[Record], None], *, kinds: Container[int] | None = None, end: float = math.inf
+        self, add: Callable[[Record], None], only: RecordFilter | None = None, *, end: float = math.inf
     ) -> None:
-        """Call `add` in a thread with each record from the redo point to `end`. RecordReader describes `kinds`."""
-        reader, start = RecordReader(self.redo, kinds), self.first_segment
+        """Call `add` in a thread with each record from the redo point to `end`."""
+        reader, start = RecordReader(self.redo, only), self.first_segment
 
         def read(segment: bytes) -> None:
             for record in reader.records(segment, start):
@@ -64,7 +65,7 @@ class ReplayFiles:
                     break
                 add(record)
 
-        while start <= reader.position and self.redo < end:
+        while start <= reader.position < end:
             await asyncio.to_thread(read, await self.segment(start))
             start += self.segment_bytes
 

@@ -4,12 +4,15 @@
 """
 
 import struct
-from collections.abc import Container, Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import Final, NamedTuple
 
+import native
+from db_instance.engines.postgres.files.page_images import HAS_HOLE, IS_COMPRESSED, PageImage
 from db_instance.engines.postgres.files.wal_files import FIRST_PAGE, PAGE
+from volume.limits import MIB
 from volume.page import checksum, extend_checksum
 
 _RECORD: Final = struct.Struct("=I4xQ4xI")
@@ -19,11 +22,10 @@ SIZE: Final = struct.Struct("=I")
 
 _BLOCK_HEADER: Final = struct.Struct("=BBH")
 """The header of a block reference: its id, its fork and flags, and the size of its data (xlogrecord.h)."""
-_IMAGE_HEADER: Final = struct.Struct("=H2xB")
-"""The header of a full-page image: its size and flags."""
+_IMAGE_HEADER: Final = struct.Struct("=HHB")
+"""The header of a full-page image: its size, the start of its hole, and its flags."""
 _BLOCK_ID_MAX: Final = 32
 _FORK, _HAS_IMAGE, _WILL_INIT, _SAME_RELATION = 0x0F, 0x10, 0x40, 0x80
-_HAS_HOLE, _IS_COMPRESSED = 0x01, 0x1C
 _RELATION_BYTES: Final = 12
 _BLOCK: Final = struct.Struct("=IIIIB")
 """A block: its tablespace, database, relation, number and fork."""
@@ -46,6 +48,10 @@ _OTHER_HEADER_BYTES: Final = {252: 5, 253: 3}
 _SHORT_DATA: Final = 255
 _APPLIES_IMAGE: Final = 0x02
 
+_TABLE_BYTES: Final = 1 << 16
+_SEEN_BYTES: Final = 5 * MIB
+"""Room for the changes of 2 GiB of blocks."""
+
 
 class Block(NamedTuple):
     """A block of a relation's fork."""
@@ -64,6 +70,8 @@ class Reference(NamedTuple):
     is_read: bool
     """False if replay replaces the whole block."""
     data: bytes
+    """Usually empty if there is an image, which has the change."""
+    image: PageImage | None = None
 
 
 class Record(NamedTuple):
@@ -76,70 +84,96 @@ class Record(NamedTuple):
     data: bytes
 
 
-class RecordReader:
-    """Reads consecutive segments from the record at `position` on, and stops at the first invalid record.
+class RecordFilter:
+    """Selects the records of some kinds, and those that change a block of some owners: databases or relations, by their
+    numbers. None means all owners. More records may pass, and these may be left out:
 
-    With `kinds`, it skips all other records without checking them. That is several times faster, but it may then
-    pass the point where recovery stops.
+    - a record that changes the same blocks as an earlier one of its kind, except in a shared catalog;
+    - the end of a transaction that drops no relation;
+    - a record of page images without a first block, unless it has one of the owners.
     """
 
-    def __init__(self, position: int, kinds: Container[int] | None = None) -> None:
+    def __init__(self, kinds: Collection[int], owners: Collection[int] | None = ()) -> None:
+        self._kinds = _table(kinds)
+        self._owners = _table(range(_TABLE_BYTES) if owners is None else owners)
+        self._has_owners = owners is None or bool(owners)
+        self.forget()
+
+    def forget(self) -> None:
+        """Let the next change of each block pass again."""
+        self._seen = bytearray(_SEEN_BYTES)
+
+    def may_want(self, kind: int) -> bool:
+        return self._has_owners or bool(self._kinds[kind])
+
+    def skip(self, segment: bytes, start: int, page_bytes: int, at: int, previous: int) -> tuple[int, int]:
+        """Pass valid records that are not wanted. Return the next offset, and the position of the record before it."""
+        if not native.has():
+            return at, previous
+        return native.core.skip_wal(
+            segment, start, page_bytes, at, previous, self._kinds, self._owners, self._seen
+        )
+
+
+def _table(numbers: Collection[int]) -> bytes:
+    table = bytearray(_TABLE_BYTES)
+    for each in numbers:
+        table[each % _TABLE_BYTES] = 1
+    return bytes(table)
+
+
+class RecordReader:
+    """Reads consecutive segments from the record at `position` on, and stops at the first invalid record."""
+
+    def __init__(self, position: int, only: RecordFilter | None = None) -> None:
         self.position = position
         """Where the next read continues. The WAL has ended unless that is the start of the next segment."""
-        self._kinds = kinds
+        self._only = only
         self._previous = self._begun_at = 0
         self._begun = bytearray()
         """The part of a record that continues on the next page."""
 
     def records(self, segment: bytes, start: int) -> Iterator[Record]:
         """Yield the records that end in the segment that begins at `start`."""
-        for position, record in self._split(segment, start):
-            is_linked = self._kinds is not None or self._previous in (0, _RECORD.unpack_from(record)[1])
-            if not (is_linked and _is_valid(record)):
-                return
-            self._previous, kind = position, record[_MANAGER] << 8 | record[_INFO] & 0xF0
-            if kind == _SWITCH:
-                self.position = start + len(segment)
-                return
-            if self._kinds is None or kind in self._kinds:
-                yield Record(position, kind, *_parts(record))
-
-    def _split(self, segment: bytes, start: int) -> Iterator[tuple[int, bytes]]:
         if len(segment) < FIRST_PAGE.size or FIRST_PAGE.unpack_from(segment)[0] != start:
             return
-        page_bytes, begun, kinds = FIRST_PAGE.unpack_from(segment)[2], self._begun, self._kinds
-        size_at, size_min = SIZE.unpack_from, _RECORD.size
-        for page in range(
-            (self.position - start) // page_bytes * page_bytes, len(segment) - page_bytes + 1, page_bytes
-        ):
-            address, continued = PAGE.unpack_from(segment, page)
-            at, end = (
-                max(page + (PAGE if page else FIRST_PAGE).size, self.position - start),
-                page + page_bytes,
-            )
-            if _PAGE_FLAGS.unpack_from(segment, page)[0] & _OVERWRITES_RECORD:
-                begun.clear()
-            missing = size_at(begun)[0] - len(begun) if begun else 0
-            if address != start + page or (self.position == address and continued != missing):
+        page_bytes, at = FIRST_PAGE.unpack_from(segment)[2], self.position - start
+        end = len(segment) - len(segment) % page_bytes
+        while True:
+            if self._only and not self._begun:
+                at, self._previous = self._only.skip(segment, start, page_bytes, at, self._previous)
+            self.position = start + at
+            if at >= end or not (at := self._read_piece(segment, start, page_bytes, at)):
                 return
-            if missing:
-                begun += segment[at : min(at + missing, end)]
-                if (at := at + aligned(missing)) <= end:
-                    record = bytes(begun)
-                    begun.clear()
-                    yield self._begun_at, record
-            while at < end:  # clients wait for this loop, so it calls no Python function
-                if (size := size_at(segment, at)[0]) < size_min:
-                    return
-                if at + size > end:
-                    self._begun_at = start + at
-                    begun += segment[at:end]
-                    break
-                kind = segment[at + _MANAGER] << 8 | segment[at + _INFO] & 0xF0
-                if kinds is None or kind in kinds or kind == _SWITCH:
-                    yield start + at, segment[at : at + size]
-                at += size + 7 & -8
-            self.position = start + end
+            if len(self._begun) < SIZE.unpack_from(self._begun)[0]:
+                continue
+            record, self._begun = bytes(self._begun), bytearray()
+            if self._previous not in (0, _RECORD.unpack_from(record)[1]) or not _is_valid(record):
+                return
+            self._previous, kind = self._begun_at, record[_MANAGER] << 8 | record[_INFO] & 0xF0
+            if kind == _SWITCH:
+                at = len(segment)
+            elif not self._only or self._only.may_want(kind):
+                yield Record(self._begun_at, kind, *_parts(record))
+
+    def _read_piece(self, segment: bytes, start: int, page_bytes: int, at: int) -> int:
+        """Add what this page has of a record to `_begun`. Return the next offset, or 0 if the WAL ends here."""
+        begun = self._begun
+        if at % page_bytes == 0:
+            if _PAGE_FLAGS.unpack_from(segment, at)[0] & _OVERWRITES_RECORD:
+                begun.clear()
+            missing = SIZE.unpack_from(begun)[0] - len(begun) if begun else 0
+            if PAGE.unpack_from(segment, at) != (start + at, missing):
+                return 0
+            at += (PAGE if at else FIRST_PAGE).size
+        if not begun:
+            self._begun_at = start + at
+        size = (SIZE.unpack_from(begun) if begun else SIZE.unpack_from(segment, at))[0]
+        if size < _RECORD.size:
+            return 0
+        end = min(at + size - len(begun), at - at % page_bytes + page_bytes)
+        begun += segment[at:end]
+        return aligned(end)
 
 
 def _parts(record: bytes) -> tuple[list[Reference], bytes]:
@@ -153,20 +187,22 @@ def _parts(record: bytes) -> tuple[list[Reference], bytes]:
             at += 2 if id == _SHORT_DATA else 5
             break
         _, flags, data_bytes = _BLOCK_HEADER.unpack_from(record, at)
-        at, image_flags = at + _BLOCK_HEADER.size, 0
+        at, image_bytes, hole, image_flags = at + _BLOCK_HEADER.size, 0, 0, 0
         if flags & _HAS_IMAGE:
-            image_bytes, image_flags = _IMAGE_HEADER.unpack_from(record, at)
-            at += 7 if image_flags & _HAS_HOLE and image_flags & _IS_COMPRESSED else 5
-            blocks_bytes += image_bytes
+            image_bytes, hole, image_flags = _IMAGE_HEADER.unpack_from(record, at)
+            at += 7 if image_flags & HAS_HOLE and image_flags & IS_COMPRESSED else 5
         if not flags & _SAME_RELATION:
             relation, at = RELATION.unpack_from(record, at), at + RELATION.size
         block, at = Block(*relation, SIZE.unpack_from(record, at)[0], flags & _FORK), at + SIZE.size
         is_read = not (flags & _WILL_INIT or image_flags & _APPLIES_IMAGE)
-        blocks.append((block, is_read, blocks_bytes, blocks_bytes := blocks_bytes + data_bytes))
-    references = [
-        Reference(block, is_read, record[at + first : at + end]) for block, is_read, first, end in blocks
-    ]
-    return references, record[at + blocks_bytes :]
+        blocks.append((block, is_read, data_bytes, image_bytes, hole, image_flags))
+        blocks_bytes += image_bytes + data_bytes
+    references = []
+    for block, is_read, data_bytes, image_bytes, hole, image_flags in blocks:
+        image = PageImage(record[at : at + image_bytes], hole, image_flags) if image_bytes else None
+        at += image_bytes + data_bytes
+        references.append(Reference(block, is_read, record[at - data_bytes : at], image))
+    return references, record[at:]
 
 
 class _Records(NamedTuple):
@@ -249,8 +285,8 @@ class BlockReferences:
                     break
                 at, headers_end = at + 4, headers_end - data_bytes
                 if flags & _HAS_IMAGE:
-                    image_bytes, image_flags = _IMAGE_HEADER.unpack_from(records, at)
-                    at += 7 if image_flags & _HAS_HOLE and image_flags & _IS_COMPRESSED else 5
+                    image_bytes, _, image_flags = _IMAGE_HEADER.unpack_from(records, at)
+                    at += 7 if image_flags & HAS_HOLE and image_flags & IS_COMPRESSED else 5
                     headers_end -= image_bytes
                 if not flags & _SAME_RELATION:
                     relation, at = records[at : at + _RELATION_BYTES], at + _RELATION_BYTES

@@ -13,7 +13,7 @@ from db_instance.engines.postgres.files import file_records as wal
 from db_instance.engines.postgres.files.data import DataDirectory
 from db_instance.engines.postgres.files.replay_files import ReplayFiles
 from db_instance.engines.postgres.files.start import ClusterState, is_in_state
-from db_instance.engines.postgres.files.wal_records import Record
+from db_instance.engines.postgres.files.wal_records import Record, RecordFilter
 
 
 async def unsafe_copy(data: DataDirectory, control: Mapping[str, str]) -> str:
@@ -28,10 +28,10 @@ async def unsafe_copy(data: DataDirectory, control: Mapping[str, str]) -> str:
         raise NotYet(
             "cannot search the WAL for copies of databases: the last checkpoint's segment is missing"
         )
-    await files.read_wal(records.append, kinds={wal.COPY_DATABASE}, end=files.recovery_point)
-    copies = _Copies(files.recovery_point)
+    await files.read_wal(records.append, RecordFilter({wal.COPY_DATABASE}), end=files.recovery_point)
+    copies = _Copies(files.recovery_point, {wal.source_and_copy(each)[0].database for each in records})
     if records:
-        await files.read_wal(copies.add)
+        await files.read_wal(copies.add, copies.filter)
     if not copies.unsafe:
         return ""
     return f"recovery copies the database with OID {min(copies.unsafe).database} again, from files that have changed since"
@@ -40,7 +40,9 @@ async def unsafe_copy(data: DataDirectory, control: Mapping[str, str]) -> str:
 class _Copies:
     """The copies before the minimum recovery point, and those among them whose source may have changed on the volume."""
 
-    def __init__(self, recovery_point: int) -> None:
+    def __init__(self, recovery_point: int, sources: set[int]) -> None:
+        kinds = {wal.COPY_DATABASE, wal.DROP_DATABASE, wal.TRUNCATE, *wal.TRANSACTION_ENDS}
+        self.filter = RecordFilter(kinds, sources)
         self.unsafe: set[wal.Folder] = set()
         self._recovery_point = recovery_point
         self._sources: dict[wal.Folder, wal.Folder] = {}
@@ -54,6 +56,7 @@ class _Copies:
             if record.kind == wal.COPY_DATABASE:
                 source, copy = wal.source_and_copy(record)
                 self._sources[copy] = source
+                self.filter.forget()
             for copy in dropped:
                 self._sources.pop(copy, None)
                 self.unsafe.discard(copy)

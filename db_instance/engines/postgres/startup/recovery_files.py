@@ -2,6 +2,7 @@
 
 - Blocks that the WAL destroys may be missing or outdated, because it has no full-page images. They get placeholders.
 - The init forks of new unlogged relations are created in advance, because recovery relies on their files.
+- The sequences that replay leaves behind are noted for sequences.py.
 """
 
 import math
@@ -13,13 +14,15 @@ from typing import Final
 from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import EngineError, EngineKilled
 from db_instance.engines.postgres.files.data import DataDirectory
-from db_instance.engines.postgres.files.pages import BLOCK_BYTES, placeholder, sequence_page
+from db_instance.engines.postgres.files.page_images import BLOCK_BYTES
+from db_instance.engines.postgres.files.pages import placeholder, sequence_page
 from db_instance.engines.postgres.files.replay_files import ReplayFiles
 from db_instance.engines.postgres.files.start import StartPlan, how_to_start, was_standby
-from db_instance.engines.postgres.files.wal_records import Block
+from db_instance.engines.postgres.files.wal_records import Block, RecordFilter
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.startup import write_blocks
 from db_instance.engines.postgres.startup.replay_plan import Hazards, ReplayPlan
+from db_instance.engines.postgres.startup.sequences import note_sequences
 from runtime.logs import get_logger
 
 events = get_logger("instance")
@@ -39,13 +42,18 @@ class RecoveryFiles:
         self._has_failed_before = False
         self._checkpoint_time = ""
 
-    async def before_start(self, control: Mapping[str, str]) -> None:
+    async def before_start(self, control: Mapping[str, str], *, as_primary: bool) -> None:
         """`control` is the output of `pg_controldata`."""
         self._has_failed_before = self._sandbox.failed_start.exists()
         self._checkpoint_time = control["Time of latest checkpoint"]
         files = await ReplayFiles.of(self._data, control)
         if how_to_start(control) is not StartPlan.CLEAN and files.block_bytes == BLOCK_BYTES:
-            await self._write(files, *await self._plan(files, is_standby=was_standby(control)))
+            hazards = Hazards(max(files.checkpoint, files.recovery_point))
+            await files.read_wal(hazards.add, RecordFilter(Hazards.KINDS))
+            blocks = await self._destroyed(files, hazards, is_standby=was_standby(control))
+            await self._write(files, blocks, hazards.init_forks)
+            if as_primary:
+                await note_sequences(self._data, hazards.sequences, was_standby=was_standby(control))
         if self._has_failed_before:
             self._sandbox.failed_start.unlink()
 
@@ -65,21 +73,18 @@ class RecoveryFiles:
             f" `sixfold backtrack`. The last checkpoint began at {self._checkpoint_time}"
         ) from error
 
-    async def _plan(
-        self, files: ReplayFiles, *, is_standby: bool
-    ) -> tuple[list[Block], Mapping[Block, bytes]]:
-        """Return the blocks that need a placeholder, and the init forks."""
-        hazards = Hazards(stale_before := max(files.checkpoint, files.recovery_point))
-        await files.read_wal(hazards.add, kinds=Hazards.KINDS)
+    async def _destroyed(self, files: ReplayFiles, hazards: Hazards, *, is_standby: bool) -> list[Block]:
+        """Return the blocks that need a placeholder."""
         if not (self._has_failed_before or await self._fails_on_missing(files, hazards, is_standby)):
-            await files.read_wal((plan := ReplayPlan(stale_before, stale_before)).add, end=hazards.end)
-            return plan.destroyed, plan.init_forks
+            plan = ReplayPlan(end := hazards.stale_before, end)
+            if hazards.owners:
+                await files.read_wal(plan.add, RecordFilter(plan.KINDS, hazards.owners), end=end)
+            return plan.destroyed
         # A standby admits clients from its minimum recovery point on, which a dropped database does not advance.
         unseen = files.recovery_point if is_standby else math.inf
-        await files.read_wal(
-            (plan := ReplayPlan(unseen, math.inf if self._has_failed_before else unseen)).add
-        )
-        return plan.destroyed + await self._of_emptied_relations(files, plan), plan.init_forks
+        plan = ReplayPlan(unseen, math.inf if self._has_failed_before else unseen)
+        await files.read_wal(plan.add, RecordFilter(plan.KINDS, owners=None))
+        return plan.destroyed + await self._of_emptied_relations(files, plan)
 
     async def _fails_on_missing(self, files: ReplayFiles, hazards: Hazards, is_standby: bool) -> bool:
         """Return True in the cases where recovery does not skip the missing blocks of a dropped relation itself."""

@@ -21,7 +21,7 @@ async def run_single_user(
     await data.prepare(standby=False)
     await delete_unfinished_state_files(data, sandbox.binaries)
     await (recovery_files := RecoveryFiles(sandbox, data)).before_start(
-        await data.control_data(sandbox.binaries)
+        await data.control_data(sandbox.binaries), as_primary=True
     )
     fixed = {**WRITER, **own_session(sandbox.binaries.major), "exit_on_error": "on"}
     del fixed["role"]  # it is no option of a server

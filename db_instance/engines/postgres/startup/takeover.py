@@ -102,14 +102,14 @@ class Takeover:
     async def leave_source(self, chosen: Mapping[str, str]) -> None:
         """Remove the source's slots and settings before the first start of a copy. `chosen` are the settings of --set."""
         settings = copies.settings_of_source(chosen, await self._data.altered())
-        await self._record([*settings, *await self._slots()])
+        await self.record([*settings, *await self._slots()])
         await self._data.run(copies.LEAVE_SOURCE)
 
     async def note_backtrack(self) -> None:
         """Record a backtrack before the slots are deleted. Once the server has begun its timeline, nothing else
         shows it."""
         if not self.new_owner:
-            await self._record(await self._slots())
+            await self.record(await self._slots())
             await self._data.write_marker(_PENDING, _BACKTRACKED)
             self._pending, self.stops_subscriptions = _BACKTRACKED, True
 
@@ -154,13 +154,13 @@ class Takeover:
         except psycopg.OperationalError as error:
             if refuses_everybody(error):
                 raise
-            return await self._record([copies.unchecked(database)])
+            return await self.record([copies.unchecked(database)])
         async with session:
             await session.execute(copies.RAW_SESSION)
             if await _rows(session, copies.HAS_FOREIGN_SERVERS):
                 await self._disable(session, copies.FOREIGN_SERVERS)
             if await _rows(session, copies.HAS_S3):  # it has a foreign server, so its database gets here
-                await self._record([copies.S3_ACCESS])
+                await self.record([copies.S3_ACCESS])
             if self._has_import(database):
                 await session.execute(END_IN_COPY)
             if await _rows(session, copies.HAS_CRON):
@@ -168,7 +168,7 @@ class Takeover:
 
     async def _disable(self, session: psycopg.AsyncConnection, links: copies.LinkKind) -> None:
         if rows := await _rows(session, links.find):
-            await self._record(
+            await self.record(
                 DisabledLink(links.kind, name, database, links.advice, enable)
                 for name, database, enable in rows
             )
@@ -179,10 +179,10 @@ class Takeover:
         return [
             copies.deleted_slot(name)
             for name in names
-            if not (is_of_region(name) or name.startswith(READER_SLOT))
+            if not (is_of_region(name) or name.startswith((READER_SLOT, "pg_walreceiver_")))
         ]
 
-    async def _record(self, found: Iterable[DisabledLink]) -> None:
+    async def record(self, found: Iterable[DisabledLink]) -> None:
         """Record links before they are disabled: after an interruption, they could not be found any more."""
         if new := [each for each in found if each not in self._disabled]:
             record = {self._key: [each._asdict() for each in (*self._disabled, *new)]}

@@ -6,7 +6,12 @@ import struct
 import pytest
 
 from db_instance.engines.postgres.files.wal_files import WalPosition, is_replayed, segments_in
-from db_instance.engines.postgres.files.wal_records import BlockReferences, last_record
+from db_instance.engines.postgres.files.wal_records import (
+    BlockReferences,
+    RecordFilter,
+    RecordReader,
+    last_record,
+)
 from volume.page import checksum
 
 START, PAGE = 1 << 32, 256
@@ -58,6 +63,17 @@ def test_the_scan_for_blocks_survives_any_content() -> None:
             )
         blocks = BlockReferences(START).scan(bytes(data[: rng.randrange(len(data))]), START)
         assert len(set(blocks)) == len(blocks)
+
+
+def test_a_filter_ends_the_wal_where_the_plain_reader_does() -> None:
+    rng = random.Random(1)
+    for _ in range(300):
+        data, positions = _segment([rng.randrange(30, 500) for _ in range(12)])
+        data[rng.randrange(40, len(data))] ^= 1 << rng.randrange(8)
+        readers = RecordReader(positions[0]), RecordReader(positions[0], RecordFilter(()))
+        plain, filtered = ([*each.records(bytes(data), START)] for each in readers)
+        assert readers[0].position == readers[1].position and not filtered
+        assert [each.position for each in plain] == positions[: len(plain)]
 
 
 def test_a_name_says_where_its_segment_begins() -> None:
