@@ -37,6 +37,12 @@ def test_a_warning_does_not_remove_a_library(setup, tmp_path):
     assert done.returncode == 0 and (tmp_path / "native/_preload.abi3.so").exists(), done.stderr
 
 
+def test_the_name_of_a_library_does_not_depend_on_the_python(setup, tmp_path):
+    newer = "import importlib.machinery as it; it.EXTENSION_SUFFIXES.insert(0, '.abi3-x86_64-linux-gnu.so')"
+    done = setup("", "-c", f"{newer}; import setup", "build_ext", "--inplace")
+    assert (tmp_path / "native/_preload.abi3.so").exists(), done.stderr
+
+
 def test_an_error_fails_the_build_with_the_message_of_the_compiler(setup):
     done = setup("#error a planted error")
     assert done.returncode and "a planted error" in done.stderr
@@ -52,6 +58,27 @@ def test_only_a_machine_without_a_compiler_downloads_one(setup, tmp_path, has_co
     program = "from setuptools import build_meta; print(build_meta.get_requires_for_build_wheel())"
     done = setup("", "-c", program, **{} if has_compiler else {"PATH": str(tmp_path)})
     assert done.returncode == 0 and ("ziglang" in done.stdout) != has_compiler, done.stderr
+
+
+def test_an_offline_build_without_a_compiler_says_what_to_install(setup, tmp_path):
+    program = "from setuptools import build_meta; print(*build_meta.get_requires_for_build_wheel())"
+    needed = setup("", "-c", program, PATH=str(tmp_path)).stdout.split()[-1]
+    pip = [
+        sys.executable,
+        "-m",
+        "pip",
+        "--isolated",
+        "install",
+        "--dry-run",
+        "--ignore-installed",
+        "--no-index",
+    ]
+    assert "install.gcc" in subprocess.run([*pip, needed], capture_output=True, text=True).stderr
+
+
+def test_musl_is_refused_before_the_compiler_fails(setup):
+    program = "import sysconfig; sysconfig.get_config_vars()['HOST_GNU_TYPE'] = 'x86_64-pc-linux-musl'; import setup"
+    assert "needs glibc" in setup("", "-c", program, SIXFOLD_BUILD_WITHOUT="").stderr
 
 
 def test_this_installation_lacks_nothing():
