@@ -8,9 +8,12 @@ from native import Capability
 from proto import status_pb2 as pb
 
 _BUILD: Final = "Install Sixfold again, without SIXFOLD_BUILD_WITHOUT"
+_OTHER_PYTHON: Final = "Install Sixfold with a Python that links OpenSSL dynamically, such as your distribution's or conda-forge's"
 _ADVICE: Final[dict[str, str]] = {
     Capability.ADMISSION: f"Other local users can log in to SQL without a password. {_BUILD}",
     Capability.CORE: f"Commits and reads are slower. {_BUILD} and with Python's headers (Debian: python3-dev)",
+    Capability.LIBCRYPTO: f"Reads of encrypted storage are slower. {_OTHER_PYTHON}",
+    Capability.LIBSSL: f"Reads and commits over TLS are slower. {_OTHER_PYTHON}",
 }
 _OF_LIBRARIES: Final = "Commits or reads are slower. Install another build of that library"
 

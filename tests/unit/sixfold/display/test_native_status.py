@@ -17,3 +17,10 @@ def test_each_missing_capability_has_one_line():
         "The native capability `admission` is missing in db1: not built",
     ]
     assert json_object(status)["nodes"][0]["missing_native"] == {"lz4": "hidden"}
+
+
+def test_only_another_python_brings_another_openssl():
+    status = pb.ClusterStatus()
+    status.nodes.add(id="s1", missing_native=dict.fromkeys(("libcrypto", "libssl", "lz4"), "hidden"))
+    lines = [each.plain for each in warnings(status) if "native" in each.plain]
+    assert ["with a Python that" in each for each in lines] == [True, True, False]
