@@ -9,16 +9,15 @@ FROM ${BASE} AS libraries
 COPY pyproject.toml /
 RUN python3 -c "import tomllib; print(*tomllib.load(open('/pyproject.toml', 'rb'))['project']['dependencies'], sep='\n')" >/needed
 
-# The compiler stays out of the images.
-FROM ${BASE} AS code
+# The images install the wheel that users get. The compiler stays out of them.
+FROM ${BASE} AS wheel
 RUN headers=$(python3 -c 'import sysconfig; print(sysconfig.get_path("include"))') \
     && packages=$(command -v gcc >/dev/null || echo gcc libc6-dev; [ -e "$headers/Python.h" ] || echo python3-dev) \
     && if [ "$packages" ]; then apt-get update && apt-get install -y --no-install-recommends $packages; fi
 COPY requirements.lock /tmp/
 RUN python3 -m venv /opt/build && /opt/build/bin/python -m pip install --no-cache-dir --constraint /tmp/requirements.lock setuptools
-WORKDIR /opt/sixfold
-COPY . .
-RUN /opt/build/bin/python setup.py --quiet build_ext --inplace && rm -rf build
+COPY . /source
+RUN /opt/build/bin/python -m pip wheel --no-cache-dir --no-deps --no-build-isolation --wheel-dir /wheel /source
 
 FROM ${BASE} AS programs
 WORKDIR /opt/sixfold
@@ -42,15 +41,19 @@ RUN if [ "$(uname -m)" = x86_64 ]; then /opt/venv/bin/python /tmp/programs.py --
         && install -D /usr/bin/etcd /opt/venv/etcd/bin/etcd; fi
 
 FROM programs AS process
-COPY --from=code /opt/sixfold .
-RUN python3 -m compileall -q .
+COPY --from=wheel /wheel /tmp/
+# The wheel has the services below sixfold._parts (setup.py). With the links, `python -m storage_node` finds them.
+RUN /opt/venv/bin/python -m pip install --no-cache-dir --no-index /tmp/sixfold-*.whl && rm /tmp/sixfold-*.whl \
+    && ln -s /opt/venv/lib/python3*/site-packages/sixfold/_parts/[a-z]* .
 WORKDIR /
 ENV PATH=/opt/venv/bin:$PATH PYTHONPATH=/opt/sixfold
 ENTRYPOINT ["python", "-P", "-m"]
 
 FROM process AS commands
-RUN printf '#!/opt/venv/bin/python -P\nfrom sixfold.cli import main\nmain()\n' >/usr/local/bin/sixfold \
-    && chmod +x /usr/local/bin/sixfold
+COPY deploy/container /opt/sixfold/deploy/container
+# Its imports must use the wheel's names too, or each module would be loaded twice.
+RUN cd /opt/sixfold && sed -i -E "s/^( *from )($(ls | paste -sd '|'))\b/\1sixfold._parts.\2/" deploy/container/*.py \
+    && python3 -m compileall -q deploy && ln -s /opt/venv/bin/sixfold /usr/local/bin
 ENV PATH=$PATH:/opt/clients:/opt/venv/postgresql/bin:/opt/venv/mysql/bin LANG=C.UTF-8 PYTHONPATH=$PYTHONPATH:/opt/sixfold/deploy
 # Downloaded engines outlive the container.
 ENV XDG_DATA_HOME=/data/downloads

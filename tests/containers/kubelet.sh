@@ -85,7 +85,7 @@ programs() {  # the layer with Debian, the libraries, both engines and etcd
     layer programs "$root"; mv "$STATE/needed" "$STATE/installed"
 }
 
-image() {  # the steps of deploy/Dockerfile for the target `machine`, on Debian's Python
+image() {  # like the target `machine` of deploy/Dockerfile, but with the sources instead of the wheel
     local code=$STATE/code/opt/sixfold
     mkdir -p "$STATE/pause"
     gcc -static -Os -x c -o "$STATE/pause/pause" - <<'C'
