@@ -13,6 +13,10 @@ jobs:
     name: ${{ matrix.name }}
     runs-on: ubuntu-24.04
     timeout-minutes: 300
+    # The tests need Debian's packages, and they mount file systems and make namespaces.
+    container:
+      image: debian:12
+      options: --privileged --init --volume /tmp --volume /var/tmp
     strategy:
       fail-fast: false
       matrix:
@@ -26,17 +30,12 @@ jobs:
           - name: model-based test
             target: model
     steps:
+      - run: apt-get update -qq && apt-get install -y -qq git ca-certificates && git config --global safe.directory '*'
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
           fetch-depth: 0 # the tests of stored formats run earlier commits
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.11"
-      # Without it, the test of PgBouncer is skipped.
-      - if: matrix.target == 'test-long'
-        run: sudo apt-get update -qq && sudo apt-get install -y -qq pgbouncer
-      # As root: the tests mount file systems and make namespaces.
-      - run: sudo make $TARGET "PYTHON=$(command -v python)"
+      - run: .ci/install-tools
+      - run: make $TARGET
         env:
           TARGET: ${{ matrix.target }}

@@ -13,21 +13,20 @@ jobs:
   check:
     runs-on: ubuntu-24.04
     timeout-minutes: 75
+    # The tests need Debian's packages, and they mount file systems and make namespaces.
+    container:
+      image: debian:12
+      options: --privileged --init --volume /tmp --volume /var/tmp
     steps:
+      - run: apt-get update -qq && apt-get install -y -qq git ca-certificates && git config --global safe.directory '*'
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
           fetch-depth: 0 # the tests of stored formats run earlier commits
-      - uses: actions/setup-python@v6
-        with:
-          python-version: |
-            3.14
-            3.11
-      # As root: the tests mount file systems and make namespaces.
       - name: Linters and tests
-        run: sudo env "PYTHON=$(command -v python)" "NEWEST_PYTHON=$(command -v python3.14)" .ci/run
+        run: .ci/run
       - name: Install the wheel and start a cluster
-        run: sudo make test-long ARGS=tests/cluster/test_installed.py
+        run: make test-long ARGS=tests/cluster/test_installed.py
 
   smoke:
     runs-on: ubuntu-24.04

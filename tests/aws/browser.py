@@ -10,6 +10,8 @@ from selenium.common.exceptions import ElementClickInterceptedException, StaleEl
 from selenium.webdriver.common.by import By
 from selenium.webdriver.support.wait import WebDriverWait
 
+from tests.harness.tools import lacks
+
 WAIT_S = 60
 FLAGS = (
     "--headless",
@@ -33,9 +35,10 @@ class Browser:
     """A headless Chromium that can reach only loopback."""
 
     def __init__(self, profile: Path):
-        chromium, driver = shutil.which("chromium"), shutil.which("chromedriver")
-        if not chromium or not driver:
+        if lacks("chromium", "chromedriver"):
             pytest.skip("needs chromium and chromedriver on PATH")
+        chromium, driver = shutil.which("chromium"), shutil.which("chromedriver")
+        assert chromium and driver, "chromium or chromedriver is missing"  # Selenium would download them
         options = webdriver.ChromeOptions()
         options.binary_location = chromium
         options.set_capability("goog:loggingPrefs", {"browser": "SEVERE"})

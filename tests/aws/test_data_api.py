@@ -23,6 +23,7 @@ from api.errors import ApiError
 from runtime.rpc.socket_transport import SocketTransport
 from tests.aws.aws_tools import environment_of, refused, wait
 from tests.aws.data_tools import add_instance, cluster_with_data_api, parameters
+from tests.harness.tools import lacks
 from tests.harness.waiting import wait_until_async
 
 ERROR = "DatabaseErrorException"
@@ -372,8 +373,8 @@ def test_aurora_data_api(db):
 
 @pytest.mark.timeout(600)  # the first run installs the packages
 def test_drizzle(postgresql, cluster):
-    if not (shutil.which("node") and shutil.which("npm")):
-        pytest.skip("node and npm are missing: .ci/run installs them")
+    if lacks("node", "npm"):
+        pytest.skip("needs node and npm")
     source = Path(__file__).with_name("drizzle")
     pins = hashlib.sha256((source / "package.json").read_bytes()).hexdigest()[:12]
     cache = Path.home() / ".cache" / "sixfold-tests" / f"drizzle-{pins}"

@@ -4,7 +4,6 @@ import asyncio
 import os
 import re
 import resource
-import shutil
 import signal
 import subprocess
 import threading
@@ -25,6 +24,7 @@ from proto import clusters_pb2
 from runtime.aws.signature import KEY_FILE, read_access_key
 from tests.capacity.gateway_tools import GatewayCluster, RawClient, pid_of, value
 from tests.harness.ports import free_ports
+from tests.harness.tools import lacks
 
 pytestmark = pytest.mark.long
 
@@ -233,7 +233,7 @@ def test_a_switchover_under_load_costs_no_error(cluster):
     assert stored == [(each.result(), each.result()) for each in runs]
 
 
-@pytest.mark.skipif(not shutil.which("pgbouncer"), reason="needs pgbouncer")
+@pytest.mark.skipif(lacks("pgbouncer"), reason="needs pgbouncer")
 def test_pgbouncer_with_the_documented_settings(cluster, tmp_path):
     page, port = (Path(__file__).parents[2] / "docs/guides/gateway.md").read_text(), free_ports(1)
     cluster.must("security", "rotate-passwords")

@@ -13,8 +13,10 @@ from sqlalchemy import JSON, ForeignKey, MetaData, String, create_engine, select
 from sqlalchemy.dialects.mysql import insert
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship
 
+from tests.harness.tools import IS_CI
+
 _needs_mysqlclient = pytest.mark.skipif(
-    find_spec("MySQLdb") is None, reason="mysqlclient could not be built: .ci/run installs what it needs"
+    not (IS_CI or find_spec("MySQLdb")), reason="mysqlclient could not be built"
 )
 
 

@@ -19,6 +19,7 @@ from operations.deployment.access import connect
 from proto.clusters_pb2 import ChangeClusterRequest
 from sixfold.testing.drivers import DRIVERS, rows
 from tests.clients.action_runner import ACTION, run_action
+from tests.harness.tools import lacks
 
 _ROOT = ACTION.parents[1]
 _ROLE = {
@@ -181,7 +182,7 @@ def test_the_api_the_console_and_iam_logins_refuse_the_token(reused, monkeypatch
     assert refused.returncode and "only with the command line" in refused.stderr
 
 
-@pytest.mark.skipif(not shutil.which("actionlint"), reason="actionlint is not installed")
+@pytest.mark.skipif(lacks("actionlint"), reason="actionlint is not installed")
 def test_actionlint_accepts_the_workflow_of_the_guide(tmp_path):
     """With a local path, actionlint also checks the action's metadata, inputs and outputs."""
     (workflow,) = re.findall(r"(?s)```yaml\n(.*?)```", (_ROOT / "docs/guides/pull-requests.md").read_text())

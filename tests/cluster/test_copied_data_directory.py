@@ -9,6 +9,7 @@ import pytest
 from db_instance.engines.engine import EngineError, EngineKilled, Upstream
 from db_instance.engines.postgres.binaries import find_binaries
 from tests.harness.engine_host import EngineHost, nothing
+from tests.harness.tools import lacks
 from tests.harness.waiting import wait_until_async
 
 _OWNER = 7
@@ -269,7 +270,7 @@ async def test_a_clone_reaches_no_foreign_server_until_it_is_enabled(host_folder
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not (_WITH_CRON / "lib/pg_cron.so").exists(), reason="needs Debian's postgresql-15-cron")
+@pytest.mark.skipif(lacks(_WITH_CRON / "lib/pg_cron.so"), reason="needs Debian's postgresql-15-cron")
 async def test_a_job_of_pg_cron_runs_in_its_own_cluster_and_in_a_clone_only_once_enabled(tmp_path) -> None:
     async def restart(owner: int) -> None:
         await host.kill()

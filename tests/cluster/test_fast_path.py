@@ -14,6 +14,7 @@ from runtime.rpc.log_messages import read_ack
 from runtime.rpc.stream_format import HEAD
 from tests.cluster.fast_path import check_rows, counter, insert_on_the_fast_path, needs_fast_path, text_of
 from tests.harness.real_cluster import Cluster
+from tests.harness.tools import lacks
 from volume.frame import MAGIC_BYTES, read_header
 
 pytestmark = [pytest.mark.long, needs_fast_path]
@@ -68,7 +69,7 @@ def test_commits_stay_on_the_fast_path_while_any_node_is_frozen(cluster: Cluster
     check_rows(cluster, count)
 
 
-@pytest.mark.skipif(not shutil.which("strace"), reason="needs strace")
+@pytest.mark.skipif(lacks("strace"), reason="needs strace")
 def test_every_acknowledgement_follows_its_sync(cluster: Cluster, tmp_path) -> None:
     for name in NODES[4:]:
         cluster.kill(name)  # so each commit needs s1

@@ -18,6 +18,7 @@ from db_instance.engines.programs import POSTGRES
 from operations.postgres.imports.large_objects import large_objects_checksum
 from tests.harness.postgres_sources import binaries, postgres_source, psql, stored_rows
 from tests.harness.real_cluster import Cluster
+from tests.harness.tools import lacks
 from tests.harness.waiting import wait_until
 
 pytestmark = pytest.mark.long
@@ -410,7 +411,7 @@ def test_extensions_are_added_and_their_tables_copied(moving):
         assert psql(move.new, "SELECT count(*) > 0 FROM pg_stat_statements") == "t"
 
 
-@pytest.mark.skipif(not (_DEBIAN / "lib/pg_cron.so").exists(), reason="needs Debian's postgresql-15-cron")
+@pytest.mark.skipif(lacks(_DEBIAN / "lib/pg_cron.so"), reason="needs Debian's postgresql-15-cron")
 def test_a_job_runs_only_at_the_source(tmp_path):
     cluster, options = Cluster(tmp_path), ("--shared_preload_libraries=pg_cron", "--cron.database_name=shop")
     with postgres_source(_DEBIAN / "bin", *options, locale="en_US.UTF-8") as old:

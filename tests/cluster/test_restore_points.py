@@ -8,6 +8,7 @@ from cluster.engine import EngineName
 from operations.errors import CommandFailed
 from sixfold.testing.temporary import reserved_ports, temporary_cluster, temporary_folder
 from tests.harness.real_regions import RealRegion, cut, global_database
+from tests.harness.tools import lacks
 
 pytestmark = pytest.mark.long
 
@@ -91,7 +92,7 @@ def test_verify_notices_that_the_newest_log_is_missing(tmp_path: Path) -> None:
             cluster.run("backups", "verify", "--no-restore")
 
 
-@pytest.mark.skipif(not _OTHER_POSTGRES.exists(), reason="needs Debian's PostgreSQL 15")
+@pytest.mark.skipif(lacks(_OTHER_POSTGRES), reason="needs Debian's PostgreSQL 15")
 def test_restores_use_the_binaries_of_the_deployment(tmp_path: Path) -> None:
     url = str(tmp_path / "backup")
     with temporary_cluster("--postgres", str(_OTHER_POSTGRES)) as cluster:

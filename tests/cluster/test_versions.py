@@ -10,6 +10,7 @@ import pytest
 from cluster.engines.software import DEFAULT_SERIES, OFFERED
 from tests.cluster.restore_loop import remove, restore
 from tests.harness.real_cluster import Cluster
+from tests.harness.tools import IS_CI, lacks
 
 pytestmark = pytest.mark.long
 
@@ -121,9 +122,7 @@ def test_a_package_of_an_older_release_needs_consent(new):
 
 
 @pytest.mark.skipif(
-    not all(
-        (_DEBIAN / f"lib/{it}.so").exists() for it in ("pg_cron", "pg_partman_bgw", "pgaudit", "wal2json")
-    ),
+    lacks(*(_DEBIAN / f"lib/{it}.so" for it in ("pg_cron", "pg_partman_bgw", "pgaudit", "wal2json"))),
     reason="needs Debian's postgresql-15-cron, -partman, -pgaudit and -wal2json",
 )
 def test_extensions_of_the_distribution(new):
@@ -149,7 +148,8 @@ def test_extensions_of_the_distribution(new):
 
 
 def test_debians_extensions_are_downloaded_and_preloaded(new):
-    if subprocess.run("apt-cache show postgresql-15-cron", shell=True, capture_output=True).returncode:
+    offer = subprocess.run("apt-cache show postgresql-15-cron", shell=True, capture_output=True)
+    if offer.returncode and not IS_CI:
         pytest.skip("needs apt with the packages of PostgreSQL 15")
     cluster = new(version="15")
     cluster.up("--readers", "0")

@@ -1,7 +1,6 @@
 """`sixfold machines service` under a real systemd, which boots in a container with its own network and a throwaway root."""
 
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -10,12 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.tools import lacks
 from tests.harness.waiting import becomes_true
 
 pytestmark = [
     pytest.mark.long,
     pytest.mark.skipif(
-        os.geteuid() != 0 or not shutil.which("systemd-nspawn"), reason="needs root and systemd-container"
+        os.geteuid() != 0 or lacks("systemd-nspawn"), reason="needs root and systemd-container"
     ),
 ]
 

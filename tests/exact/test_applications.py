@@ -1,6 +1,5 @@
 """The schemas of Roundcube, MediaWiki and Icinga, as Debian packages them, go through an import and an undo."""
 
-import shutil
 import subprocess
 import time
 
@@ -12,10 +11,11 @@ from tests.exact.postgres_import_seeds import observe_import
 from tests.exact.postgres_judge import differences
 from tests.exact.postgres_scenarios import deployment
 from tests.harness.postgres_sources import postgres_source, psql
+from tests.harness.tools import lacks
 
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.skipif(not shutil.which("apt-get"), reason="needs Debian's packages"),
+    pytest.mark.skipif(lacks("apt-get"), reason="needs Debian's packages"),
 ]
 
 _USER_ROWS = """INSERT INTO users (username, mail_host) VALUES ('{0}', 'mail');

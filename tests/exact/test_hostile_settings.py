@@ -2,7 +2,6 @@
 
 import json
 import os
-import shutil
 import subprocess
 import tempfile
 from contextlib import closing, contextmanager
@@ -24,6 +23,7 @@ from tests.harness.engine_limits import unclassified_of_mysql, unclassified_of_p
 from tests.harness.ports import free_ports
 from tests.harness.postgres_sources import SOURCE_VERSIONS, binaries, postgres_source, psql
 from tests.harness.real_cluster import Cluster
+from tests.harness.tools import lacks
 from tests.harness.waiting import wait_until
 
 pytestmark = pytest.mark.long
@@ -192,7 +192,7 @@ def _pooler(url):
                 pooler.kill()
 
 
-@pytest.mark.skipif(not shutil.which("pgbouncer"), reason="needs PgBouncer")
+@pytest.mark.skipif(lacks("pgbouncer"), reason="needs PgBouncer")
 def test_import_through_a_pooler_that_refuses_options(cluster):
     with postgres_source() as url, postgres.connect(url) as old:
         _prepare_source(url, 17, "NOSUPERUSER")

@@ -13,7 +13,6 @@ If the caller is killed, the kernel frees mounts, loop devices and images once t
 import ctypes
 import math
 import os
-import shutil
 import struct
 import subprocess
 import tempfile
@@ -28,6 +27,7 @@ import pytest
 
 from runtime.system import linux
 from tests.harness.chaos.network import command
+from tests.harness.tools import lacks
 from volume.limits import GIB, MIB
 
 _SIZE_BYTES: Final = 64 * GIB
@@ -43,7 +43,7 @@ _CLONE_FS: Final = 0x200
 needs_disks: Final = pytest.mark.skipif(
     os.geteuid() != 0
     or not all(os.access(each, os.W_OK) for each in ("/dev/fuse", "/dev/loop-control", "/sys/block"))
-    or not all(map(shutil.which, ("cc", "losetup", "mkfs.ext4"))),
+    or lacks("cc", "losetup", "mkfs.ext4"),
     reason="needs root, loop devices, FUSE, cc and mkfs.ext4",
 )
 

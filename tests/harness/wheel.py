@@ -1,6 +1,5 @@
 """Builds Sixfold's wheel without the network, and outside the repository."""
 
-import os
 import shutil
 import subprocess
 import sys
@@ -8,18 +7,6 @@ from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).parents[2]
-
-
-def newest_python() -> str:
-    """Return NEWEST_PYTHON, or else the newest Python with headers in PATH or pyenv, which may be this one."""
-    if chosen := os.environ.get("NEWEST_PYTHON"):
-        return chosen
-    for minor in range(30, sys.version_info.minor, -1):
-        name = f"python3.{minor}"
-        for found in filter(None, (*Path.home().glob(f".pyenv/versions/*/bin/{name}"), shutil.which(name))):
-            if Path(found).resolve().parents[1].joinpath("include", name, "Python.h").exists():
-                return str(found)
-    return sys.executable
 
 
 def build_wheel(folder: Path) -> Path:

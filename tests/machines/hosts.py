@@ -27,6 +27,7 @@ import pytest
 
 from tests.harness.chaos.network import FROM_HOST, TO_HOST, Network, Undo
 from tests.harness.disks import Disk, DiskLimits, disks
+from tests.harness.tools import lacks
 from tests.harness.waiting import wait_until
 from tests.machines.memory_limit import MemoryLimit
 
@@ -41,7 +42,7 @@ _KILL_AT_EOF: Final = (
 )
 
 needs_root: Final = pytest.mark.skipif(
-    os.geteuid() != 0 or not all(map(shutil.which, ("ip", "tc"))),
+    os.geteuid() != 0 or lacks("ip", "tc"),
     reason="needs root and iproute2, for network namespaces",
 )
 

@@ -2,19 +2,19 @@
 
 import json
 import re
-import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
 from tests.harness.docs_tables import metric_rows
+from tests.harness.tools import lacks
 
 ROOT = Path(__file__).parents[2]
 RULES, DASHBOARD = ROOT / "deploy/monitoring/alerts.yml", ROOT / "deploy/monitoring/dashboard.json"
 ALERTS = re.findall(r"alert: Sixfold(\w+)", RULES.read_text())
 
-needs_promtool = pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
+needs_promtool = pytest.mark.skipif(lacks("promtool"), reason="promtool is not installed")
 
 # Series in promtool's notation, with a sample every minute: "1+2x90" starts at 1 and adds 2, ninety times.
 ZERO, ONE, RISING, ABSENT = "0x90", "1x90", "0+1x90", "_x90"

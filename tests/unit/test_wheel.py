@@ -1,6 +1,5 @@
 """The wheel claims one top-level name, and works beside packages that have the names of our directories."""
 
-import shutil
 import subprocess
 import sys
 import sysconfig
@@ -11,6 +10,7 @@ import pytest
 
 from db_instance.engines.postgres.aws_s3.transfers import EXTENSION_FILES, SCRIPT
 from sixfold import __version__
+from tests.harness.tools import lacks
 from tests.harness.wheel import ROOT, build_wheel
 
 pytestmark = pytest.mark.long  # `make test-wheel` runs them, too
@@ -74,7 +74,7 @@ def test_every_module_loads_beside_other_packages_with_our_names(wheel: Path, tm
 
 def test_the_c_functions_are_built_and_used(wheel: Path, tmp_path: Path) -> None:
     compiler = sysconfig.get_config_var("CC").split()[0]
-    if not shutil.which(compiler) or not Path(sysconfig.get_path("include"), "Python.h").exists():
+    if lacks(compiler, Path(sysconfig.get_path("include"), "Python.h")):
         pytest.skip("this machine cannot compile them")
     with ZipFile(wheel) as files:
         files.extractall(tmp_path)

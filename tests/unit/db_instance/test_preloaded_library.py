@@ -2,7 +2,6 @@
 
 import os
 import platform
-import shutil
 import socket
 import subprocess
 import sys
@@ -11,6 +10,7 @@ import pytest
 
 from cluster.routing.networks import OTHER_USER_HOST
 from native import admission_library
+from tests.harness.tools import lacks
 
 pytestmark = pytest.mark.skipif(not admission_library(), reason="needs the C library")
 
@@ -38,7 +38,7 @@ def _output(*words, preload="", **options):
     return subprocess.check_output(words, env=environment, text=True, **options).split()
 
 
-@pytest.mark.skipif(not shutil.which("cc"), reason="needs a C compiler")
+@pytest.mark.skipif(lacks("cc"), reason="needs a C compiler")
 def test_a_client_whose_mark_cannot_be_read_is_another_user(tmp_path):
     failing, source = tmp_path / "failing.so", b"int getsockopt(void) { return -1; }"
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", failing], input=source, check=True)
@@ -46,7 +46,7 @@ def test_a_client_whose_mark_cannot_be_read_is_another_user(tmp_path):
     assert _output(sys.executable, "-Sc", _PRINT_PEER, preload=failing) == [OTHER_USER_HOST]
 
 
-@pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("unshare"), reason="needs root and unshare")
+@pytest.mark.skipif(os.geteuid() != 0 or lacks("unshare"), reason="needs root and unshare")
 def test_another_unix_socket_admits_only_the_engines_own_processes():
     with socket.socket(socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as outsider:
         listener.bind("")
@@ -77,7 +77,7 @@ for thread, seconds in (b"boot", 0), (b"boot", 1), (b"connection", 0):
 """
 
 
-@pytest.mark.skipif(not shutil.which("cc"), reason="needs a C compiler")
+@pytest.mark.skipif(lacks("cc"), reason="needs a C compiler")
 def test_only_the_polls_of_innodbs_recovery_are_shorter(tmp_path):
     printing = tmp_path / "printing.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", printing], input=_PRINT_PAUSES, check=True)
@@ -98,7 +98,7 @@ for page in sys.argv[2:]:
 """
 
 
-@pytest.mark.skipif(not shutil.which("cc") or platform.libc_ver()[0] != "glibc", reason="needs cc and glibc")
+@pytest.mark.skipif(lacks("cc") or platform.libc_ver()[0] != "glibc", reason="needs cc and glibc")
 def test_a_table_of_mysql_is_read_ahead_only_in_a_scan(tmp_path):
     printing = tmp_path / "printing.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", printing], input=_PRINT_HINTS, check=True)

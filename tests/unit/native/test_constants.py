@@ -1,7 +1,6 @@
 """The constants that C repeats are those of Python and of proto/. The compiler compares them."""
 
 import re
-import shutil
 import subprocess
 from ipaddress import ip_address
 from struct import Struct, calcsize
@@ -20,6 +19,7 @@ from storage_node import fast_append
 from storage_node.layers import compressed_file, layer_file
 from storage_node.rpc import read_thread
 from tests.harness.native_build import FLAGS, NATIVE
+from tests.harness.tools import lacks
 from tests.simulation.sim_io import SIGNATURES
 from volume import frame, limits, page_block, quorum, redo_record
 from volume_client.reading import homes
@@ -125,7 +125,7 @@ _BY_FILES = {
 }
 
 
-@pytest.mark.skipif(not shutil.which("cc"), reason="needs a C compiler")
+@pytest.mark.skipif(lacks("cc"), reason="needs a C compiler")
 @pytest.mark.parametrize("files", _BY_FILES)
 def test_c_has_the_values_of_python(files: str) -> None:
     lines = [f'#include "{file}"' for file in NATIVE.glob(files)]

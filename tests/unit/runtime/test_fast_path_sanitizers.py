@@ -1,7 +1,6 @@
 """The C library passes its tests under sanitizers, and when a newer Python has built it."""
 
 import os
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterable
@@ -11,7 +10,7 @@ from typing import Final
 import pytest
 
 from tests.harness.native_build import build_core, loading
-from tests.harness.wheel import newest_python
+from tests.harness.tools import from_conda_forge, lacks
 
 _ROOT: Final = Path(__file__).parents[3]
 _TESTS: Final = (
@@ -64,17 +63,17 @@ def _run_tests(library: Path, plugins: str, settings: dict[str, str], tests: Ite
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not shutil.which("gcc"), reason="needs gcc")
+@pytest.mark.skipif(lacks("gcc"), reason="needs gcc")
 def test_a_build_from_the_newest_python_loses_no_reference(tmp_path: Path) -> None:
-    if sys.version_info >= (3, 12) or newest_python() == sys.executable:
-        pytest.skip("needs to run on Python 3.11, with a newer one installed")
-    where = [newest_python(), "-c", "import sysconfig; print(sysconfig.get_path('include'))"]
+    if sys.version_info >= (3, 12):
+        pytest.skip("needs to run on Python 3.11")
+    where = [from_conda_forge("python"), "-c", "import sysconfig; print(sysconfig.get_path('include'))"]
     library = build_core(tmp_path, "-I" + subprocess.check_output(where, text=True).strip(), "-O1")
     _run_tests(library, _COUNTING_REFERENCES, {}, _TESTS)
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not shutil.which("gcc"), reason="needs gcc")
+@pytest.mark.skipif(lacks("gcc"), reason="needs gcc")
 def test_sanitizers_find_nothing(tmp_path: Path) -> None:
     flags = ["-O1", "-g", "-fsanitize=address,undefined", "-fno-sanitize-recover=all"]
     library = build_core(tmp_path, *flags)
@@ -85,7 +84,7 @@ def test_sanitizers_find_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not shutil.which("gcc"), reason="needs gcc")
+@pytest.mark.skipif(lacks("gcc"), reason="needs gcc")
 def test_threads_have_no_data_race(tmp_path: Path) -> None:
     libtsan = subprocess.check_output(["gcc", "-print-file-name=libtsan.so"], text=True).strip()
     settings = {"LD_PRELOAD": libtsan, "TSAN_OPTIONS": "halt_on_error=1 report_thread_leaks=0"}
