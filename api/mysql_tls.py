@@ -4,8 +4,7 @@ from collections.abc import Awaitable, Callable
 from ssl import SSLContext
 from typing import Final, TypeVar
 
-import aiomysql
-
+from runtime.sql.async_mysql import aiomysql
 from runtime.tls.unverified import unverified_tls
 
 T = TypeVar("T")

@@ -6,12 +6,11 @@ from functools import partial
 from ssl import SSLContext
 from typing import Any, Final
 
-import aiomysql
-
 from api.console.sql_output import ROLLED_BACK, SqlOutput
 from api.mysql_tls import with_tls_if_required
 from cluster.engine import Login
 from runtime.network.addresses import host_and_port
+from runtime.sql.async_mysql import aiomysql
 from runtime.sql.mysql import connect_async
 
 _CANCEL_S_MAX: Final = 2.0

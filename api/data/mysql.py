@@ -12,7 +12,6 @@ from functools import partial
 from ssl import SSLContext
 from typing import Any, Final
 
-import aiomysql
 from pymysql.constants import CLIENT
 
 from api.data.mysql_types import cast_of, column, literal
@@ -23,6 +22,7 @@ from api.data.session import Account, connection_lost, unavailable, without_pass
 from api.errors import database_error
 from api.mysql_tls import with_tls_if_required
 from cluster.settings.mysql_sessions import own_session
+from runtime.sql.async_mysql import aiomysql
 
 _CANCEL_S: Final = 2
 _ROWS_AT_ONCE: Final = 200

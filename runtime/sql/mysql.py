@@ -15,6 +15,6 @@ def connect(*, settings: Mapping[str, str] = {}, **parameters: Any) -> "pymysql.
 
 async def connect_async(*, settings: Mapping[str, str] = {}, **parameters: Any) -> Any:
     """Like `connect`, with aiomysql."""
-    import aiomysql  # slow to import, and commands do not need it
+    from runtime.sql.async_mysql import aiomysql  # slow to import, and commands do not need it
 
     return await aiomysql.connect(autocommit=True, init_command=own_session(settings), **parameters)

@@ -4,13 +4,12 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-import aiomysql
-
 from cluster.settings.mysql_sessions import OF_ROOT
 from db_instance.engines.engine import EngineError
 from db_instance.engines.local_directory import LocalDirectory
 from db_instance.engines.mysql.configuration.accounts import REPLICA, ROOT
 from db_instance.engines.mysql.configuration.settings import SOCKET
+from runtime.sql.async_mysql import aiomysql
 from runtime.sql.mysql import connect_async
 
 Row = dict[str, Any]
