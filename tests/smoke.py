@@ -156,6 +156,7 @@ def tour(main, restored):
     rows[4711] = 2
     assert "name=copy" in main.run("security", "audit", "--json")
     assert "<html" in _get(f"http://127.0.0.1:{_PORT + 17}/")
+    main.run("backups", "show", "--wait")  # `down` waits only a few seconds for the upload
     main.run("down")
     restored.run("restore", "--from", backup, "restored", "--base-port", str(_PORT))
     restored.expect(rows)
