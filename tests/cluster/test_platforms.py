@@ -41,10 +41,10 @@ def _lowest_versions() -> list[str]:
 
 def _tour(file_system: str, engine: str, *, user: int = 0, oldest: bool = False) -> None:
     """`oldest`: the lowest versions of Python and the libraries. Otherwise the newest Python, and the lock file."""
-    if file_system not in Path("/proc/filesystems").read_text().split():
-        subprocess.run(f"modprobe {file_system}", shell=True)
-        if file_system not in Path("/proc/filesystems").read_text().split():
-            pytest.skip(f"this kernel has no {file_system}")
+    if subprocess.run(
+        f"grep -qw {file_system} /proc/filesystems || modprobe {file_system}", shell=True
+    ).returncode:
+        pytest.skip(f"this kernel has no {file_system}")
     python = from_conda_forge("python 3.11.*" if oldest else "python")
     libraries = _lowest_versions() if oldest else ["--constraint", ROOT / "requirements.lock"]
     with tempfile.TemporaryDirectory() as folder:  # other users may not enter tmp_path
