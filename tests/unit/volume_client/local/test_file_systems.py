@@ -2,13 +2,13 @@
 
 import os
 import random
-import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from tests.harness.tools import lacks
 from volume.limits import MIB, PAGE_SIZE_BYTES
 from volume_client.local.files import CacheDirectory
 from volume_client.local.index import CacheIndex
@@ -43,7 +43,7 @@ async def _read_in(folder: Path, has_disk: bool) -> None:
 )
 def test_reads_without_waiting(tmp_path: Path, kind: str) -> None:
     (tmp_path / "disk").mkdir()
-    if "mkfs" in _MOUNTS[kind] and not shutil.which(f"mkfs.{kind}"):
+    if "mkfs" in _MOUNTS[kind] and lacks(f"mkfs.{kind}"):
         pytest.skip(f"needs mkfs.{kind}")
     has_disk = kind != "tmpfs" and b"tmpfs" not in subprocess.check_output(["stat", "-fc%T", tmp_path])
     program = f"import asyncio; from {__name__} import Path, _read_in as f; asyncio.run(f(Path('disk'), {has_disk}))"
