@@ -63,11 +63,19 @@ void list_wanted(Search *search);
 
 Page *wanted_page(Search *search, u64 number);
 
+/* Timeline.counts_all, below the read LSN. `annulled` has ascending pairs (after, up_to]. */
 static inline bool all_count(const Search *search, u64 first, u64 last) {
-    Input annulled = search->annulled;
-    for (const u8 *range; (range = take(&annulled, 16));)
-        if (last > get64(range) && first <= get64(range + 8)) return false;
-    return last <= search->read_lsn;
+    const u8 *ranges = search->annulled.at;
+    size_t count = search->annulled.left / 16, low = 0, high = count;
+    if (count && first > get64(ranges + 16 * count - 8)) low = count;
+    while (low < high) {
+        size_t middle = (low + high) / 2;
+        if (first > get64(ranges + 16 * middle + 8))
+            low = middle + 1;
+        else
+            high = middle;
+    }
+    return last <= search->read_lsn && (low == count || last <= get64(ranges + 16 * low));
 }
 
 /* Adds records that are older than those already collected for the page. */
