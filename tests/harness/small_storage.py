@@ -147,8 +147,8 @@ class SmallStorage:
         self._poller = NodePoller(rpc_clients, self._metadata, self.clock)
         self._volumes = Volumes(self._metadata, rpc_clients, self._poller, self.clock)
         own = own_status("control", _CONTROL)
-        forks = Forks(self._metadata, rpc_clients, self._volumes)
-        clusters = Clusters(rpc_clients, self._metadata, self._poller, forks, no_machines(), self.clock)
+        self.forks = Forks(self._metadata, rpc_clients, self._volumes)
+        clusters = Clusters(rpc_clients, self._metadata, self._poller, self.forks, no_machines(), self.clock)
         server = ControlServer(
             own,
             "small",

@@ -150,6 +150,7 @@ class BackupWorld(UncheckedWorld):
             self.writers.remove(writer)
         self.network.kill(writer.name)
         await writer.process.kill()
+        await self.close_volume(writer.instance.volume)
 
     async def _write(self, writer: PageWriter) -> None:
         if (volume := await self._open(writer)) is None:
@@ -172,9 +173,8 @@ class BackupWorld(UncheckedWorld):
         client = VolumeControl(host, control.ADDRESS, writer.name, writer.past.name)
         while volume is None or not volume.fenced.done():
             try:
-                volume = volume or await Volume.open(
-                    client, writer.clock, self.rng, VolumeSettings("az1", 1 << 20)
-                )
+                settings, closed = VolumeSettings("az1", 1 << 20), self.closed.get(writer.past.name)
+                volume = volume or await Volume.open(client, writer.clock, self.rng, settings, closed)
                 writer.instance.volume = volume
                 await volume.lease.alone()
                 pages = [page for page in _PAGES if page <= volume.size_pages]

@@ -274,8 +274,8 @@ def lsns_used_again() -> None:
 
     recover = opening.recover
 
-    def reusing(tails: Any, groups: Any, epoch: Any) -> Any:
-        found = recover(tails, groups, epoch)
+    def reusing(tails: Any, groups: Any, epoch: Any, closed: Any) -> Any:
+        found = recover(tails, groups, epoch, closed)
         old = max((tail.timeline for tail in tails), key=lambda each: each.epoch, default=EMPTY_TIMELINE)
         return replace(found, timeline=Timeline(epoch, old.annulled), next_lsn=old.skip(found.vdl) + 1)
 

@@ -161,8 +161,8 @@ def lsns_of_the_source_used_again() -> None:
 
     recover = opening.recover
 
-    def reusing(tails: Any, groups: Any, epoch: Any) -> Any:
-        found = recover(tails, groups, epoch)
+    def reusing(tails: Any, groups: Any, epoch: Any, closed: Any) -> Any:
+        found = recover(tails, groups, epoch, closed)
         return dataclasses.replace(found, next_lsn=found.vdl + 1) if found.next_lsn > 1 << 40 else found
 
     opening.recover = reusing  # type: ignore[assignment]

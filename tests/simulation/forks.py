@@ -216,7 +216,8 @@ class ForkWorld(UncheckedWorld):
         client = VolumeControl(host, control.ADDRESS, writer.name, past.name)
         while True:
             try:
-                volume = await Volume.open(client, writer.clock, self.rng, VolumeSettings("az1", 1 << 20))
+                settings, closed = VolumeSettings("az1", 1 << 20), self.closed.get(past.name)
+                volume = await Volume.open(client, writer.clock, self.rng, settings, closed)
                 writer.instance.volume = volume
                 await self.caches.give_to(volume)
                 await volume.lease.alone()
@@ -274,6 +275,7 @@ class ForkWorld(UncheckedWorld):
                 self.trace.note("kill", writer=writer.name)
                 self.network.kill(writer.name)
                 await writer.process.kill()
+                await self.close_volume(writer.instance.volume)
 
     # Operator actions
 

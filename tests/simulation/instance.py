@@ -27,6 +27,7 @@ from tests.simulation.open_files import OpenFiles
 from tests.simulation.sqlite_engine import EngineGone, Session, SqliteEngine
 from volume.errors import VolumeError
 from volume_client.control_client import VolumeControl
+from volume_client.opening import ClosedVolume
 from volume_client.volume import Volume, VolumeSettings
 
 _OPEN_RETRY_S: Final = 0.3
@@ -72,9 +73,9 @@ class Instance:
             return "stopped" if self._stopped else "fenced"
         return "serving" if self.engine is not None and self.engine.alive else "starting"
 
-    async def open_volume(self) -> Volume:
+    async def open_volume(self, closed: ClosedVolume | None) -> Volume:
         """Open the volume, however long that takes."""
-        self.volume = await self._open_with_retries()
+        self.volume = await self._open_with_retries(closed)
         return self.volume
 
     async def open_files(self, file_names: FileNames) -> None:
@@ -134,10 +135,10 @@ class Instance:
         for engine in [*self._dead, *([self.engine] if self.engine is not None else [])]:
             engine.close()
 
-    async def _open_with_retries(self) -> Volume:
+    async def _open_with_retries(self, closed: ClosedVolume | None) -> Volume:
         while True:
             try:
-                return await Volume.open(self._control, self._clock, self._rng, self._settings)
+                return await Volume.open(self._control, self._clock, self._rng, self._settings, closed)
             except VolumeError:
                 await asyncio.sleep(_OPEN_RETRY_S * self._rng.uniform(0.5, 1.5))
 

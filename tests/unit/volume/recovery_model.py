@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn
 from volume.quorum import COPIES, READ_QUORUM, WRITE_QUORUM, group_complete_lsn
-from volume.recovery import RecoveryResult, SegmentTail, recover
+from volume.recovery import ClosedLog, RecoveryResult, SegmentTail, recover
 from volume.timeline import EMPTY_TIMELINE, Timeline
 
 
@@ -94,6 +94,7 @@ class ModelVolume:
         self.broken_off = 0
         self.vdl = LSN_ZERO
         self._next = Lsn(1)
+        self._closed: ClosedLog | None = None
         self._ends: dict[GroupId, Lsn] = dict.fromkeys(self.groups, LSN_ZERO)
         self._acknowledged: dict[tuple[GroupId, int], Lsn] = {}
         self._unfinished: list[AssignedLsn] = []
@@ -160,6 +161,8 @@ class ModelVolume:
 
     def open(self) -> RecoveryResult | None:
         """Run a recovery, which may be interrupted after any step. Returns None in that case."""
+        if self.rng.random() < 0.5:
+            self._closed = ClosedLog(self.timeline.epoch, self._next)
         self.epoch = Epoch(self.epoch + 1)
         answering = []
         for group in self.groups:
@@ -168,7 +171,7 @@ class ModelVolume:
             answering += self.rng.sample(self.segments[group], count)
         for segment in answering:
             segment.promised = self.epoch
-        recovered = recover([segment.tail() for segment in answering], self.groups, self.epoch)
+        recovered = recover([segment.tail() for segment in answering], self.groups, self.epoch, self._closed)
         self.verify(recovered, answering)
         if not (self._install(recovered) and self._complete(recovered)):
             self.broken_off += 1

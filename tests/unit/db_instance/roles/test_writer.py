@@ -17,7 +17,7 @@ from tests.simulation.log_server import LogServer, SimEnvironment
 from tests.simulation.process import Process
 from tests.simulation.sim_cache import SimCacheFiles
 from tests.simulation.sim_clock import SimClock
-from tests.unit.volume_client.volume_world import CONTROL, VOLUME, World, in_world
+from tests.unit.volume_client.volume_world import CONTROL, GROUP, VOLUME, World, in_world
 from volume.limits import STALL_TOLERANCE_S
 from volume_client.local.cache import LocalCache
 
@@ -88,5 +88,21 @@ def test_the_watchdog_gets_each_lease_extension_at_once(tmp_path: Path) -> None:
             await asyncio.sleep(0.05)
             assert lease.until_s - SimClock().monotonic() > STALL_TOLERANCE_S - 0.05
         await process.kill()
+
+    in_world(scene)
+
+
+def test_a_restart_adds_no_range_to_the_timeline_unless_its_file_is_corrupt(tmp_path: Path) -> None:
+    async def ranges_after_a_run(world: World) -> int:
+        process = _start(world, tmp_path, LogServer)
+        await asyncio.sleep(10.0)
+        timeline = world.nodes["a"].host.segment(VOLUME, GROUP).chain.timeline
+        await process.kill()
+        return len(timeline.annulled)
+
+    async def scene(world: World) -> None:
+        assert [await ranges_after_a_run(world) for _ in range(3)] == [1, 1, 1]
+        (tmp_path / "volume.closed").write_bytes(b"torn")
+        assert await ranges_after_a_run(world) == 2
 
     in_world(scene)
