@@ -208,7 +208,8 @@ def replace_volume(state: State, name: str, fork: str, old_name: str, until_s: f
     state = rename(rename(state, name, old_name), fork, name)
     old, new = state.record(old_name), state.record(name)
     new = replace(new, writer_terms=old.writer_terms, owner=old.owner, before=old.volume.id)
-    new = replace(new, histories_used=max(old.history, old.histories_used) + HISTORIES_UNREPORTED)
+    source = state.records[new.volume.origin.source] if new.volume.origin else old
+    new = replace(new, histories_used=max(old.last_history, source.last_history) + HISTORIES_UNREPORTED)
     new = replace(new, spec=replace(old.spec, number=old.number, created_s=old.created_s))
     left = replace(old, writer_terms=(), left=(name, until_s), spec=ClusterSpec(number=old.number))
     return _with(state, new, left)
@@ -235,7 +236,8 @@ def delete_volume(state: State, name: str) -> State:
     gone = replace(old.volume, name=volume_names.deleted(old.volume.id), groups=groups)
     later = (replace(each, before=old.before) for each in state.records.values() if each.before == gone.id)
     spec = ClusterSpec(number=old.spec.number)
-    state = _with(state, *later, VolumeRecord(gone, deleted=True, spec=spec, release=old.release))
+    rest = VolumeRecord(gone, deleted=True, history=old.history, spec=spec, release=old.release)
+    state = _with(state, *later, rest)
     state = replace(
         state, api_records={it.key: it for it in state.api_records.values() if it.cluster != name}
     )

@@ -69,6 +69,11 @@ class VolumeRecord:
         return self.spec.number or self.volume.id
 
     @property
+    def last_history(self) -> int:
+        """The highest history number that is known to be in use, on this volume or an earlier one."""
+        return max(self.history, self.histories_used)
+
+    @property
     def phase(self) -> Phase:
         return phase_of(self.spec.flags, self.volume.name)
 

@@ -5,6 +5,7 @@ fork of the result. So a script that fails or is interrupted changes nothing.
 """
 
 import json
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
@@ -13,16 +14,33 @@ from cluster.security.roles import Principal
 from control_plane.state.clusters import clone_tokens
 from control_plane.state.clusters.cluster_specs import check_not_idle, check_ttl, set_ttl
 from control_plane.state.machine_versions import check_format_11
-from control_plane.state.rules import change_spec, check_no_regions
+from control_plane.state.rules import (
+    HISTORIES_UNREPORTED,
+    change_record,
+    change_spec,
+    check_no_regions,
+    delete_volume,
+)
 from control_plane.state.state import State
-from control_plane.state.volumes.backups import backup_of
+from control_plane.state.volumes.backups import backup_of, needed_by_backups
 from control_plane.state.volumes.fork_points import ANY_LSN
 from control_plane.state.volumes.history_starts import history_start, set_history_start
 from volume.errors import InvalidRequest
+from volume.ids import Lsn, VolumeId
 
 SCRIPT_LENGTH_MAX: Final = 256 * 1024
 SCRIPTS_LENGTH_MAX: Final = 8 * 1024 * 1024
 """The limit for all scripts together. The whole metadata must fit into one etcd transaction."""
+
+EARLIER_VOLUMES_MAX: Final = 50
+"""Beyond this many, a reset deletes the clone's oldest volumes before their retention window ends."""
+
+_DELETED_PER_RESET: Final = 2
+"""Older releases had no limit, so a clone may have thousands."""
+
+HISTORIES_AHEAD_MAX: Final = 64
+"""PostgreSQL needs a file for each history number between its source's and its own, so resets cycle through this many.
+A number returns after a dozen resets. Only a reader that has missed all of them could mistake it for its own."""
 
 
 def set_script(state: State, name: str, script: str | None) -> State:
@@ -42,6 +60,9 @@ def set_script(state: State, name: str, script: str | None) -> State:
         raise InvalidRequest(
             "the scripts of all prepared clones are too large together: delete a clone first"
         )
+    if script is not None and state.spec(name).prepare_script is None:
+        for earlier in state.earlier_volumes(name):  # also those whose history starts late for another reason
+            state = set_history_start(state, state.volume(earlier).id, ANY_LSN)
     return change_spec(state, name, prepare_script=script)
 
 
@@ -120,10 +141,26 @@ def finish_reset(state: State, name: str, staging: str) -> State:
     The database is a new copy, so it gets a new owner, and the writer disables its links to other servers.
     """
     record = state.record(name)
-    state = replace(
-        state, records={**state.records, record.volume.id: replace(record, owner=record.volume.id)}
-    )
-    return _hide_unprepared_history(state, name) if staging else state
+    assert record.volume.origin is not None
+    # A snapshot has no history numbers, but the clone's first volume has started with those of its data.
+    first, source = state.records[VolumeId(record.number)], state.records[record.volume.origin.source]
+    base, used = max(first.history, source.last_history), record.histories_used
+    if base and used > base + HISTORIES_AHEAD_MAX:
+        used = base + HISTORIES_UNREPORTED
+    state = change_record(state, record.volume.id, owner=record.volume.id, histories_used=used)
+    return _delete_oldest_volumes(_hide_unprepared_history(state, name) if staging else state, name)
+
+
+def _delete_oldest_volumes(state: State, name: str) -> State:
+    earlier = list(map(state.volume, state.earlier_volumes(name)))
+    with suppress(InvalidRequest):  # a copy is still being created from one, so a later reset deletes it
+        for at, oldest in enumerate(earlier[:-EARLIER_VOLUMES_MAX][:_DELETED_PER_RESET]):
+            if oldest.id in needed_by_backups(state) or (following := earlier[at + 1]).origin is None:
+                break
+            # A search for the deleted volume's times would find the history that the next one has inherited.
+            start = max(history_start(state, following.id), Lsn(following.origin.lsn + 1))
+            state = set_history_start(delete_volume(state, oldest.name), following.id, start)
+    return state
 
 
 def _hide_unprepared_history(state: State, name: str) -> State:

@@ -1,6 +1,7 @@
 """The LSNs below which users cannot read a volume, although storage still has its pages. Pure.
 
-The history of a prepared clone starts after its script, and every copy of that clone inherits the limit.
+The history of a prepared clone starts after its script, and every copy of that clone inherits the limit. A clone that was
+reset very often has one where its deleted volumes end (clones.py).
 """
 
 from control_plane.state.models.core import PlacedVolume
@@ -27,7 +28,9 @@ def inherit_history_start(state: State, fork: str) -> State:
 
 def check_readable(state: State, volume: PlacedVolume, lsn: Lsn) -> None:
     if lsn < history_start(state, volume.id):
-        raise LsnCollected(f"the history of {volume.name} begins after the script of `--prepare`")
+        raise LsnCollected(
+            f"the history of {volume.name} begins after the script of `--prepare`, or after its oldest kept reset"
+        )
 
 
 def readable_samples(state: State, volume: VolumeId) -> list[VdlSample]:

@@ -161,5 +161,5 @@ def unsafe_recovery(warning: str) -> DisabledLink:
 
 def take_timelines(present: int, used: int) -> str:
     """Return a script after which the next promotion from the timeline `present` chooses the timeline `used` + 1."""
-    taken = " ".join(f"pg_wal/{number:08X}.history" for number in range(present + 1, used + 1))
-    return f"{DELETE_SLOTS} && umask 022 && touch pg_wal {taken}"
+    names = f"seq {present + 1} {used} | xargs -r printf 'pg_wal/%08X.history\\n'"  # too many for one command line
+    return f"{DELETE_SLOTS} && umask 022 && {names} | xargs touch pg_wal"

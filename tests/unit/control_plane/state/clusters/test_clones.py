@@ -67,6 +67,19 @@ def test_the_first_prepared_reset_hides_the_earlier_data_and_makes_a_new_owner()
         check_readable(after, after.volume("dev~1"), 1000)
 
 
+def test_the_first_script_also_hides_a_volume_whose_predecessor_was_deleted(monkeypatch):
+    monkeypatch.setattr(clones, "EARLIER_VOLUMES_MAX", 1)
+    state = cloned(MAIN, "main", "dev", 5)
+    for second in 1, 2:
+        state = rules.replace_volume(
+            forked(state, "main", "fork+", 20), "dev", "fork+", f"dev~{second}", second
+        )
+        state = clones.finish_reset(state, "dev", "")
+    check_readable(state, state.volume("dev~2"), 1000)
+    with pytest.raises(LsnCollected):
+        check_readable(clones.set_script(state, "dev", "mask"), state.volume("dev~2"), 1000)
+
+
 def test_an_import_reaches_only_its_own_cluster_and_prevents_its_deletion():
     state = cloned(cloned(MAIN, "main", "shop", 1, importing=IMPORT), "shop", "copy", 2)
     assignment = assignment_of(state, "shop", WRITER, 1)
