@@ -13,7 +13,9 @@ _FILES: Final = (
     "log/postgresql.log",
     "log/mysql.log.1",
     "log/mysql.log",
+    "mysql/general.log.1",
     "mysql/general.log",
+    "mysql/slow.log.1",
     "mysql/slow.log",
 )
 

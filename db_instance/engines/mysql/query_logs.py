@@ -29,7 +29,7 @@ class _QueryLog:
 
     def __init__(self, path: Path, owner: Owner) -> None:
         # The engine's user owns the directory, and must not redirect the instance's writes.
-        self._file = LogFile(path, files_kept=0, flags=os.O_NOFOLLOW | os.O_NONBLOCK)
+        self._file = LogFile(path, files_kept=1, flags=os.O_NOFOLLOW | os.O_NONBLOCK)
         os.chown(path, *owner, follow_symlinks=False)
         self.fd, name = tempfile.mkstemp(prefix="sixfold-", dir=_MEMORY)
         os.fchown(self.fd, *owner)

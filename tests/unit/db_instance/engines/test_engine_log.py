@@ -7,6 +7,8 @@ from db_instance.engines.engine_log import EngineLog
 from db_instance.engines.mysql.query_logs import QueryLogs
 from db_instance.engines.owner import engine_user
 from db_instance.engines.paths import LOCAL
+from db_instance.management.log_files import list_logs
+from runtime.files import log_file
 from tests.harness.waiting import wait_until, wait_until_async
 
 
@@ -36,6 +38,22 @@ async def test_a_query_log_leaves_memory_and_is_complete_at_the_end(tmp_path):
     logs.close()
     wait_until(lambda: slow.read_bytes() == first + b"last\n")
     assert not in_memory.exists()
+
+
+def test_a_query_log_is_rotated_and_both_files_are_listed(tmp_path, monkeypatch):
+    monkeypatch.setattr(log_file, "FILE_BYTES_MAX", 10)
+    folder = tmp_path / "mysql"
+    for text, name in (
+        (b"a long query\n", "slow.log.1"),
+        (b"another long one\n", "slow.log.1"),
+        (b"short\n", "slow.log"),
+    ):
+        logs = QueryLogs()
+        logs.open(folder, engine_user())[f"{LOCAL}/slow.log"].write_bytes(text)
+        logs.close()
+        log_file.flush_logs()
+        assert (folder / name).read_bytes() == text
+    assert [each.name for each in list_logs(tmp_path)] == ["slow.log.1", "slow.log"]
 
 
 def test_the_instance_follows_no_link_of_the_engines_user(tmp_path):
