@@ -2,6 +2,7 @@
 
     python/     the extension module `_core`, and the conversion of its arguments
     io.h        the system calls of the loops, which the simulation replaces
+    loop_steps.c times the steps of the event loop
     format/     frames, records, replies and checksums, without Python and without I/O
     sockets/    the connections that an event loop lends to a run, or gives to a thread
     instance/   commits, tables, reads, the local cache, and skipping of PostgreSQL's WAL
@@ -44,6 +45,8 @@ _MODULES: Final = {
 }
 """The extension modules in which `core` finds these libraries."""
 
+_UV_FUNCTIONS: Final = "backend_fd backend_timeout update_time now handle_size prepare_init prepare_start check_init check_start close"
+
 
 def _bind_libraries() -> dict[Capability, str]:
     failures = {}
@@ -79,10 +82,10 @@ def admission_library() -> str:
 
 @cache
 def libuv() -> ctypes.PyDLL | None:
-    """Return the libuv inside uvloop, or None if it hides a function that the fast paths need."""
+    """Return the libuv inside uvloop, or None if it hides a function that we need."""
     loop = import_module("uvloop.loop")
     library = ctypes.PyDLL(loop.__file__)
-    found = [hasattr(library, name) for name in ("uv_backend_fd", "uv_backend_timeout", "uv_update_time")]
+    found = [hasattr(library, f"uv_{name}") for name in _UV_FUNCTIONS.split()]
     return library if all(found) and hasattr(loop, "libuv_get_loop_t_ptr") else None
 
 

@@ -12,6 +12,7 @@ from typing import Final
 import uvloop
 
 from runtime.files.log_file import HASTY_EXIT_S, flush_logs
+from runtime.loop_steps import timing_steps
 from runtime.system.memory import release_when_idle
 
 _FILES_MAX: Final = 1 << 20
@@ -57,6 +58,7 @@ async def _main(main: Callable[[asyncio.Event], Awaitable[int]]) -> int:
     gc.freeze()
     releasing = asyncio.create_task(release_when_idle())
     try:
-        return await main(stopping)
+        with timing_steps():
+            return await main(stopping)
     finally:
         releasing.cancel()

@@ -58,6 +58,7 @@ MESSAGES: Final = {
     "etcd.data_outdated": "This machine's etcd member was removed or replaced, so its data is discarded.",
     "etcd.ended": "This machine's etcd member exited.",
     "etcd.started": "This machine's etcd member was started.",
+    "event_loop.blocked": "One step of the process's event loop took half a second or more, and all its other work waited.",
     "failover.round_failed": "The cluster's writer could not be reconciled, and will be checked again.",
     "fork.given_up": "A fork remained incomplete for too long, and is deleted.",
     "functions.not_installed": "Aurora's SQL functions could not be installed, and will be retried.",

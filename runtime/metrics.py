@@ -13,6 +13,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
 from runtime.files.log_file import LogFile
+from runtime.loop_steps import LoopSteps
 from runtime.rpc.admission import caller_at
 from runtime.rpc.pending_connections import PendingConnections
 
@@ -40,8 +41,7 @@ class DurationHistogram:
 
 
 def memory_metrics() -> Iterator[Metric]:
-    """Yield gauges for this process's memory and its number of asyncio tasks, which reveal leaks, and the
-    number of log lines for which its memory had no room."""
+    """Yield the metrics that every service has. Its memory and its number of asyncio tasks reveal leaks."""
     resident = int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     yield GaugeMetricFamily("sixfold_memory_bytes", "Memory used", value=resident)
     most = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
@@ -51,6 +51,17 @@ def memory_metrics() -> Iterator[Metric]:
         "sixfold_log_lines_dropped",
         "Log lines dropped while the disk was stalled or full",
         value=LogFile.dropped_lines,
+    )
+    LoopSteps.update()
+    yield CounterMetricFamily(
+        "sixfold_event_loop_blocked_seconds",
+        "Time in steps of the event loop that took 50 ms or more",
+        value=LoopSteps.blocked_s,
+    )
+    yield GaugeMetricFamily(
+        "sixfold_event_loop_step_max_seconds",
+        "Longest step of the event loop so far",
+        value=LoopSteps.longest_s,
     )
 
 

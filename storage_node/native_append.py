@@ -46,9 +46,10 @@ def native_append() -> RunAppend | None:
             for index in lent:
                 streams[index].cancel()
             return True
+        finally:
+            loop.update_time()
         if result is None:
             return False
-        loop.update_time()
         appended, sync_times, leftovers = result
         grant.file.on_appended(sum(sum(map(len, each[2])) for each in appended), sync_times)
         book(AppendReport([(lent[index], *rest) for index, *rest in appended], sync_times))  # type: ignore[misc]

@@ -19,6 +19,7 @@ from volume.errors import InvalidRequest
 
 TOKENS_MAX: Final = 500
 LIFETIME_S_MAX: Final = 366 * 24 * 3600
+_LASTING_S: Final = 14 * 24 * 3600
 _NAME: Final = re.compile(r"\w[\w.@+-]{0,63}")
 _ASK: Final = "ask an administrator for a new one (`sixfold tokens create`)"
 
@@ -85,6 +86,12 @@ def with_revoked(tokens: AccessTokens, name_or_id: str) -> AccessTokens:
     if not (found := find_tokens(tokens, name_or_id)):
         raise InvalidRequest("no token has that name or ID: `sixfold tokens list` shows them")
     return tuple(replace(each, revoked=True) if each in found else each for each in tokens)
+
+
+def lasting_tokens(tokens: AccessTokens) -> AccessTokens:
+    """Return the tokens whose expiry deserves a warning: those for two weeks or more, unless their name has a later one."""
+    last = {each.name: each for each in sorted(tokens, key=lambda it: it.ends_s) if not each.revoked}
+    return tuple(each for each in last.values() if each.ends_s >= each.made_s + _LASTING_S)
 
 
 def principal_of(tokens: AccessTokens, token: str, now_s: float) -> Principal:

@@ -14,6 +14,7 @@ from control_plane.machines.address_conflicts import AddressConflicts
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
+from control_plane.state.access_tokens import lasting_tokens
 from control_plane.state.event_log import warnings_in
 from runtime.metrics import memory_metrics
 
@@ -29,6 +30,10 @@ _GAUGES: Final = {
     ),
     "process_crashes": ("Consecutive crashes of a local process", "process"),
     "last_warning_timestamp_seconds": ("When a deadline or a crash last led to a weaker result", "cluster"),
+    "token_expiry_timestamp_seconds": (
+        "When an access token for two weeks or more expires, unless its name has a later one",
+        "token",
+    ),
     "etcd_running": ("1 while the machine runs its member of etcd", "machine"),
     "rotation_pending": (
         "1 while a step of a rotation of the CA or the passwords waits for the machine",
@@ -53,6 +58,8 @@ class Gauges:
         yield from memory_metrics()
         warnings = sorted(warnings_in(self._metadata.known), key=lambda it: it.time_s)
         self._values["last_warning_timestamp_seconds"] = {each.subject: each.time_s for each in warnings}
+        tokens = lasting_tokens(self._metadata.known.tokens)
+        self._values["token_expiry_timestamp_seconds"] = {each.id: each.ends_s for each in tokens}
         for name, (meaning, label) in _GAUGES.items():
             family = GaugeMetricFamily(f"sixfold_{name}", meaning, labels=[label])
             for of, value in self._values.get(name, {}).items():

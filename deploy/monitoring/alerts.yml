@@ -24,6 +24,12 @@ groups:
       - alert: SixfoldCrashLoop
         expr: sixfold_process_crashes > 2
         labels: {severity: warning}
+      - alert: SixfoldEventLoopBlocked
+        expr: increase(sixfold_event_loop_blocked_seconds_total[5m]) > 10
+        labels: {severity: warning}
+      - alert: SixfoldTokenExpires
+        expr: 0 < (sixfold_token_expiry_timestamp_seconds - time()) < 7 * 86400
+        labels: {severity: warning}
 
       # Durability
       - alert: SixfoldMachineDown

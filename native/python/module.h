@@ -2,6 +2,12 @@
 #pragma once
 #include "python/api.h"
 
+/* loop_steps.c */
+PyObject *watch_steps(PyObject *module, PyObject *args);
+PyObject *pause_step(PyObject *module, PyObject *idle_ms);
+PyObject *resume_step(PyObject *module, PyObject *none);
+PyObject *take_step_times(PyObject *module, PyObject *none);
+
 /* gateway/skipping.c */
 PyObject *skip(PyObject *module, PyObject *const *arguments, Py_ssize_t count);
 
