@@ -62,6 +62,9 @@ async def _costs(starts: int, commits_each: int) -> Counter:
         volume = await aged.open()
         for _ in range(commits_each):
             await aged.commit(volume)
+            await asyncio.sleep(
+                0.001
+            )  # nothing else takes virtual time, and the loop would report a livelock
         aged.closed = await volume.close()
     for round in range(4):
         counted = costs if round else Counter()  # the first round finishes earlier work
