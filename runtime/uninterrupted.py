@@ -1,8 +1,8 @@
 """Shields work from cancellation."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import wraps
 from typing import Any, ParamSpec, TypeVar
 
@@ -18,6 +18,18 @@ async def uninterrupted(work: Coroutine[Any, Any, T]) -> T:
     task = asyncio.ensure_future(work)
     task.add_done_callback(_retrieve_error)
     return await asyncio.shield(task)
+
+
+async def to_the_end(work: Awaitable[T]) -> T:
+    """Like `uninterrupted`, but a cancelled caller waits for the work, so that its next step cannot overlap with it."""
+    task = asyncio.ensure_future(work)
+    task.add_done_callback(_retrieve_error)
+    try:
+        return await asyncio.shield(task)
+    finally:
+        while not task.done():
+            with suppress(asyncio.CancelledError):  # the first one is raised afterwards
+                await asyncio.wait([task])
 
 
 def uninterruptible(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
