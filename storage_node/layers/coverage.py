@@ -80,6 +80,8 @@ class Coverage:
     """Pages can be read as of `retained_from`, of all later LSNs, and of these."""
     inherited_end: Lsn
     """For a fork: the last record that it shares with its source."""
+    lacks_history: bool = False
+    """True if the group has history below `retained_from`."""
 
     def covers(self, end: Lsn) -> bool:
         """Return whether these layers can replace corrupt ones that end at `end`.

@@ -54,6 +54,7 @@ async def open_layers(segment: SegmentStore, saved: Manifest) -> None:
     """Give the segment the layers of its durable manifest."""
     segment.manifest.on_durable(saved)
     segment.flushed_lsn, segment.layers.inherited_end = saved.flushed_lsn, saved.inherited_end
+    segment.lacks_history = saved.lacks_history
     segment.layers.remote.update((name, RemoteFile(source)) for name, source in saved.remote.items())
     if bad := await segment.layers.open(saved.layers, saved.retained_from, saved.kept_points):
         segment.missing = tuple(info for info in saved.layers if info.name in bad)

@@ -41,6 +41,7 @@ class Manifest(NamedTuple):
     inherited_end: Lsn
     layers: tuple[LayerInfo, ...]
     remote: Mapping[str, RemoteLayer]
+    lacks_history: bool = False
 
 
 class ManifestFile:
@@ -116,6 +117,7 @@ def _encode(manifest: Manifest) -> dict[str, Any]:
         "inherited_end": manifest.inherited_end,
         "layers": [as_object(info) for info in manifest.layers],
         **({"remote": json.loads(as_json(manifest.remote))} if manifest.remote else {}),
+        **({"lacks_history": True} if manifest.lacks_history else {}),
     }
 
 
@@ -133,6 +135,7 @@ def _decode(fields: dict[str, Any]) -> Manifest:
         inherited_end=fields["inherited_end"],
         layers=tuple(LayerInfo(**each) for each in fields["layers"]),
         remote={name: typed(RemoteLayer, source) for name, source in fields.get("remote", {}).items()},
+        lacks_history=fields.get("lacks_history", False),
     )
 
 

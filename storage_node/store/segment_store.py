@@ -79,6 +79,8 @@ class SegmentStore:
         self.load_detector = LoadDetector()
         self.lacks_room = False
         """True if the last copy of a peer's layers did not fit on the disk."""
+        self.lacks_history = False
+        """True until the segment has copied the group's history below `layers.retained_from` (repair/history.py)."""
         self.disk = disk
         self.folder = f"segments/{volume}-{id.group}"
         self.layers = LayerMap(disk, self.folder)
@@ -86,8 +88,8 @@ class SegmentStore:
         self.manifest = ManifestFile(disk, self.folder)
         self.planner = CompactionPlanner(self.layers, self.retention)
         self.missing: tuple[LayerInfo, ...] = ()
-        """The layers that could not be opened. The manifest lists them until a peer's layers replace them; otherwise
-        the segment would appear complete after the next restart."""
+        """The layers that could not be opened, or are known to be corrupt. The manifest lists them until they are
+        replaced; otherwise the segment would appear complete after the next restart."""
         self.lock = asyncio.Lock()
         self.deferral: DeferredState | None = None
         """Set while the segment has no directory, and so no layers (deferral.py)."""
@@ -163,6 +165,7 @@ class SegmentStore:
             inherited_end=layers.inherited_end,
             layers=layers.layers + self.missing,
             remote={name: file.source for name, file in layers.remote.items()},
+            lacks_history=self.lacks_history,
         )
 
     # Incoming log
