@@ -4,6 +4,7 @@ A change of a running segment holds the segment's lock, and writes the manifest 
 removes a layer, it materializes the deferred segments that depend on this one (deferral.py).
 """
 
+import asyncio
 from collections.abc import AsyncIterable, Callable, Iterable, Mapping
 from contextlib import suppress
 
@@ -20,7 +21,7 @@ from storage_node.segment.memory_table import MemoryTable
 from storage_node.store.manifest import clear_folder
 from storage_node.store.segment_store import SegmentStore
 from volume.errors import CorruptPage, VolumeError
-from volume.ids import Lsn
+from volume.ids import LSN_ZERO, Lsn
 from volume.timeline import Timeline
 
 
@@ -172,7 +173,7 @@ async def adopt(segment: SegmentStore, copied: Mapping[str, LayerAttributes], co
         if coverage.complete > chain.scl:
             segment.memory = MemoryTable(chain.jump(coverage.complete))
             segment.condition.wake()
-        segment.layers.folder.retire(gone)
+        await retire(segment, gone)
         return True
 
 
@@ -209,8 +210,86 @@ async def repair(segment: SegmentStore, copied: Mapping[str, LayerAttributes], c
         segment.memory = memory
         gone = await _replace_layers(segment, opened, coverage)
         segment.condition.on_repaired()
-        segment.layers.folder.retire(gone)
+        await retire(segment, gone)
         return segment.failed is None
+
+
+async def set_aside(segment: SegmentStore, corrupt: Iterable[LayerInfo]) -> None:
+    """Take corrupt layers out of the map. The manifest lists them until they are replaced. Raises OSError."""
+    async with segment.lock:
+        await materialize_dependents(segment)
+        segment.missing = tuple(dict.fromkeys([*segment.missing, *corrupt]))
+        names = [info.name for info in segment.missing]
+        segment.layers.collect(names, LSN_ZERO, segment.layers.kept_points)
+
+
+async def adopt_history(
+    segment: SegmentStore, copied: Mapping[str, LayerAttributes], coverage: Coverage
+) -> bool:
+    """Replace the layers of a healthy segment with copied ones that reach further back.
+
+    If the segment would lose anything, return False, and leave the copies in place. Do not cancel this.
+    """
+    async with segment.lock:
+        await materialize_dependents(segment)
+        if not _loses_nothing(segment, coverage):
+            return False
+        opened = await segment.layers.folder.open_copied(copied)
+        segment.chain.learn_vdl(coverage.known_vdl)
+        segment.memory = segment.memory.clipped(coverage.timeline, above=coverage.complete)
+        await retire(segment, await _replace_layers(segment, opened, coverage))
+        return True
+
+
+@uninterruptible
+async def end_history(segment: SegmentStore) -> None:
+    """Record that the segment needs no more history. Raises SegmentFailed."""
+    async with segment.lock:
+        segment.lacks_history = False
+        await segment.save()
+
+
+def _loses_nothing(segment: SegmentStore, coverage: Coverage) -> bool:
+    """Return whether these layers continue the segment's log in memory, and can be read wherever its own can."""
+    chain, layers = segment.chain, segment.layers
+    return (
+        segment.failed is None
+        and coverage.timeline.epoch == chain.timeline.epoch
+        and segment.flushed_lsn <= coverage.complete <= chain.durable_scl
+        and coverage.retained_from <= layers.retained_from
+        and all(lsn >= coverage.retained_from for lsn in layers.kept_points - coverage.kept_points)
+    )
+
+
+@uninterruptible
+async def append_delta(
+    segment: SegmentStore, copied: Mapping[str, LayerAttributes], after: Lsn, end: Lsn, coverage: Coverage
+) -> bool:
+    """Continue the flushed log with a peer's delta of (after, end]. If that does not fit, remove it and return False."""
+    async with segment.lock:
+        chain, layers = segment.chain, segment.layers
+        if (
+            segment.failed is not None
+            or coverage.timeline.epoch != chain.timeline.epoch
+            or not after == segment.flushed_lsn == layers.complete_lsn
+        ):
+            layers.folder.retire(copied)
+            return False
+        await layers.add_linked(*next(iter(copied.items())))
+        segment.flushed_lsn = end
+        segment.memory = segment.memory.clipped(chain.timeline, above=end)
+        await segment.save()
+        if end > chain.scl:
+            segment.memory = MemoryTable(chain.jump(end))
+            segment.condition.wake()
+        return True
+
+
+async def retire(segment: SegmentStore, names: list[str]) -> None:
+    """Remove layers that the manifest no longer lists. Other tasks run in between, because a removal may block."""
+    for name in names:
+        segment.layers.folder.retire([name])
+        await asyncio.sleep(0)
 
 
 async def erase(segment: SegmentStore) -> None:
@@ -227,7 +306,7 @@ async def _replace_layers(segment: SegmentStore, opened: OpenLayers, coverage: C
     """
     layers = segment.layers
     gone = [*layers.replace(opened), *(info.name for info in segment.missing)]
-    segment.missing = ()
+    segment.missing, segment.lacks_history = (), coverage.lacks_history
     segment.flushed_lsn, layers.inherited_end = coverage.complete, coverage.inherited_end
     layers.retained_from, layers.kept_points = coverage.retained_from, coverage.kept_points
     abandoned, segment.deferral = segment.deferral, None
