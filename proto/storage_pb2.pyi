@@ -1639,6 +1639,8 @@ class GossipAsk(_message.Message):
     MEMBERSHIP_EPOCH_FIELD_NUMBER: _builtins.int
     NO_FRAMES_FIELD_NUMBER: _builtins.int
     FOR_BACKUP_FIELD_NUMBER: _builtins.int
+    TAKES_DELTAS_FIELD_NUMBER: _builtins.int
+    FOR_REPAIR_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     group: _builtins.int
     scl: _builtins.int
@@ -1648,6 +1650,12 @@ class GossipAsk(_message.Message):
     no_frames: _builtins.bool
     """a writer sends its log to the requester, so frames would come twice"""
     for_backup: _builtins.bool
+    takes_deltas: _builtins.bool
+    """the requester can copy delta layers instead of frames"""
+    for_repair: _builtins.bool
+    """With `no_frames`, so that older releases send none: send frames, but stay in service if they are corrupt.
+    Otherwise the repair of one segment could stop all its peers.
+    """
     def __init__(
         self,
         *,
@@ -1659,10 +1667,12 @@ class GossipAsk(_message.Message):
         membership_epoch: _builtins.int = ...,
         no_frames: _builtins.bool = ...,
         for_backup: _builtins.bool = ...,
+        takes_deltas: _builtins.bool = ...,
+        for_repair: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["for_backup", b"for_backup", "group", b"group", "known_vdl", b"known_vdl", "membership_epoch", b"membership_epoch", "no_frames", b"no_frames", "scl", b"scl", "timeline_epoch", b"timeline_epoch", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["for_backup", b"for_backup", "for_repair", b"for_repair", "group", b"group", "known_vdl", b"known_vdl", "membership_epoch", b"membership_epoch", "no_frames", b"no_frames", "scl", b"scl", "takes_deltas", b"takes_deltas", "timeline_epoch", b"timeline_epoch", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1681,6 +1691,8 @@ class GossipAnswer(_message.Message):
     LOG_START_FIELD_NUMBER: _builtins.int
     MEMBERSHIP_FIELD_NUMBER: _builtins.int
     FLUSHED_LSN_FIELD_NUMBER: _builtins.int
+    OFFERS_DELTAS_FIELD_NUMBER: _builtins.int
+    LACKS_HISTORY_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     group: _builtins.int
     scl: _builtins.int
@@ -1693,6 +1705,10 @@ class GossipAnswer(_message.Message):
     """if above the requester's SCL: copy the layers first"""
     flushed_lsn: _builtins.int
     """for a backup: log above this is in memory, and cheap to send"""
+    offers_deltas: _builtins.bool
+    """instead of frames: several deltas begin exactly at the requester's SCL"""
+    lacks_history: _builtins.bool
+    """the segment has yet to copy its history from a peer"""
     @_builtins.property
     def membership(self) -> Global___Membership:
         """unless the requester knows it"""
@@ -1709,10 +1725,12 @@ class GossipAnswer(_message.Message):
         log_start: _builtins.int = ...,
         membership: Global___Membership | None = ...,
         flushed_lsn: _builtins.int = ...,
+        offers_deltas: _builtins.bool = ...,
+        lacks_history: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["membership", b"membership"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["flushed_lsn", b"flushed_lsn", "frames", b"frames", "group", b"group", "known_vdl", b"known_vdl", "log_start", b"log_start", "membership", b"membership", "scl", b"scl", "timeline", b"timeline", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["flushed_lsn", b"flushed_lsn", "frames", b"frames", "group", b"group", "known_vdl", b"known_vdl", "lacks_history", b"lacks_history", "log_start", b"log_start", "membership", b"membership", "offers_deltas", b"offers_deltas", "scl", b"scl", "timeline", b"timeline", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1841,11 +1859,38 @@ Global___Layer: _TypeAlias = Layer  # noqa: Y015
 class ListLayersRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    class _Scope:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _ScopeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[ListLayersRequest._Scope.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        UNPAGED: ListLayersRequest._Scope.ValueType  # 0
+        """all layers in one reply; older releases know no other scope"""
+        ALL: ListLayersRequest._Scope.ValueType  # 1
+        CURRENT: ListLayersRequest._Scope.ValueType  # 2
+        """only the layers of the current state and of the pins"""
+        DELTAS: ListLayersRequest._Scope.ValueType  # 3
+        """only some consecutive deltas that begin at `after`, oldest first"""
+
+    class Scope(_Scope, metaclass=_ScopeEnumTypeWrapper): ...
+    UNPAGED: ListLayersRequest.Scope.ValueType  # 0
+    """all layers in one reply; older releases know no other scope"""
+    ALL: ListLayersRequest.Scope.ValueType  # 1
+    CURRENT: ListLayersRequest.Scope.ValueType  # 2
+    """only the layers of the current state and of the pins"""
+    DELTAS: ListLayersRequest.Scope.ValueType  # 3
+    """only some consecutive deltas that begin at `after`, oldest first"""
+
     VOLUME_FIELD_NUMBER: _builtins.int
     GROUP_FIELD_NUMBER: _builtins.int
     UP_TO_FIELD_NUMBER: _builtins.int
     LAYER_FORMAT_FIELD_NUMBER: _builtins.int
     FOR_BACKUP_FIELD_NUMBER: _builtins.int
+    SCOPE_FIELD_NUMBER: _builtins.int
+    AFTER_FIELD_NUMBER: _builtins.int
+    PIN_FIELD_NUMBER: _builtins.int
+    CURSOR_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     group: _builtins.int
     up_to: _builtins.int
@@ -1854,6 +1899,14 @@ class ListLayersRequest(_message.Message):
     """the newest that the requester can read; 0 means 3"""
     for_backup: _builtins.bool
     """list only the layers that a read at up_to searches"""
+    scope: Global___ListLayersRequest.Scope.ValueType
+    after: _builtins.int
+    cursor: _builtins.int
+    """continue this listing; the reply has only `layer` and `cursor`"""
+    @_builtins.property
+    def pin(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """LSNs that are pinned at the requester"""
+
     def __init__(
         self,
         *,
@@ -1862,10 +1915,14 @@ class ListLayersRequest(_message.Message):
         up_to: _builtins.int = ...,
         layer_format: _builtins.int = ...,
         for_backup: _builtins.bool = ...,
+        scope: Global___ListLayersRequest.Scope.ValueType = ...,
+        after: _builtins.int = ...,
+        pin: _abc.Iterable[_builtins.int] | None = ...,
+        cursor: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["for_backup", b"for_backup", "group", b"group", "layer_format", b"layer_format", "up_to", b"up_to", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "cursor", b"cursor", "for_backup", b"for_backup", "group", b"group", "layer_format", b"layer_format", "pin", b"pin", "scope", b"scope", "up_to", b"up_to", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1882,6 +1939,9 @@ class ListLayersReply(_message.Message):
     RETAINED_FROM_FIELD_NUMBER: _builtins.int
     KEPT_POINT_FIELD_NUMBER: _builtins.int
     INHERITED_END_FIELD_NUMBER: _builtins.int
+    CURSOR_FIELD_NUMBER: _builtins.int
+    LACKS_HISTORY_FIELD_NUMBER: _builtins.int
+    TAKES_OFFSET_FIELD_NUMBER: _builtins.int
     complete_lsn: _builtins.int
     """the layers hold every record up to here"""
     timeline: _builtins.bytes
@@ -1890,6 +1950,12 @@ class ListLayersReply(_message.Message):
     """pages can be read as of this LSN and all above"""
     inherited_end: _builtins.int
     """of a fork: layers up to here are its source's as well"""
+    cursor: _builtins.int
+    """if not 0, more layers follow"""
+    lacks_history: _builtins.bool
+    """the group has history that is not listed"""
+    takes_offset: _builtins.bool
+    """see CopyLayerRequest"""
     @_builtins.property
     def layer(self) -> _containers.RepeatedCompositeFieldContainer[Global___Layer]: ...
     @_builtins.property
@@ -1906,10 +1972,13 @@ class ListLayersReply(_message.Message):
         retained_from: _builtins.int = ...,
         kept_point: _abc.Iterable[_builtins.int] | None = ...,
         inherited_end: _builtins.int = ...,
+        cursor: _builtins.int = ...,
+        lacks_history: _builtins.bool = ...,
+        takes_offset: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete_lsn", b"complete_lsn", "inherited_end", b"inherited_end", "kept_point", b"kept_point", "known_vdl", b"known_vdl", "layer", b"layer", "retained_from", b"retained_from", "timeline", b"timeline"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete_lsn", b"complete_lsn", "cursor", b"cursor", "inherited_end", b"inherited_end", "kept_point", b"kept_point", "known_vdl", b"known_vdl", "lacks_history", b"lacks_history", "layer", b"layer", "retained_from", b"retained_from", "takes_offset", b"takes_offset", "timeline", b"timeline"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1926,10 +1995,13 @@ class CopyLayerRequest(_message.Message):
     VOLUME_FIELD_NUMBER: _builtins.int
     GROUP_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
     ONLY_LOCAL_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     group: _builtins.int
     name: _builtins.str
+    offset: _builtins.int
+    """of the first byte to send; older releases ignore it"""
     only_local: _builtins.bool
     """refuse if the node would have to read the layer from a backup"""
     def __init__(
@@ -1938,11 +2010,12 @@ class CopyLayerRequest(_message.Message):
         volume: _builtins.int = ...,
         group: _builtins.int = ...,
         name: _builtins.str = ...,
+        offset: _builtins.int = ...,
         only_local: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "name", b"name", "only_local", b"only_local", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "name", b"name", "offset", b"offset", "only_local", b"only_local", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,5 +1,6 @@
 """Fetches the log for one log chunk from the storage nodes."""
 
+from contextlib import suppress
 from heapq import heappop, heappush
 
 from backup.chunk_builder import ChunkBuilder
@@ -28,7 +29,10 @@ async def is_collected(nodes: BackupNodes, volume: VolumeId, mark: LogPosition) 
     try:
         active = await nodes.source_segments(volume, await nodes.active_groups(volume, mark))
         for group, source_segments in active.items():
-            await nodes.frames_after(source_segments[0], mark.end_of(group))
+            for each in source_segments:
+                with suppress(NotYetComplete):  # it is still copying its history
+                    await nodes.frames_after(each, mark.end_of(group))
+                    break
     except LsnCollected:
         return True
     return False

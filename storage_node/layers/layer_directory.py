@@ -1,8 +1,10 @@
 """Manages the layer files in the directory of one segment: their names, their readers, and their removal."""
 
+import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property
+from itertools import islice
 from typing import Final, NamedTuple
 
 from runtime.files.disk import TOO_MANY_FILES, Disk, File
@@ -23,6 +25,7 @@ from volume.limits import MIB
 
 _KIND_NAMES: Final = {KIND_DELTA: "delta", KIND_IMAGE: "image"}
 
+_OPENED_PER_STEP: Final = 32
 _OWN_FILES_MAX: Final = 16
 _OWN_BYTES_MAX: Final = 8 * MIB
 
@@ -160,12 +163,19 @@ class LayerDirectory:
 
     async def open_copied(self, copied: Mapping[str, LayerAttributes]) -> OpenLayers:
         """Open copies of a peer's layers, and make their names durable. If this fails, the copies are removed."""
+        opened, left = OpenLayers(), iter(copied.items())
         try:
             await self._disk.sync_folder(self._folder)
-            return self._open_complete(copied)
+            while some := dict(islice(left, _OPENED_PER_STEP)):
+                if opened:
+                    await asyncio.sleep(0)
+                opened |= self._open_complete(some)
         except BaseException:
+            for reader in opened.values():
+                reader.close()
             self.discard(copied)
             raise
+        return opened
 
     async def open_written(self, written: LayerWriter) -> OpenLayers:
         """Make a finished layer durable, and open it."""
@@ -226,9 +236,9 @@ class LayerDirectory:
         return release
 
     @contextmanager
-    def holding_all(self) -> Iterator[None]:
-        """Hold all current files for the duration of the block, even if they are retired."""
-        release = self.hold([*self.readers, *self._remove_when_released])
+    def extending_holds(self) -> Iterator[None]:
+        """Hold the files that are held now for the duration of the block."""
+        release = self.hold(list(self._held))
         try:
             yield
         finally:

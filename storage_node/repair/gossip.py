@@ -8,7 +8,8 @@ immediately. Requests and replies also state which layer formats their sender ca
 If both host more segments than one request can name, it names those that are known to lack log or receive some, and asks
 for a digest of the others (digests.py). The next requests name the segments that may differ.
 
-If the peer's log begins above our SCL, the node copies the peer's layers (copy_scheduler.py).
+If the peer's log begins above our SCL, the node copies the peer's layers (copy_scheduler.py). If several of the peer's
+deltas begin at our SCL, it copies those files instead of their frames.
 """
 
 import random
@@ -25,10 +26,13 @@ from storage_node.log.hot_log import SegmentKey
 from storage_node.repair.copy_scheduler import CopyScheduler, is_corrupt
 from storage_node.repair.copying import Copier
 from storage_node.repair.digests import Digests
+from storage_node.repair.history import HistoryRefusals
+from storage_node.repair.layer_selection import deltas_after
 from storage_node.store import segment_reads
+from storage_node.store.flusher import Flusher
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
-from volume.errors import VolumeError
+from volume.errors import NotYetComplete, VolumeError
 from volume.frame import split_frames
 from volume.ids import GroupId, Lsn, VolumeId
 from volume.limits import CALL_TIMEOUT_S, GOSSIP_REPLY_BYTES_MAX
@@ -49,6 +53,9 @@ _TIMEOUT_S: Final = 0.5
 _UNRESPONSIVE_SHARE: Final = 0.2
 """The share of rounds in which peers that did not respond the last time may be asked again."""
 
+_DELTAS_MIN: Final = 2
+"""A peer that lacks this many whole deltas copies their files."""
+
 _ASKS_MAX: Final = 64
 _ROUNDS_MAX: Final = 1000
 _FRUITLESS_MAX: Final = 3
@@ -58,7 +65,7 @@ _FRUITLESS_MAX: Final = 3
 class Gossip:
     """A node's side of the gossip protocol."""
 
-    def __init__(self, host: SegmentHost, transport: Transport, rng: random.Random) -> None:
+    def __init__(self, host: SegmentHost, flusher: Flusher, transport: Transport, rng: random.Random) -> None:
         self._host = host
         self._transport = transport
         self._rng = rng
@@ -75,8 +82,9 @@ class Gossip:
         self._incomplete = host.activity.work_list()
         self._behind = host.activity.work_list()
         self._streaming = host.activity.work_list()
+        self.refusals = HistoryRefusals(host.clock)
         self.copier = Copier(host, transport)
-        self.copies = CopyScheduler(host, self.copier, rng, self.now)
+        self.copies = CopyScheduler(host, self.copier, flusher, transport, rng, self.now)
 
     def now(self) -> None:
         """Start a round immediately, because a client is waiting for the log."""
@@ -169,6 +177,7 @@ class Gossip:
                 known_vdl=segment.chain.known_vdl,
                 membership_epoch=segment.group_slot.membership.epoch,
                 no_frames=self._host.is_streaming(segment),
+                takes_deltas=self.copies.takes_deltas(segment),
             )
             for segment in segments
         ]
@@ -221,9 +230,11 @@ class Gossip:
         if answer.timeline:
             await segment.install(Timeline.decode(answer.timeline), Lsn(answer.known_vdl))
         segment.on_peer_status(Lsn(answer.known_vdl))
+        peers = (peer for peer in segment.group_slot.peers if peer.address == address)
         if answer.log_start > segment.chain.scl:
-            peers = (peer for peer in segment.group_slot.peers if peer.address == address)
             self.copies.begin(segment, next(peers, None))
+        elif answer.offers_deltas:
+            self.copies.begin_deltas(segment, next(peers, None))
         elif answer.frames:
             await self._host.take_from_peer(segment, split_frames(answer.frames))
         return bool(answer.frames) and segment.chain.scl > before
@@ -234,34 +245,63 @@ class Gossip:
         if self._digests.common_with(node):
             self._host.formats.hear(node, layer_format)
 
-    def answer(self, asks: "list[pb.GossipAsk]") -> pb.GossipReply:
+    async def answer(self, request: pb.GossipRequest) -> pb.GossipReply:
         """Answer a peer's request. The first segments get as much log as fits into the reply, and
         the others only our SCLs."""
         reply = pb.GossipReply(layer_format=LAYER_FORMAT)
         room = GOSSIP_REPLY_BYTES_MAX
-        for ask in asks:
+        for ask in request.ask:
             segment = self._host.segments.get((VolumeId(ask.volume), GroupId(ask.group)))
-            if segment is None or segment.failed is not None or segment.group_slot.removed:
+            if segment is None or not _answers(segment):
                 continue
-            chain = segment.chain
-            answer = reply.answer.add(
-                volume=ask.volume, group=ask.group, scl=chain.durable_scl, known_vdl=chain.known_vdl
-            )
-            if ask.for_backup:
-                answer.flushed_lsn = segment.flushed_lsn
-            if segment.group_slot.membership.epoch > ask.membership_epoch:
-                answer.membership.CopyFrom(
-                    membership_message(segment.volume, segment.id.group, segment.group_slot.membership)
+            wants_log, scl = room > 0 and (ask.for_repair or not ask.no_frames), Lsn(ask.scl)
+            offers_deltas = False
+            if wants_log and scl < segment.flushed_lsn and scl >= segment.layers.log_start:
+                offers_deltas = (
+                    ask.takes_deltas and len(deltas_after(segment, scl, _DELTAS_MIN)) == _DELTAS_MIN
                 )
-            if chain.timeline.epoch > ask.timeline_epoch:
-                answer.timeline = chain.timeline.encode()
-            if ask.timeline_epoch <= chain.timeline.epoch:
-                segment.on_peer_status(Lsn(ask.known_vdl))
-            if room > 0 and not ask.no_frames and (chain.scl > ask.scl or chain.has_gap):
-                answer.frames, answer.log_start = segment_reads.frames_after(segment, Lsn(ask.scl), room)
+                if not offers_deltas:
+                    await segment.peer_log.load(scl, segment.chain)
+                    if not _answers(segment):
+                        continue
+            answer = _add_answer(reply, segment, ask)
+            answer.offers_deltas = offers_deltas
+            if wants_log and not offers_deltas and (segment.chain.scl > scl or segment.chain.has_gap):
+                answer.frames, answer.log_start = segment_reads.frames_after(
+                    segment, scl, room, for_repair=ask.for_repair
+                )
                 room -= len(answer.frames)
+            if answer.log_start > scl and self.refusals.refuses(segment, (request.node, scl)):
+                if not request.node:  # a backup would take an empty answer for a gap in the log
+                    raise NotYetComplete(f"send log of {segment.id}: its history is still being copied")
+                answer.log_start = 0  # the peer would give up its own history
         return reply
 
     def digest_for(self, request: pb.GossipRequest) -> list[int]:
         named = (self._host.segments.get((VolumeId(ask.volume), GroupId(ask.group))) for ask in request.ask)
         return self._digests.digest(request.node, filter(None, named))
+
+
+def _answers(segment: SegmentStore) -> bool:
+    return segment.failed is None and not segment.group_slot.removed
+
+
+def _add_answer(reply: pb.GossipReply, segment: SegmentStore, ask: pb.GossipAsk) -> pb.GossipAnswer:
+    """Add the segment's state to the reply, without log, and learn the peer's VDL."""
+    chain, membership = segment.chain, segment.group_slot.membership
+    answer = reply.answer.add(
+        volume=ask.volume,
+        group=ask.group,
+        scl=chain.durable_scl,
+        known_vdl=chain.known_vdl,
+        lacks_history=segment.lacks_history,
+    )
+    if ask.for_backup:
+        answer.flushed_lsn = segment.flushed_lsn
+    if membership.epoch > ask.membership_epoch:
+        answer.membership.CopyFrom(membership_message(segment.volume, segment.id.group, membership))
+    if chain.timeline.epoch > ask.timeline_epoch:
+        answer.timeline = chain.timeline.encode()
+    if ask.timeline_epoch <= chain.timeline.epoch:
+        segment.on_peer_status(Lsn(ask.known_vdl))
+    return answer

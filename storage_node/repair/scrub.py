@@ -2,13 +2,14 @@
 
 Corruption is repaired from other copies of the data:
 
-    layer      the segment rejects requests until a peer's layers have replaced its own (copying.py)
+    layer      the segment rejects requests until the layer is rebuilt (rebuilding.py) or replaced (copying.py)
     hot log    the frames are also in memory: they are flushed to layers, and the file is removed
     manifest   is rewritten from memory, like the epoch file, the lists of deferred segments and the file that names the node
 
 A scrub that a user starts is throttled while clients are served. The daily scrub is always throttled.
 """
 
+import asyncio
 import random
 from collections.abc import Awaitable
 from dataclasses import dataclass, field
@@ -22,7 +23,7 @@ from storage_node.layers.compressed_file import COMPRESSED_FORMAT
 from storage_node.layers.coverage import LayerInfo
 from storage_node.layers.layer_file import LOG_FORMAT, LayerReader
 from storage_node.log.hot_log import LogFile
-from storage_node.repair.copying import Copier
+from storage_node.repair.copy_scheduler import CopyScheduler
 from storage_node.segment.condition import SegmentHealth
 from storage_node.store.deferred_segments import DeferredSegments
 from storage_node.store.disk_share import BACKGROUND_SHARE
@@ -79,7 +80,7 @@ class Scrubber:
         self,
         host: SegmentHost,
         flusher: Flusher,
-        copier: Copier,
+        copies: CopyScheduler,
         deferred: DeferredSegments,
         rng: random.Random,
     ) -> None:
@@ -89,7 +90,7 @@ class Scrubber:
         self._host = host
         self._clock = host.clock
         self._flusher = flusher
-        self._copier = copier
+        self._copies = copies
         self._deferred = deferred
         self._rng = rng
         self._checked: dict[int, Exception | None] = {}
@@ -127,11 +128,13 @@ class Scrubber:
         """Verify the files that exist now. The next scrub verifies newer ones."""
         self._checked.clear()
         files = {log: log.file.size for log in self._host.log.files}
-        segments = {segment: segment.layers.local for segment in self._host.segments.values()}
-        layer_bytes = sum(info.size_bytes for infos in segments.values() for info in infos)
-        report = self.report
-        report.bytes_total = sum(files.values()) + layer_bytes
         began = self._slice_began = self._clock.monotonic()
+        report, segments = self.report, dict[SegmentStore, tuple[LayerInfo, ...]]()
+        report.bytes_total = sum(files.values())
+        for segment in list(self._host.segments.values()):
+            if infos := segments.setdefault(segment, segment.layers.local):
+                report.bytes_total += sum(info.size_bytes for info in infos)
+                await asyncio.sleep(0)
         await self._host.epochs.check(partial(self._rewrite, self._host.id))
         await self._deferred.check(partial(self._rewrite, self._host.id))
         for log, size in files.items():
@@ -201,26 +204,36 @@ class Scrubber:
                 await self._rewrite(_name(segment), problem, segment.save())
 
     async def _check_layers(self, segment: SegmentStore, infos: tuple[LayerInfo, ...]) -> None:
-        """Verify layers up to the first corrupt one, after which a peer's layers replace all of them."""
-        error: Exception | None = None
+        """Verify the layers, and have all corrupt ones repaired together."""
+        errors: dict[LayerInfo, Exception] = {}
         for info in infos:
-            if segment.failed is not None or (error := await self._error_in(segment, info)) is not None:
+            if segment.failed is not None:
                 break
+            if (found := await self._error_in(segment, info)) is not None:
+                errors[info] = found
+            await self._step(0)
+        errors = {info: found for info, found in errors.items() if info.name in segment.layers.folder.readers}
+        error = next(iter(errors.values()), None)
         problem = segment.failed or error
         if problem is None or not self._is_here(segment):
             return
         line = self._found(f"{_name(segment)}: {problem}")
+        if errors:
+            self._copies.rebuilder.suspect(segment, errors)
         why_not = await self._repair(segment, error)
-        how = "replaced by a peer's layers" if self._is_here(segment) else "another node has the segment now"
+        how = (
+            "rebuilt, or replaced by a peer's layers"
+            if self._is_here(segment)
+            else "another node has the segment now"
+        )
         self._record_outcome(line, how, why_not)
 
     async def _error_in(self, segment: SegmentStore, info: LayerInfo) -> Exception | None:
+        """Compaction may remove the layer at any time. The caller then ignores its error."""
         try:
-            found = await self._verify_file(segment.layers.folder.open_file(info.name), info)
+            return await self._verify_file(segment.layers.folder.open_file(info.name), info)
         except OSError as error:
-            found = error
-        # If compaction has removed the layer meanwhile, its corruption does not matter.
-        return found if info in segment.layers.layers else None
+            return error
 
     async def _verify_file(self, file: File, info: LayerInfo) -> Exception | None:
         """Verify a layer's file, unless this scrub has already done so. Return its error, or None."""
@@ -269,7 +282,7 @@ class Scrubber:
             raise CorruptPage(f"read layer {info.name}: checksum differs")
 
     async def _repair(self, segment: SegmentStore, error: Exception | None) -> str:
-        """Wait until a peer's layers have replaced the segment's own. Return why that has failed, or "" on success."""
+        """Wait until the segment is repaired. Return why that has failed, or "" on success."""
         if segment.failed is None:
             others = await self._count_other_copies(segment)
             if others < WRITE_QUORUM:
@@ -280,9 +293,9 @@ class Scrubber:
         while self._is_here(segment) and segment.failed is not None:
             if segment.condition.health is not SegmentHealth.CORRUPT:
                 return segment.failed
-            now, progress = self._clock.monotonic(), self._copier.progress.get(segment)
-            if progress is not None and progress.bytes_done != copied:
-                copied, deadline = progress.bytes_done, now + _NO_PROGRESS_S
+            now, done = self._clock.monotonic(), self._copies.bytes_done(segment)
+            if done != copied:
+                copied, deadline = done, now + _NO_PROGRESS_S
             if now > min(deadline, give_up):
                 return "no peer has sent its layers in time"
             await self._clock.sleep(_POLL_S)
@@ -293,7 +306,7 @@ class Scrubber:
         deadline = self._clock.monotonic() + _NO_PROGRESS_S
         while True:
             await self._clock.sleep(self._rng.uniform(0.0, 1.0))
-            others = await self._copier.count_serving_copies(segment)
+            others = await self._copies.copier.count_serving_copies(segment)
             if others >= WRITE_QUORUM or segment.failed is not None or self._clock.monotonic() > deadline:
                 return others
 

@@ -118,7 +118,9 @@ class LayerFetcher:
         for peer in segment.group_slot.peers:
             if peer.node not in self._unresponsive:
                 try:
-                    return await self._write(segment, partial(self._copier.copy_one, peer, segment, info))
+                    return await self._write(
+                        segment, partial(self._copier.transfer.copy_one, peer, segment, info)
+                    )
                 except VolumeError as error:
                     if isinstance(error, DeadlineExceeded):
                         self._unresponsive.add(peer.node)
@@ -142,6 +144,6 @@ class LayerFetcher:
             file.append(data)
             crc = extend_checksum(crc, data)
             await file.sync()
-            await self._copier.throttle(clock.monotonic() - began_s)
+            await self._copier.transfer.throttle(clock.monotonic() - began_s)
         if crc != source.layer.crc:
             raise source.damaged("checksum differs")

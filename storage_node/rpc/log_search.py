@@ -74,7 +74,8 @@ class LogSearchService:
             if self._host.clock.monotonic() >= until_s:
                 break
         reply.left.extend(each.id.group for each in left if needs_search(each))
-        _list_older(reply, [it for it in left if not needs_search(it) and _votes(it)], Lsn(search.lsn))
+        older = [it for it in left if not needs_search(it) and _votes(it) and not _lacks_history(it, search)]
+        _list_older(reply, older, Lsn(search.lsn))
         return reply
 
     async def look_back(self, request: pb.LookBackRequest) -> pb.LookBackReply:
@@ -92,6 +93,16 @@ class LogSearchService:
 
 def _votes(segment: SegmentStore) -> bool:
     return segment.failed is None and not segment.group_slot.removed and not segment.group_slot.filling
+
+
+def _lacks_history(segment: SegmentStore, search: pb.LookBackRequest) -> bool:
+    """Return whether the search may end in history that the segment has yet to copy."""
+    if not segment.lacks_history:
+        return False
+    layers = segment.layers
+    return not layers.retains(Lsn(search.lsn)) or any(
+        info.commit_us > search.time_us for info in layers.layers if info.lsn_to <= layers.retained_from
+    )
 
 
 def _has_tail(segment: SegmentStore) -> bool:
@@ -115,6 +126,8 @@ async def _look_back(segment: SegmentStore, request: pb.LookBackRequest) -> pb.L
     lsn = Lsn(request.lsn)
     if segment.group_slot.filling:
         raise NotYetComplete(f"look back in {segment.id}: it is being filled")
+    if _lacks_history(segment, request):
+        raise NotYetComplete(f"look back in {segment.id}: its history is still being copied")
     timeline, bound = Timeline.decode(request.timeline), CommitBound(lsn, request.time_us)
     with segment.condition.detecting_corruption():
         commits_of = commit_reader(segment, timeline)

@@ -13,7 +13,7 @@ class SegmentHealth(Enum):
 
     HEALTHY = auto()
     CORRUPT = auto()
-    """Some of its layers are corrupt. It is healthy again once a peer's layers have replaced them (copying.py)."""
+    """Some of its layers are corrupt. It is healthy again once they are rebuilt (rebuilding.py) or replaced (copying.py)."""
     FULL = auto()
     """Its disk ran out of space. A restart of the node reloads it from the disk, which makes it healthy again."""
     FAILED = auto()

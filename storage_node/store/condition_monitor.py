@@ -67,7 +67,7 @@ class ConditionMonitor:
 
     @contextmanager
     def detecting_corruption(self) -> Iterator[None]:
-        """Mark the segment as corrupt if a layer fails in the block, so that a peer's layers replace its own.
+        """Mark the segment as corrupt if a layer fails in the block, so that it is repaired.
         Raises CorruptPage."""
         try:
             yield

@@ -7,7 +7,7 @@ from itertools import accumulate
 from storage_node.layers.native_search import search_natively
 from storage_node.segment.chain import TailReport, key_runs, keys_in, report
 from storage_node.store.segment_store import SegmentStore
-from volume.errors import LsnCollected, NotYetComplete, VolumeBusy
+from volume.errors import CorruptPage, LsnCollected, NotYetComplete, VolumeBusy
 from volume.ids import Lsn, PageNumber
 from volume.limits import GOSSIP_REPLY_BYTES_MAX
 from volume.packed_pages import PackedPages
@@ -61,6 +61,8 @@ def _check_readable(segment: SegmentStore, page: PageNumber, read_lsn: Lsn, requ
     if (scl := segment.chain.durable_scl) < required_scl:
         raise NotYetComplete(f"read {segment.id}: it is complete to {scl} of {required_scl}")
     if not segment.layers.retains(read_lsn):
+        if segment.lacks_history:
+            raise NotYetComplete(f"read {segment.id} at lsn {read_lsn}: its history is still being copied")
         raise LsnCollected(f"read page {page} at lsn {read_lsn}: kept from {segment.layers.retained_from} on")
     if segment.deferral is not None:
         raise NotMaterialized(f"read {segment.id}: it has no layers yet")
@@ -82,7 +84,9 @@ def report_tail(segment: SegmentStore) -> TailReport:
         return report([*in_layers, *key_runs(keys_in(frames))], chain.scl, vdl)
 
 
-def frames_after(segment: SegmentStore, lsn: Lsn, room: int = GOSSIP_REPLY_BYTES_MAX) -> tuple[bytes, Lsn]:
+def frames_after(
+    segment: SegmentStore, lsn: Lsn, room: int = GOSSIP_REPLY_BYTES_MAX, *, for_repair: bool = False
+) -> tuple[bytes, Lsn]:
     """Return about `room` bytes of log above `lsn` for a peer, and the LSN at which our log begins."""
     log_start = segment.layers.log_start
     if lsn < log_start:
@@ -90,8 +94,12 @@ def frames_after(segment: SegmentStore, lsn: Lsn, room: int = GOSSIP_REPLY_BYTES
     found: list[bytes] = []
     if lsn < segment.flushed_lsn:
         segment.condition.wake()  # housekeeping frees the cached frames
-        with segment.condition.detecting_corruption():
+        try:
             found = segment.peer_log.frames_after(lsn, segment.chain)
+        except (CorruptPage, OSError) as error:
+            if for_repair:
+                raise CorruptPage(f"send log of {segment.id}: {error}") from error
+            raise segment.condition.mark_corrupt(error) from error
     if not found:
         found = [*segment.memory.frames_after(lsn), *segment.chain.buffered_frames]
     ends = list(accumulate(map(len, found)))

@@ -3,7 +3,7 @@
 from storage_node.store.retention import Retention
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
-from volume.ids import GroupId, Lsn, VolumeId
+from volume.ids import LSN_ZERO, GroupId, Lsn, VolumeId
 from volume.limits import PIN_S
 
 
@@ -17,9 +17,8 @@ class VolumeRetention:
         """Initialize a segment that was just opened.
         It retains everything until holders have had time to renew their pins."""
         layers = segment.layers
-        segment.retention.begin(
-            layers.retained_from, layers.kept_points, self._host.clock.monotonic() + PIN_S
-        )
+        window_from = LSN_ZERO if segment.lacks_history else layers.retained_from
+        segment.retention.begin(window_from, layers.kept_points, self._host.clock.monotonic() + PIN_S)
 
     def pin(self, volume: VolumeId, holder: str, lsn: Lsn) -> list[GroupId]:
         """Keep the LSN readable for PIN_S from now on. Return the groups that this node can read at it.

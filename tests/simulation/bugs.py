@@ -770,6 +770,33 @@ def fast_path_reads_a_stale_cached_page() -> None:
     replace_in_c("instance/table_grants.c", "tag == page / file->slots + 1", "true")
 
 
+def history_replaces_newer_layers() -> None:
+    """A segment takes the history of a peer, although it has flushed more log since that peer's listing."""
+    from storage_node.store import layer_changes
+
+    usual = layer_changes._loses_nothing
+
+    def loses_nothing(segment: Any, coverage: Any) -> bool:
+        return usual(segment, coverage) or (
+            segment.failed is None and coverage.complete < segment.flushed_lsn
+        )
+
+    layer_changes._loses_nothing = loses_nothing
+
+
+def current_state_without_its_oldest_layer() -> None:
+    """A replacement votes before it has all layers of the current state."""
+    from storage_node.rpc import layer_lists
+
+    usual = layer_lists.current_layers
+
+    def current_layers(segment: Any, pins: Any = ()) -> Any:
+        found = usual(segment, pins)
+        return found._replace(layers=found.layers[:-1] or found.layers)
+
+    layer_lists.current_layers = current_layers
+
+
 BUGS: Final[tuple[Callable[[], None], ...]] = (
     quorum_of_three,
     acknowledged_before_the_sync,
@@ -799,6 +826,8 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     index_points_at_one_of_several_records,
     stale_membership_accepted,
     replacement_votes_at_once,
+    history_replaces_newer_layers,
+    current_state_without_its_oldest_layer,
     any_member_of_a_slot_suffices,
     finished_before_it_is_filled,
     lost_segment_recreated_empty,
@@ -858,6 +887,10 @@ _NEEDED_FAULTS: Final = {
     (faults.zone_and_one_more_lose_power,): [nothing_sent_again_after_a_broken_stream],
     (faults.node_stays_down_while_two_are_partitioned, faults.node_is_drained): [
         any_member_of_a_slot_suffices
+    ],
+    (faults.node_with_history_is_drained,): [
+        history_replaces_newer_layers,
+        current_state_without_its_oldest_layer,
     ],
     (faults.writer_misses_a_replacement,): [stale_membership_accepted],
     (faults.writer_is_replaced_while_running,): [leases_not_waited_for, lease_ignored],

@@ -24,6 +24,7 @@ _PAUSES_S: Final = (0.3, 0.8)
 
 _VOLUME: Final = VolumeId(1)
 _MANY_RECORDS: Final = 8
+_LONG_WINDOW_S: Final = 30
 
 
 class FaultInjector:
@@ -590,6 +591,41 @@ async def node_is_drained(m: FaultInjector) -> None:
         await m.world.control.metadata.change(rules.set_draining, name, False)
 
 
+async def _with_history(m: FaultInjector, fault: Fault) -> None:
+    """Extend the retention window during a fault. The usual one passes before history could be repaired."""
+    for window_s in (_LONG_WINDOW_S, rules.WINDOW_S):
+        if m.world.control.process is None:
+            return
+        await m.world.control.metadata.change(rules.set_window, "main", window_s)
+        if window_s == _LONG_WINDOW_S:
+            await asyncio.sleep(1.0)
+            await fault(m)
+            await asyncio.sleep(4.0)
+
+
+async def node_with_history_is_drained(m: FaultInjector) -> None:
+    await _with_history(m, node_is_drained)
+
+
+async def layer_with_history_rots(m: FaultInjector) -> None:
+    """A scrub finds a flipped bit in a layer. As with other bit rot, all other nodes have this node's data."""
+
+    async def rot(m: FaultInjector) -> None:
+        for _ in range(100):
+            node = m.world.nodes[name := m.some_node()]
+            files = [path for path in node.disk.paths() if path.endswith(".layer")]
+            if files and _all_others_hold_what_is_on(m.world, name):
+                node.disk.flip_bit(path := m.rng.choice(files))
+                node.damaged = True
+                m.world.bits_flipped += 1
+                m.world.trace.note("bit_flipped", node=name, path=path)
+                node.start_scrub()
+                return
+            await asyncio.sleep(0.02)
+
+    await _with_history(m, rot)
+
+
 async def control_dies(m: FaultInjector) -> None:
     if m.world.control.process is None:
         return
@@ -729,6 +765,8 @@ FAULTS: Final[list[tuple[Fault, float]]] = [
     (fault_during_a_copy, 4),
     (disk_loses_synced_data, 2),
     (node_is_drained, 2),
+    (node_with_history_is_drained, 2),
+    (layer_with_history_rots, 2),
     (control_dies, 2),
     (process_is_paused, 3),
 ]

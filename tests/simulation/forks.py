@@ -478,14 +478,14 @@ class ForkWorld(UncheckedWorld):
     async def check_new_segments(self) -> None:
         """Read each copied or restarted segment at earlier points, which its layers may not cover."""
         moments: list[PinnedState] = []
-        checked: set[SegmentStore] = set()
+        checked: set[tuple[SegmentStore, bool]] = set()
         for turn in count():
             await asyncio.sleep(0.05)
             if turn % 20 == 0 and (moment := self._present_state()):
                 moments.append(moment)
             for segment in (each for group in (0, 1) for each in self._segments(VolumeId(1), GroupId(group))):
-                if segment not in checked and not segment.group_slot.filling:
-                    checked.add(segment)
+                if (segment, segment.lacks_history) not in checked and not segment.group_slot.filling:
+                    checked.add((segment, segment.lacks_history))
                     for moment in moments:
                         _check_right_or_refused(segment, moment)
 
@@ -619,7 +619,7 @@ class ForkWorld(UncheckedWorld):
             for name, node in self.nodes.items()
             if node.service is not None
             for key, segment in node.service.host.segments.items()
-            if segment.failed is None and not segment.group_slot.filling
+            if segment.failed is None and not segment.group_slot.filling and not segment.lacks_history
         }
         wanted = {
             ((volume.id, group.id), str(member.node))
@@ -727,6 +727,7 @@ FORK_FAULTS: Final[Sequence[tuple[Fault, float]]] = (
     (faults.node_is_scrubbed, 1),
     (faults.node_stays_down, 3),
     (faults.node_is_drained, 2),
+    (faults.node_with_history_is_drained, 1),
     (faults.control_dies, 3),
     (faults.process_is_paused, 3),
 )

@@ -31,10 +31,13 @@ import storage_node.log.bulk_file
 import storage_node.log.hot_log
 import storage_node.log.native_log
 import storage_node.node
-import storage_node.repair.copying
+import storage_node.repair.copy_scheduler
 import storage_node.repair.digests
 import storage_node.repair.gossip
+import storage_node.repair.history
 import storage_node.repair.scrub
+import storage_node.repair.transfer
+import storage_node.rpc.layer_lists
 import storage_node.rpc.log_search
 import storage_node.rpc.read_stream
 import storage_node.rpc.server
@@ -152,7 +155,10 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     storage_node.repair.gossip: {"GOSSIP_REPLY_BYTES_MAX": 10_000, "_ASKS_MAX": 4},
     storage_node.repair.digests: {"_BUCKETS": 8},
     storage_node.store.activity: {"_SWEEP_SEGMENTS": 3},
-    storage_node.repair.copying: {"_SYNC_BYTES": 4_000, "_SYNC_AHEAD_BYTES": 8_000},
+    storage_node.repair.copy_scheduler: {"_QUIET_COPY_EVERY_S": 0.5},
+    storage_node.repair.history: {"_REFUSE_S": 1.0},
+    storage_node.rpc.layer_lists: {"_PAGE_LAYERS": 5},
+    storage_node.repair.transfer: {"_SYNC_BYTES": 4_000, "_SYNC_AHEAD_BYTES": 8_000},
     volume.page_parts: {"_RECORDS_BYTES_MAX": 400},
     volume.frame: {"FRAME_BYTES_MAX": 3_000},
     volume.recovery: {"LSN_ALLOCATION_LIMIT": _LSN_ALLOCATION_LIMIT},

@@ -16,7 +16,8 @@ from storage_node.layers.compressed_file import COMPRESSED_FORMAT
 from storage_node.layers.layer_file import LAYER_FORMAT, LOG_FORMAT
 from storage_node.log import bulk_file
 from storage_node.node import StorageNode
-from storage_node.rpc.server import StorageService
+from storage_node.repair import rebuilding
+from storage_node.rpc.layer_lists import LayerListService
 from storage_node.segment.condition import SegmentHealth
 from storage_node.store import segment_reads
 from storage_node.store.segment_store import SegmentStore
@@ -96,7 +97,7 @@ def test_nothing_is_compressed_until_the_groups_of_all_holders_can_read_it() -> 
         assert (_cold(fork.segment), fork.own(), source.own()) == ([1, 1, 1, 1, 0], [], [])
         request = pb.ListLayersRequest(volume=source.volume, layer_format=LOG_FORMAT)
         with pytest.raises(UnknownFormat, match="upgrade that node"):
-            await StorageService(source.node).list_layers(request)
+            await LayerListService(source.node).list_layers(request)
 
     with_source(work)
 
@@ -168,7 +169,7 @@ def test_overwritten_pages_of_a_load_are_compressed_and_backups_scrub_and_repair
         async def backed_up() -> list[bytes]:
             request = pb.ListLayersRequest(volume=VOLUME, up_to=volume.vdl, layer_format=99, for_backup=True)
             stream, files = StorageClient(host, "a:1").open_stream(pb.CopyLayerRequest), []
-            for layer in (await StorageService(nodes[0]).list_layers(request)).layer:
+            for layer in (await LayerListService(nodes[0]).list_layers(request)).layer:
                 supplier = SimpleNamespace(volume=VOLUME, group=GROUP, node="a")
                 data = b"".join(
                     [chunk async for chunk in chunks_of(stream, supplier, layer.name, layer.size)]
@@ -202,6 +203,7 @@ def test_overwritten_pages_of_a_load_are_compressed_and_backups_scrub_and_repair
         world.disks["a"].flip_bit(
             segment.layers.folder.path(oldest.info.name), oldest.info.size_bytes * 3 // 4
         )
+        monkeypatch.setattr(rebuilding, "_may_rebuild", lambda *_: False)
         nodes[0].scrub.start()
         await wait_until_async(lambda: not nodes[0].scrub.report.running, interval_s=0.1)
         assert len(nodes[0].scrub.report.mended) == 1

@@ -13,7 +13,7 @@ from storage_node.compaction import compactor
 from storage_node.layers.layer_file import LAYER_FORMAT, LOG_FORMAT, PAGES_FORMAT
 from storage_node.log import bulk_file
 from storage_node.node import StorageNode
-from storage_node.rpc.server import StorageService
+from storage_node.rpc.layer_lists import LayerListService
 from storage_node.segment import chain
 from storage_node.store import segment_reads
 from storage_node.store.segment_store import SegmentStore
@@ -228,7 +228,7 @@ def test_a_file_with_many_records_of_the_same_pages_does_not_become_a_layer() ->
 
 def test_a_member_of_an_older_release_gets_no_layer_that_it_cannot_read() -> None:
     async def work(loaded: LoadedNode) -> None:
-        service, old = StorageService(loaded.node), pb.ListLayersRequest(volume=VOLUME, group=GROUP)
+        service, old = LayerListService(loaded.node), pb.ListLayersRequest(volume=VOLUME, group=GROUP)
         await loaded.write(range(1, 20))
         loaded.node.host.formats.hear("f", 0)
         await loaded.flush()

@@ -8,9 +8,9 @@ import pytest
 
 from proto import storage_pb2
 from storage_node.layers.layer_map import LayerMap
-from storage_node.repair import copying
+from storage_node.repair import transfer
 from storage_node.repair.copying import Copier
-from storage_node.rpc import server
+from storage_node.rpc import layer_lists
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
 from tests.simulation.process import Process
@@ -137,7 +137,7 @@ def test_a_peer_is_not_silent_because_a_segment_was_dropped_before_it_answered()
 def test_layers_that_are_replaced_while_a_peer_copies_them_stay_until_it_has_finished(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(server, "_HOLD_S", 1.0)
+    monkeypatch.setattr(layer_lists, "_HOLD_S", 1.0)
 
     async def work(seven: SevenNodes) -> None:
         source, client = seven.segment("a"), seven.network.host("p", Process("p"))
@@ -164,7 +164,7 @@ def test_layers_that_are_here_already_are_checked_after_the_others_are_copied(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The check may take longer than the peer keeps the files that it has listed."""
-    monkeypatch.setattr(server, "_HOLD_S", 0.0)
+    monkeypatch.setattr(layer_lists, "_HOLD_S", 0.0)
 
     async def work(seven: SevenNodes) -> None:
         layers, disk = seven.segment("a").layers, SimDisk(random.Random(1))
@@ -185,7 +185,7 @@ def test_layers_that_are_here_already_are_checked_after_the_others_are_copied(
                 return 0
 
         host = BusyHost("g", disk, SimClock())
-        monkeypatch.setattr(host, "local_layers", lambda _: {new.identity: (fork.folder, new.name)})
+        monkeypatch.setattr(host, "local_layers", lambda *_: {new.identity: (fork.folder, new.name)})
         copier = Copier(host, seven.nodes["g"].gossip._transport)
         segment = SegmentStore(disk, "g", VOLUME, SegmentId(GROUP, 5), FILLING)
         source = next(peer for peer in segment.group_slot.peers if peer.node == "a")
@@ -198,15 +198,15 @@ def test_layers_that_are_here_already_are_checked_after_the_others_are_copied(
 def test_portions_are_written_while_more_arrive_and_an_error_is_reported(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(copying, "_SYNC_AHEAD_BYTES", 100)
-    monkeypatch.setattr(copying, "_SYNC_BYTES", 10)
+    monkeypatch.setattr(transfer, "_SYNC_AHEAD_BYTES", 100)
+    monkeypatch.setattr(transfer, "_SYNC_BYTES", 10)
 
     async def work() -> None:
         disk = SimDisk(random.Random(1))
         durable: list[int] = []
         disk.on_durable = lambda _path, data: durable.append(len(data))
         file = disk.open("x", create=True)
-        syncer = copying._IncrementalSync(file)
+        syncer = transfer._IncrementalSync(file)
         for _ in range(3):
             file.append(bytes(50))
             await syncer.sync_if_due(served=False)
@@ -232,13 +232,13 @@ def test_portions_are_written_while_more_arrive_and_an_error_is_reported(
 def test_a_copy_that_is_cancelled_closes_no_file_that_is_being_synced(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(copying, "_SYNC_BYTES", 100)
+    monkeypatch.setattr(transfer, "_SYNC_BYTES", 100)
 
     async def work() -> None:
         disk = SimDisk(random.Random(1))
         disk.faults.slow_factor = 1000.0
         file = disk.open("x", create=True)
-        syncer = copying._IncrementalSync(file)
+        syncer = transfer._IncrementalSync(file)
 
         async def copy() -> None:
             try:

@@ -22,7 +22,7 @@ from tests.unit.storage_node.reading import reach_of
 from tests.unit.storage_node.seven_nodes import FILLING, SevenNodes, with_seven
 from tests.unit.storage_node.single_store import FOLDER, copy_layers, opened_store, with_store
 from tests.unit.volume.quorum_model import quorum_set
-from volume.errors import CorruptPage, VolumeBusy, VolumeError
+from volume.errors import CorruptPage, DeadlineExceeded, VolumeBusy, VolumeError
 from volume.frame import FrameHeader, encode_frame, read_header
 from volume.ids import LSN_ZERO, Epoch, GroupId, SegmentId
 from volume.redo_record import encode_record
@@ -129,11 +129,11 @@ def test_two_concurrent_copies_share_the_free_space(monkeypatch: pytest.MonkeyPa
             for _ in range(2)
         ]
         source = next(peer for peer in stores[0].group_slot.peers if peer.node == "a")
-        listed = await copier._list(source, stores[0], LSN_ZERO)
-        copies = (copier._copy_all(source, each, listed) for each in stores)
+        listed = await copier._list_needed(source, stores[0], LSN_ZERO)
+        copies = (copier._stage(each, listed) for each in stores)
         found = await asyncio.gather(*copies, return_exceptions=True)
         assert [type(each) for each in found] == [dict, VolumeBusy]
-        assert await copier._copy_all(source, stores[1], listed), "the other one is done"
+        assert await copier._stage(stores[1], listed), "the other one is done"
 
     with_seven(work)
 
@@ -146,5 +146,26 @@ def test_a_replacement_that_has_no_room_says_so_until_it_has(monkeypatch: pytest
         monkeypatch.undo()
         await seven.until(seven.is_filled)
         assert seven.segment("g").state == "filling"
+
+    with_seven(work)
+
+
+def test_an_interrupted_layer_is_continued(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server, "LAYER_CHUNK_BYTES", 500)
+
+    async def work(seven: SevenNodes) -> None:
+        received: list[int] = []
+
+        async def after_chunk(worked_s: float, size: int) -> float:
+            received.append(size)
+            if len(received) % 5 == 0:
+                raise DeadlineExceeded("nothing came")
+            return 0.0
+
+        monkeypatch.setattr(seven.nodes["g"].gossip.copier.transfer, "throttle", after_chunk)
+        await seven.begin()
+        await seven.until(seven.is_filled)
+        seven.check()
+        assert sum(received) == seven.segment("g").layers.size_bytes > 5 * 500
 
     with_seven(work)

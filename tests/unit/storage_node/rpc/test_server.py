@@ -11,7 +11,7 @@ import pytest
 from proto import storage_pb2 as pb
 from storage_node.node import StorageNode
 from storage_node.repair import gossip
-from storage_node.rpc.server import StorageService
+from storage_node.rpc.layer_lists import LayerListService
 from storage_node.segment.group_slot import GroupMembership
 from storage_node.store.loading import load_segment
 from tests.simulation.process import Process
@@ -725,7 +725,7 @@ def test_a_layer_that_a_peer_has_asked_for_is_written_though_the_peer_goes_away(
         await writer.hear()
         wired.disk.faults.slow_factor = 100.0
         request = pb.ListLayersRequest(volume=VOLUME, group=GROUP, up_to=1)
-        asking = asyncio.create_task(StorageService(wired.node).list_layers(request))
+        asking = asyncio.create_task(LayerListService(wired.node).list_layers(request))
         await asyncio.sleep(0.001)
         asking.cancel()
         await asyncio.wait([asking])

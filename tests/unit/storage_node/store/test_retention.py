@@ -155,11 +155,11 @@ def test_history_is_not_shortened_again_while_a_peer_copies_retired_layers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def work(log: GroupLog, node: StorageNode, segment: SegmentStore) -> None:
-        with segment.layers.folder.holding_all():
-            monkeypatch.setattr(compactor, "_HISTORY_BYTES", node.host.free_bytes + 10_000)
-            await asyncio.sleep(45)
-            assert _is_collected(segment, Lsn(1))
-            assert not _is_collected(segment, Lsn(log.end // 2))
+        segment.layers.folder.hold([info.name for info in segment.layers.layers])
+        monkeypatch.setattr(compactor, "_HISTORY_BYTES", node.host.free_bytes + 10_000)
+        await asyncio.sleep(45)
+        assert _is_collected(segment, Lsn(1))
+        assert not _is_collected(segment, Lsn(log.end // 2))
 
     _with_history(work)
 
