@@ -228,8 +228,7 @@ class Compactor:
         segments = self._host.segments.values()
         for segment in segments:
             self._changed.keep(segment)
-        retired = sum(segment.layers.folder.retired_bytes for segment in segments)
-        if self._was_nearly_full and self._host.free_bytes + retired < _HISTORY_BYTES:
+        if self._was_nearly_full and self._host.free_bytes < _HISTORY_BYTES:
             self._shorten_history()
 
     def _shorten_history(self) -> None:

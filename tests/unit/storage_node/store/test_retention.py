@@ -151,15 +151,14 @@ def test_a_nearly_full_disk_drops_history_first_except_for_pins(
     _with_history(work)
 
 
-def test_history_is_not_shortened_again_while_a_peer_copies_retired_layers(
+def test_files_that_are_held_for_a_peer_count_as_used(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def work(log: GroupLog, node: StorageNode, segment: SegmentStore) -> None:
         segment.layers.folder.hold([info.name for info in segment.layers.layers])
         monkeypatch.setattr(compactor, "_HISTORY_BYTES", node.host.free_bytes + 10_000)
         await asyncio.sleep(45)
-        assert _is_collected(segment, Lsn(1))
-        assert not _is_collected(segment, Lsn(log.end // 2))
+        assert _is_collected(segment, Lsn(log.end // 2))
 
     _with_history(work)
 
