@@ -252,7 +252,7 @@ class CopyScheduler:
         await cancel_and_wait(*filter(None, (self._copying.get(segment), self._history.get(segment))))
         self._filled.discard(segment)
         self._attempts.pop(segment, None)
-        self.copier.transfer.staged.pop(segment, None)
+        self.copier.transfer.forget(segment)
         self.rebuilder.forget(segment)
 
     def waits_for_layers(self, segment: SegmentStore) -> bool:

@@ -55,13 +55,22 @@ class CopyProgress:
 
 
 @dataclass(slots=True)
+class _Partial:
+    """A layer that is being received. Its file stays open, because an encrypted one cannot be reopened for appending."""
+
+    id: Identity
+    name: str
+    file: File
+    crc: int = 0
+
+
+@dataclass(slots=True)
 class Staged:
     """The files that a segment has received, and that its manifest does not list yet."""
 
     names: dict[Identity, str] = field(default_factory=dict)
     """The files that are complete, verified and synced."""
-    partial: tuple[Identity, str, int] | None = None
-    """The file that was being received, with the checksum of its bytes so far."""
+    partial: _Partial | None = None
 
 
 class Transfer:
@@ -107,13 +116,13 @@ class Transfer:
         staged = self.staged.setdefault(segment, Staged())
         wanted = await _by_identity(layers)
         await self._remove(segment, [id for id in staged.names if id not in wanted])
-        if staged.partial is not None and not (resumes and staged.partial[0] in wanted):
+        if staged.partial is not None and not (resumes and staged.partial.id in wanted):
             self._remove_partial(segment)
         here = self._host.local_layers(segment.id.group, segment)
         to_link = [id for id in wanted if id in here and id not in staged.names]
         to_copy = [id for id in wanted if id not in here and id not in staged.names]
         if staged.partial is not None:
-            to_copy.sort(key=staged.partial[0].__ne__)
+            to_copy.sort(key=staged.partial.id.__ne__)
         progress.bytes_total = sum(wanted[id].size for id in to_copy)
         stream = StorageClient(self._transport, source.address).open_stream(pb.CopyLayerRequest)
         self.progress[segment] = progress
@@ -127,6 +136,7 @@ class Transfer:
         finally:
             stream.cancel()
             del self.progress[segment]
+        self._remove_partial(segment)  # its layer may have been linked instead
         copied: dict[str, LayerAttributes] = {}
         for count, (id, layer) in enumerate(wanted.items(), 1):
             copied[staged.names[id]] = _attributes_of(layer)
@@ -137,13 +147,19 @@ class Transfer:
     def received(self, segment: SegmentStore) -> object:
         """Return a value that changes whenever the segment's staged files grow."""
         staged = self.staged.get(segment) or Staged()
-        return len(staged.names), (staged.partial and staged.partial[-1]) or None
+        return len(staged.names), staged.partial.file.size if staged.partial else 0
 
     async def discard(self, segment: SegmentStore) -> None:
         """Remove the segment's staged files."""
         if (staged := self.staged.get(segment)) is not None:
             self._remove_partial(segment)
             await self._remove(segment, list(staged.names))
+            del self.staged[segment]
+
+    def forget(self, segment: SegmentStore) -> None:
+        """Forget the staged files of a segment whose directory is being removed."""
+        if segment in self.staged:
+            self._remove_partial(segment)
             del self.staged[segment]
 
     async def _remove(self, segment: SegmentStore, ids: list[Identity]) -> None:
@@ -153,7 +169,8 @@ class Transfer:
 
     def _remove_partial(self, segment: SegmentStore) -> None:
         if (staged := self.staged[segment]).partial is not None:
-            segment.layers.folder.discard([staged.partial[1]])
+            staged.partial.file.close()
+            segment.layers.folder.discard([staged.partial.name])
             staged.partial = None
 
     def _check_room(self, segment: SegmentStore, own: CopyProgress) -> None:
@@ -185,25 +202,22 @@ class Transfer:
     ) -> tuple[str, File]:
         """Return the name and the open file. Raises CorruptPage if its checksum differs, so that corruption does not spread."""
         staged, folder, id = self.staged[segment], segment.layers.folder, _identity(layer)
-        if staged.partial is None or staged.partial[0] != id:
+        if staged.partial is None or staged.partial.id != id:
             self._remove_partial(segment)
-            staged.partial = id, folder.new_name("copied", LSN_ZERO, LSN_ZERO), 0
-        _, name, crc = staged.partial
-        file = folder.create(name)
-        progress.bytes_total -= file.size
+            name = folder.new_name("copied", LSN_ZERO, LSN_ZERO)
+            staged.partial = _Partial(id, name, folder.create(name))
+        partial = staged.partial
+        progress.bytes_total -= partial.file.size
         try:
-            async for chunk in self._receive(stream, segment, layer, file, progress):
-                crc = extend_checksum(crc, chunk)
-                staged.partial = id, name, crc
-            if crc != layer.crc or file.size != layer.size:
+            async for chunk in self._receive(stream, segment, layer, partial.file, progress):
+                partial.crc = extend_checksum(partial.crc, chunk)
+            if partial.crc != layer.crc or partial.file.size != layer.size:
                 raise CorruptPage(f"copy layer {layer.name} of {segment.id}: checksum differs")
-        except BaseException as error:
-            file.close()
-            if isinstance(error, CorruptPage) or not isinstance(error, VolumeError):
-                self._remove_partial(segment)
+        except (CorruptPage, OSError, asyncio.CancelledError):
+            self._remove_partial(segment)
             raise
         staged.partial = None
-        return name, file
+        return partial.name, partial.file
 
     async def _link(self, segment: SegmentStore, id: Identity, other: LayerDirectory, its_name: str) -> bool:
         """Stage a link to a file of this node. Return False if that is corrupt or gone."""

@@ -888,9 +888,9 @@ _NEEDED_FAULTS: Final = {
     (faults.node_stays_down_while_two_are_partitioned, faults.node_is_drained): [
         any_member_of_a_slot_suffices
     ],
-    (faults.node_with_history_is_drained,): [
-        history_replaces_newer_layers,
-        current_state_without_its_oldest_layer,
+    (faults.node_with_history_is_drained,): [current_state_without_its_oldest_layer],
+    (faults.node_with_history_is_drained, faults.layer_with_history_rots, faults.node_loses_power): [
+        history_replaces_newer_layers
     ],
     (faults.writer_misses_a_replacement,): [stale_membership_accepted],
     (faults.writer_is_replaced_while_running,): [leases_not_waited_for, lease_ignored],

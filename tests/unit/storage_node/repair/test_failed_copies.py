@@ -8,6 +8,7 @@ from typing import Any, cast
 
 import pytest
 
+from runtime.encryption.encrypted_disk import EncryptedDisk
 from runtime.files.disk import RealDisk
 from storage_node.repair.copying import Copier
 from storage_node.rpc import server
@@ -16,7 +17,7 @@ from storage_node.store import layer_changes
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
 from tests.simulation.sim_clock import SimClock
-from tests.simulation.sim_disk import SimDisk
+from tests.simulation.sim_disk import KEY, SimDisk
 from tests.unit.storage_node.log_model import GROUP, VOLUME, GroupLog, framed
 from tests.unit.storage_node.reading import reach_of
 from tests.unit.storage_node.seven_nodes import FILLING, SevenNodes, with_seven
@@ -150,11 +151,16 @@ def test_a_replacement_that_has_no_room_says_so_until_it_has(monkeypatch: pytest
     with_seven(work)
 
 
-def test_an_interrupted_layer_is_continued(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("is_encrypted", [False, True])
+def test_an_interrupted_layer_is_continued(monkeypatch: pytest.MonkeyPatch, is_encrypted: bool) -> None:
     monkeypatch.setattr(server, "LAYER_CHUNK_BYTES", 500)
 
     async def work(seven: SevenNodes) -> None:
         received: list[int] = []
+        if is_encrypted:
+            await seven.nodes["g"].stop()
+            seven.disks["g"] = cast(Any, EncryptedDisk(SimDisk(seven.rng), KEY))
+            await seven.start_node("g")
 
         async def after_chunk(worked_s: float, size: int) -> float:
             received.append(size)
@@ -167,5 +173,28 @@ def test_an_interrupted_layer_is_continued(monkeypatch: pytest.MonkeyPatch) -> N
         await seven.until(seven.is_filled)
         seven.check()
         assert sum(received) == seven.segment("g").layers.size_bytes > 5 * 500
+
+    with_seven(work)
+
+
+def test_history_does_not_replace_log_that_was_flushed_during_its_copy(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def work(seven: SevenNodes) -> None:
+        segment, node = seven.segment("a"), seven.nodes["a"]
+        segment.lacks_history, segment.layers.retained_from = True, segment.flushed_lsn
+        flushes = [node.flusher.flush]
+
+        async def after_chunk(worked_s: float, size: int = 0) -> float:
+            if flushes:
+                await flushes.pop()(segment)
+            return 0.0
+
+        monkeypatch.setattr(node.gossip.copier.transfer, "throttle", after_chunk)
+        segment.condition.wake()
+        await seven.until(lambda: not segment.lacks_history)
+        assert not flushes
+        assert segment.layers.retained_from == 0
+        seven.check("a")
 
     with_seven(work)
