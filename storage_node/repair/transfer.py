@@ -21,7 +21,7 @@ from storage_node.layers.layer_directory import LayerAttributes, LayerDirectory
 from storage_node.store.disk_share import COPY_SHARE
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
-from volume.errors import CorruptPage, DeadlineExceeded, PeerUnavailable, VolumeBusy, VolumeError
+from volume.errors import CorruptPage, DeadlineExceeded, PeerUnavailable, VolumeBusy
 from volume.ids import LSN_ZERO, Lsn
 from volume.limits import CALL_TIMEOUT_S, LAYER_CHUNK_BYTES, MIB, RESERVE_BYTES
 from volume.page import extend_checksum

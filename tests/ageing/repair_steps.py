@@ -15,11 +15,10 @@ from typing import Any, Final
 from clients.storage import StorageClient
 from proto import storage_pb2 as pb
 from storage_node.layers.coverage import NEWEST
+from tests.ageing.aged_group import GROUP, VOLUME, AgedGroup
 from tests.simulation.nodes import replaced
 from tests.simulation.process import Process
 from tests.simulation.virtual_loop import run
-from tests.unit.storage_node.log_model import GROUP, VOLUME
-from tests.unit.storage_node.seven_nodes import SevenNodes
 from volume.ids import Lsn
 
 _DELTAS_PER_IMAGE: Final = 32
@@ -49,12 +48,13 @@ def longest_steps(layers: int, meter: Meter, trace: Any = None) -> dict[str, flo
     found: dict[str, float] = {}
 
     async def main() -> None:
-        seven = SevenNodes()
-        await seven.start()
-        for node in seven.nodes.values():
+        group = AgedGroup()
+        await group.start()
+        await group.age(1)
+        for node in group.nodes.values():
             await _stop_background_work(node)
-        _multiply_layers(seven, layers)
-        for name, work in _works(seven).items():
+        _multiply_layers(group, layers)
+        for name, work in _works(group).items():
             await work()  # what is cached for each change of the layers belongs to that change
             with _measuring(meter, trace) as steps:
                 await asyncio.sleep(0)
@@ -71,9 +71,9 @@ async def _stop_background_work(node: Any) -> None:
     await asyncio.wait(node._tasks)
 
 
-def _multiply_layers(seven: SevenNodes, count: int) -> None:
+def _multiply_layers(group: AgedGroup, count: int) -> None:
     """Give node A this many layers: deltas of ten LSNs, their images, and one image of the current state."""
-    segment, disk = seven.segment("a"), seven.disks["a"]
+    segment, disk = group.segment("a"), group.disks["a"]
     layers, folder = segment.layers, segment.layers.folder
     real, infos, end = layers.layers[-1], [], 0
 
@@ -91,12 +91,13 @@ def _multiply_layers(seven: SevenNodes, count: int) -> None:
     add("image", 0)
     layers.layers = tuple(reversed(infos))
     segment.flushed_lsn = segment.chain.scl = segment.chain.durable_scl = segment.chain.known_vdl = Lsn(end)
+    segment.retention.read_floor = Lsn(end)
     assert len(layers.seen_at(NEWEST, segment.chain.timeline)) == 1
 
 
-def _works(seven: SevenNodes) -> dict[str, Callable[[], Awaitable[None]]]:
-    segment, scrub = seven.segment("a"), seven.nodes["a"].scrub
-    client = StorageClient(seven.network.host("peer", Process("peer")), "a:1")
+def _works(group: AgedGroup) -> dict[str, Callable[[], Awaitable[None]]]:
+    segment, scrub = group.segment("a"), group.nodes["a"].scrub
+    client = StorageClient(group.network.host("peer", Process("peer")), "a:1")
 
     async def list_layers(**fields: Any) -> int:
         request = pb.ListLayersRequest(volume=VOLUME, group=GROUP, layer_format=99, **fields)

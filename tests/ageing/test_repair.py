@@ -9,15 +9,14 @@ import pytest
 from clients.storage import StorageClient
 from proto import storage_pb2 as pb
 from storage_node.store.segment_host import LOG_RESERVE_BYTES
-from tests.ageing.aged_group import AgedGroup, with_group
+from tests.ageing.aged_group import GROUP, TIMELINE, VOLUME, AgedGroup, with_group
 from tests.ageing.repair_steps import repair_step_lines
 from tests.simulation.process import Process
-from tests.unit.storage_node.log_model import GROUP, VOLUME
 from volume.errors import NotYetComplete
 from volume.ids import Lsn
 from volume.limits import GIB
 
-_ROUNDS: Final = 12
+_ROUNDS: Final = 14
 _AGES: Final = [_ROUNDS, pytest.param(100, marks=pytest.mark.long)]
 _NO_ROOM_FOR_HISTORY: Final = GIB // 2
 
@@ -74,13 +73,13 @@ def test_a_replacement_gets_its_history_while_it_serves(rounds: int) -> None:
 
 def test_a_replacement_refuses_the_history_that_it_lacks_also_after_a_restart() -> None:
     async def work(group: AgedGroup) -> None:
-        pinned, old, end = Lsn(100), 200, group.log.end
+        pinned, old, end = Lsn(100), 200, group.end
         for name in group.voters:
             group.nodes[name].retention.pin(VOLUME, "reader", pinned)
         group.limit_disk("g", _NO_ROOM_FOR_HISTORY)
         await group.replace("f", "g")
         await group.restart("g")
-        client, timeline = _client(group, "g"), group.log.timeline.encode()
+        client, timeline = _client(group, "g"), TIMELINE.encode()
         group.check("g")
         group.check_at("g", pinned)
         assert group.nodes["g"].retention.pin(VOLUME, "reader", pinned) == [GROUP]
@@ -116,8 +115,6 @@ def test_a_replacement_refuses_the_history_that_it_lacks_also_after_a_restart() 
 def test_members_that_are_replaced_in_turn_leave_the_group_its_history() -> None:
     async def work(group: AgedGroup) -> None:
         for old, new in zip("abcdef", "ghijkl", strict=True):
-            if new not in group.nodes:
-                await group.start_node(new)
             group.limit_disk(new, _NO_ROOM_FOR_HISTORY)
             await group.replace(old, new)
             assert sum(map(group.has_history, group.voters)) >= 4
@@ -165,7 +162,7 @@ def test_a_corrupt_layer_needs_only_its_own_space(kind: str, found_by: str) -> N
 @pytest.mark.parametrize("room", [pytest.param(2.0, marks=pytest.mark.long), 0.1])
 def test_a_corrupt_base_image_needs_no_second_copy_of_the_history(room: float) -> None:
     async def work(group: AgedGroup) -> None:
-        begins = group.log.end
+        begins = group.end
         for name in group.voters:
             group.nodes[name].retention.set_window(VOLUME, begins)
         await group.until(lambda: not any(map(group.has_history, group.voters)), 200)
