@@ -79,8 +79,9 @@ class Copier:
         try:
             copied = await self._stage(segment, listed)
         except VolumeBusy:
-            if segment.lacks_room and listed.coverage.lacks_history:
-                await to_the_end(_give_up_history(segment))
+            # Without its missing layers, the segment cannot tell what its current state is.
+            if segment.lacks_room and listed.coverage.lacks_history and not segment.missing:
+                await to_the_end(layer_changes.give_up_history(segment, *current_layers(segment)))
             raise
         del self.transfer.staged[segment]
         if not await layer_changes.repair(segment, copied, listed.coverage):
@@ -205,21 +206,6 @@ class Copier:
             throttled_s=round(progress.throttled_s, 3),
         )
         return copied
-
-
-async def _give_up_history(segment: SegmentStore) -> None:
-    """Free the space of a corrupt segment's history, which a peer's current state is about to replace."""
-    async with segment.lock:
-        await layer_changes.materialize_dependents(segment)
-        if segment.missing:  # the other layers do not show what the current state is
-            return
-        current = current_layers(segment)
-        gone = {info.name for info in segment.layers.layers} - {info.name for info in current.layers}
-        if gone:
-            segment.layers.collect(gone, current.retained_from, current.kept_points)
-            segment.lacks_history = True
-            await segment.save()
-            await layer_changes.retire(segment, sorted(gone))
 
 
 def _coverage_of(listed: pb.ListLayersReply) -> Coverage:

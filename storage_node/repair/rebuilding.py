@@ -7,7 +7,7 @@ If that is impossible for one of them, a peer's layers replace all (copying.py).
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -119,42 +119,34 @@ class Rebuilder:
             raise LsnCollected(f"rebuild layer {info.name}: no peer sends its log")
         while log.index_some() < log.last_lsn:
             await asyncio.sleep(0)
-        await to_the_end(
-            _put_back(
-                segment,
-                info,
-                lambda: segment.layers.write_delta(
-                    log.indexed, info.lsn_from, info.lsn_to, segment.chain.timeline
-                ),
-            )
-        )
+        await to_the_end(layer_changes.put_back(segment, info, log))
 
     async def _fetch_log(self, peer: Member, segment: SegmentStore, info: LayerInfo) -> MemoryTable:
         """Return exactly the valid records of the delta's range. A chain checks that none is missing."""
         own, client = segment.chain, StorageClient(self._transport, peer.address)
-        chain, log = Chain(info.lsn_from), MemoryTable()
-        while (before := chain.scl) < info.lsn_to:
+        fetched, log = Chain(info.lsn_from), MemoryTable()
+        while (before := fetched.scl) < info.lsn_to:
             ask = pb.GossipAsk(
                 volume=segment.volume,
                 group=segment.id.group,
                 scl=before,
-                timeline_epoch=chain.timeline.epoch,
+                timeline_epoch=fetched.timeline.epoch,
                 membership_epoch=segment.group_slot.membership.epoch,
                 no_frames=True,
                 for_repair=True,
             )
             for answer in (await client.ask(pb.GossipRequest(ask=[ask]), pb.GossipReply)).answer:
                 if answer.timeline and not log.frames:
-                    chain = Chain(before, timeline=Timeline.decode(answer.timeline))
-                if not _agree(own.timeline, chain.timeline, info):
+                    fetched = Chain(before, timeline=Timeline.decode(answer.timeline))
+                if not _agree(own.timeline, fetched.timeline, info):
                     break
                 for header, frame in split_frames(answer.frames):
-                    for each in chain.offer(header, frame).chained:
+                    for each in fetched.offer(header, frame).chained:
                         log.add(each, read_header(each))
                 self.bytes_done += len(answer.frames)
-            if chain.scl == before:
+            if fetched.scl == before:
                 raise LsnCollected(f"{peer.node} sends no log after lsn {before}")
-        log = log.clipped(Timeline(own.timeline.epoch, ((info.lsn_to, Lsn(chain.scl + 1)),)))
+        log = log.clipped(Timeline(own.timeline.epoch, ((info.lsn_to, Lsn(fetched.scl + 1)),)))
         if log.last_lsn != info.lsn_to:
             raise LsnCollected(f"{peer.node} has no record at lsn {info.lsn_to}")
         return log
@@ -175,7 +167,7 @@ class Rebuilder:
                     self.bytes_done += _SYNC_BYTES
                     await writer.file.sync()
                     self._check_room(info, 0)  # the corrupt file may have been compressed
-            await to_the_end(_put_back(segment, info, lambda: layers.add(writer)))
+            await to_the_end(layer_changes.put_back(segment, info, writer))
 
 
 def _may_rebuild(segment: SegmentStore, info: LayerInfo) -> bool:
@@ -200,13 +192,3 @@ def _fill(inputs: Sequence[LayerInfo], image: LayerInfo, segment: SegmentStore) 
             return False
         reached = min(reached, info.lsn_from)
     return reached == image.lsn_from
-
-
-async def _put_back(segment: SegmentStore, corrupt: LayerInfo, add: Callable[[], Awaitable[None]]) -> None:
-    """Durably replace a corrupt layer with the one that `add` adds to the map."""
-    async with segment.lock:
-        segment.condition.check_not_dropped()
-        await add()
-        segment.missing = tuple(info for info in segment.missing if info != corrupt)
-        await segment.save()
-        segment.layers.folder.retire([corrupt.name])

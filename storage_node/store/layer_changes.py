@@ -173,7 +173,7 @@ async def adopt(segment: SegmentStore, copied: Mapping[str, LayerAttributes], co
         if coverage.complete > chain.scl:
             segment.memory = MemoryTable(chain.jump(coverage.complete))
             segment.condition.wake()
-        await retire(segment, gone)
+        await _retire(segment, gone)
         return True
 
 
@@ -210,7 +210,7 @@ async def repair(segment: SegmentStore, copied: Mapping[str, LayerAttributes], c
         segment.memory = memory
         gone = await _replace_layers(segment, opened, coverage)
         segment.condition.on_repaired()
-        await retire(segment, gone)
+        await _retire(segment, gone)
         return segment.failed is None
 
 
@@ -221,6 +221,36 @@ async def set_aside(segment: SegmentStore, corrupt: Iterable[LayerInfo]) -> None
         segment.missing = tuple(dict.fromkeys([*segment.missing, *corrupt]))
         names = [info.name for info in segment.missing]
         segment.layers.collect(names, LSN_ZERO, segment.layers.kept_points)
+
+
+async def put_back(segment: SegmentStore, corrupt: LayerInfo, content: LayerWriter | MemoryTable) -> None:
+    """Durably replace a layer that was set aside with this image, or with a delta of this log. Do not cancel this."""
+    async with segment.lock:
+        segment.condition.check_not_dropped()
+        if isinstance(content, MemoryTable):
+            await segment.layers.write_delta(
+                content.by_page, corrupt.lsn_from, corrupt.lsn_to, segment.chain.timeline
+            )
+        else:
+            await segment.layers.add(content)
+        segment.missing = tuple(info for info in segment.missing if info != corrupt)
+        await segment.save()
+        segment.layers.folder.retire([corrupt.name])
+
+
+async def give_up_history(
+    segment: SegmentStore, kept: Iterable[LayerInfo], base: Lsn, points: frozenset[Lsn]
+) -> None:
+    """Remove all other layers of a corrupt segment, to make room for a peer's current state. Do not cancel this."""
+    gone = {info.name for info in segment.layers.layers} - {info.name for info in kept}
+    if not gone:
+        return
+    async with segment.lock:
+        await materialize_dependents(segment)
+        segment.layers.collect(gone, base, points)
+        segment.lacks_history = True
+        await segment.save()
+        await _retire(segment, sorted(gone))
 
 
 async def adopt_history(
@@ -237,7 +267,7 @@ async def adopt_history(
         opened = await segment.layers.folder.open_copied(copied)
         segment.chain.learn_vdl(coverage.known_vdl)
         segment.memory = segment.memory.clipped(coverage.timeline, above=coverage.complete)
-        await retire(segment, await _replace_layers(segment, opened, coverage))
+        await _retire(segment, await _replace_layers(segment, opened, coverage))
         return True
 
 
@@ -285,7 +315,7 @@ async def append_delta(
         return True
 
 
-async def retire(segment: SegmentStore, names: list[str]) -> None:
+async def _retire(segment: SegmentStore, names: list[str]) -> None:
     """Remove layers that the manifest no longer lists. Other tasks run in between, because a removal may block."""
     for name in names:
         segment.layers.folder.retire([name])

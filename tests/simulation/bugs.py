@@ -889,9 +889,7 @@ _NEEDED_FAULTS: Final = {
         any_member_of_a_slot_suffices
     ],
     (faults.node_with_history_is_drained,): [current_state_without_its_oldest_layer],
-    (faults.node_with_history_is_drained, faults.layer_with_history_rots, faults.node_loses_power): [
-        history_replaces_newer_layers
-    ],
+    (faults.node_with_history_is_drained, faults.disk_is_slow): [history_replaces_newer_layers],
     (faults.writer_misses_a_replacement,): [stale_membership_accepted],
     (faults.writer_is_replaced_while_running,): [leases_not_waited_for, lease_ignored],
 }
