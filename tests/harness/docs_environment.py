@@ -94,6 +94,7 @@ _NOT_READ: Final = frozenset(
         "POST",
         "SELECT",
         "USER",
+        "LOGNAME",
         "ZX",
         "DATABASE",
         "MYSQL",
