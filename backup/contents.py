@@ -10,7 +10,9 @@ An object is written after everything that it refers to, and only if its name is
 wins, and the other continues from there.
 """
 
+from bisect import bisect_right
 from dataclasses import dataclass, replace
+from operator import itemgetter
 from typing import Final
 
 from cluster.engine import EngineName
@@ -89,7 +91,8 @@ class BackupLayer:
 
     @property
     def parts(self) -> list[str]:
-        return [f"{self.name}.{number}" for number in range(-(-self.size_bytes // PART_BYTES))]
+        name = self.name
+        return [f"{name}.{number}" for number in range(-(-self.size_bytes // PART_BYTES))]
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,9 +148,18 @@ class Span:
     def folder(self) -> str:
         return f"log/{self.number}"
 
+    def joined_from(self, lsn: Lsn, count: int = 1) -> tuple[tuple[Lsn, Lsn], ...]:
+        """Return the first merged ranges that have log above the LSN."""
+        at = bisect_right(self.joined, lsn, key=itemgetter(1))
+        return self.joined[at : at + count]
+
+    def joined_name(self, after: Lsn, up_to: Lsn) -> str:
+        return f"joined/{self.number}-{up_to:x}/{after:016x}"
+
     def chunk_name(self, after: Lsn) -> str:
-        if up_to := dict(self.joined).get(after):
-            return f"joined/{self.number}-{up_to:x}/{after:016x}"
+        for low, up_to in self.joined_from(after):
+            if low == after:
+                return self.joined_name(after, up_to)
         return f"{self.folder}/{after:016x}"
 
 

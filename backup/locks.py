@@ -1,4 +1,4 @@
-"""Retention locks. A restore or a verification takes one while it reads, and pruning then deletes nothing."""
+"""Retention locks. A restore takes one while it reads, and pruning then deletes nothing."""
 
 from contextlib import suppress
 from dataclasses import replace

@@ -1,9 +1,9 @@
 """Builds restore plans: the objects needed for a point in time, for the backup's end, or for a snapshot."""
 
 import asyncio
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import AsyncIterator
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import cached_property, partial
@@ -24,7 +24,7 @@ from runtime.time_search import stamp_at
 from volume.commit_stamps import JUMP_US, Neighbors, period_of, wall_us
 from volume.errors import ArchiveDamaged, InvalidRequest, NotRestorable
 from volume.ids import Epoch, GroupId, Lsn
-from volume.redo_record import commit_of, lsn_of
+from volume.redo_record import Commit, commit_of, lsn_of
 from volume.timeline import Timeline
 
 _END_US: Final = 2**63 - 1
@@ -174,8 +174,8 @@ async def _neighbors(archive: BackupStore, span: Span, stamp: int) -> Neighbors:
         if chunk.head.end.time_us <= stamp:
             before = chunk.head.end.time_us
             continue
-        log = [await archive.records(section) for section in chunk.sections.values()]
-        stamps = [commit.time_us for records in log for _, it in records if (commit := commit_of(it))]
+        commits, _ = await _read_log(archive, chunk)
+        stamps = [each.time_us for each in commits]
         before = max([before, *(each for each in stamps if each <= stamp)])
         return Neighbors(before, min(each for each in stamps if each > stamp))
     return Neighbors(before, 0)
@@ -188,27 +188,34 @@ async def chunks_from(
 
     Raises ArchiveDamaged.
     """
-    starts = await archive.chunk_starts(span)
+    starts: list[Lsn] = []
     ahead: dict[Lsn, LogChunk | None] = {}
-    while True:
-        if lsn not in ahead:
-            at = bisect_right(starts, lsn)
-            wanted = [lsn, *starts[at : at + _HEADS_AT_ONCE - 1]]
-            heads = await asyncio.gather(
-                *(archive.chunk(span, each) for each in wanted), return_exceptions=True
-            )
-            if isinstance(heads[0], BaseException):
-                raise heads[0]
-            ahead = {
-                a: head for a, head in zip(wanted, heads, strict=True) if not isinstance(head, BaseException)
-            }
-        if (chunk := ahead[lsn]) is None:
-            break
-        yield chunk
-        if chunk.head.end.time_us > until_us:
-            return
-        lsn = chunk.head.end.lsn
-    if (starts and starts[-1] >= lsn) or any(base.lsn > lsn for base in span.bases):
+    async with aclosing(archive.small_chunks(span, lsn)) as pages:
+        while True:
+            if lsn not in ahead:
+                # The listing precedes the reads, so a listed chunk that they do not find is really missing.
+                starts = starts[bisect_left(starts, lsn) :]
+                while len(starts) < _HEADS_AT_ONCE and (page := await anext(pages, None)) is not None:
+                    starts += sorted(each for each in page if each >= lsn)
+                joined = (low for low, _ in span.joined_from(lsn, _HEADS_AT_ONCE) if low >= lsn)
+                wanted = sorted({lsn, *starts[:_HEADS_AT_ONCE], *joined})[:_HEADS_AT_ONCE]
+                heads = await asyncio.gather(
+                    *(archive.chunk(span, each) for each in wanted), return_exceptions=True
+                )
+                if isinstance(heads[0], BaseException):
+                    raise heads[0]
+                ahead = {
+                    a: head
+                    for a, head in zip(wanted, heads, strict=True)
+                    if not isinstance(head, BaseException)
+                }
+            if (chunk := ahead[lsn]) is None:
+                break
+            yield chunk
+            if chunk.head.end.time_us > until_us:
+                return
+            lsn = chunk.head.end.lsn
+    if max(starts, default=-1) >= lsn or any(base.lsn > lsn for base in span.bases):
         raise ArchiveDamaged(f"the backup at {archive.url} is damaged: {span.chunk_name(lsn)} is missing")
 
 
@@ -228,16 +235,26 @@ async def _last_commit(
 async def _commit_within(
     archive: BackupStore, before: LogPosition, chunk: LogChunk, until_us: int
 ) -> LogPosition | None:
-    log = {group: await archive.records(section) for group, section in chunk.sections.items()}
-    commits = (commit_of(record) for records in log.values() for _, record in records)
-    last = max((each for each in commits if each and each.time_us <= until_us), default=None)
+    commits, lsns = await _read_log(archive, chunk)
+    last = max((each for each in commits if each.time_us <= until_us), default=None)
     if last is None:
         return None
     ends = []
     for group in map(GroupId, range(len(chunk.head.end.ends))):
-        lsns = (lsn_of(record) for _, record in log.get(group, ()))
-        ends.append(max((lsn for lsn in lsns if lsn <= last.lsn), default=before.end_of(group)))
+        own = lsns.get(group, [])
+        ends.append(own[at - 1] if (at := bisect_right(own, last.lsn)) else before.end_of(group))
     return LogPosition(last.lsn, last.time_us, chunk.head.end.timeline, tuple(ends))
+
+
+async def _read_log(archive: BackupStore, chunk: LogChunk) -> tuple[list[Commit], dict[GroupId, list[Lsn]]]:
+    """Return the chunk's commits, and the LSNs of each group's records."""
+    commits: list[Commit] = []
+    lsns: dict[GroupId, list[Lsn]] = {group: [] for group in chunk.sections}
+    for group, section in chunk.sections.items():
+        async for batch in archive.record_batches(section):
+            commits += filter(None, (commit_of(record) for _, record in batch))
+            lsns[group] += (lsn_of(record) for _, record in batch)
+    return commits, lsns
 
 
 def _text(time_us: int) -> str:

@@ -75,19 +75,18 @@ def _thinned(span: Span, now_s: float, step_s: float) -> Span:
     return replace(span, bases=(*span.bases[:1], *later))
 
 
-def unused(index: BackupIndex, parts: Set[str], listed: Iterable[str]) -> list[str]:
-    """Return the listed objects that may be deleted.
-
-    `parts` are the layer parts of all indexed base backups.
-    """
+def unused(index: BackupIndex, needed: Set[str], listed: Iterable[str]) -> list[str]:
+    """Return the listed objects that may be deleted. `needed` has the indexed base backups and their layers' parts."""
     if index.locks:
         return []
-    named = parts | {base.name for base in index.bases}
-    return sorted(name for name in listed if name not in named and _is_obsolete(index, name))
+    return sorted(name for name in listed if name not in needed and is_obsolete(index, name))
 
 
-def _is_obsolete(index: BackupIndex, name: str) -> bool:
-    """Is the object obsolete? False for one that an uploader may be about to index, or that is not ours."""
+def is_obsolete(index: BackupIndex, name: str) -> bool:
+    """Is the object obsolete, unless a base backup in the index needs it?
+
+    False for one that an uploader may be about to index, or that is not ours.
+    """
     if found := _OF_BASE.fullmatch(name):
         return int(found[1] or found[2]) < index.generation
     if not (found := _CHUNK.fullmatch(name)) or not index.spans:
@@ -97,4 +96,4 @@ def _is_obsolete(index: BackupIndex, name: str) -> bool:
         return number < index.spans[0].number
     if span.bases and after < span.bases[0].lsn:
         return True
-    return any(low <= after < high and name != span.chunk_name(low) for low, high in span.joined)
+    return any(low <= after and name != span.chunk_name(low) for low, _ in span.joined_from(after))

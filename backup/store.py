@@ -4,10 +4,12 @@ Every method may raise StoreUnavailable, ArchiveDamaged or UnknownFormat. A list
 and each log chunk determines the name of the next one.
 """
 
+import asyncio
 import re
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import suppress
 from dataclasses import replace
+from itertools import islice
 from typing import Final
 
 from backup.chunks import LogChunk, Section, decode_chunk
@@ -45,7 +47,9 @@ A very slow uploader may write a dropped one again, so a new index is valid only
 _OUTDATED: Final = b"outdated"
 """The tombstone of the first index, so that an incomplete listing cannot make the location look empty."""
 
+_NUMBER: Final = re.compile("[0-9a-f]{16}")
 _TRIES: Final = 8
+_RECORDS_AT_ONCE: Final = 4096
 
 
 class BackupStore:
@@ -57,7 +61,7 @@ class BackupStore:
 
     async def index(self) -> BackupIndex:
         """The newest index. Raises NotRestorable if there is none."""
-        listed = max(await self._numbers("index"), default=1)
+        listed = max([number async for page in self._numbers("index") for number in page], default=1)
         number, data = max(0, listed - 2), None
         with suppress(ObjectMissing):
             while True:
@@ -107,10 +111,11 @@ class BackupStore:
         """Start a backup in an empty location, or find our own there. Raises InvalidRequest."""
         with suppress(NotRestorable):
             return await self.own_index(identity)
-        if any((await self.objects.sizes()).values()):
-            raise InvalidRequest(
-                f"{self.url} is not empty, and is not a complete backup: choose an empty location"
-            )
+        async for page in self.objects.listing():
+            if any(page.values()):
+                raise InvalidRequest(
+                    f"{self.url} is not empty, and is not a complete backup: choose an empty location"
+                )
         try:
             for _ in range(2):  # the store must refuse the second write
                 await self.create(index_name(1), wrap(BackupIndex(identity, cluster), INDEX_FORMAT))
@@ -148,9 +153,10 @@ class BackupStore:
     async def base(self, entry: BaseBackupEntry) -> BaseBackup:
         return unwrap(BaseBackup, await self._needed(entry.name), f"{self.url}/{entry.name}")
 
-    async def chunk_starts(self, span: Span) -> list[Lsn]:
-        """Return the LSNs after which the listed log chunks start, in ascending order."""
-        return sorted({*map(Lsn, await self._numbers(span.folder)), *dict(span.joined)})
+    async def small_chunks(self, span: Span, lsn: Lsn) -> AsyncGenerator[dict[Lsn, int], None]:
+        """List the span's log chunks that are not merged ones, from this LSN on: their sizes by their starts."""
+        async for page in self._numbers(span.folder, lsn):
+            yield {Lsn(start): size for start, size in page.items()}
 
     async def chunk(self, span: Span, after: Lsn) -> LogChunk | None:
         """Read the header of the log chunk that starts after this LSN; None if there is none."""
@@ -165,7 +171,15 @@ class BackupStore:
 
     async def records(self, section: Section) -> list[tuple[PageNumber, bytes]]:
         """Each record's page and bytes, ascending by LSN."""
-        return list(section.records(await self._needed(section.name, section.offset, section.size)))
+        return [record async for batch in self.record_batches(section) for record in batch]
+
+    async def record_batches(self, section: Section) -> AsyncIterator[list[tuple[PageNumber, bytes]]]:
+        """Like `records`. Other tasks run between the batches."""
+        records = section.records(await self._needed(section.name, section.offset, section.size))
+        while batch := list(islice(records, _RECORDS_AT_ONCE)):
+            yield batch
+            if len(batch) == _RECORDS_AT_ONCE:
+                await asyncio.sleep(0)
 
     async def layer_bytes(self, layer: BackupLayer, offset: int, size: int) -> bytes:
         """Read a range of a layer file; fewer bytes at its end.
@@ -190,6 +204,8 @@ class BackupStore:
         except ObjectMissing:
             raise ArchiveDamaged(f"the backup at {self.url} is damaged: {name} is missing") from None
 
-    async def _numbers(self, folder: str) -> list[int]:
-        names = (name.removeprefix(f"{folder}/") for name in await self.objects.sizes(folder))
-        return sorted(int(name, 16) for name in names if re.fullmatch("[0-9a-f]{16}", name))
+    async def _numbers(self, folder: str, first: int = 0) -> AsyncIterator[dict[int, int]]:
+        """List the objects that are named by a number, from `first` on: their sizes by their numbers."""
+        async for page in self.objects.listing(folder, f"{folder}/{first - 1:016x}" if first else ""):
+            sizes = ((name.removeprefix(f"{folder}/"), size) for name, size in page.items())
+            yield {int(name, 16): size for name, size in sizes if _NUMBER.fullmatch(name)}

@@ -1,20 +1,23 @@
-"""Verifies a backup: reads back everything that its index refers to, and lists what is corrupt or missing."""
+"""Verifies a backup: reads back everything that its index refers to, and lists what is corrupt or missing.
 
-import asyncio
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+That can take days, so it takes no retention lock. An object that pruning has dropped meanwhile is skipped.
+"""
+
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from typing import Final
 
 from backup.chunks import LogChunk
 from backup.contents import PART_BYTES, BackupIndex, BackupLayer, BaseBackupEntry, LogPosition, Span
-from backup.locks import RENEW_S, acquire
 from backup.restore_plan import chunks_from
+from backup.retention import is_obsolete
 from backup.store import BackupStore
-from runtime.loops import cancel_and_wait
 from volume.errors import ArchiveDamaged, CorruptRecord, UnknownFormat
-from volume.ids import GroupId, Lsn
+from volume.ids import LSN_ZERO, GroupId, Lsn
 from volume.page import extend_checksum
 from volume.redo_record import HEADER
+
+_DAMAGE: Final = (ArchiveDamaged, UnknownFormat, CorruptRecord)
 
 
 @dataclass(slots=True)
@@ -38,29 +41,24 @@ class BackupVerifier:
         """By span: the end of its log."""
         self._on_read = on_read
         self._archive = archive
-        self._marks: dict[BaseBackupEntry, LogPosition] = {}
+        self._index = BackupIndex("", "")
+        """The newest one that was read."""
+        self._marks: dict[BaseBackupEntry, LogPosition | None] = {}
+        """None for a base backup that cannot be read."""
         self._layers: set[str] = set()
-
-    async def run_with_lock(self, holder: str, now: Callable[[], float]) -> VerificationResult:
-        """Verify the newest index under a retention lock, which the caller releases."""
-        reading = asyncio.create_task(self.run(await acquire(self._archive, holder, now())))
-        try:
-            while not (await asyncio.wait([reading], timeout=RENEW_S))[0]:
-                await acquire(self._archive, holder, now())
-            return reading.result()
-        finally:
-            await cancel_and_wait(reading)
 
     async def run(self, index: BackupIndex) -> VerificationResult:
         """Verify all base backups and the log. Raises StoreUnavailable."""
+        self._index = index
         for entry in index.bases:
-            with self._recording_errors(entry.name):
-                await self._read_base(entry)
-        for span in index.spans:
-            marks = [self._marks[entry] for entry in span.bases if entry in self._marks]
-            while marks:  # after corruption, continue at the next base backup
-                with self._recording_errors(span.folder):
-                    await self._read_log(span, marks.pop(0), marks)
+            await self._read_base(entry)
+        for number in (span.number for span in index.spans):
+            lsn: Lsn | None = LSN_ZERO
+            while lsn is not None and (span := self._index.span(number)):
+                if (first := next((each for each in span.bases if each.lsn >= lsn), None)) is None:
+                    break
+                mark = await self._read_base(first)
+                lsn = await self._read_log(span, mark) if mark else Lsn(first.lsn + 1)
         return self.found
 
     async def _count(self, size_bytes: int) -> None:
@@ -68,25 +66,40 @@ class BackupVerifier:
         if self._on_read:
             await self._on_read(size_bytes)
 
-    @contextmanager
-    def _recording_errors(self, name: str) -> Iterator[None]:
-        try:
-            yield
-        except (ArchiveDamaged, UnknownFormat) as error:
-            self.found.problems.append(str(error))
-        except CorruptRecord as error:
-            self.found.problems.append(f"read {name}: {error}")
+    async def _newest_index(self) -> BackupIndex:
+        if not await self._archive.is_newest(self._index):
+            self._index = await self._archive.index()
+        return self._index
 
-    async def _read_base(self, entry: BaseBackupEntry) -> None:
-        base = await self._archive.base(entry)
-        if base.mark.lsn != entry.lsn:
-            raise ArchiveDamaged(f"read {entry.name}: it has the content of another base backup")
+    def _record(self, name: str, error: Exception) -> None:
+        self.found.problems.append(
+            f"read {name}: {error}" if isinstance(error, CorruptRecord) else str(error)
+        )
+
+    async def _read_base(self, entry: BaseBackupEntry) -> LogPosition | None:
+        """Verify a base backup and its layers, once. Returns its position."""
+        if entry in self._marks:
+            return self._marks[entry]
+        self._marks[entry] = None
+        try:
+            base = await self._archive.base(entry)
+            if base.mark.lsn != entry.lsn:
+                raise ArchiveDamaged(f"read {entry.name}: it has the content of another base backup")
+        except _DAMAGE as error:
+            if entry in (await self._newest_index()).bases:
+                self._record(entry.name, error)
+            return None
         self._marks[entry] = base.mark
-        self.found.bases += 1
         for layer in (each for layers in base.layers for each in layers if each.name not in self._layers):
-            self._layers.add(layer.name)
-            with self._recording_errors(layer.name):
+            try:
                 await self._read_layer(layer)
+            except _DAMAGE as error:
+                if entry not in (await self._newest_index()).bases:
+                    return base.mark
+                self._record(layer.name, error)
+            self._layers.add(layer.name)
+        self.found.bases += 1
+        return base.mark
 
     async def _read_layer(self, layer: BackupLayer) -> None:
         crc = 0
@@ -98,18 +111,31 @@ class BackupVerifier:
             raise ArchiveDamaged(f"read {layer.name}: it is corrupt (checksum mismatch)")
         self.found.layers += 1
 
-    async def _read_log(self, span: Span, mark: LogPosition, ahead: list[LogPosition]) -> None:
+    async def _read_log(self, span: Span, mark: LogPosition) -> Lsn | None:
         """Verify the chain of log chunks from `mark` on.
 
-        Each base backup that it reaches is removed from `ahead`.
+        If it is interrupted, returns an LSN. The next base backup from there on continues it.
         """
-        async for chunk in chunks_from(self._archive, span, mark.lsn):
-            with self._recording_errors(chunk.name):
-                await self._read_chunk(mark, chunk)
-            mark = chunk.head.end
-            if ahead and ahead[0].lsn == mark.lsn:
-                del ahead[0]
+        failure = None
+        try:
+            async for chunk in chunks_from(self._archive, span, mark.lsn):
+                try:
+                    await self._read_chunk(mark, chunk)
+                except _DAMAGE as error:
+                    if is_obsolete(await self._newest_index(), chunk.name):
+                        break
+                    self._record(chunk.name, error)
+                mark = chunk.head.end
+        except _DAMAGE as error:
+            failure = error
+        if is_obsolete(index := await self._newest_index(), span.chunk_name(mark.lsn)):
+            bases = now.bases if (now := index.span(span.number)) else ()
+            return max((each.lsn for each in bases if each.lsn <= mark.lsn), default=LSN_ZERO)
+        if failure:
+            self._record(span.folder, failure)
+            return Lsn(mark.lsn + 1)
         self.ends[span.number] = mark.lsn
+        return None
 
     async def _read_chunk(self, before: LogPosition, chunk: LogChunk) -> None:
         """Verify that each group's records are contiguous, and that together they cover every valid LSN."""
@@ -117,11 +143,13 @@ class BackupVerifier:
         gap = ArchiveDamaged(f"read {chunk.name}: its records do not continue the log")
         for group in map(GroupId, range(len(end.ends))):
             last = before.end_of(group)
-            for _, record in await self._archive.records(sections[group]) if group in sections else ():
-                lsn, previous = HEADER.unpack_from(record)[:2]
-                if previous != last:
-                    raise gap
-                last, count = lsn, count + 1
+            if group in sections:
+                async for batch in self._archive.record_batches(sections[group]):
+                    for _, record in batch:
+                        lsn, previous = HEADER.unpack_from(record)[:2]
+                        if previous != last:
+                            raise gap
+                        last, count = lsn, count + 1
             if last != end.end_of(group):
                 raise gap
         if count != sum(high - low + 1 for low, high in end.timeline.kept(Lsn(before.lsn + 1), end.lsn)):

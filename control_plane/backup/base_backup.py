@@ -78,7 +78,8 @@ class BaseCopier:
             for entry in sorted(index.bases, key=lambda each: abs(each.time_us - mark.time_us))[:2]:
                 reusable.add(await self._archive.base(entry))
         if not continues or self.progress.bytes_done:  # an interrupted copy may have left layers
-            reusable.parts.update(await self._archive.objects.sizes(f"layers/{index.generation}"))
+            async for page in self._archive.objects.listing(f"layers/{index.generation}"):
+                reusable.parts.update(page)
         groups = [GroupId(group) for group in range(len(mark.ends))]
         chosen = {group: (node, last.layers[group]) for group, node in zip(groups, last.nodes, strict=False)}
         changed = []

@@ -4,7 +4,7 @@ from functools import partial
 from typing import Final
 
 from backup.contents import BackupIndex, BackupSnapshot, BaseBackupEntry
-from backup.pruning import confirm_stored, delete_unused, merge_old_chunks
+from backup.pruning import KeptObjects, delete_unused, merge_old_chunks
 from backup.retention import trimmed
 from backup.snapshots import with_snapshot
 from control_plane.backup.log_chain import BackupContext
@@ -38,7 +38,7 @@ class Pruner:
         if self._uploader.log.end and any(span.bases for span in self._uploader.index.spans):
             await self._uploader.attempt("snapshot", self._copy_next_snapshot)
             if self._context.clock.monotonic() >= self._prune_at_s:
-                await self._uploader.attempt("retention", self._prune)
+                await self._uploader.attempt("retention", self.prune)
 
     async def _copy_next_snapshot(self) -> None:
         """Copy one pending snapshot, chosen round-robin so that an unreadable one delays no other."""
@@ -57,9 +57,10 @@ class Pruner:
         await self._uploader.store_base(snapshot.id, mark, add_to_index)
         events.info("backup.snapshot", cluster=self._uploader.backup.cluster, snapshot=snapshot.name)
 
-    async def _prune(self) -> None:
+    async def prune(self) -> None:
+        """Drop what has expired from the index, delete the unused objects, and merge old log chunks."""
         uploader, clock, pause_s = self._uploader, self._context.clock, self._context.pace.prune_s
-        archive, backup = uploader.archive, uploader.backup
+        archive, backup, kept = uploader.archive, uploader.backup, KeptObjects(uploader.archive)
         self._prune_at_s = clock.monotonic() + _RETRY_SHARE * pause_s
         async with uploader.copying:  # a new generation would invalidate a running upload
             history = self._context.clock_history()
@@ -68,13 +69,14 @@ class Pruner:
                 trimmed, now_s=history.now_s, keep_s=backup.keep_s, step_s=pause_s, skipped_s=skipped_s
             )
             index = await archive.own_index(backup.identity)
-            if (kept := trim(index)).bases != index.bases:
-                await confirm_stored(archive, kept, await archive.objects.sizes())
+            if (new := trim(index)).bases != index.bases:
+                await kept.confirm(new)
             await uploader.change(trim)
-        freed = await delete_unused(archive, backup.identity)  # first, because merging fails in a full store
+        # Deletion comes first, because merging fails in a full store.
+        freed, left = await delete_unused(archive, backup.identity, kept)
+        uploader.note_size(left)
         if merged := await merge_old_chunks(archive, backup.identity, int(1e6 * (clock.now() - pause_s))):
-            freed += await delete_unused(archive, backup.identity)
-        await uploader.measure()
+            freed += (await delete_unused(archive, backup.identity, kept, "log")).freed_bytes
         self._prune_at_s = clock.monotonic() + pause_s
         if freed or merged:
             events.info("backup.tidied", cluster=backup.cluster, bytes_deleted=freed, pieces_joined=merged)

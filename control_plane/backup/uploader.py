@@ -60,8 +60,10 @@ class Uploader:
 
     async def measure(self) -> None:
         """Measure the backup's size from a listing. Later uploads are added to it."""
-        size = sum((await self.archive.objects.sizes()).values())
-        self._found_bytes = size - self.log.written_bytes - self.bases.written_bytes
+        self.note_size(sum([sum(page.values()) async for page in self.archive.objects.listing()]))
+
+    def note_size(self, size_bytes: int) -> None:
+        self._found_bytes = size_bytes - self.log.written_bytes - self.bases.written_bytes
 
     def floor(self, volume: VolumeId) -> Lsn:
         """Return the LSN from which this backup needs the volume's history; 0 if unknown."""

@@ -4,7 +4,7 @@ An object is a sequence of encrypted chunks (ciphers.py), under a key that is de
 one request, as it does without encryption. Names and sizes are not hidden.
 """
 
-from collections.abc import Sequence
+from collections.abc import AsyncGenerator, Sequence
 from typing import Final
 
 from runtime.encryption.ciphers import AEAD_OVERHEAD_BYTES, AeadCipher, Key
@@ -37,9 +37,9 @@ class EncryptedObjectStore:
         stored = await self._objects.get(name, start, None if size is None else length)
         return cipher.open_chunks(stored, offset)[offset % _CHUNK_BYTES :][:size]
 
-    async def sizes(self, folder: str = "") -> dict[str, int]:
-        stored = await self._objects.sizes(folder)
-        return {name: _plain_size(size) for name, size in stored.items() if name != KEY_OBJECT}
+    async def listing(self, folder: str = "", after: str = "") -> AsyncGenerator[dict[str, int], None]:
+        async for page in self._objects.listing(folder, after):
+            yield {name: _plain_size(size) for name, size in page.items() if name != KEY_OBJECT}
 
     async def delete(self, names: Sequence[str]) -> None:
         await self._objects.delete(names)

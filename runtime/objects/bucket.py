@@ -6,7 +6,7 @@ import os
 import re
 import sys
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import timedelta
 from functools import cache
@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from runtime.loops import poll_until_blocking
 from runtime.objects.access import ARCHIVE_KEY, CA_BUNDLE, MACHINE_ROLE, ObjectStoreAccess
+from runtime.objects.store import PAGE_NAMES
 from volume.errors import InvalidRequest, ObjectExists, ObjectMissing, StoreUnavailable
 from volume.limits import MIB
 
@@ -162,10 +163,10 @@ class Bucket:
         await write(None)
         await task
 
-    async def sizes(self, folder: str = "") -> dict[str, int]:
+    async def listing(self, folder: str = "", after: str = "") -> AsyncGenerator[dict[str, int], None]:
         with self._doing("list objects"):
-            listed = self._store.list(folder or None, chunk_size=1000)
-            return {each["path"]: each["size"] async for page in listed for each in page}
+            async for page in self._store.list(folder or None, offset=after or None, chunk_size=PAGE_NAMES):
+                yield {each["path"]: each["size"] for each in page}
 
     async def delete(self, names: Sequence[str]) -> None:
         with self._doing("delete objects"):

@@ -1,10 +1,12 @@
 """Opens an object store (store.py): a directory or a bucket (bucket.py), encrypted if it has a key."""
 
 import asyncio
+import heapq
 import os
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -13,7 +15,7 @@ from runtime.encryption.encrypted_objects import EncryptedObjectStore
 from runtime.files.directories import make_folder, sync_folder
 from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess
 from runtime.objects.bucket import Bucket
-from runtime.objects.store import ObjectStore
+from runtime.objects.store import PAGE_NAMES, ObjectStore
 from volume.errors import ObjectExists, ObjectMissing, StoreUnavailable
 
 T = TypeVar("T")
@@ -21,6 +23,9 @@ T = TypeVar("T")
 _UNFINISHED: Final = ".unfinished-"
 _FOLDER_S: Final = 60.0
 """The timeout of an operation on a directory, which may be on an unresponsive file server."""
+
+_SORTED_AT_ONCE: Final = 10_000
+"""A sort holds the GIL, so a longer one would block the event loop from its thread."""
 
 
 def open_objects(access: ObjectStoreAccess) -> ObjectStore:
@@ -54,19 +59,32 @@ class DirectoryObjectStore:
 
         return await self._do(f"read {name}", read)
 
-    async def sizes(self, folder: str = "") -> dict[str, int]:
-        return await self._do("list files", lambda: self._sizes(self._root / folder))
+    async def listing(self, folder: str = "", after: str = "") -> AsyncGenerator[dict[str, int], None]:
+        files = self._files(folder and f"{folder}/", after)
+        while page := await self._do("list files", lambda: dict(islice(files, PAGE_NAMES))):
+            yield page
 
-    def _sizes(self, path: Path) -> dict[str, int]:
-        try:
-            if not path.is_dir():
-                return {str(path.relative_to(self._root)): path.stat().st_size}
-            inside = [
-                each for each in path.iterdir() if not each.name.startswith((_UNFINISHED, "lost+found"))
-            ]
-        except FileNotFoundError:
-            return {}
-        return {name: size for each in inside for name, size in self._sizes(each).items()}
+    def _files(self, prefix: str, after: str) -> Iterator[tuple[str, int]]:
+        for name in self._names(prefix, after):
+            if name.endswith("/"):
+                yield from self._files(name, after)
+            else:
+                with suppress(FileNotFoundError):
+                    yield name, os.stat(f"{self._root}/{name}").st_size
+
+    def _names(self, prefix: str, after: str) -> Iterator[str]:
+        """Return a directory's entries in ascending order. The name of a subdirectory ends with a slash."""
+        runs = []
+        with suppress(FileNotFoundError), os.scandir(self._root / prefix) as entries:
+            names = (
+                f"{prefix}{each.name}/" if each.is_dir() else prefix + each.name
+                for each in entries
+                if not each.name.startswith((_UNFINISHED, "lost+found"))
+            )
+            wanted = (it for it in names if it > after or (it.endswith("/") and after.startswith(it)))
+            while run := sorted(islice(wanted, _SORTED_AT_ONCE)):
+                runs.append(tuple(run))
+        return heapq.merge(*runs)
 
     async def delete(self, names: Sequence[str]) -> None:
         def remove() -> None:

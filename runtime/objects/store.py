@@ -4,8 +4,11 @@ Names are relative to the store's URL, with "/" as the separator. Objects are wr
 timeout, and may raise StoreUnavailable. A write that raises this error may still have succeeded.
 """
 
-from collections.abc import Sequence
-from typing import Protocol
+from collections.abc import AsyncGenerator, Sequence
+from typing import Final, Protocol
+
+PAGE_NAMES: Final = 1000
+"""The most names in one page of a listing."""
 
 
 class ObjectStore(Protocol):
@@ -24,8 +27,16 @@ class ObjectStore(Protocol):
     async def get(self, name: str, offset: int = 0, size: int | None = None) -> bytes:
         """Read the object, or a range that begins within it and is clipped at its end. Raises ObjectMissing."""
 
-    async def sizes(self, folder: str = "") -> dict[str, int]:
-        """Return the full names and the sizes of all objects below the directory `folder`."""
+    def listing(self, folder: str = "", after: str = "") -> AsyncGenerator[dict[str, int], None]:
+        """Yield the full names and the sizes of the objects below the directory `folder`, in pages.
+
+        The names ascend, and begin above `after`. A page is requested only when the caller asks for it.
+        """
 
     async def delete(self, names: Sequence[str]) -> None:
         """Delete the objects, ignoring those that do not exist."""
+
+
+async def list_sizes(objects: ObjectStore, folder: str = "", after: str = "") -> dict[str, int]:
+    """Return a whole listing. A backup can have a million objects, so this is only for its small parts."""
+    return {name: size async for page in objects.listing(folder, after) for name, size in page.items()}

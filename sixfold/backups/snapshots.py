@@ -7,7 +7,7 @@ import time
 
 import typer
 
-from backup.pruning import delete_unused
+from backup.pruning import KeptObjects, delete_unused
 from backup.restore_plan import find_snapshot
 from backup.retention import without_expired_locks
 from backup.snapshots import without_snapshot
@@ -36,7 +36,7 @@ async def delete_snapshot(store: BackupStore, name: str, *, as_json: bool) -> No
     index = await store.change(
         index.identity, lambda it: without_expired_locks(without_snapshot(it, old), time.time())
     )
-    freed = await delete_unused(store, index.identity)
+    freed = (await delete_unused(store, index.identity, KeptObjects(store))).freed_bytes
     if as_json:
         typer.echo(json.dumps({"url": store.url, "deleted": name, "freed_bytes": freed}))
     else:

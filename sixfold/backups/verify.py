@@ -4,7 +4,6 @@ directory.
 
 import asyncio
 import json
-import secrets
 import shutil
 import time
 from collections.abc import Callable
@@ -13,7 +12,6 @@ from typing import Final, NamedTuple
 
 import typer
 
-from backup.locks import release
 from backup.restore_plan import RestorePlan, plan_restore
 from backup.store import BackupStore
 from backup.verification import BackupVerifier, VerificationResult
@@ -100,12 +98,9 @@ async def _verify_objects(store: BackupStore) -> VerificationResult:
     async def show_progress(_: int) -> None:
         spinner.update(f"{size_text(verifier.found.size_bytes)} read")
 
-    holder, verifier = f"verify {secrets.token_hex(8)}", BackupVerifier(store, show_progress)
-    try:
-        with console.status("reading") as spinner:
-            return await verifier.run_with_lock(holder, time.time)
-    finally:
-        await release(store, holder)
+    verifier = BackupVerifier(store, show_progress)
+    with console.status("reading") as spinner:
+        return await verifier.run(await store.index())
 
 
 def _test_restore(store: BackupStore, key: KeySource | None, restore_plan: RestorePlan, bindir: str) -> int:

@@ -67,7 +67,7 @@ def log_above_the_vdl_counts_as_backed_up() -> None:
 
 def a_layer_is_deleted_too_early() -> None:
     """Pruning deletes a layer by age alone, although a newer base backup shares it."""
-    pruning.unused = lambda index, parts, listed: retention.unused(index, set(), listed)
+    pruning.unused = lambda index, _, listed: retention.unused(index, {it.name for it in index.bases}, listed)
 
 
 def layers_of_an_unfinished_base_are_deleted() -> None:

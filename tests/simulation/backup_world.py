@@ -32,7 +32,13 @@ from volume_client.control_client import VolumeControl
 from volume_client.volume import Volume, VolumeSettings
 
 PACE: Final = BackupSchedule(
-    0.35, chunk_bytes=1_500, base_bytes=20_000, base_chunks=4, base_pause_s=0.5, prune_s=1.0
+    0.35,
+    chunk_bytes=1_500,
+    base_bytes=20_000,
+    base_chunks=4,
+    base_pause_s=0.5,
+    prune_s=1.0,
+    burst_bytes=5_000,
 )
 PAGES_PER_GROUP: Final = 128
 _PAGES: Final = [PageNumber(group * PAGES_PER_GROUP + page) for group in range(3) for page in (1, 2, 3, 4)]

@@ -39,6 +39,7 @@ from control_plane.state.models.core import RestoreSpec
 from control_plane.state.volumes.backups import snapshots_to_back_up
 from control_plane.state.volumes.fork_points import ANY_LSN, Bound
 from runtime.objects.access import ObjectStoreAccess
+from runtime.objects.store import list_sizes
 from tests.simulation.backup_faults import BACKUP_FAULTS, BackupFaultInjector, store_is_full
 from tests.simulation.backup_ledger import Entry
 from tests.simulation.backup_world import PACE, PAGES_PER_GROUP, BackupWorld
@@ -322,7 +323,7 @@ class RestoreChecker:
                 f"an old base backup was not pruned: {span}"
             )
         young = ("index/", f"layers/{index.generation}/", f"bases/{index.generation}/")
-        left = {name for name in await archive.objects.sizes() if not name.startswith(young)} - needed
+        left = {name for name in await list_sizes(archive.objects) if not name.startswith(young)} - needed
         if left and not index.locks:
             await asyncio.sleep(2 * PACE.prune_s)
             left &= self.world.stores[index.cluster].stored.keys()

@@ -6,7 +6,7 @@ A request takes effect when it arrives, even if its sender has timed out or died
 import asyncio
 import random
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextvars import Context
 from dataclasses import dataclass
 from functools import partial
@@ -78,15 +78,13 @@ class SimObjects:
             raise ObjectMissing(f"{self.url} has no {name}")
         return data[offset:][:size]
 
-    async def sizes(self, folder: str = "") -> dict[str, int]:
-        found: dict[str, int] = {}
-        last = ""
+    async def listing(self, folder: str = "", after: str = "") -> AsyncGenerator[dict[str, int], None]:
+        last = after
         while True:
             page = await self._request(partial(self._page, folder and f"{folder}/", last))
-            if not self._happens(self.faults.empty_page):
-                found |= page
+            yield {} if self._happens(self.faults.empty_page) else page
             if len(page) < _PAGE_NAMES:
-                return found
+                return
             last = max(page)
 
     def _page(self, prefix: str, last: str) -> dict[str, int]:

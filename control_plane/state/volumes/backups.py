@@ -1,6 +1,7 @@
 """Rules for backups: which clusters have one, and what it still has to upload. Pure."""
 
 from dataclasses import dataclass, replace
+from typing import Final
 
 from backup.contents import BackupIndex, ClusterProperties
 from cluster.phase import Phase
@@ -13,6 +14,9 @@ from volume.errors import InvalidRequest
 from volume.ids import VolumeId
 from volume.limits import MIB
 
+_BURST_RATIO: Final = 256
+"""A burst has ended when the log since the last base backup is this many times that of the last round."""
+
 
 @dataclass(frozen=True, slots=True)
 class BackupSchedule:
@@ -23,15 +27,15 @@ class BackupSchedule:
 
     round_s: float = 4.0
     chunk_bytes: int = 16 * MIB
-    base_bytes: int = 32 * MIB
+    base_bytes: int = 256 * MIB
     base_chunks: int = 256
     base_pause_s: float = 30.0
     prune_s: float = 3600.0
+    burst_bytes: int = 8 * MIB
 
     def wants_base(self, log_bytes: int, chunks: int, last_round_bytes: int, since_s: float) -> bool:
         """Is a base backup due? It is after much log or many chunks, and earlier after a write burst."""
-        is_calm = last_round_bytes < self.base_bytes / 128
-        if is_calm and log_bytes >= self.base_bytes / 4:
+        if log_bytes >= self.burst_bytes and last_round_bytes < log_bytes / _BURST_RATIO:
             return True
         return since_s >= self.base_pause_s and (log_bytes >= self.base_bytes or chunks >= self.base_chunks)
 

@@ -60,9 +60,9 @@ class MemoryStore:
             raise ObjectMissing(name)
         return self.stored[name][offset:][:size]
 
-    async def sizes(self, folder=""):
+    async def listing(self, folder="", after=""):
         await self._travel()
-        return {name: len(self.stored[name]) for name in self.names(folder)}
+        yield {name: len(self.stored[name]) for name in self.names(folder) if name > after}
 
     async def delete(self, names):
         for name in names:

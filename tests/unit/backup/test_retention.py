@@ -19,7 +19,7 @@ from backup.contents import (
 )
 from backup.envelope import unwrap, wrap
 from backup.merging import runs_to_merge, with_merged
-from backup.pruning import delete_unused, merge_old_chunks
+from backup.pruning import KeptObjects, delete_unused, merge_old_chunks
 from backup.retention import trimmed, unused
 from backup.snapshots import with_snapshot, without_snapshot
 from backup.store import BackupStore
@@ -70,6 +70,7 @@ def test_only_objects_that_nothing_can_reference_again_are_unused() -> None:
     span = _span(2, 0, 10, 20)
     index = with_merged(2, 10, 20, replace(_index(span), generation=1))
     shared = "layers/0/image-0-1-9-aa.0"
+    needed = {shared, _base(10).name}
     stay = [shared, "layers/1/delta-0-1-9-bb.0", _base(10).name, "layers/0/notes.txt", index_name(1)]
     stay += [index.spans[0].chunk_name(10), span.chunk_name(20), _span(3, 0).chunk_name(1)]
     go = [
@@ -78,16 +79,15 @@ def test_only_objects_that_nothing_can_reference_again_are_unused() -> None:
         _span(1, 0).chunk_name(99),
         *map(span.chunk_name, (9, 10, 19)),
     ]
-    assert unused(index, {shared}, stay + go) == sorted(go)
+    assert unused(index, needed, stay + go) == sorted(go)
     held = replace(index, locks=(("restore", 50),))
-    assert not unused(trimmed(held, 49, 99, 99), {shared}, go)
-    assert unused(trimmed(held, 50, 99, 99), {shared}, go) == sorted(go)
+    assert not unused(trimmed(held, 49, 99, 99), needed, go)
+    assert unused(trimmed(held, 50, 99, 99), needed, go) == sorted(go)
 
 
 def test_runs_end_at_base_backups_and_at_their_size_limit() -> None:
-    span = _span(1, 0, 0, 30, 40, 60)
-    runs = runs_to_merge(span, {span.chunk_name(lsn): MIB for lsn in range(70)}, 59 * 10**6)
-    assert [(run[0], run[-1]) for run in runs] == [(0, 16), (16, 30), (30, 40)]
+    runs = runs_to_merge([0, 300, 450, 550], dict.fromkeys(range(700), MIB // 10))
+    assert [(run[0], run[-1]) for run in runs] == [(0, 160), (160, 300), (300, 450)]
 
 
 def test_a_reused_name_loses_no_snapshot_and_a_deleted_one_stays_deleted() -> None:
@@ -108,33 +108,37 @@ async def test_an_empty_listing_does_not_make_a_backup_look_free() -> None:
 
 
 async def _with_small_chunks() -> tuple[BackupStore, SimObjects]:
-    archive, span = BackupStore(store := SimObjects(random.Random(1), way_s=0)), _span(1, 0, 0, 10)
+    archive, span = BackupStore(store := SimObjects(random.Random(1), way_s=0)), _span(1, 0, 0, 130)
     await archive.claim("id", "main")
     await archive.change("id", lambda index: index.with_span(span))
     for base in span.bases:
         await store.put(base.name, wrap(BaseBackup(span.start, ())))
-    for lsn in range(10):
+    for lsn in range(130):
         await store.put(span.chunk_name(lsn), encode_chunk(lsn, replace(span.start, lsn=lsn + 1), 0, []))
     return archive, store
+
+
+async def _delete_unused(archive: BackupStore) -> int:
+    return (await delete_unused(archive, "id", KeptObjects(archive))).freed_bytes
 
 
 async def test_a_joined_chunk_that_got_a_conflict_does_not_enter_the_index() -> None:
     archive, store = await _with_small_chunks()
     store.faults.conflict = 1.0
     with pytest.raises(StoreUnavailable, match=r"write joined/.* conflict"):
-        await merge_old_chunks(archive, "id", 99 * 10**6)
+        await merge_old_chunks(archive, "id", 999 * 10**6)
     store.faults.conflict = 0.0
-    assert not await delete_unused(archive, "id")
-    assert await merge_old_chunks(archive, "id", 99 * 10**6) == 10
-    assert await delete_unused(archive, "id") and store.deleted["log"] == 10
+    assert not await _delete_unused(archive)
+    assert await merge_old_chunks(archive, "id", 999 * 10**6) == 130
+    assert await _delete_unused(archive) and store.deleted["log"] == 130
 
 
 async def test_small_chunks_stay_while_their_joined_chunk_is_missing() -> None:
     """An older release wrote this index after a conflict."""
     archive, store = await _with_small_chunks()
-    await archive.change("id", lambda index: with_merged(1, 0, 10, index))
+    await archive.change("id", lambda index: with_merged(1, 0, 130, index))
     with pytest.raises(ArchiveDamaged, match=r"joined/.* is missing"):
-        await delete_unused(archive, "id")
+        await _delete_unused(archive)
     assert not store.deleted
 
 

@@ -1,6 +1,7 @@
 """Every point in time can be restored, whatever happens to the cluster, the uploader or the store."""
 
 import asyncio
+import itertools
 import math
 from dataclasses import replace
 
@@ -10,7 +11,10 @@ from backup.chunk_builder import ChunkBuilder
 from backup.chunks import decode_chunk, encode_chunk
 from backup.contents import LogPosition
 from backup.verification import BackupVerifier
+from control_plane.backup.pruning import Pruner
+from control_plane.backup.uploader import Uploader
 from control_plane.state import rules
+from control_plane.state.clock_history import ClockHistory
 from control_plane.state.event_log import warnings_in
 from control_plane.state.volumes.backups import BackupSchedule, volumes_to_back_up
 from control_plane.state.volumes.fork_points import ANY_LSN, Bound
@@ -69,6 +73,33 @@ async def test_old_base_backups_stay_while_the_newest_one_lacks_a_layer(it: Back
     it.store.stored[part] = lost
     await asyncio.sleep(400)
     assert (await it.archive.index()).bases == bases[-1:] != bases
+
+
+@pytest.mark.parametrize("after_reads", [1, 6, 14])
+@pytest.mark.parametrize("keep_s", [1, 86_400])
+def test_pruning_continues_during_a_verification(after_reads: int, keep_s: int, monkeypatch) -> None:
+    monkeypatch.setattr("backup.merging._CHUNKS_MIN", 2)
+
+    @backed_up
+    async def scene(it: BackedUpDeployment) -> None:
+        await it.enable()
+        await it.write(40, flush=True)
+        await it.until_caught_up()
+        backup = it.backups.uploaders["main"].backup
+        await it.kill_uploaders()
+        before, reads = set(it.store.names("log")), itertools.count(1)
+
+        async def prune_meanwhile(_: int) -> None:
+            if next(reads) == after_reads:
+                monkeypatch.setattr(SimClock, "all_set_by", 2 * 3600)
+                context = replace(it.backups.context, clock_history=lambda: ClockHistory(SimClock().now()))
+                await Pruner(Uploader(replace(backup, keep_s=keep_s), it.archive, context), context).prune()
+
+        verifier = BackupVerifier(it.archive, prune_meanwhile)
+        assert not (await verifier.run(await it.archive.index())).problems
+        assert before - it.store.stored.keys() and verifier.ends == {1: it.volume.vdl}
+
+    scene()
 
 
 @backed_up
@@ -277,6 +308,7 @@ def test_a_base_backup_starts_right_after_a_bulk_load() -> None:
     assert BackupSchedule().wants_base(20 * MIB, 2, last_round_bytes=1000, since_s=4)
     assert not BackupSchedule().wants_base(200 * MIB, 20, last_round_bytes=50 * MIB, since_s=4)
     assert not BackupSchedule().wants_base(MIB, 2, last_round_bytes=0, since_s=4000)
+    assert not BackupSchedule().wants_base(20 * MIB, 100, last_round_bytes=200_000, since_s=400)
 
 
 @backed_up

@@ -10,6 +10,7 @@ from runtime.files.disk import RealDisk
 from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess
 from runtime.objects.keyring import KEYS_FILE, Keyring
 from runtime.objects.opening import DirectoryObjectStore, open_objects
+from runtime.objects.store import list_sizes
 from storage_node.encryption import disk_for
 from storage_node.log import hot_log
 from storage_node.log.hot_log import HotLog
@@ -126,7 +127,7 @@ async def test_objects_keep_their_ranges_and_sizes(tmp_path) -> None:
     await objects.put("a", TEXT)
     await DirectoryObjectStore(tmp_path).put("key", b"{}")
     assert b"table" not in (tmp_path / "a").read_bytes()
-    assert await objects.sizes() == {"a": len(TEXT)}
+    assert await list_sizes(objects) == {"a": len(TEXT)}
     for at, size in [(0, None), (0, 8), (16380, 9), (16384, 16384), (20000, None), (50000, 99999)]:
         assert await objects.get("a", at, size) == TEXT[at:][:size]
     (tmp_path / "a").rename(tmp_path / "b")

@@ -15,6 +15,7 @@ from backup.store import BackupStore
 from runtime.objects.access import ObjectStoreAccess, access_from_environment
 from runtime.objects.keyring import KEYS_FILE, Keyring
 from runtime.objects.opening import DirectoryObjectStore, open_objects
+from runtime.objects.store import list_sizes
 from tests.harness.s3 import BUCKET, s3_server, s3_with_private_ca
 from volume.errors import InvalidRequest, ObjectExists, ObjectMissing, StoreUnavailable
 
@@ -34,26 +35,38 @@ def bucket(s3, tmp_path):
 async def test_the_operations_of_a_store(kind, s3, bucket, tmp_path) -> None:
     objects = open_objects(ObjectStoreAccess(str(tmp_path / "new"))) if kind == "folder" else bucket
     s3.empty_pages = kind == "empty pages"
-    assert await objects.sizes() == {}
+    assert await list_sizes(objects) == {}
     await objects.put("log/1/a", b"0123456789")
     await objects.put("log/10/a", b"x")
     with pytest.raises(ObjectExists):
         await objects.put("log/1/a", b"other")
     assert await objects.get("log/1/a") == b"0123456789"
     assert await objects.get("log/1/a", 7, 100) == b"789"
-    assert await objects.sizes("log/1") == {"log/1/a": 10}
+    assert await list_sizes(objects, "log/1") == {"log/1/a": 10}
+    assert await list_sizes(objects, after="log/1/a") == {"log/10/a": 1}
+    assert list(await list_sizes(objects, "log", "log/1/0")) == ["log/1/a", "log/10/a"]
     await objects.put("log/10/a", b"yy", replace=True)
     await objects.delete([])
     await objects.delete(["never", "log/1/a"])
-    assert await objects.sizes() == {"log/10/a": 2}
+    assert await list_sizes(objects) == {"log/10/a": 2}
     with pytest.raises(ObjectMissing):
         await objects.get("log/1/a", 0, 5)
+
+
+async def test_a_large_directory_is_listed_in_ascending_pages(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("runtime.objects.opening.PAGE_NAMES", 10)
+    monkeypatch.setattr("runtime.objects.opening._SORTED_AT_ONCE", 7)
+    (tmp_path / "log").mkdir()
+    for name in (names := [f"log/{number:02}" for number in range(40)]):
+        (tmp_path / name).touch()
+    pages = [list(it) async for it in open_objects(ObjectStoreAccess(str(tmp_path))).listing("log", names[4])]
+    assert pages == [names[at : at + 10] for at in range(5, 40, 10)]
 
 
 @pytest.mark.parametrize("status", [400, 403, 503])
 async def test_an_error_names_the_answer_and_no_key(status, s3, bucket) -> None:
     s3.refuses = status
-    for request in (lambda: bucket.put("a", b"x"), bucket.sizes):
+    for request in (lambda: bucket.put("a", b"x"), lambda: list_sizes(bucket)):
         with pytest.raises(StoreUnavailable, match=rf"answers {status} .*\(Refused\)$") as raised:
             await request()
         assert "dummy" not in "".join(traceback.format_exception(raised.value))
