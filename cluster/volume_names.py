@@ -4,7 +4,7 @@ NAME              the volume of a cluster or snapshot
 NAME@ID           the volume of a member of a multi-writer cluster
 NAME+ or NAME+T   a fork that is being created, and that will take over the name
 NAME+upgrade-E    a temporary fork for a major upgrade, after the epoch E; its result is NAME+upgrade-E-result
-NAME (restoring)  a volume that a restore is preparing
+NAME (restoring)  a volume that a restore is preparing; NAME+ (restoring) becomes a clone
 NAME~T            the volume that NAME used until it was backtracked at Unix time T
 ~ID               a deleted volume
 """
@@ -53,6 +53,11 @@ def upgraded_cluster(name: str) -> str:
 
 def restoring(name: str) -> str:
     return name + _RESTORING
+
+
+def restoring_any(name: str) -> tuple[str, str]:
+    """Return the volumes in which a restore, and a clone from a backup, prepare this cluster."""
+    return restoring(name), restoring(creating(name))
 
 
 def is_restoring(name: str) -> bool:

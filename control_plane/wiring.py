@@ -33,6 +33,7 @@ from control_plane.backup.rpc import BackupHandlers
 from control_plane.capacity.pause_controller import AutoPauseController
 from control_plane.capacity.rpc import CapacityHandlers
 from control_plane.capacity.scaling_controller import Autoscaler
+from control_plane.clusters.backup_clones import BackupClones
 from control_plane.clusters.clone_rpc import CloneHandlers
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
@@ -145,11 +146,14 @@ class Components:
         regions = await self._add_regions()
         self._add_clock()
         self._add_storage_controller()
-        self._add_clusters()
+        clusters = self._add_clusters()
         capacity = self._add_capacity()
         upgrades = self._add_upgrades()
-        self._add_restores()
+        restores = self._add_restores()
         backup = self._add_backups()
+        clusters.backup_clones = BackupClones(
+            self._metadata, self._clusters, self._machines, backup.backups, restores
+        )
         self._add_scheduler(backup.backups, self._add_operations())
         publisher = self._add_notifications()
         self._add_meter()
@@ -200,7 +204,7 @@ class Components:
         )
         self.loops.append(controller.run)
 
-    def _add_clusters(self) -> None:
+    def _add_clusters(self) -> ClusterHandlers:
         clusters, controller = self._clusters, self._controller
         handlers = ClusterHandlers(
             self._metadata, self._poller, clusters, controller, self._machines, self._clock
@@ -212,6 +216,7 @@ class Components:
             handlers, software, clones, SecondaryHandlers(handlers, self._secondaries)
         )
         self.loops.extend((clusters.run, controller.run, handlers.warning_collector.run))
+        return handlers
 
     def _add_capacity(self) -> CapacityHandlers:
         metadata, clusters, controller, clock = self._metadata, self._clusters, self._controller, self._clock
@@ -237,7 +242,7 @@ class Components:
         self.loops.append(controller.run)
         return handlers
 
-    def _add_restores(self) -> None:
+    def _add_restores(self) -> RestoreController:
         # Read-only access keys must not replace those of a backup to the same location.
         keys = Keyring(self._config.dir / "restore", key=self._metadata.key)
         adopt = self._clusters.adopt_restored
@@ -246,6 +251,7 @@ class Components:
         )
         self.handlers |= RESTORES.handlers_of(RestoreHandlers(restores))
         self.loops.append(restores.run)
+        return restores
 
     def _add_backups(self) -> BackupHandlers:
         metadata = self._metadata

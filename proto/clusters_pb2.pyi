@@ -173,6 +173,7 @@ class Cluster(_message.Message):
     STOPPED_FIELD_NUMBER: _builtins.int
     WINDOW_S_FIELD_NUMBER: _builtins.int
     READABLE_SINCE_S_FIELD_NUMBER: _builtins.int
+    BACKUP_SINCE_S_FIELD_NUMBER: _builtins.int
     ENDPOINT_FIELD_NUMBER: _builtins.int
     READER_ENDPOINT_FIELD_NUMBER: _builtins.int
     OPTIONS_FIELD_NUMBER: _builtins.int
@@ -218,6 +219,8 @@ class Cluster(_message.Message):
     stopped: _builtins.bool
     window_s: _builtins.int
     readable_since_s: _builtins.float
+    backup_since_s: _builtins.float
+    """the earliest time for `from_backup`; 0: none"""
     endpoint: _builtins.str
     """HOST:PORT, also while there is no instance"""
     reader_endpoint: _builtins.str
@@ -283,6 +286,7 @@ class Cluster(_message.Message):
         stopped: _builtins.bool = ...,
         window_s: _builtins.int = ...,
         readable_since_s: _builtins.float = ...,
+        backup_since_s: _builtins.float = ...,
         endpoint: _builtins.str = ...,
         reader_endpoint: _builtins.str = ...,
         options: Global___Options | None = ...,
@@ -310,7 +314,7 @@ class Cluster(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_has_regions", b"_has_regions", "capacity", b"capacity", "deletion_protection", b"deletion_protection", "has_regions", b"has_regions", "options", b"options", "requested", b"requested", "s3", b"s3", "scaling", b"scaling", "upgrade", b"upgrade"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_has_regions", b"_has_regions", "backup_schedule", b"backup_schedule", "capacity", b"capacity", "created_s", b"created_s", "creator", b"creator", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "deletion_protection", b"deletion_protection", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "engine_version", b"engine_version", "expires_s", b"expires_s", "has_regions", b"has_regions", "instance", b"instance", "is_secondary", b"is_secondary", "is_snapshot", b"is_snapshot", "login", b"login", "moment_s", b"moment_s", "name", b"name", "next_refresh_s", b"next_refresh_s", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "refresh", b"refresh", "requested", b"requested", "s3", b"s3", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "upgrade", b"upgrade", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_has_regions", b"_has_regions", "backup_schedule", b"backup_schedule", "backup_since_s", b"backup_since_s", "capacity", b"capacity", "created_s", b"created_s", "creator", b"creator", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "deletion_protection", b"deletion_protection", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "engine_version", b"engine_version", "expires_s", b"expires_s", "has_regions", b"has_regions", "instance", b"instance", "is_secondary", b"is_secondary", "is_snapshot", b"is_snapshot", "login", b"login", "moment_s", b"moment_s", "name", b"name", "next_refresh_s", b"next_refresh_s", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "refresh", b"refresh", "requested", b"requested", "s3", b"s3", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "upgrade", b"upgrade", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__deletion_protection: _TypeAlias = _typing.Literal["deletion_protection"]  # noqa: Y015
     _WhichOneofArgType__deletion_protection: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection"]  # noqa: Y015
@@ -521,6 +525,7 @@ class MakeClusterRequest(_message.Message):
     IS_STAGING_FIELD_NUMBER: _builtins.int
     PREPARE_SCRIPT_FIELD_NUMBER: _builtins.int
     KEEPS_WAL_FIELD_NUMBER: _builtins.int
+    FROM_BACKUP_FIELD_NUMBER: _builtins.int
     LOGIN_FIELD_NUMBER: _builtins.int
     IMPORTING_FIELD_NUMBER: _builtins.int
     CLAIM_FIELD_NUMBER: _builtins.int
@@ -549,6 +554,8 @@ class MakeClusterRequest(_message.Message):
     """every reset must run it again"""
     keeps_wal: _builtins.bool
     """a PostgreSQL clone keeps its source's last WAL, so that a command can read it"""
+    from_backup: _builtins.bool
+    """restore `at` from the source's backup. Until the reply, it is described as not `ready`"""
     @_builtins.property
     def at(self) -> _control_pb2.Moment: ...
     @_builtins.property
@@ -594,13 +601,14 @@ class MakeClusterRequest(_message.Message):
         is_staging: _builtins.bool = ...,
         prepare_script: _builtins.str | None = ...,
         keeps_wal: _builtins.bool = ...,
+        from_backup: _builtins.bool = ...,
         login: _instance_pb2.CloneLogin | None = ...,
         importing: _instance_pb2.Import | None = ...,
         claim: _operations_pb2.Claim | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "at", b"at", "capacity", b"capacity", "claim", b"claim", "importing", b"importing", "login", b"login", "options", b"options", "prepare_script", b"prepare_script"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "at", b"at", "aurora_defaults", b"aurora_defaults", "capacity", b"capacity", "claim", b"claim", "deletion_protection", b"deletion_protection", "engine", b"engine", "engine_version", b"engine_version", "importing", b"importing", "is_staging", b"is_staging", "keeps_wal", b"keeps_wal", "login", b"login", "name", b"name", "options", b"options", "own_options", b"own_options", "port", b"port", "prepare_script", b"prepare_script", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "at", b"at", "aurora_defaults", b"aurora_defaults", "capacity", b"capacity", "claim", b"claim", "deletion_protection", b"deletion_protection", "engine", b"engine", "engine_version", b"engine_version", "from_backup", b"from_backup", "importing", b"importing", "is_staging", b"is_staging", "keeps_wal", b"keeps_wal", "login", b"login", "name", b"name", "options", b"options", "own_options", b"own_options", "port", b"port", "prepare_script", b"prepare_script", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__prepare_script: _TypeAlias = _typing.Literal["prepare_script"]  # noqa: Y015
     _WhichOneofArgType__prepare_script: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script"]  # noqa: Y015

@@ -14,6 +14,7 @@ from api.rds.engine.engines import ENGINES, family_of
 from api.rds.engine.upgrades import is_upgrading
 from api.rds.engine.versions import running_series, version_of
 from api.rds.inventory import Inventory, read_inventory
+from api.rds.restore.times import earliest_restorable_s
 from api.rds.serverless import SCALING, scaling_of
 from api.records import ApiRecord, Fields
 from api.resume import is_resuming
@@ -142,9 +143,9 @@ def cluster_fields(inventory: Inventory, cluster: pb.Cluster) -> Fields:
         "DatabaseName": (admin.database or None) if admin.user else Login().database,
         "IAMDatabaseAuthenticationEnabled": cluster.options.tokens,
         "BackupRetentionPeriod": days or math.ceil(cluster.window_s / DAY_S),
-        "EarliestRestorableTime": cluster.readable_since_s or None,
+        "EarliestRestorableTime": earliest_restorable_s(cluster),
         "EarliestBacktrackTime": cluster.readable_since_s or None,
-        "LatestRestorableTime": time.time() if cluster.readable_since_s else None,
+        "LatestRestorableTime": time.time() if earliest_restorable_s(cluster) else None,
         "DBClusterMembers": [_member(inventory, cluster, each) for each in cluster.instance],
         SCALING: scaling_of(cluster.capacity, kept),
         PROTECTION: is_protected(cluster, kept),

@@ -11,7 +11,7 @@ from functools import cached_property
 from typing import Final
 
 from api.arns import AUTOMATED, arn, kind_and_name, name_among, name_in, region_in
-from api.control_client import ControlClient
+from api.control_client import ASK_S_MAX, ControlClient
 from api.current_request import REQUEST_REGION
 from api.errors import ApiError, invalid
 from api.records import ApiRecord, Fields, get_records, pick
@@ -201,10 +201,10 @@ async def read_inventory(control: ControlClient, prefix: str = "arn:aws:rds:") -
     raise VolumeBusy("resources are being deleted faster than they can be listed; try again")
 
 
-async def create(control: ControlClient, request: _Creation) -> None:
+async def create(control: ControlClient, request: _Creation, timeout_s: float = ASK_S_MAX) -> None:
     """Send the request. Raises RecordChanged if another one, perhaps of another region, has just taken its name."""
     try:
-        await control.change(request)
+        await control.change(request, timeout_s)
     except InvalidRequest as error:
         now = await read_inventory(control)
         is_instance = isinstance(request, pb.MakeInstanceRequest)

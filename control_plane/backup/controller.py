@@ -149,6 +149,13 @@ class BackupController:
     def _archive(self, objects: ObjectStore) -> BackupStore:
         return self.encryption.archive(objects) if self.encryption else BackupStore(objects)
 
+    def restore_access(self, cluster: str) -> ObjectStoreAccess:
+        """Return the keys with which a restore reads the cluster's backup. Raises VolumeBusy."""
+        if cluster not in self.uploaders:
+            raise VolumeBusy(f"the backup of {cluster} is not running: see `sixfold status`")
+        access = self._keyring.access(self.uploaders[cluster].backup.url)
+        return self.encryption.with_key(access) if self.encryption else access
+
     async def with_uploader(self, cluster: str, work: Callable[[Uploader], Coroutine[Any, Any, T]]) -> T:
         """Run work on a cluster's backup. If the backup is stopped or moved, cancel it and raise VolumeBusy."""
         if cluster in self.uploaders:

@@ -10,6 +10,7 @@ from control_plane.backup.uploader import Uploader
 from runtime.encryption.encrypted_objects import EncryptedObjectStore
 from runtime.encryption.master_key import DataKey, WrappedKey
 from runtime.loops import run_loop
+from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess
 from runtime.objects.store import ObjectStore
 from volume.errors import ArchiveDamaged, InvalidRequest
 
@@ -26,6 +27,11 @@ class BackupEncryption:
 
     def archive(self, objects: ObjectStore) -> BackupStore:
         return BackupStore(EncryptedObjectStore(objects, archive_key(self._key)))
+
+    def with_key(self, access: ObjectStoreAccess) -> ObjectStoreAccess:
+        return ObjectStoreAccess(
+            access.url, {**access.keys, ARCHIVE_KEY: archive_key(self._key).secret.hex()}
+        )
 
     @property
     def key_id(self) -> str:

@@ -3,6 +3,7 @@
 from collections.abc import Collection
 
 from cluster.states import RestorePhase
+from cluster.volume_names import creating
 from control_plane.backup.restore_controller import RestoreController
 from control_plane.state.models.core import RestoreSpec, RestoreState
 from control_plane.state.models.node_reports import NodeReport, sizes_of
@@ -47,7 +48,10 @@ def restore_status(state: State, cluster: str, reports: Collection[NodeReport]) 
 
 def _last_attempt(state: State, cluster: str) -> RestoreStatus | None:
     for record in reversed(list(state.records.values())):
-        if (restored := record.volume.restored) is not None and restored.request.name == cluster:
+        if (restored := record.volume.restored) is not None and restored.request.name in (
+            cluster,
+            creating(cluster),
+        ):
             if restored.failed or record.volume.is_restoring:
                 return _status(
                     restored,

@@ -5,7 +5,6 @@ from typing import Final
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
-from backup.restore_plan import earliest_us
 from control_plane.backup.controller import BackupController
 from control_plane.backup.schedule_status import schedule_metrics, schedule_status
 from control_plane.backup.uploader import Uploader
@@ -110,7 +109,7 @@ def _status_of(uploader: Uploader, now_s: float) -> pb.BackupStatus:
     )
     if not usable:
         return status
-    status.earliest_s = earliest_us(usable[0]) / 1e6
+    status.earliest_s = uploader.earliest_us / 1e6
     status.gaps = sum(not (span.whole and span.bases) for span in spans[spans.index(usable[0]) : -1])
     if end is not None and end.span == usable[-1].number:
         status.lsn, status.log_bytes = end.mark.lsn, end.log_bytes

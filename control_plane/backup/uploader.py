@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final
 
 from backup.contents import BackupIndex, BaseBackupEntry, LogPosition, Span
+from backup.restore_plan import earliest_us
 from backup.store import BackupStore
 from control_plane.backup.base_backup import BaseCopier
 from control_plane.backup.log_chain import BackupContext, ChainEnd, LogChain
@@ -53,6 +54,11 @@ class Uploader:
     @property
     def index(self) -> BackupIndex:
         return self.log.index
+
+    @property
+    def earliest_us(self) -> int:
+        """The earliest restorable time; 0 if there is none."""
+        return next((earliest_us(it) for it in self.index.spans if it.bases and not self.log.is_gone), 0)
 
     @property
     def size_bytes(self) -> int:

@@ -172,7 +172,7 @@ class Clusters:
 
         Returns the restore point and the instance's name.
         """
-        async with self._creating(name, f"cannot copy {source}") as fork:
+        async with self.creating(name, f"cannot copy {source}") as fork:
             restore_point = await self._fork(source, fork, bound)
             return restore_point, await start_cluster(self._metadata, self._machines, name, fork, start)
 
@@ -189,7 +189,7 @@ class Clusters:
 
         Returns the name of its instance.
         """
-        async with self._creating(name, "cannot create a cluster") as fork:
+        async with self.creating(name, "cannot create a cluster") as fork:
             await self.forks.create_empty(fork, engine)
             return await start_cluster(self._metadata, self._machines, name, fork, start)
 
@@ -197,7 +197,7 @@ class Clusters:
         self, source: str, name: str, bound: Bound | None, finish: Rule = unchanged
     ) -> RestorePoint:
         """Create a snapshot. `finish` is applied in the transaction in which the snapshot gets its name."""
-        async with self._creating(name, f"cannot copy {source}") as fork:
+        async with self.creating(name, f"cannot copy {source}") as fork:
             restore_point = await self._fork(source, fork, bound)
             await self._metadata.change(
                 lambda state: finish(inherit_networks(rename(state, fork, name), name))
@@ -205,7 +205,7 @@ class Clusters:
             return restore_point
 
     @asynccontextmanager
-    async def _creating(self, name: str, action: str) -> AsyncIterator[str]:
+    async def creating(self, name: str, action: str) -> AsyncIterator[str]:
         """Yield the temporary name of a volume that is being created.
 
         After an error, the volume is deleted.
@@ -225,6 +225,9 @@ class Clusters:
 
     async def adopt_restored(self, name: str) -> None:
         """Turn the volume that a restore has prepared into a cluster. `main` already has its instances."""
+        if volume_names.is_creating(name):  # backup_clones.py does the rest
+            await self._metadata.change(assign_name, name)
+            return
 
         def finish(state: State) -> State:
             if why_no_gateway(state, name):
@@ -240,9 +243,10 @@ class Clusters:
 
     async def delete(self, name: str) -> None:
         """Remove the cluster's instances and delete its volumes, or delete a snapshot. Safe to retry."""
-        if (await self._metadata.state()).has_volume(volume_names.restoring(name)):
-            await self._metadata.change(rules.delete_volume, volume_names.restoring(name))
-            return
+        for restoring in volume_names.restoring_any(name):
+            if (await self._metadata.state()).has_volume(restoring):
+                await self._metadata.change(rules.delete_volume, restoring)
+                return
         if name == "" or name in (await self._metadata.state()).volume_names(MAIN_VOLUME):
             raise InvalidRequest("cannot delete main; stop it with `sixfold down`")
         async with self.lock(name):

@@ -52,7 +52,7 @@ def _check_cluster_rename(state: State, old: str, new: str) -> None:
     rules.check_name(new, action)
     for name in (old, new):
         operations.check_none_runs(state, name)
-    for taken in (new, volume_names.creating(new), volume_names.restoring(new)):
+    for taken in (new, volume_names.creating(new), *volume_names.restoring_any(new)):
         rules.check_name_unused(state, taken, action)
     if MAIN_VOLUME in (old, new):
         raise InvalidRequest(f"{action}: the first cluster is always called {MAIN_VOLUME}")

@@ -15,6 +15,7 @@ from cluster.security.passwords import SALT_BYTES
 from cluster.settings.parameters import NO_PARAMETERS, ClusterParameters, new_admin, validate_settings
 from control_plane.auth.authentication import current_principal
 from control_plane.clusters import capacity_rules
+from control_plane.clusters.backup_clones import BackupClones
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.clusters.renaming import Renamer
@@ -42,7 +43,7 @@ from control_plane.state.state import Rule, State
 from control_plane.state.subscriptions import start_subscriptions
 from control_plane.state.volumes.fork_points import RestorePoint
 from proto import clusters_pb2 as pb
-from proto.control_pb2 import AddInstanceReply, BacktrackReply, ForkVolumeReply
+from proto.control_pb2 import AddInstanceReply, BacktrackReply, ForkVolumeReply, Moment
 from proto.instance_pb2 import FetchReply
 from runtime.clock import Clock
 from runtime.network.addresses import host_and_port
@@ -74,13 +75,20 @@ class ClusterHandlers:
         self._clock = clock
         self._renamer = Renamer(metadata, clusters, controller, machines)
         self.warning_collector = WarningCollector(metadata, poller, machines)
+        self.backup_clones: BackupClones | None = None
+
+    async def _shown_state(self) -> State:
+        state = await self._metadata.state()
+        return self.backup_clones.with_pending(state) if self.backup_clones else state
 
     async def describe(self, request: pb.DescribeRequest) -> pb.DescribeReply:
-        found = describe_all(
-            await self._metadata.state(), self._poller, self._clusters.routing_table.targets()
-        )
+        state = await self._shown_state()
+        found = describe_all(state, self._poller, self._clusters.routing_table.targets())
         for cluster in found.cluster:
             cluster.encrypted = self._metadata.key is not None
+            if self.backup_clones:
+                cluster.ready &= cluster.name not in self.backup_clones.pending
+                cluster.backup_since_s = self.backup_clones.since_s(state, cluster.name)
         return found
 
     async def start_options(self, request: pb.MakeClusterRequest) -> ClusterStartOptions:
@@ -123,6 +131,14 @@ class ClusterHandlers:
             engine = parse_engine_name(request.engine)
             instance = await uninterrupted(self._clusters.create_empty(name, engine, start))
             return pb.MakeClusterReply(instance=instance)
+        if request.from_backup and self.backup_clones:
+            if request.at.lsn or not request.at.time_us:
+                raise InvalidRequest(f"cannot copy {source} from its backup without a time, or at an LSN")
+            restored, instance = await uninterrupted(
+                self.backup_clones.create(source, name, request.at.time_us, start)
+            )
+            landed = Moment(lsn=restored.lsn, time_us=restored.time_us)
+            return pb.MakeClusterReply(landed=landed, instance=instance)
         restore_point, instance = await uninterrupted(
             self._clusters.create(source, name, bound_of(request.at), start)
         )
@@ -311,7 +327,7 @@ class ClusterHandlers:
         return pb.ImportVersion(job=import_message(spec.importing), version=spec.import_version)
 
     async def get_records(self, request: pb.GetRecordsRequest) -> pb.GetRecordsReply:
-        api_records = records_for_clients(await self._metadata.state())
+        api_records = records_for_clients(await self._shown_state())
         keys = sorted(key for key in api_records if key.startswith(request.prefix))
         return pb.GetRecordsReply(record=[pb.Record(**asdict(api_records[key])) for key in keys])
 

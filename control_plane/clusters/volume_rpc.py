@@ -54,6 +54,8 @@ class VolumeHandlers:
             )
             cluster.endpoint = await self._clusters.routing_table.writer_address(volume.name)
             spec = state.records[volume.id].spec
+            if volume.restored and spec.source_number:
+                cluster.volume.source = state.source_of(volume.name)
             cluster.is_cluster, cluster.stopped = state.is_cluster(volume.name), spec.stopped
             cluster.expires_s, cluster.paused = spec.expires_s, spec.paused
             cluster.member = members.get(volume.name, "")

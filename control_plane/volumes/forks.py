@@ -119,7 +119,12 @@ class Forks:
                     is_own_commit = volume.origin and restore_point.point.lsn > volume.origin.lsn
                     if period_of(restore_point.commit_us) and is_own_commit:
                         return volume, restore_point, end
-        return await self._find_in(used, bound)
+        volume, restore_point, end = await self._find_in(used, bound)
+        if _is_in_expired_volume(state, used, restore_point, bound.time_us):
+            raise LsnCollected(
+                f"{source} was backtracked or reset after that time, and its earlier data has expired"
+            )
+        return volume, restore_point, end
 
     async def _find_in(self, record: VolumeRecord, bound: Bound) -> tuple[PlacedVolume, RestorePoint, LogEnd]:
         until_s = min(self._volumes.clock.now(), record.left[1] if record.left else math.inf)
@@ -179,6 +184,17 @@ class Forks:
                     await self._metadata.change(rules.delete_volume, forked.name)
                     raise
             await asyncio.sleep(_RETRY_S)
+
+
+def _is_in_expired_volume(state: State, record: VolumeRecord, found: RestorePoint, time_us: int) -> bool:
+    """Is the time between the volume's origin and its first use, when clients used one that is deleted now?"""
+    volume = record.volume
+    if record.number == volume.id or volume.origin is None or found.point.lsn != volume.origin.lsn:
+        return False
+    earlier = (each for each in state.records.values() if each.left and each.volume.id < volume.id)
+    return found.time_us < time_us < volume.first_opened_us and all(
+        it.number != record.number for it in earlier
+    )
 
 
 def format_restore_point(restore_point: RestorePoint) -> str:

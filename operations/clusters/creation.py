@@ -1,5 +1,6 @@
 """Creates a cluster or a clone, and waits until it serves."""
 
+import math
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -8,20 +9,39 @@ from launcher.data_directory import DataDirectory
 from operations.deployment.control_client import SLOW_S_MAX, ControlClient
 from operations.deployment.readiness import StillStarting, wait_until_ready
 from operations.errors import CommandFailed, Interrupted
-from operations.reporting import command
+from operations.reporting import activity, command, remark
 from operations.times import format_time
 from proto.clusters_pb2 import MakeClusterReply, MakeClusterRequest
 from proto.status_pb2 import ClusterStatus
+from runtime.loops import NO_DEADLINE_S
 from volume.errors import LsnCollected
 
 
-def make_cluster(client: ControlClient, request: MakeClusterRequest) -> MakeClusterReply:
-    """Create a cluster with a writer: a clone, or an empty one if the request has no source."""
+def make_cluster(
+    client: ControlClient, request: MakeClusterRequest, *, or_from_backup: bool = False
+) -> MakeClusterReply:
+    """Create a cluster with a writer: a clone, or an empty one if the request has no source.
+
+    With `or_from_backup`, a time before the source's history is restored from its backup, which takes longer.
+    """
     if not client.token:  # a clone token may not ask about `main`
         client.status()  # raises if the control plane is too old for this
     request.with_writer = True
     with explaining_early_times(client, request.source):
-        return client.ask(request, MakeClusterReply, SLOW_S_MAX)
+        try:
+            return client.ask(request, MakeClusterReply, SLOW_S_MAX)
+        except LsnCollected:
+            if not (or_from_backup and request.at.time_us):
+                raise
+        if 0 < _backup_since_s(client, request.source) <= request.at.time_us / 1e6:
+            remark(f"That time is before the history of {request.source}, so it is restored from the backup.")
+        request.from_backup = True
+        with activity(f"restoring {request.name}"):
+            return client.ask(request, MakeClusterReply, NO_DEADLINE_S)
+
+
+def _backup_since_s(client: ControlClient, source: str) -> float:
+    return next((each.backup_since_s for each in client.describe() if each.name == source), 0)
 
 
 def wait_for_new_cluster(
@@ -48,8 +68,16 @@ def explaining_early_times(client: ControlClient, source: str) -> Iterator[None]
             for each in client.clusters()
             if source in (each.volume.name, each.past_of) and each.volume.readable_since_s
         ]
-        if not earliest_times:
+        since_s, in_backup_s = min(earliest_times, default=math.inf), _backup_since_s(client, source)
+        text = (
+            f"the earliest restorable time of {source} is {format_time(since_s)}"
+            if earliest_times
+            else str(error)
+        )
+        if 0 < in_backup_s < since_s:
+            text += (
+                f"; with its backup, `sixfold clone NEW --at TIME` reaches back to {format_time(in_backup_s)}"
+            )
+        elif not earliest_times:
             raise
-        raise CommandFailed(
-            f"the earliest restorable time of {source} is {format_time(min(earliest_times))}"
-        ) from error
+        raise CommandFailed(text) from error

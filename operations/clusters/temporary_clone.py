@@ -59,7 +59,7 @@ def temporary_clone(
         name=name, source=source, at=Moment(time_us=time_us), is_staging=is_staging, keeps_wal=keeps_wal
     )
     with _owning(client, request):
-        created = make_cluster(client, request)
+        created = make_cluster(client, request, or_from_backup=is_staging)
         try:
             yield TemporaryClone(name, created.instance, created.landed.time_us)
         finally:

@@ -118,7 +118,7 @@ class _Cloning:
     def _create(self, request: MakeClusterRequest) -> int | None:
         """Return the restore point, or None if a concurrent run has created the clone first."""
         try:
-            return make_cluster(self._client, request).landed.time_us
+            return make_cluster(self._client, request, or_from_backup=True).landed.time_us
         except (InvalidRequest, NotAllowed):
             if self._renew(request):
                 return None

@@ -70,7 +70,7 @@ async def _backtrack(
             continue
         except InvalidRequest as error:
             raise invalid_cluster_state(str(error)) from error
-    raise too_early("InvalidParameterValue", cluster)
+    raise too_early("InvalidParameterValue", cluster, cluster.readable_since_s)
 
 
 async def _backtracks(control: ControlClient, cluster: pb.Cluster) -> list[Fields]:

@@ -1,16 +1,20 @@
-"""Snapshot restores, point-in-time restores and clones. All three fork a volume."""
+"""Snapshot restores, point-in-time restores and clones. They fork a volume, or else restore it from a backup."""
 
 import time
+from typing import Final
 
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_combination
 from api.rds.cluster.clusters import new_cluster
 from api.rds.descriptions import cluster_answer, cluster_fields
 from api.rds.inventory import Inventory, create, read_inventory
-from api.rds.restore.times import format_time, microseconds, too_early
+from api.rds.restore.times import earliest_restorable_s, format_time, microseconds, too_early
 from api.records import Fields
 from proto import clusters_pb2 as pb
-from volume.errors import LsnCollected
+from volume.errors import DeadlineExceeded, LsnCollected, NotRestorable
+
+_RESTORE_WAIT_S: Final = 20.0
+"""A longer restore from a backup continues after the response, and its cluster has the status `creating`."""
 
 
 async def restore_db_cluster_from_snapshot(control: ControlClient, given: Fields) -> Fields:
@@ -34,8 +38,25 @@ async def restore_db_cluster_to_point_in_time(control: ControlClient, given: Fie
     try:
         await create(control, request)
     except LsnCollected as error:
-        raise too_early("InvalidRestoreFault", source) from error
+        if time_s is None:
+            raise too_early("InvalidRestoreFault", source, earliest_restorable_s(source)) from error
+        await _restore_from_backup(control, request, source)
     return await cluster_answer(control, request.name)
+
+
+async def _restore_from_backup(
+    control: ControlClient, request: pb.MakeClusterRequest, source: pb.Cluster
+) -> None:
+    request.from_backup = True
+    try:
+        await create(control, request, _RESTORE_WAIT_S)
+    except LsnCollected as error:
+        raise too_early("InvalidRestoreFault", source, earliest_restorable_s(source)) from error
+    except NotRestorable as error:
+        raise ApiError("InvalidRestoreFault", str(error)) from error
+    except DeadlineExceeded:
+        if all(each.name != request.name for each in await control.describe()):
+            raise
 
 
 def _source(inventory: Inventory, given: Fields) -> pb.Cluster:

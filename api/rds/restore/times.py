@@ -15,6 +15,15 @@ def format_time(time_s: float) -> str:
     return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
-def too_early(code: str, cluster: pb.Cluster) -> ApiError:
-    since = f", which is {format_time(cluster.readable_since_s)}" if cluster.readable_since_s else ""
-    return ApiError(code, f"that time is before the earliest restorable time of {cluster.name}{since}")
+def earliest_restorable_s(cluster: pb.Cluster) -> float | None:
+    """Return how far back a point-in-time restore reaches, in the cluster's history or in its backup."""
+    return min(filter(None, (cluster.readable_since_s, cluster.backup_since_s)), default=None)
+
+
+def too_early(code: str, cluster: pb.Cluster, since_s: float | None) -> ApiError:
+    text = f"that time is before the earliest restorable time of {cluster.name}"
+    if since_s:
+        text += f", which is {format_time(since_s)}"
+    if (earliest_s := earliest_restorable_s(cluster)) and earliest_s != since_s:
+        text += f"; with its backup, RestoreDBClusterToPointInTime reaches back to {format_time(earliest_s)}"
+    return ApiError(code, text)

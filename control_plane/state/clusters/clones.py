@@ -80,7 +80,7 @@ def set_login(state: State, name: str, login: CloneLogin | None) -> State:
     if login is None:
         return state
     check_format_11(state, "a clone's own password")
-    if state.volume(name).origin is None or state.spec(name).is_staging:
+    if not (state.volume(name).origin or state.spec(name).source_number) or state.spec(name).is_staging:
         raise InvalidRequest(f"cannot set a login for {name}: it is not a clone that admits users")
     check_login(state.engine_of(name), login)
     options = state.spec(name).options

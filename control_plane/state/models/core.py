@@ -131,7 +131,7 @@ class ClusterSpec:
     prepare_script: str | None = field(default=None, repr=False)
     """The script of a prepared clone. Every reset must run it again."""
     source_number: int = 0
-    """The number of a prepared clone's source. The origin of its volume is only the staging clone."""
+    """The number of a clone's source, if its volume was forked from a staging clone, or restored from a backup."""
     creator: tuple[str, int] | None = None
     """The name of the clone token that has created it, and the number of that token's source."""
     login: CloneLogin | None = None
