@@ -285,6 +285,34 @@ def restore(world: World) -> None:
     world.erase(rescued)
 
 
+@operation(0.5, LONG_WEIGHTS)
+def clone_from_backup(world: World) -> None:
+    """Clone a time that only the backup has, because a backtrack has undone it and the window has passed."""
+    region = world.primary
+    with world.uninterrupted():
+        name = _create(world, region, region.ledger.main.rows, "clone")
+        back_up(world, region, name)
+        kept = region.ledger.clusters[name].history[-1]
+        world.write(region, name)
+        undone = back_up(world, region, name).points[-1]
+        region.succeed("clusters", "set", name, "--retention", "30 s")
+        world.command(region, "backtrack", kept.time, "--cluster", name)
+
+    def has_expired() -> None:
+        if (
+            "clone NEW --at"
+            not in region.execute("sql", "--cluster", name, "--at", undone.time, "SELECT 1").stderr
+        ):
+            raise NotYet(f"{name} still has that time")
+
+    eventually("no refusal", has_expired)
+    with world.uninterrupted():
+        new = _create(world, region, undone.rows, "clone", "--cluster", name, "--at", undone.time)
+    for each in (name, new):  # their short window would fail other operations
+        region.succeed("clusters", "delete", each)
+        del region.ledger.clusters[each]
+
+
 @operation(0.5)
 def verify(world: World) -> None:
     region, chosen, _ = _any_backup(world)
