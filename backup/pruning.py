@@ -4,7 +4,9 @@ The process may be killed at any point, and two may run concurrently. A backup c
 listings are processed page by page.
 """
 
+import asyncio
 from contextlib import aclosing
+from itertools import islice
 from typing import Final, NamedTuple
 
 from backup.contents import BackupIndex, Span
@@ -18,6 +20,7 @@ from volume.ids import Lsn
 _MERGE_PERIOD_US: Final = 6 * 3600 * 10**6
 """Earlier runs have examined older log. What they have missed stays as it is, which costs a restore only requests."""
 
+_NAMES_AT_ONCE: Final = 10_000
 _EXISTS_MAX: Final = 32
 """Up to this many objects are confirmed without a listing."""
 
@@ -77,20 +80,23 @@ class KeptObjects:
         for folder in ("layers", "joined") if len(known) - before > _EXISTS_MAX else ():
             async for page in self._archive.objects.listing(folder):
                 known |= {name: True for name in page if name in known}
-        await self._confirm_unlisted(index)
+        names = iter(known)
+        while batch := list(islice(names, _NAMES_AT_ONCE)):
+            for name in [each for each in batch if not known[each]]:
+                await self._confirm_unlisted(index, name)
+            await asyncio.sleep(0)
 
-    async def _confirm_unlisted(self, index: BackupIndex) -> None:
+    async def _confirm_unlisted(self, index: BackupIndex, name: str) -> None:
         archive = self._archive
-        for name in [name for name, is_confirmed in self._is_confirmed.items() if not is_confirmed]:
-            if await archive.exists(name):
-                self._is_confirmed[name] = True
-                continue
-            if not await archive.is_newest(index):
-                raise VolumeBusy(f"check {archive.url}: another process has pruned the backup meanwhile")
-            raise ArchiveDamaged(
-                f"the backup at {archive.url} is damaged: {name} is missing, so nothing is deleted."
-                " Put the object back, or begin a new backup in an empty location"
-            )
+        if await archive.exists(name):
+            self._is_confirmed[name] = True
+            return
+        if not await archive.is_newest(index):
+            raise VolumeBusy(f"check {archive.url}: another process has pruned the backup meanwhile")
+        raise ArchiveDamaged(
+            f"the backup at {archive.url} is damaged: {name} is missing, so nothing is deleted."
+            " Put the object back, or begin a new backup in an empty location"
+        )
 
 
 class Deletion(NamedTuple):

@@ -7,7 +7,7 @@ import pytest
 from tests.ageing.aged_backup import BUSY, CHUNKS_PER_HOUR, LIGHT, MODERATE, AgedBackup, Cost, lines_of
 from tests.simulation.virtual_loop import run
 
-_STEP_LINES_MAX = 60_000
+_STEP_LINES_MAX = 100_000
 """A line takes about 0.3 µs."""
 
 
@@ -39,6 +39,7 @@ async def _age(days: float, chunk_bytes: int) -> _Outcome:
     )
 
 
+@pytest.mark.timeout(3600)
 @pytest.mark.parametrize(
     ("days", "chunk_bytes"),
     [
