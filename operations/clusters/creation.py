@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from launcher.data_directory import DataDirectory
@@ -31,13 +31,18 @@ def make_cluster(
         try:
             return client.ask(request, MakeClusterReply, SLOW_S_MAX)
         except LsnCollected:
-            if not (or_from_backup and request.at.time_us):
-                raise
-        if 0 < _backup_since_s(client, request.source) <= request.at.time_us / 1e6:
-            remark(f"That time is before the history of {request.source}, so it is restored from the backup.")
-        request.from_backup = True
-        with activity(f"restoring {request.name}"):
-            return client.ask(request, MakeClusterReply, NO_DEADLINE_S)
+            if or_from_backup and request.at.time_us:
+                with suppress(LsnCollected):  # the first error says why the history lacks that time
+                    return _clone_from_backup(client, request)
+            raise
+
+
+def _clone_from_backup(client: ControlClient, request: MakeClusterRequest) -> MakeClusterReply:
+    if 0 < _backup_since_s(client, request.source) <= request.at.time_us / 1e6:
+        remark(f"That time is before the history of {request.source}, so it is restored from the backup.")
+    request.from_backup = True
+    with activity(f"restoring {request.name}"):
+        return client.ask(request, MakeClusterReply, NO_DEADLINE_S)
 
 
 def _backup_since_s(client: ControlClient, source: str) -> float:
