@@ -301,7 +301,7 @@ def clone_from_backup(world: World) -> None:
     def has_expired() -> None:
         if (
             "clone NEW --at"
-            not in region.execute("sql", "--cluster", name, "--at", undone.time, "SELECT 1").stderr
+            not in region.execute("sql", "--cluster", name, "--at", undone.time, "SELECT 1").stdout
         ):
             raise NotYet(f"{name} still has that time")
 
