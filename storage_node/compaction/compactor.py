@@ -21,11 +21,13 @@ from storage_node.compaction.pace import (
     SLICE_S,
     STEADY_DELTAS,
     URGENT_DELTAS,
+    backlog_for,
     share_of_disk,
     sleep_after,
 )
 from storage_node.compaction.sharing import LayerSharing
 from storage_node.layers.compaction import BULK_PER_DELTA, Exemptions, Plan
+from storage_node.layers.coverage import size_of
 from storage_node.layers.image_writing import write_image
 from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, LayerWriter
 from storage_node.layers.layer_scan import LayerScan
@@ -69,7 +71,7 @@ _SURVEY_S: Final = 1.0
 """The backlogs are counted at most this often, because a node may have thousands of segments."""
 
 _COLLECT_S: Final = 10.0
-"""Under load an image takes minutes. Meanwhile the garbage of the other segments is collected this often."""
+"""Under load an image takes minutes. Meanwhile the garbage of all segments is collected this often."""
 
 _OPENING_S: Final = 10.0
 """A new writer may still be starting for this long after it has requested a promise."""
@@ -88,10 +90,15 @@ _DEFERRED_S_MAX: Final = 600.0
 """A contended disk defers a step for at most this long. A later step would need a larger share of the disk."""
 
 
-def backlog_of(segment: SegmentStore) -> int:
+def waiting_deltas(segment: SegmentStore) -> int:
     """Return the number of deltas that wait for an image. Those of a load count less, because they slow reads less."""
     backlog = segment.layers.backlog
     return backlog.deltas - len(backlog.bulk) + len(backlog.bulk) // BULK_PER_DELTA
+
+
+def backlog_of(segment: SegmentStore) -> int:
+    """Return the `waiting_deltas`, or more if they are large compared with the segment's live pages."""
+    return max(waiting_deltas(segment), backlog_for(segment.planner.filled(segment.chain.timeline)))
 
 
 def _frees_expired_history(segment: SegmentStore, wanted: Plan) -> bool:
@@ -277,7 +284,7 @@ class Compactor:
             return None
         if self._saves_requests and not self._is_worth_requests(segment, wanted):
             return None
-        if self._host.spare_bytes < sum(info.size_bytes for info in wanted.inputs):
+        if self._host.spare_bytes < min(size_of(wanted.inputs), segment.planner.state_size.live_bytes):
             return None  # the remaining space is reserved for the log
         return wanted
 
@@ -311,7 +318,9 @@ class Compactor:
         ends, backlog = self._sharing.shared_ends(segment), segment.layers.backlog
         needed = _HISTORY_BYTES + COPIES * min(backlog.bulk_bytes, _STEP_BYTES)
         bulk = backlog.bulk if backlog.bulk and self._host.free_bytes >= needed else frozenset()
-        return Exemptions(segment.layers.inherited_end if ends else LSN_ZERO, ends, bulk)
+        live_bytes = segment.planner.state_size.live.size_bytes
+        lacks_room = bool(live_bytes) and self._host.spare_bytes < live_bytes
+        return Exemptions(segment.layers.inherited_end if ends else LSN_ZERO, ends, bulk, lacks_room)
 
     async def _make_image(self, segment: SegmentStore, wanted: Plan) -> None:
         timeline = segment.chain.timeline
@@ -361,7 +370,7 @@ class Compactor:
                 await self._give_way(size, worked_s)
             await (self._pace() if count else self._sleep())
             if self._clock.monotonic() >= self._collected_s + _COLLECT_S:
-                await self._collect_garbage(busy=segment)
+                await self._collect_garbage()
             if writer.file.size - synced >= _SYNC_BYTES:
                 synced, worked_s = writer.file.size, self._worked_s
                 await writer.file.sync()
@@ -381,10 +390,11 @@ class Compactor:
                     return False
         return True
 
-    async def _collect_garbage(self, busy: SegmentStore) -> None:
-        """Drop the unneeded layers of all segments but the one that is getting an image, and note if a step is overdue.
+    async def _collect_garbage(self) -> None:
+        """Drop the unneeded layers of all segments, and note if a step is overdue.
 
-        A segment that still has to offer images keeps its layers: linking one now could change the busy segment.
+        A step reads only the current state, so this removes none of its layers. A segment that still has to offer
+        images keeps its layers: linking one now could change the segment that is getting an image.
         """
 
         async def collect(segment: SegmentStore) -> None:
@@ -393,7 +403,7 @@ class Compactor:
                 return
             if _frees_expired_history(segment, wanted):
                 self._is_overdue = True
-            elif wanted.kind == "drop" and segment is not busy and not self._sharing.has_offers(segment):
+            elif wanted.kind == "drop" and not self._sharing.has_offers(segment):
                 await layer_changes.finish(segment, wanted, None)
 
         self._is_overdue = False

@@ -6,11 +6,11 @@ step finds them by that identity.
 """
 
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Set
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence, Set
 from contextlib import closing, suppress
 from functools import partial
 from itertools import filterfalse
-from typing import Final
+from typing import Final, TypeVar
 
 from runtime.logs import get_logger
 from storage_node.compaction.cold_chunks import (
@@ -23,7 +23,7 @@ from storage_node.compaction.cold_chunks import (
     seems_colder,
 )
 from storage_node.layers.compressed_file import COMPRESSED_FORMAT, CompressedWriter, chunks_of, original_of
-from storage_node.layers.coverage import Identity
+from storage_node.layers.coverage import Identity, LayerInfo
 from storage_node.layers.layer_file import LOG_FORMAT
 from storage_node.segment.condition import SegmentHealth
 from storage_node.store import layer_changes
@@ -41,12 +41,15 @@ _UNFINISHED: Final = "incoming/compressed"
 _CHANGED_MAX: Final = 128
 """Compaction waits for a plan, so one plan looks at no more changed segments than this."""
 
+_LAYERS_PER_STEP: Final = 256
+
 _PLAN_EVERY_S: Final = 15.0
 _LAYER_BYTES_MAX: Final = GIB
 """Compaction waits for a step, and a restart discards an unfinished one. Only merged images are larger than this."""
 
 _SYNC_BYTES: Final = 8 * MIB
 
+_T = TypeVar("_T")
 _LayerKey = tuple[GroupId, Identity]
 
 
@@ -104,17 +107,20 @@ class Compressor:
         holders = defaultdict[_LayerKey, list[LayerHolder]](list)
         searched = set[_LayerKey]()
         for segment in self._host.segments_in(group):
-            if segment.failed is None:
-                with suppress(CorruptPage, VolumeBusy), segment.condition.detecting_corruption():
-                    names = _searched_in(segment)
-                    for holder in _holders_in(segment):
-                        holders[key := _key_of(holder)].append(holder)
-                        if holder.info.name in names:
-                            searched.add(key)
-                await self._pace()
+            for layers in _portions(segment.layers.local):
+                if segment.failed is None:
+                    with suppress(CorruptPage, VolumeBusy), segment.condition.detecting_corruption():
+                        names = _searched_in(segment)
+                        for holder in _holders_of(segment, layers):
+                            holders[key := _key_of(holder)].append(holder)
+                            if holder.info.name in names:
+                                searched.add(key)
+                    await self._pace()
         if sampled := self._sampled.pop(group, None):
             self._sampled[group] = {id: depths for id, depths in sampled.items() if (group, id) in holders}
-        self._planned += [each for key, each in holders.items() if _may_need_step(each, key in searched)]
+        for keys in _portions(list(holders)):
+            self._planned += [holders[key] for key in keys if _may_need_step(holders[key], key in searched)]
+            await self._pace()
 
     async def _examine(self, holders: list[LayerHolder]) -> bool:
         """Rewrite the layer if that is worthwhile. Raises CorruptPage, OSError."""
@@ -196,11 +202,12 @@ class Compressor:
     async def _distribute(self, key: _LayerKey, crc: int) -> None:
         """Switch all current holders of the layer to the new file, including forks that were
         created while it was written."""
+        group, (_, _, lsn_to, _, _) = key
         holders = [
             holder
-            for segment in self._host.segments_in(key[0])
+            for segment in self._host.segments_in(group)
             if segment.failed is None
-            for holder in _holders_in(segment)
+            for holder in _holders_of(segment, segment.layers.ending_at(lsn_to))
             if _key_of(holder) == key
         ]
         if all(self._may_compress(holder.segment) for holder in holders):
@@ -215,8 +222,14 @@ class Compressor:
             self._host.disk.remove(_UNFINISHED)
 
 
-def _holders_in(segment: SegmentStore) -> list[LayerHolder]:
-    return [LayerHolder(segment, info) for info in segment.layers.local]
+def _portions(items: Sequence[_T]) -> Iterator[Sequence[_T]]:
+    return (items[at : at + _LAYERS_PER_STEP] for at in range(0, len(items), _LAYERS_PER_STEP))
+
+
+def _holders_of(segment: SegmentStore, layers: Iterable[LayerInfo]) -> list[LayerHolder]:
+    """Return a holder for each of these layers that the segment has on its disk."""
+    holders = (LayerHolder(segment, info) for info in layers if info.name not in segment.layers.remote)
+    return [holder for holder in holders if holder.is_current]
 
 
 def _searched_in(segment: SegmentStore) -> set[str]:

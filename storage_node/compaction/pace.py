@@ -45,6 +45,22 @@ URGENT_DELTAS: Final = 128
 """From this backlog on, a saturated disk defers no step, and compaction's share of it grows until OVERLOAD_DELTAS."""
 
 
+_STEADY_FILLED: Final = 0.4
+_OVERLOAD_FILLED: Final = 0.8
+_FULL_DELTAS: Final = OVERLOAD_DELTAS + 250
+"""With this backlog, writers are as slow as they get (volume_client/writing/bulk_pace.py)."""
+
+
+def backlog_for(filled: float) -> int:
+    """Return the backlog that is as urgent as deltas that fill this share of their room (layers/state_size.py)."""
+    beyond = filled - _OVERLOAD_FILLED
+    if beyond > 0:
+        return OVERLOAD_DELTAS + int(beyond / (1 - _OVERLOAD_FILLED) * (_FULL_DELTAS - OVERLOAD_DELTAS))
+    return OVERLOAD_DELTAS + int(
+        beyond / (_OVERLOAD_FILLED - _STEADY_FILLED) * (OVERLOAD_DELTAS - STEADY_DELTAS)
+    )
+
+
 def share_of_disk(backlog: int) -> float:
     slack = (OVERLOAD_DELTAS - backlog) / (OVERLOAD_DELTAS - URGENT_DELTAS)
     return float(BACKGROUND_SHARE ** min(1.0, max(0.0, slack)))

@@ -7,7 +7,8 @@ LSN, then that image, then older layers below the image's range. It skips the ot
 An image is made of whole layers: every layer lies either inside or outside its range.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -51,9 +52,10 @@ class LayerInfo:
 CountedEnd = Callable[[LayerInfo], Lsn]
 """Returns the last valid LSN of a layer. An image has only one LSN, so the result is 0 if that is annulled."""
 
-SPARSE_DELTAS: Final = 32
-"""An image with fewer deltas than this in its range is removed once a larger image covers it. Historical reads must
-then search these deltas, but the history takes less space."""
+SPARSE_DELTAS: Final = 320
+_HISTORY_PARTS: Final = 6
+"""The history keeps an image after at most this many deltas, and after at most this part of all its deltas. The first
+bounds the layers of a historical read. The second bounds the step by which the history can be shortened."""
 
 NEWEST: Final = Lsn(2**63 - 1)
 """A value above every LSN."""
@@ -65,6 +67,8 @@ class RetainedHistory:
 
     since: Lsn
     points: frozenset[Lsn] = frozenset()
+    collected: Lsn = LSN_ZERO
+    """Layers below this LSN may be gone already, even if `since` is lower."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +108,13 @@ def seen_at(layers: Iterable[LayerInfo], lsn: Lsn, counted_end: CountedEnd) -> l
                 continue
             below = info.lsn_from
         found.append(info)
+        if not below:
+            break
     return found
+
+
+def size_of(layers: Iterable[LayerInfo]) -> int:
+    return sum(info.size_bytes for info in layers)
 
 
 def base_of(images: Iterable[LayerInfo], kept: RetainedHistory) -> list[LayerInfo]:
@@ -114,25 +124,59 @@ def base_of(images: Iterable[LayerInfo], kept: RetainedHistory) -> list[LayerInf
 
 def unneeded(
     layers: Sequence[LayerInfo], kept: RetainedHistory, vdl: Lsn, counted_end: CountedEnd
-) -> list[LayerInfo]:
-    """Return the layers that can be removed. `layers` are all of the segment's, newest first."""
+) -> Iterator[LayerInfo]:
+    """Yield the layers that can be removed, oldest first. `layers` are all of the segment's, newest first."""
     images = [info for info in layers if info.kind == "image" and counted_end(info)]
-    base = base_of(images, kept)
+    base = seen_at(base_of(images, kept), NEWEST, counted_end)
+    base_end = base[0].lsn_to if base else -1
     pinned = {info.name for point in kept.points for info in seen_at(layers, point, counted_end)}
-    starts = unbroken_starts(layers)
+    surplus = _surplus(images, unbroken_starts(layers)[::-1], max(kept.since, kept.collected))
+    for info in reversed(layers):
+        if info.lsn_to > vdl:  # above the VDL, annulled log may become valid again
+            return
+        if info.name not in pinned and (
+            info.name in surplus
+            or ((end := counted_end(info)) <= base_end and any(_covers(image, info, end) for image in base))
+        ):
+            yield info
 
-    def is_unneeded(info: LayerInfo) -> bool:
-        if info.lsn_to > vdl or info.name in pinned:  # above the VDL, annulled log may become valid again
-            return False
-        if any(_covers(image, info, counted_end(info)) for image in base):
-            return True
-        return info.kind == "image" and any(
-            image.lsn_to == info.lsn_to or (info.lsn_to > kept.since and _is_sparse(info, starts))
-            for image in images
-            if _covers(image, info, info.lsn_to)
-        )
 
-    return [info for info in layers if is_unneeded(info)]
+def _surplus(images: list[LayerInfo], starts: list[Lsn], since: Lsn) -> set[str]:
+    """Return the names of the images that historical reads can do without. `starts` are the `unbroken_starts`, reversed.
+
+    Reads need the image at which the history or its deltas begin. They can replace any later one with deltas.
+    """
+    widest = {image.lsn_to: image for image in reversed(images)}
+    ends = list(widest)
+    begin = max([starts[0], *ends[: bisect_right(ends, since)][-1:]])
+    first = bisect_left(ends, begin) + 1 if begin else 0
+    needed = set(ends[:first])
+    later, after = [widest[end] for end in ends[first:]], ends[first - 1] if 0 < first <= len(ends) else begin
+    for image in _spaced(later, starts, after):
+        while image.lsn_to not in needed:  # with the images below it, so that no read finds deltas there
+            needed.add(image.lsn_to)
+            if below := bisect_right(ends, image.lsn_from):
+                image = widest[ends[below - 1]]
+    return {
+        image.name
+        for image in images
+        if image.lsn_to not in needed or widest[image.lsn_to].lsn_from < image.lsn_from
+    }
+
+
+def _spaced(images: list[LayerInfo], starts: list[Lsn], after: Lsn) -> Iterator[LayerInfo]:
+    """Select few of these ascending images, and the last one, with short gaps from `after` on.
+
+    Within a gap, the image that begins lowest is best, because it needs the fewest others below it.
+    """
+    places = [bisect_left(starts, image.lsn_to) for image in images]
+    place, at = bisect_left(starts, after), 0
+    gap = min(SPARSE_DELTAS, (len(starts) - place) // _HISTORY_PARTS)
+    while at < len(images):
+        within = range(at, bisect_right(places, place + gap, at + 1))
+        at = min(reversed(within), key=lambda each: images[each].lsn_from)
+        yield images[at]
+        place, at = places[at], at + 1
 
 
 def _covers(image: LayerInfo, info: LayerInfo, end: Lsn) -> bool:
@@ -167,9 +211,3 @@ def unbroken_starts(layers: Sequence[LayerInfo]) -> list[Lsn]:
                 break
             starts.append(info.lsn_from)
     return starts
-
-
-def _is_sparse(image: LayerInfo, starts: Sequence[Lsn]) -> bool:
-    """Return whether all deltas of the image's range still exist, and are few."""
-    inside = sum(image.lsn_from <= start < image.lsn_to for start in starts)
-    return starts[-1] <= image.lsn_from and inside < SPARSE_DELTAS

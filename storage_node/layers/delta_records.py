@@ -5,17 +5,19 @@ from array import array
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from storage_node.layers.coverage import LayerInfo
+from storage_node.layers.coverage import CountedEnd, LayerInfo
 from storage_node.layers.layer_directory import LayerDirectory
 from storage_node.segment.chain import KeyRun, key_runs
 from volume.ids import LSN_ZERO, Epoch, Lsn
 from volume.redo_record import NO_COMMIT, Commit, RedoRecord, iter_records, key_of
 from volume.timeline import EMPTY_TIMELINE, Timeline
 
+_RECORDS_PER_STEP: Final = 1024
 
-class _Index(NamedTuple):
+
+class DeltaIndex(NamedTuple):
     """The LSNs of one delta layer's records, and the LSNs and stamps of its commits. All are ascending, and include
     annulled ones."""
 
@@ -23,6 +25,17 @@ class _Index(NamedTuple):
     lsns: "array[int]"
     commit_lsns: "array[int]"
     commit_stamps: "array[int]"
+
+    def commits_around(self, lsn: Lsn, time_us: int, timeline: Timeline) -> tuple[Commit, Commit]:
+        """Return the last valid commit up to this LSN and stamp, and the next valid one. Either may be NO_COMMIT."""
+        lsns, stamps = self.commit_lsns, self.commit_stamps
+
+        def first_valid(places: range) -> Commit:
+            valid = (at for at in places if timeline.counts(Lsn(lsns[at])))
+            return next((Commit(Lsn(lsns[at]), stamps[at]) for at in valid), NO_COMMIT)
+
+        count = min(bisect_right(lsns, lsn), bisect_right(stamps, time_us))
+        return first_valid(range(count)[::-1]), first_valid(range(count, len(lsns)))
 
 
 class DeltaRecords:
@@ -35,8 +48,8 @@ class DeltaRecords:
         self._ends_in = Epoch(0)
         self._runs: dict[str, list[KeyRun]] = {}
         """The runs of delta layers that `read_runs` has read."""
-        self._index: _Index | None = None
-        """Of the layer that `commits_of` has read last. The search for a restore point asks for it several times."""
+        self._index: DeltaIndex | None = None
+        """Of the layer that `read_index` has read last. The search for a restore point asks for it several times."""
 
     def release_memory(self) -> None:
         self._index = None
@@ -56,25 +69,36 @@ class DeltaRecords:
             end = self._ends[info.name] = last.lsn if last else LSN_ZERO
         return end
 
+    def counted_ends(self, timeline: Timeline) -> CountedEnd:
+        """Return `counted_end` as a function that is cheap enough for all layers."""
+        counts = timeline.counts
+        return lambda info: info.lsn_to if counts(info.lsn_to) else self.counted_end(info, timeline)
+
     def records_of(self, name: str, timeline: Timeline = EMPTY_TIMELINE) -> list[RedoRecord]:
         """Return the records of one delta layer that are valid in the timeline, in LSN order."""
         reader = self._folder.whole(name)
         found = (record for entry in reader.entries() for record in iter_records(reader.blob(entry)))
         return sorted((each for each in found if timeline.counts(each.lsn)), key=attrgetter("lsn"))
 
-    def commits_of(self, name: str, timeline: Timeline) -> list[Commit]:
-        """Return the valid commits of one delta layer, ascending."""
-        if self._index is None or self._index.name != name:
-            commits = commits_in(records := self.records_of(name))
-            self._index = _Index(
-                name,
-                array("Q", (each.lsn for each in records)),
-                array("Q", (each.lsn for each in commits)),
-                array("Q", (each.time_us for each in commits)),
-            )
-            self._folder.cache.charge(self, self._index.lsns.itemsize * (len(records) + 2 * len(commits)))
-        pairs = zip(map(Lsn, self._index.commit_lsns), self._index.commit_stamps, strict=True)
-        return [Commit(lsn, stamp) for lsn, stamp in pairs if timeline.counts(lsn)]
+    async def read_index(self, name: str) -> DeltaIndex | None:
+        """Read all records of one delta layer, in small steps. Return None if the layer is removed meanwhile."""
+        if self._index is not None and self._index.name == name:
+            return self._index
+        reader, lsns, stamps = self._folder.whole(name), list[int](), dict[int, int]()
+        for record in (each for entry in reader.entries() for each in iter_records(reader.blob(entry))):
+            lsns.append(record.lsn)
+            if record.is_cpl:
+                stamps[record.lsn] = record.commit_stamp[0]
+            if len(lsns) % _RECORDS_PER_STEP == 0:
+                await asyncio.sleep(0)
+                if self._folder.readers.get(name) is not reader:
+                    return None
+        commit_lsns = array("Q", sorted(stamps))
+        commit_stamps = array("Q", map(stamps.__getitem__, commit_lsns))
+        await asyncio.sleep(0)
+        index = self._index = DeltaIndex(name, array("Q", sorted(lsns)), commit_lsns, commit_stamps)
+        self._folder.cache.charge(self, index.lsns.itemsize * (len(lsns) + 2 * len(stamps)))
+        return index
 
     def last_counted(self, name: str, limit: Lsn, timeline: Timeline) -> Lsn:
         """Return the last valid LSN of one delta layer at or below `limit`, or 0."""

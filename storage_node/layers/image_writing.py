@@ -32,7 +32,7 @@ def write_image(
 ) -> Iterator[None]:
     """Write the layer of an "images" or "merge" plan. Yield after every few pages, so that the caller can throttle."""
     scan = scan or LayerScan(layers.folder.cache)
-    among = wanted.inputs if wanted.kind == "merge" else None
+    among = wanted.inputs if all(info.kind == "image" for info in wanted.inputs) else None
     lsn, write = wanted.lsn_to, _write_blocks if writer.format == BLOCKS_FORMAT else _write_pages
 
     def read_singly(pages: list[PageNumber]) -> Mapping[PageNumber, PageParts]:

@@ -68,7 +68,7 @@ class LayerDirectory:
             self.cache.clear()
         self.cache = cache
 
-    def open(self, names: Sequence[str]) -> list[str]:
+    async def open(self, names: Sequence[str]) -> list[str]:
         """Open these layers, and remove all others. Return the names of those that are missing or corrupt."""
         named, here = set(names), self._disk.list(self._folder)
         # The names of missing layers stay reserved, too, until a peer's layers replace them.
@@ -77,7 +77,9 @@ class LayerDirectory:
             if name.endswith(".layer") and name not in named:
                 self._disk.remove(self.path(name))
         bad = []
-        for name in names:
+        for count, name in enumerate(names, 1):
+            if count % _OPENED_PER_STEP == 0:
+                await asyncio.sleep(0)
             try:
                 self.readers[name] = self._reader(name)
             except (VolumeError, OSError) as error:

@@ -10,7 +10,7 @@ from typing import Final
 
 from proto import storage_pb2 as pb
 from storage_node.node import StorageNode
-from storage_node.store.history import CommitBound, commit_reader, last_commit, next_stamp_in
+from storage_node.store.history import CommitBound, CommitReader, last_commit, next_stamp_in
 from storage_node.store.segment_store import SegmentStore
 from volume.errors import NotYetComplete, VolumeError
 from volume.ids import GroupId, Lsn, VolumeId
@@ -130,9 +130,9 @@ async def _look_back(segment: SegmentStore, request: pb.LookBackRequest) -> pb.L
         raise NotYetComplete(f"look back in {segment.id}: its history is still being copied")
     timeline, bound = Timeline.decode(request.timeline), CommitBound(lsn, request.time_us)
     with segment.condition.detecting_corruption():
-        commits_of = commit_reader(segment, timeline)
-        next_stamp = await next_stamp_in(segment, bound, timeline, commits_of) if request.wants_next else None
-        commit = await last_commit(segment, bound, timeline, commits_of)
+        reader = CommitReader(segment, timeline)
+        next_stamp = await next_stamp_in(segment, bound, timeline, reader) if request.wants_next else None
+        commit = await last_commit(segment, bound, timeline, reader)
         end = segment.last_record(lsn, timeline)
     # `promised` is read last, so a newer writer that gets its promise later will also see everything reported here.
     return pb.LookBackReply(

@@ -1,12 +1,23 @@
-"""Plans the compaction of one segment. layers/compaction.py has the rules, and compactor.py runs the steps."""
+"""Plans the compaction of one segment. layers/compaction.py and state_size.py have the rules, and compactor.py runs the steps."""
 
+from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
-from functools import partial
+from typing import Final
 
+from storage_node.layers import state_size
 from storage_node.layers.compaction import NO_EXEMPTIONS, Exemptions, Plan, plan
+from storage_node.layers.coverage import NEWEST, LayerInfo, RetainedHistory, size_of
 from storage_node.layers.layer_map import LayerMap
+from storage_node.layers.state_size import StateSize, live_pages
 from storage_node.segment.chain import Chain
 from storage_node.store.retention import Retention
+from volume.errors import VolumeError
+from volume.ids import Lsn
+from volume.timeline import Timeline
+
+_STALE_SHARE: Final = 1 / 16
+"""The live pages are estimated again when the size of the current state has changed by this share."""
 
 
 class CompactionPlanner:
@@ -17,6 +28,10 @@ class CompactionPlanner:
         """The number of layers searched since the last image was written, summed over the pages read."""
         self.extra_reads = 0
         """The reads of a saturated disk that an image would have saved, less those that have paid for a step."""
+        self.state_size = StateSize()
+        """As it was last measured."""
+        self._measured: Sequence[LayerInfo] = ()
+        self._estimated_at_bytes = 0
         self._deferred_since_s: float | None = None
         """When a saturated disk first deferred the next step."""
         self._layers = layers
@@ -44,6 +59,15 @@ class CompactionPlanner:
         if not has_backlog:
             self._deferred_since_s = None
 
+    def filled(self, timeline: Timeline) -> float:
+        """Return the share of their room that the segment's own deltas fill, or 0 if that is unknown."""
+        backlog = self._layers.backlog
+        if backlog.own_bytes and not self._layers.remote:
+            with suppress(VolumeError, OSError):  # the next plan reports it
+                self._measure(self._layers.seen_at(NEWEST, timeline))
+                return self.state_size.filled(backlog.own_bytes, min(backlog.own_bytes, backlog.bulk_bytes))
+        return 0.0
+
     def next_step(self, chain: Chain, exempt: Exemptions = NO_EXEMPTIONS) -> Plan | None:
         """Return the next compaction step, or None if there is nothing to do."""
         layers, kept = self._layers, self._retention.kept
@@ -55,9 +79,23 @@ class CompactionPlanner:
         vdl, since = (min(lsn, layers.complete_lsn) for lsn in (chain.known_vdl, since))
         facts = layers.layers, chain.timeline.epoch, vdl, since, kept.points, exempt
         if facts != self._planned[0]:
-            counted_end = partial(layers.deltas.counted_end, timeline=chain.timeline)
-            wanted = plan(
-                layers.layers, counted_end, vdl, replace(kept, since=since), exempt, layers.page_span
-            )
-            self._planned = facts, wanted
+            kept = replace(kept, since=since, collected=layers.retained_from)
+            self._planned = facts, self._plan(chain.timeline, vdl, kept, exempt)
         return self._planned[1]
+
+    def _plan(self, timeline: Timeline, vdl: Lsn, kept: RetainedHistory, exempt: Exemptions) -> Plan | None:
+        layers = self._layers
+        seen, counted_end = layers.seen_at(NEWEST, timeline), layers.deltas.counted_ends(timeline)
+        size = self._measure(seen)
+        step = plan(layers.layers, counted_end, vdl, kept, size.limit(exempt, seen), layers.page_span)
+        return size.full_image(step, seen, exempt, counted_end, layers.index_starts) or step
+
+    def _measure(self, seen: Sequence[LayerInfo]) -> StateSize:
+        """Estimate the live pages only if the state is not small, and has changed enough. Raises CorruptPage."""
+        if seen is not self._measured:
+            live, size, before = self.state_size.live, size_of(seen), self._estimated_at_bytes
+            if abs(size - before) > _STALE_SHARE * before and max(size, before) > state_size.SMALL_BYTES:
+                live, self._estimated_at_bytes = live_pages(seen, self._layers.index_starts), size
+            image_bytes = size_of(info for info in seen if info.kind == "image")
+            self.state_size, self._measured = StateSize(live, image_bytes), seen
+        return self.state_size

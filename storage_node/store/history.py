@@ -7,11 +7,11 @@ Each layer's metadata records its last commit, so few layers are read.
 
 import asyncio
 from collections.abc import Callable
-from functools import cache
+from operator import attrgetter
 from typing import NamedTuple
 
 from storage_node.layers.coverage import LayerInfo
-from storage_node.layers.delta_records import commits_in
+from storage_node.layers.delta_records import DeltaIndex, commits_in
 from storage_node.layers.layer_map import LayerMap
 from storage_node.store.segment_store import SegmentStore
 from volume.frame import frame_records, read_header
@@ -32,19 +32,38 @@ class CommitBound(NamedTuple):
         return commit.lsn <= self.lsn and commit.time_us <= self.time_us
 
 
-CommitsOf = Callable[[str], list[Commit]]
+class _NotRead(Exception):
+    """A search needs the commits of the delta layer with this name."""
 
 
-def commit_reader(segment: SegmentStore, timeline: Timeline) -> CommitsOf:
-    """Return a function that lists the valid commits of a delta layer, ascending.
+class CommitReader:
+    """Reads the commits of delta layers for the searches of one request, each layer once."""
 
-    It caches its results, so the searches of one request read each layer once.
-    """
-    return cache(lambda name: segment.layers.deltas.commits_of(name, timeline))
+    def __init__(self, segment: SegmentStore, timeline: Timeline) -> None:
+        self._segment = segment
+        self._timeline = timeline
+        self._indexes: dict[str, DeltaIndex] = {}
+
+    async def run(self, search: Callable[[], Commit]) -> Commit:
+        """Repeat the search until its layers are read. The layers may change in between, but not during a search."""
+        while True:
+            try:
+                return search()
+            except _NotRead as error:
+                name = str(error)
+            if index := await self._segment.layers.deltas.read_index(name):
+                self._indexes[name] = index
+            self._segment.check()  # a segment that was dropped meanwhile would appear to have no commits
+
+    def around(self, info: LayerInfo, bound: CommitBound) -> tuple[Commit, Commit]:
+        """Return the delta's last valid commit within the bound, and the next one. Call this within `run`."""
+        if info.name not in self._indexes:
+            raise _NotRead(info.name)
+        return self._indexes[info.name].commits_around(*bound, self._timeline)
 
 
 async def last_commit(
-    segment: SegmentStore, bound: CommitBound, timeline: Timeline, commits_of: CommitsOf | None = None
+    segment: SegmentStore, bound: CommitBound, timeline: Timeline, reader: CommitReader | None = None
 ) -> Commit:
     """Return the last valid commit within the bound that ends in this segment, or NO_COMMIT."""
     counts, frames = timeline.counts, segment.memory.frames
@@ -59,29 +78,39 @@ async def last_commit(
                 return found[-1]
         if count % _FRAMES_PER_STEP == 0:
             await asyncio.sleep(0)
-    return _last_in_layers(segment.layers, bound, timeline, commits_of or commit_reader(segment, timeline))
+    reader = reader or CommitReader(segment, timeline)
+    return await reader.run(lambda: _last_in_layers(segment.layers, bound, timeline, reader))
 
 
-def _last_in_layers(
-    layers: LayerMap, bound: CommitBound, timeline: Timeline, commits_of: CommitsOf
-) -> Commit:
-    ends, best = dict[LayerInfo, Commit](), NO_COMMIT
-    # Each backtrack leaves a layer whose end is annulled, and which must be read to find its last commit. Older ones
-    # are skipped.
-    for info in sorted(layers.layers, key=lambda each: each.commit, reverse=True):
-        if info.commit > best:
-            ends[info] = layers.deltas.last_commit(info, timeline)
-            best = max(best, ends[info]) if bound.allows(ends[info]) else best
-    beyond = [info for info, commit in ends.items() if info.kind == "delta" and commit > best]
-    if not beyond:
-        return best
-    # The first layer that ends after the bound may have commits within the bound. Later layers have none.
-    first: LayerInfo = min(beyond, key=lambda info: ends[info])
-    return max([best, *filter(bound.allows, commits_of(first.name))])
+def _last_in_layers(layers: LayerMap, bound: CommitBound, timeline: Timeline, reader: CommitReader) -> Commit:
+    """Each backtrack leaves a layer whose end is annulled, and which must be read to find its last commit. So only the
+    layers next to the bound are asked for theirs."""
+    (lsn, time_us), best = bound, NO_COMMIT
+    ascending = sorted(layers.layers, key=attrgetter("commit_lsn"))
+    for info in (it for it in reversed(ascending) if it.commit_lsn <= lsn and it.commit_us <= time_us):
+        if info.commit <= best:
+            break
+        best = max(best, layers.deltas.last_commit(info, timeline))
+    for info in (it for it in ascending if it.commit_lsn > lsn or it.commit_us > time_us):
+        if info.kind == "delta" and info.commit > best:
+            if bound.allows(end := layers.deltas.last_commit(info, timeline)):
+                best = max(best, end)
+            elif end > best:  # this layer may have commits within the bound, and later ones have none
+                return max(best, reader.around(info, bound)[0])
+    return best
+
+
+def _next_in_layers(layers: LayerMap, bound: CommitBound, reader: CommitReader) -> Commit:
+    lsn, time_us = bound
+    later = (it for it in layers.layers if it.commit_us > time_us and it.lsn_from < lsn)
+    for info in sorted(later, key=attrgetter("commit_lsn")):
+        if info.kind == "delta" and 0 < (found := reader.around(info, bound)[1]).lsn <= lsn:
+            return found
+    return NO_COMMIT
 
 
 async def next_stamp_in(
-    segment: SegmentStore, bound: CommitBound, timeline: Timeline, commits_of: CommitsOf
+    segment: SegmentStore, bound: CommitBound, timeline: Timeline, reader: CommitReader
 ) -> int:
     """Return the stamp of the first valid commit after the bound's time and up to its LSN, or 0 if the segment has none."""
 
@@ -89,12 +118,9 @@ async def next_stamp_in(
         later = (each for each in commits if each.time_us > bound.time_us and each.lsn <= bound.lsn)
         return next((each.time_us for each in later), 0)
 
-    layers, frames = segment.layers, list(segment.memory.frames)
-    deltas = (info for info in layers.layers if info.kind == "delta" and info.commit_us > bound.time_us)
-    for info in sorted(deltas, key=lambda each: each.commit):
-        if found := first_of(commits_of(info.name)):
-            return found
-    for count, frame in enumerate(frames):
+    if stamp := (await reader.run(lambda: _next_in_layers(segment.layers, bound, reader))).time_us:
+        return stamp
+    for count, frame in enumerate(list(segment.memory.frames)):
         if found := first_of(commits_in(it for it in frame_records(frame) if timeline.counts(it.lsn))):
             return found
         if count % _FRAMES_PER_STEP == 0:

@@ -47,7 +47,9 @@ async def finish(segment: SegmentStore, done: Plan, image: LayerWriter | None) -
             gone = [info.name for info in done.inputs]
             segment.layers.collect(gone, done.lsn_to, done.points)
         await segment.save()
-        segment.layers.folder.retire(gone)
+        for name in gone:  # removing a large file takes milliseconds
+            segment.layers.folder.retire([name])
+            await asyncio.sleep(0)
 
 
 async def replace_file(
@@ -59,7 +61,7 @@ async def replace_file(
     """
     async with segment.lock:
         folder = segment.layers.folder
-        if segment.failed is not None or old not in segment.layers.layers or not fits():
+        if segment.failed is not None or not segment.layers.holds([old]) or not fits():
             return
         name = folder.new_name(old.kind, old.lsn_from, old.lsn_to)
         segment.disk.link(path, folder.path(name))

@@ -1,8 +1,9 @@
 """A segment's manifest, and its file format: one line of JSON, and one line with the crc32c of the first."""
 
+import asyncio
 import errno
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
@@ -11,10 +12,10 @@ from storage_node.layers.coverage import LayerInfo
 from storage_node.layers.remote import RemoteLayer
 from volume.errors import CorruptRecord, SegmentFailed, UnknownFormat, VolumeError
 from volume.ids import LSN_ZERO, Epoch, Lsn, SegmentId, VolumeId
-from volume.page import checksum
+from volume.page import checksum, extend_checksum
 from volume.quorum_set import Member, QuorumSet
 from volume.timeline import EMPTY_TIMELINE, Timeline
-from volume.typed_json import as_json, as_object, typed
+from volume.typed_json import as_json, typed
 
 MANIFEST: Final = "manifest"
 """The file's name in the segment's directory. A directory without a manifest holds no segment."""
@@ -24,6 +25,8 @@ MANIFEST_FORMAT: Final = 4
 
 _LOCAL_FORMAT: Final = 3
 """The format for a segment without remote layers. Format 2 had layers whose changes were encoded as an XOR."""
+
+_LAYERS_PER_STEP: Final = 1024
 
 
 class Manifest(NamedTuple):
@@ -53,16 +56,26 @@ class ManifestFile:
         """The `flushed_lsn` on disk. The hot log need not retain log up to it."""
         self.timeline_epoch = EMPTY_TIMELINE.epoch
         """The epoch of the timeline on disk, in the manifest or the epoch file."""
+        self._checksum: int | None = None
+        """That of the file which holds `saved`, once it is known."""
         self._disk = disk
         self._folder = folder
 
     async def write(self, manifest: Manifest) -> None:
         """Replace the manifest atomically and durably. Raises OSError."""
-        line = json.dumps(_encode(manifest)).encode()
-        await self._disk.replace(f"{self._folder}/{MANIFEST}", b"%s\n%08x\n" % (line, checksum(line)))
-        self.on_durable(manifest)
+        parts = [json.dumps(_encode(manifest)).removesuffix("}").encode() + b', "layers": [']
+        crc = checksum(parts[0])
+        for at in range(0, len(manifest.layers), _LAYERS_PER_STEP):
+            if at:
+                await asyncio.sleep(0)
+            parts.append((b", " if at else b"") + _encode_layers(manifest.layers[at : at + _LAYERS_PER_STEP]))
+            crc = extend_checksum(crc, parts[-1])
+        crc = extend_checksum(crc, b"]}")
+        await self._disk.replace(f"{self._folder}/{MANIFEST}", b"".join([*parts, b"]}\n%08x\n" % crc]))
+        self.on_durable(manifest, crc)
 
-    def on_durable(self, manifest: Manifest) -> None:
+    def on_durable(self, manifest: Manifest, crc: int | None = None) -> None:
+        self._checksum = crc
         self.saved, self.released_lsn = manifest, manifest.flushed_lsn
         self.timeline_epoch = max(self.timeline_epoch, manifest.timeline.epoch)
 
@@ -71,15 +84,28 @@ class ManifestFile:
         if self.saved is None:
             return ""
         try:
-            found = _encode(read_manifest(self._disk, self._folder, uncached=True))
+            line = _read_line(self._disk, self._folder, uncached=True)
+            if checksum(line) == self._checksum:
+                return ""
+            found = _parse(line, self._folder)
         except (VolumeError, OSError) as error:
             return str(error)
-        wrong = [name for name, value in _encode(self.saved).items() if value != found.get(name)]
-        return f"open {self._folder}/manifest: {', '.join(wrong)} as it was before" if wrong else ""
+        fields = _encode(found) | {"layers": found.layers}
+        expected = _encode(self.saved) | {"layers": self.saved.layers}
+        wrong = [name for name, value in expected.items() if value != fields.get(name)]
+        if wrong:
+            return f"open {self._folder}/manifest: {', '.join(wrong)} as it was before"
+        self._checksum = checksum(line)
+        return ""
 
 
-def read_manifest(disk: Disk, folder: str, *, uncached: bool = False) -> Manifest:
-    """Read the manifest, with `uncached` from the disk itself. Raises CorruptRecord, UnknownFormat, OSError."""
+def read_manifest(disk: Disk, folder: str) -> Manifest:
+    """Read the manifest. Raises CorruptRecord, UnknownFormat, OSError."""
+    return _parse(_read_line(disk, folder), folder)
+
+
+def _read_line(disk: Disk, folder: str, *, uncached: bool = False) -> bytes:
+    """Read and verify the manifest's JSON, with `uncached` from the disk itself."""
     file = disk.open(f"{folder}/{MANIFEST}")
     try:
         data = (UncachedFile(file) if uncached else file).read(0, file.size)
@@ -92,6 +118,10 @@ def read_manifest(disk: Disk, folder: str, *, uncached: bool = False) -> Manifes
     line, _, rest = data.partition(b"\n")
     if rest != b"%08x\n" % checksum(line):
         raise CorruptRecord(f"open {folder}/manifest: checksum differs")
+    return line
+
+
+def _parse(line: bytes, folder: str) -> Manifest:
     fields: dict[str, Any] = json.loads(line)
     if fields["format"] not in (_LOCAL_FORMAT, MANIFEST_FORMAT):
         raise UnknownFormat(
@@ -100,7 +130,20 @@ def read_manifest(disk: Disk, folder: str, *, uncached: bool = False) -> Manifes
     return _decode(fields)
 
 
+def _encode_layers(layers: Sequence[LayerInfo]) -> bytes:
+    """Return the layers as JSON objects. Each flush writes all of them, and `json` takes several times as long."""
+    return ", ".join(
+        [
+            f'{{"name": {json.dumps(it.name)}, "kind": "{it.kind}", "lsn_from": {it.lsn_from}, "lsn_to": {it.lsn_to}, '
+            f'"page_count": {it.page_count}, "size_bytes": {it.size_bytes}, "crc": {it.crc}, '
+            f'"commit_lsn": {it.commit_lsn}, "commit_us": {it.commit_us}, "emptied": {it.emptied}}}'
+            for it in layers
+        ]
+    ).encode()
+
+
 def _encode(manifest: Manifest) -> dict[str, Any]:
+    """Return all fields but the layers."""
     return {
         "format": MANIFEST_FORMAT if manifest.remote else _LOCAL_FORMAT,
         "volume": manifest.volume,
@@ -115,7 +158,6 @@ def _encode(manifest: Manifest) -> dict[str, Any]:
         "retained_from": manifest.retained_from,
         "kept_points": sorted(manifest.kept_points),
         "inherited_end": manifest.inherited_end,
-        "layers": [as_object(info) for info in manifest.layers],
         **({"remote": json.loads(as_json(manifest.remote))} if manifest.remote else {}),
         **({"lacks_history": True} if manifest.lacks_history else {}),
     }

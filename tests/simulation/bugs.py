@@ -596,6 +596,10 @@ def a_step_skips_the_oldest_delta() -> None:
 
     oldest = compaction._image_of_oldest
     compaction._image_of_oldest = lambda deltas, *rest: oldest(deltas[1:] or deltas, *rest)
+    of_range = compaction.image_of_range
+    compaction.image_of_range = lambda kind, seen, *rest: of_range(
+        kind, [info for info in seen if info.kind == "image"], *rest
+    )
 
 
 def changed_block_copied() -> None:

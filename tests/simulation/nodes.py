@@ -23,10 +23,12 @@ import storage_node.fast_append
 import storage_node.layers.compaction
 import storage_node.layers.compressed_file
 import storage_node.layers.coverage
+import storage_node.layers.delta_records
 import storage_node.layers.delta_writing
 import storage_node.layers.image_writing
 import storage_node.layers.layer_file
 import storage_node.layers.native_search
+import storage_node.layers.state_size
 import storage_node.log.bulk_file
 import storage_node.log.hot_log
 import storage_node.log.native_log
@@ -47,6 +49,7 @@ import storage_node.segment.memory_table
 import storage_node.store.activity
 import storage_node.store.flusher
 import storage_node.store.leases
+import storage_node.store.manifest
 import storage_node.store.read_views
 import storage_node.store.segment_host
 import storage_node.store.volume_retention
@@ -115,10 +118,13 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "_COLLECT_S": 0.05,
         "_CHANGED_MAX": 4,
     },
-    storage_node.compaction.compressor: {"_PLAN_EVERY_S": 0.3, "_SYNC_BYTES": 4_000},
+    storage_node.compaction.compressor: {"_PLAN_EVERY_S": 0.3, "_LAYERS_PER_STEP": 8, "_SYNC_BYTES": 4_000},
     storage_node.compaction.cold_chunks: {"_SAMPLE_PAGES": 4, "_PAGES_PER_STEP": 8},
     storage_node.layers.compressed_file: {"_CHUNK_BYTES": 1_500},
-    storage_node.layers.coverage: {"SPARSE_DELTAS": 3},
+    storage_node.layers.coverage: {"SPARSE_DELTAS": 7, "_HISTORY_PARTS": 1},
+    storage_node.layers.state_size: {"SMALL_BYTES": 40_000, "_SAMPLE_PAGES": 1},
+    storage_node.layers.delta_records: {"_RECORDS_PER_STEP": 16},
+    storage_node.store.manifest: {"_LAYERS_PER_STEP": 8},
     storage_node.log.bulk_file: {
         "BULK_FRAME_BYTES": 500,
         "_LOAD_BYTES": 1_000,
@@ -135,6 +141,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "_SLOW_DELTAS": 5,
         "_BULK_MAX": 6,
         "_MANY_IMAGES": 6,
+        "_DROPPED_MAX": 5,
     },
     storage_node.layers.delta_writing: {"_LONG_CHAIN": 6, "_PAGES_PER_STEP": 4, "_RECORDS_PER_STEP": 4},
     storage_node.layers.layer_file: {

@@ -6,6 +6,7 @@ import pytest
 
 from proto import storage_pb2 as pb
 from storage_node.compaction.pace import sleep_after
+from storage_node.layers import state_size
 from storage_node.layers.coverage import NEWEST
 from storage_node.node import StorageNode
 from storage_node.rpc.server import StorageService
@@ -141,6 +142,46 @@ def test_expired_history_does_not_wait_for_the_image_of_another_segment(window_f
         await node.compactor.compact(busy)
         assert _kinds(old) == kept
         check_pages(old, old_log, min(window_from, 4))
+
+    with_node(work)
+
+
+def test_expired_history_does_not_wait_for_the_next_image_of_its_own_segment():
+    async def work(disk, log, node):
+        segment, log = await _with_four_deltas(node, VOLUME + 1, 0)
+        await node.compactor.compact(segment)
+        for page in range(1, 5):
+            frames = [framed([log.write(page)], log.timeline.epoch, volume=segment.volume)]
+            await node.append(segment.volume, log.timeline.epoch, frames, log.end, log.end)
+            await segment.flush()
+        await node.host.sync_segments([segment])
+        node.compactor.on_opening()  # which makes the step take some seconds
+        step = asyncio.create_task(node.compactor.compact(segment))
+        await node.host.clock.sleep(1)
+        segment.retention.set_window(4)
+        await step
+        assert segment.layers.retained_from == 4 and segment.layers.backlog.deltas == 0
+        for lsn in range(4, 9):
+            check_pages(segment, log, lsn)
+
+    with_node(work)
+
+
+def test_images_of_the_same_pages_are_replaced_within_the_window(monkeypatch):
+    monkeypatch.setattr(state_size, "SMALL_BYTES", 1)
+    monkeypatch.setattr(state_size, "_SAMPLE_PAGES", 1)
+
+    async def work(disk, log, node):
+        for turn in range(12):
+            for page in range(1, 5):
+                segment = await append_pages(node, log, [page], vdl=log.end + 1)
+                await segment.flush()
+            while segment.layers.backlog.deltas:
+                await node.compactor.compact(segment)
+            assert len(segment.layers.seen_at(NEWEST, log.timeline)) == 1, turn
+        assert sum(info.kind == "image" for info in segment.layers.layers) < 12
+        for lsn in range(1, log.end + 1):
+            check_pages(segment, log, lsn)
 
     with_node(work)
 

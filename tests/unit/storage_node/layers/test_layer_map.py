@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from storage_node.layers import coverage, delta_writing
 from storage_node.layers.compaction import DELTAS_MAX, Exemptions, Plan, plan
-from storage_node.layers.coverage import LayerInfo, RetainedHistory
+from storage_node.layers.coverage import NEWEST, LayerInfo, RetainedHistory
 from storage_node.layers.layer_file import BLOCKS_FORMAT, PAGES_FORMAT
 from storage_node.layers.layer_map import LayerMap
 from storage_node.segment.page_changes import changes_up_to
@@ -180,6 +180,7 @@ def _played(
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(coverage, "SPARSE_DELTAS", sparse_deltas)
+        patch.setattr(coverage, "_HISTORY_PARTS", 1)
         patch.setattr(delta_writing, "_LONG_CHAIN", 3)
         patch.setattr(delta_writing, "_RECORDS_PER_STEP", 2)
         run(main())
@@ -239,6 +240,27 @@ def test_an_image_that_ends_at_an_annulled_lsn_is_no_loss() -> None:
     run(main())
 
 
+def test_a_merge_keeps_the_pages_of_deltas_between_its_images() -> None:
+    """A fork begins with such layers if its source has removed a small image, and kept the one above it."""
+
+    async def main() -> None:
+        layered = LayeredLog()
+        for page in (1, 2, 3, 1, 4, 5):
+            layered.write(page)
+            await layered.flush()
+            if len(layered.log.records) not in (1, 4):
+                delta = layered.map.layers[0]
+                step = Plan("images", (delta,), delta.lsn_from, delta.lsn_to)
+                with image_of(layered.map, step, layered.log.timeline) as image:
+                    await layered.map.add(image)
+        layered.durable(0)
+        while await layered.compact(floor=99):
+            layered.check()
+        assert [info.kind for info in layered.map.layers] == ["image", "delta"]
+
+    run(main())
+
+
 def test_the_end_of_a_cut_layer_is_found_without_reading_its_older_pages() -> None:
     """After a start, a node does this for each backtrack of each volume."""
 
@@ -267,10 +289,16 @@ def test_a_search_for_a_restore_point_reads_its_layer_once() -> None:
         await layered.flush()
         (info,) = layered.map.layers
         deltas, lsns = layered.map.deltas, [each.lsn for each in layered.log.records]
-        assert [each.lsn for each in deltas.commits_of(info.name, layered.log.timeline)] == lsns
+        index = await deltas.read_index(info.name)
         layered.map.reader(info.name).blob = None  # any further read fails
+        assert await deltas.read_index(info.name) is index and list(index.commit_lsns) == lsns
         timeline = layered.log.timeline.annul(99, lsns[2], 1000)
-        assert [each.lsn for each in deltas.commits_of(info.name, timeline)] == lsns[:3]
+        around = [index.commits_around(NEWEST, stamp, timeline) for stamp in (0, lsns[1], lsns[4])]
+        assert [(last.lsn, following.lsn) for last, following in around] == [
+            (0, lsns[0]),
+            (lsns[1], lsns[2]),
+            (lsns[2], 0),
+        ]
         found = [deltas.last_counted(info.name, limit, timeline) for limit in (0, *lsns)]
         assert found == [0, *lsns[:3], lsns[2], lsns[2]]
 
@@ -362,19 +390,19 @@ def _deltas(*ends: int) -> list[LayerInfo]:
         ),
         (
             "but not the newest, which says the same",
-            [_info("image", 3, 4), _info("image", 0, 4), *(_info("image", at, at + 1) for at in (2, 1, 0))],
+            [_info("image", 0, 4), _info("image", 3, 4), *(_info("image", at, at + 1) for at in (2, 1, 0))],
             9,
             3,
             "drop",
             1,
         ),
         (
-            "nor images of the past with few deltas",
+            "a short history keeps its images",
             [_info("image", 0, 4), *_deltas(1, 2, 3, 4), _info("image", 0, 2)],
             9,
             0,
-            "drop",
-            1,
+            None,
+            0,
         ),
         (
             "unless it is what the oldest read begins with",
