@@ -18,7 +18,9 @@ from runtime import logs
 from runtime.clock import RealClock
 from runtime.files.disk import RealDisk
 from runtime.system.memory import postpone_full_collections
+from tests.ageing.aged_backup import longest_step_s
 from tests.ageing.aged_node import AgedNode
+from tests.ageing.repair_steps import repair_step_times
 from tests.ageing.step_meter import longest_step
 
 
@@ -43,7 +45,21 @@ async def _layers(settings: argparse.Namespace, folder: Path) -> AsyncIterator[S
             await aged.node.stop()
 
 
-PARTS: Final[dict[str, Callable[[argparse.Namespace, Path], AsyncIterator[Step]]]] = {"layers": _layers}
+async def _repair(settings: argparse.Namespace, folder: Path) -> AsyncIterator[Step]:
+    for layers in settings.deltas or [2000, 8800]:
+        for name, cpu_s in (await asyncio.to_thread(repair_step_times, layers)).items():
+            yield Step(name, f"{layers:,} layers", cpu_s)
+
+
+async def _backup(settings: argparse.Namespace, folder: Path) -> AsyncIterator[Step]:
+    yield Step("prune a backup, plan a restore", "35 days", await asyncio.to_thread(longest_step_s, 35))
+
+
+PARTS: Final[dict[str, Callable[[argparse.Namespace, Path], AsyncIterator[Step]]]] = {
+    "layers": _layers,
+    "repair": _repair,
+    "backup": _backup,
+}
 
 
 def measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> None:

@@ -224,6 +224,6 @@ def _lines(layers: int) -> dict[str, float]:
 
 
 @pytest.mark.parametrize("layers", [4_000, pytest.param(300_000, marks=pytest.mark.long)])
-@pytest.mark.parametrize("work", ["list layers", "list layers for a backup", "scrub"])
+@pytest.mark.parametrize("work", ["list layers", "list layers for a backup", "scrub", "gossip"])
 def test_no_step_grows_with_the_layers(work: str, layers: int) -> None:
     assert _lines(layers)[work] <= 1.2 * _lines(2_000)[work]
