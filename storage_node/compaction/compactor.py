@@ -26,6 +26,7 @@ from storage_node.compaction.pace import (
     sleep_after,
 )
 from storage_node.compaction.sharing import LayerSharing
+from storage_node.compaction.space_pace import SpacePace
 from storage_node.layers.compaction import BULK_PER_DELTA, Exemptions, Plan
 from storage_node.layers.coverage import size_of
 from storage_node.layers.image_writing import write_image
@@ -77,7 +78,10 @@ _OPENING_S: Final = 10.0
 """A new writer may still be starting for this long after it has requested a promise."""
 
 _HISTORY_BYTES: Final = 2 * RESERVE_BYTES
-"""With less free space than this, old history is removed. Tables stop growing only at a lower threshold."""
+"""With less free space than this, the control plane shortens history, and compaction gives way to nothing."""
+
+_SHORTEN_BYTES: Final = 3 * RESERVE_BYTES // 2
+"""With less than this, the node does not wait for the control plane. Tables stop growing only at a lower threshold."""
 
 _STEP_BYTES: Final = 512 * MIB
 """The approximate size of the largest image that is made from deltas."""
@@ -132,6 +136,7 @@ class Compactor:
     """The background task that compacts, garbage-collects and compresses the layers of all segments of a node."""
 
     def __init__(self, host: SegmentHost, flusher: Flusher, leases: Leases) -> None:
+        self.space: Final = SpacePace(host)
         self._flusher = flusher
         self._leases = leases
         self._sharing = LayerSharing(host)
@@ -164,6 +169,13 @@ class Compactor:
     def excess_deltas(self, volume: VolumeId) -> int:
         """Return by how many deltas the volume's backlog exceeds the one at which compaction works at full speed."""
         return max(0, self._backlogs.get(volume, 0) - OVERLOAD_DELTAS)
+
+    def lacks_space(self, volume: VolumeId) -> bool:
+        """Return whether the volume has excess deltas by their size."""
+        return self.excess_deltas(volume) > 0 and self.space.backlog(volume) > OVERLOAD_DELTAS
+
+    def _backlog(self, segment: SegmentStore) -> int:
+        return max(backlog_of(segment), self.space.backlog(segment.volume))
 
     def on_opening(self) -> None:
         """Pause compaction, because an instance is opening a volume that has segments here."""
@@ -235,7 +247,7 @@ class Compactor:
         segments = self._host.segments.values()
         for segment in segments:
             self._changed.keep(segment)
-        if self._was_nearly_full and self._host.free_bytes < _HISTORY_BYTES:
+        if self._was_nearly_full and self._host.free_bytes < _SHORTEN_BYTES:
             self._shorten_history()
 
     def _shorten_history(self) -> None:
@@ -304,7 +316,7 @@ class Compactor:
         deferred_s = segment.planner.defer(self._clock.monotonic())
         return (
             wanted.kind == "merge"
-            or backlog_of(segment) >= URGENT_DELTAS
+            or self._backlog(segment) >= URGENT_DELTAS
             or deferred_s >= _DEFERRED_S_MAX
             or segment.planner.extra_reads >= _requests_for(segment, wanted)
         )
@@ -317,7 +329,8 @@ class Compactor:
         """
         ends, backlog = self._sharing.shared_ends(segment), segment.layers.backlog
         needed = _HISTORY_BYTES + COPIES * min(backlog.bulk_bytes, _STEP_BYTES)
-        bulk = backlog.bulk if backlog.bulk and self._host.free_bytes >= needed else frozenset()
+        may_wait = backlog.bulk and self._host.free_bytes >= needed and not self.space.backlog(segment.volume)
+        bulk = backlog.bulk if may_wait else frozenset()
         live_bytes = segment.planner.state_size.live.size_bytes
         lacks_room = bool(live_bytes) and self._host.spare_bytes < live_bytes
         return Exemptions(segment.layers.inherited_end if ends else LSN_ZERO, ends, bulk, lacks_room)
@@ -342,7 +355,7 @@ class Compactor:
             info.page_count for info in images.inputs
         ):
             return False
-        return images.only_if_read or not (self._is_calm(segment) or backlog_of(segment) >= STEADY_DELTAS)
+        return images.only_if_read or not (self._is_calm(segment) or self._backlog(segment) >= STEADY_DELTAS)
 
     async def _writers_wait(self) -> bool:
         """Return whether a volume with a writer needs a step."""
@@ -457,7 +470,7 @@ class Compactor:
             for segment in self._flushing.select(lambda each: not self._is_calm(each)):
                 if segment.failed is None and not segment.layers.remote:
                     known = self._backlogs.get(segment.volume, 0)
-                    self._backlogs[segment.volume] = max(known, backlog_of(segment))
+                    self._backlogs[segment.volume] = max(known, self._backlog(segment))
 
     def _begin_slice(self) -> None:
         self._slice_began_s = self._clock.monotonic()

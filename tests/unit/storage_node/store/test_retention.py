@@ -134,6 +134,11 @@ def test_a_node_that_restarts_leaves_holders_the_time_to_renew() -> None:
     _with_history(work)
 
 
+def _set_nearly_full(monkeypatch: pytest.MonkeyPatch, free_bytes: int) -> None:
+    for name in ("_HISTORY_BYTES", "_SHORTEN_BYTES"):
+        monkeypatch.setattr(compactor, name, free_bytes)
+
+
 def test_a_nearly_full_disk_drops_history_first_except_for_pins(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -141,7 +146,7 @@ def test_a_nearly_full_disk_drops_history_first_except_for_pins(
         pinned = Lsn(log.end // 2)
         node.retention.pin(VOLUME, "reader", pinned)
         assert not _is_collected(segment, Lsn(1))
-        monkeypatch.setattr(compactor, "_HISTORY_BYTES", 2 * node.host.free_bytes)
+        _set_nearly_full(monkeypatch, 2 * node.host.free_bytes)
         await asyncio.sleep(45)
         assert _is_collected(segment, Lsn(1))
         assert _is_collected(segment, Lsn(pinned + 5))
@@ -156,7 +161,7 @@ def test_files_that_are_held_for_a_peer_count_as_used(
 ) -> None:
     async def work(log: GroupLog, node: StorageNode, segment: SegmentStore) -> None:
         segment.layers.folder.hold([info.name for info in segment.layers.layers])
-        monkeypatch.setattr(compactor, "_HISTORY_BYTES", node.host.free_bytes + 10_000)
+        _set_nearly_full(monkeypatch, node.host.free_bytes + 10_000)
         await asyncio.sleep(45)
         assert _is_collected(segment, Lsn(log.end // 2))
 
