@@ -18,9 +18,11 @@ from control_plane.state.clusters.cluster_specs import as_configured, move_to_po
 from control_plane.state.clusters.multi_writer import put_members
 from control_plane.state.clusters.software import request_software
 from control_plane.state.models.core import Node, NodeId
+from control_plane.state.models.history import DEFAULT_BUDGET
 from control_plane.state.models.machines import LOOPBACK, Machine, SharedSettings
 from control_plane.state.rules import change_spec, create_volume, put_endpoints, put_nodes
 from control_plane.state.state import State
+from control_plane.state.volumes.budget import set_history_budget
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from launcher.local_instances import instance_at
 from runtime.clock import RealClock
@@ -38,6 +40,10 @@ async def record_processes(config: Config, metadata: Metadata) -> SharedSettings
         return state.shared
     if config.machine and not config.first_machine:
         raise InvalidRequest("the metadata lists no machine, and this is not the deployment's first machine")
+    if not (
+        state.records or state.nodes
+    ):  # an upgrade must delete no history, so only a new deployment gets one
+        await metadata.change(set_history_budget, DEFAULT_BUDGET)
     engine = state.engine_of(MAIN_VOLUME) if state.has_volume(MAIN_VOLUME) else config.engine
     instances = [as_configured(state, replace(each, engine=engine)) for each in config.instances]
     await metadata.change(put_nodes, config.nodes, instances)

@@ -298,7 +298,7 @@ class ControlServer:
             silent_s=self._poller.silent_s(),
             gone_after_s=self._poller.gone_after_s,
             volume=cluster,
-            short_since_s=self._volumes.windows.short_since_s,
+            actual_windows=self._volumes.windows.actual,
             trouble=self._clusters.trouble_of(cluster),
             writer_group=state.group_of(cluster),
         )

@@ -195,12 +195,15 @@ class AppendReply(_message.Message):
     BEAT_FIELD_NUMBER: _builtins.int
     LACKS_ROOM_FIELD_NUMBER: _builtins.int
     EXCESS_DELTAS_FIELD_NUMBER: _builtins.int
+    DELAYS_LOG_FIELD_NUMBER: _builtins.int
     beat: _builtins.int
     """the request's heartbeat"""
     lacks_room: _builtins.bool
     """the disk is nearly full: the remaining space is for changes of existing data"""
     excess_deltas: _builtins.int
     """with `beat`: by how many deltas compaction is behind, although it works at full speed"""
+    delays_log: _builtins.bool
+    """with `excess_deltas`: they lack disk space, so small commits must wait, too"""
     @_builtins.property
     def group(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
@@ -225,10 +228,11 @@ class AppendReply(_message.Message):
         beat: _builtins.int = ...,
         lacks_room: _builtins.bool = ...,
         excess_deltas: _builtins.int = ...,
+        delays_log: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["beat", b"beat", "excess_deltas", b"excess_deltas", "failed_group", b"failed_group", "group", b"group", "lacks_room", b"lacks_room", "newer", b"newer", "scl", b"scl"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["beat", b"beat", "delays_log", b"delays_log", "excess_deltas", b"excess_deltas", "failed_group", b"failed_group", "group", b"group", "lacks_room", b"lacks_room", "newer", b"newer", "scl", b"scl"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -862,18 +866,26 @@ class SetWindowRequest(_message.Message):
 
     VOLUME_FIELD_NUMBER: _builtins.int
     WINDOW_FROM_FIELD_NUMBER: _builtins.int
+    WAITING_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    HAS_NO_WRITER_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     window_from: _builtins.int
     """2^63 - 1: no history"""
+    waiting_bytes_max: _builtins.int
+    """for the whole node: what deltas without an image may take; 0: no limit"""
+    has_no_writer: _builtins.bool
+    """its cluster is stopped or paused, or has left it, so no heartbeat brings a read floor"""
     def __init__(
         self,
         *,
         volume: _builtins.int = ...,
         window_from: _builtins.int = ...,
+        waiting_bytes_max: _builtins.int = ...,
+        has_no_writer: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["volume", b"volume", "window_from", b"window_from"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_no_writer", b"has_no_writer", "volume", b"volume", "waiting_bytes_max", b"waiting_bytes_max", "window_from", b"window_from"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -893,6 +905,88 @@ class SetWindowReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SetWindowReply: _TypeAlias = SetWindowReply  # noqa: Y015
+
+@_typing.final
+class MeasureHistoryRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LAYERS_MAX_FIELD_NUMBER: _builtins.int
+    layers_max: _builtins.int
+    def __init__(
+        self,
+        *,
+        layers_max: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["layers_max", b"layers_max"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MeasureHistoryRequest: _TypeAlias = MeasureHistoryRequest  # noqa: Y015
+
+@_typing.final
+class MeasureHistoryReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Volume(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        VOLUME_FIELD_NUMBER: _builtins.int
+        SIZE_BYTES_FIELD_NUMBER: _builtins.int
+        STEP_LSN_FIELD_NUMBER: _builtins.int
+        STEP_BYTES_FIELD_NUMBER: _builtins.int
+        FEW_LAYERS_FROM_FIELD_NUMBER: _builtins.int
+        volume: _builtins.int
+        size_bytes: _builtins.int
+        """storage_node/store/history_size.py defines what counts"""
+        few_layers_from: _builtins.int
+        """a window from here leaves each segment `layers_max` layers, or the fewest it can"""
+        @_builtins.property
+        def step_lsn(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+            """ascending"""
+
+        @_builtins.property
+        def step_bytes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+            """what a window from that LSN frees, beyond the previous step"""
+
+        def __init__(
+            self,
+            *,
+            volume: _builtins.int = ...,
+            size_bytes: _builtins.int = ...,
+            step_lsn: _abc.Iterable[_builtins.int] | None = ...,
+            step_bytes: _abc.Iterable[_builtins.int] | None = ...,
+            few_layers_from: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["few_layers_from", b"few_layers_from", "size_bytes", b"size_bytes", "step_bytes", b"step_bytes", "step_lsn", b"step_lsn", "volume", b"volume"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    DISK_BYTES_FIELD_NUMBER: _builtins.int
+    FREE_BYTES_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
+    disk_bytes: _builtins.int
+    free_bytes: _builtins.int
+    @_builtins.property
+    def volume(self) -> _containers.RepeatedCompositeFieldContainer[Global___MeasureHistoryReply.Volume]: ...
+    def __init__(
+        self,
+        *,
+        disk_bytes: _builtins.int = ...,
+        free_bytes: _builtins.int = ...,
+        volume: _abc.Iterable[Global___MeasureHistoryReply.Volume] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["disk_bytes", b"disk_bytes", "free_bytes", b"free_bytes", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MeasureHistoryReply: _TypeAlias = MeasureHistoryReply  # noqa: Y015
 
 @_typing.final
 class InstallTimelineRequest(_message.Message):
@@ -2070,11 +2164,14 @@ class VolumeStatus(_message.Message):
     HEARS_WRITER_FIELD_NUMBER: _builtins.int
     WRITER_IS_OVERDUE_FIELD_NUMBER: _builtins.int
     WINDOW_FROM_FIELD_NUMBER: _builtins.int
+    HISTORY_BYTES_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     hears_writer: _builtins.bool
     writer_is_overdue: _builtins.bool
     window_from: _builtins.int
     """absent until the control plane has set it for all segments"""
+    history_bytes: _builtins.int
+    """as in MeasureHistoryReply"""
     def __init__(
         self,
         *,
@@ -2082,10 +2179,11 @@ class VolumeStatus(_message.Message):
         hears_writer: _builtins.bool = ...,
         writer_is_overdue: _builtins.bool = ...,
         window_from: _builtins.int | None = ...,
+        history_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_window_from", b"_window_from", "window_from", b"window_from"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_window_from", b"_window_from", "hears_writer", b"hears_writer", "volume", b"volume", "window_from", b"window_from", "writer_is_overdue", b"writer_is_overdue"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_window_from", b"_window_from", "hears_writer", b"hears_writer", "history_bytes", b"history_bytes", "volume", b"volume", "window_from", b"window_from", "writer_is_overdue", b"writer_is_overdue"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__window_from: _TypeAlias = _typing.Literal["window_from"]  # noqa: Y015
     _WhichOneofArgType__window_from: _TypeAlias = _typing.Literal["_window_from", b"_window_from"]  # noqa: Y015
@@ -2313,6 +2411,9 @@ class NodeStatusReply(_message.Message):
     VOLUME_FIELD_NUMBER: _builtins.int
     ROWS_FIELD_NUMBER: _builtins.int
     DISK_IS_SATURATED_FIELD_NUMBER: _builtins.int
+    DISK_BYTES_FIELD_NUMBER: _builtins.int
+    DISK_FIELD_NUMBER: _builtins.int
+    WAITING_BYTES_MAX_FIELD_NUMBER: _builtins.int
     MISSING_NATIVE_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     az: _builtins.str
@@ -2332,6 +2433,12 @@ class NodeStatusReply(_message.Message):
     is_partial: _builtins.bool
     """`segment` and `dropped` are the changes since the request's cursor"""
     disk_is_saturated: _builtins.bool
+    disk_bytes: _builtins.int
+    """the size of its disk; older releases send none"""
+    disk: _builtins.str
+    """equal for nodes that share the disk; empty if it is unknown"""
+    waiting_bytes_max: _builtins.int
+    """as SetWindow has set it"""
     @_builtins.property
     def segment(self) -> _containers.RepeatedCompositeFieldContainer[Global___SegmentStatus]: ...
     @_builtins.property
@@ -2368,11 +2475,14 @@ class NodeStatusReply(_message.Message):
         volume: _abc.Iterable[Global___VolumeStatus] | None = ...,
         rows: _abc.Iterable[_builtins.int] | None = ...,
         disk_is_saturated: _builtins.bool = ...,
+        disk_bytes: _builtins.int = ...,
+        disk: _builtins.str = ...,
+        waiting_bytes_max: _builtins.int = ...,
         missing_native: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "clock_s", b"clock_s", "cursor", b"cursor", "disk_is_saturated", b"disk_is_saturated", "dropped", b"dropped", "failed", b"failed", "free_bytes", b"free_bytes", "is_partial", b"is_partial", "lacks_fast_path", b"lacks_fast_path", "missing_native", b"missing_native", "node", b"node", "rows", b"rows", "segment", b"segment", "sync_us", b"sync_us", "version", b"version", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "clock_s", b"clock_s", "cursor", b"cursor", "disk", b"disk", "disk_bytes", b"disk_bytes", "disk_is_saturated", b"disk_is_saturated", "dropped", b"dropped", "failed", b"failed", "free_bytes", b"free_bytes", "is_partial", b"is_partial", "lacks_fast_path", b"lacks_fast_path", "missing_native", b"missing_native", "node", b"node", "rows", b"rows", "segment", b"segment", "sync_us", b"sync_us", "version", b"version", "volume", b"volume", "waiting_bytes_max", b"waiting_bytes_max"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -69,6 +69,7 @@ MESSAGES: Final = {
     "group.placed": "A new protection group was placed on storage nodes.",
     "group.read_quorum_again": "A protection group whose loss was accepted has a read quorum again.",
     "grpc.not_served": "A gRPC connection could not be served.",
+    "history.not_uploaded": "A disk is nearly full, so history that the backup has not uploaded yet is deleted.",
     "history.shortened": "The storage node is short of disk space, and deletes the oldest history of a segment early.",
     "hold.incomplete": "Some sessions of the gateway did not detach from the writer in time. The change of the writer continues.",
     "hot_log.damaged": "A part of the hot log is corrupt, and was skipped.",

@@ -11,7 +11,7 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import Any, Final
 
-from cluster.versions import PREVIOUS
+from cluster.versions import BEFORE_FORMAT_13, PREVIOUS
 from control_plane.state.access_tokens import AccessToken
 from control_plane.state.audit_entries import AuditEntry
 from control_plane.state.legacy_records import NEW_FIELDS, to_format_8
@@ -65,6 +65,8 @@ _OPTIONAL: Final = {
 
 def as_stored(state: State) -> State:
     """Return the state in the newest format that every machine can read."""
+    if state.history_budget and state.machines_running(BEFORE_FORMAT_13):  # one has joined a new deployment
+        state = replace(state, history_budget=None)
     return to_format_8(state) if state.machines_running(PREVIOUS) else state
 
 

@@ -58,6 +58,10 @@ class NodeStatus:
             reply.lacks_fast_path,
             dict(reply.missing_native),
             reply.disk_is_saturated,
+            reply.disk_bytes,
+            reply.disk,
+            reply.waiting_bytes_max,
+            {VolumeId(each.volume): each.history_bytes for each in reply.volume if each.history_bytes},
         )
 
 

@@ -18,6 +18,7 @@ from control_plane.probes.node_status import NodeStatus
 from control_plane.probes.reports import MembershipAck
 from control_plane.probes.request_queues import RequestQueues
 from control_plane.state.models.core import Group, InstanceReport, Node, NodeId, PlacedVolume, SlotHolder
+from control_plane.state.models.history import DiskHistory, HistoryStep, VolumeHistory
 from control_plane.state.models.node_reports import NodeReport
 from control_plane.state.volumes.fork_points import Bound, CommitLookup
 from proto import instance_pb2
@@ -108,10 +109,31 @@ class RpcClients:
         reply = await self._node(address).ask(request, pb.PinReply)
         return frozenset(map(GroupId, reply.group))
 
-    async def set_window(self, volume: VolumeId, window_from: Lsn, address: str) -> None:
+    async def set_window(
+        self, volume: VolumeId, window_from: Lsn, address: str, waiting_bytes_max: int, *, has_no_writer: bool
+    ) -> None:
         """Tell the node to keep the volume's history from this LSN on."""
-        request = pb.SetWindowRequest(volume=volume, window_from=window_from)
+        request = pb.SetWindowRequest(
+            volume=volume,
+            window_from=window_from,
+            waiting_bytes_max=waiting_bytes_max,
+            has_no_writer=has_no_writer,
+        )
         await self._node(address).ask(request, pb.SetWindowReply)
+
+    async def measure_history(self, layers_max: int, address: str) -> DiskHistory:
+        reply = await self._node(address).ask(
+            pb.MeasureHistoryRequest(layers_max=layers_max), pb.MeasureHistoryReply
+        )
+        volumes = {
+            VolumeId(it.volume): VolumeHistory(
+                it.size_bytes,
+                list(map(HistoryStep, map(Lsn, it.step_lsn), it.step_bytes)),
+                Lsn(it.few_layers_from),
+            )
+            for it in reply.volume
+        }
+        return DiskHistory(reply.disk_bytes, reply.free_bytes, volumes)
 
     async def set_membership(
         self,

@@ -39,6 +39,10 @@ def with_warning(state: State, cluster: str, time_s: float, message: str) -> Sta
     return _appended(state, [Event(time_s, "cluster", cluster, WARNING_CATEGORY, message)])
 
 
+def with_notification(state: State, cluster: str, time_s: float, message: str) -> State:
+    return _appended(state, [Event(time_s, "cluster", cluster, "notification", message)])
+
+
 def with_process_warnings(state: State, reported: Collection[tuple[str, float, str]]) -> State:
     """Add warnings, each with its process and time. Reports repeat them, so those that the log has or had are skipped."""
     if not reported:

@@ -27,7 +27,7 @@ from control_plane.state.models.core import (
     segments_by_node,
 )
 from control_plane.state.state import State, VolumeRecord
-from control_plane.state.volumes.retention import VdlSample, is_pending
+from control_plane.state.volumes.retention import VdlSample, is_pending, thinned
 from volume.errors import InvalidRequest, StaleEpoch, StaleMembership
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
 from volume.quorum import COPIES
@@ -252,12 +252,15 @@ def set_window(state: State, name: str, window_s: int) -> State:
     return state
 
 
-def record_vdl_sample(state: State, name: str, sample: VdlSample, needed_since_s: float) -> State:
-    """Add a VDL sample, and remove those that are older than the last one before `needed_since_s`."""
+def record_vdl_sample(
+    state: State, name: str, sample: VdlSample, needed_since_s: float, cut: int = 0
+) -> State:
+    """Add a VDL sample. Remove those below the cut, and those that are older than the last one before `needed_since_s`."""
     record = state.record(name)
     samples = sorted((*record.vdl_samples, sample), key=lambda each: each.lsn)
-    first = max((each.lsn for each in samples if each.time_s <= needed_since_s), default=0)
-    return _with(state, replace(record, vdl_samples=tuple(each for each in samples if each.lsn >= first)))
+    first = max([cut, *(each.lsn for each in samples if each.time_s <= needed_since_s)])
+    kept = thinned([each for each in samples if each.lsn >= first], record.volume.window_s)
+    return _with(state, replace(record, vdl_samples=kept))
 
 
 def _next_id(state: State) -> VolumeId:

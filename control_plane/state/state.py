@@ -28,6 +28,7 @@ from control_plane.state.models.core import (
     WriterTerm,
 )
 from control_plane.state.models.etcd import EtcdCluster
+from control_plane.state.models.history import HistoryBudget
 from control_plane.state.models.machines import JoinToken, Machine, ProcessOverride, SharedSettings
 from control_plane.state.models.operations import Operation
 from control_plane.state.models.pki import Pki, RegionToken, Rotation
@@ -117,6 +118,8 @@ class State:
     rotation: Rotation | None = None
     """The key exists only during a rotation, because older releases reject it."""
     clock: ClockHistory | None = None
+    history_budget: HistoryBudget | None = None
+    """None in a deployment that an earlier release has created, until its operator sets one."""
     operations: Mapping[str, Operation] = field(default_factory=dict)
 
     def machine(self, name: str) -> Machine:

@@ -31,6 +31,7 @@ from control_plane.state.models.core import (
     WriterGroup,
     segments_by_node,
 )
+from control_plane.state.models.history import ActualWindow
 from control_plane.state.models.node_reports import NodeReport, SegmentReport, sizes_of
 from control_plane.state.volumes.irregular_groups import Reports, segment_report, similar_groups
 from control_plane.volumes.placement_rules import replacement_for
@@ -62,8 +63,7 @@ class StatusSources:
     """The name of the volume to describe."""
     trouble: str = ""
     """Why there is no writer, while nothing can be done about it."""
-    short_since_s: Mapping[VolumeId, float] = field(default_factory=dict)
-    """For volumes whose history is shorter than their retention window: when the history starts."""
+    actual_windows: Mapping[VolumeId, ActualWindow] = field(default_factory=dict)
     writer_group: WriterGroup | None = None
 
     @cached_property
@@ -119,7 +119,7 @@ def _volume(sources: StatusSources, volume: PlacedVolume) -> pb.VolumeSize:
         segment_size=volume.segment_size,
         groups=len(volume.groups),
         window_s=volume.window_s,
-        short_since_s=sources.short_since_s.get(volume.id),
+        short_since_s=sources.actual_windows.get(volume.id, ActualWindow()).since_s or None,
         **_fields(writer and writer.report, "used_bytes", "used_up_to"),
         disk_bytes=disk_bytes,
         live_bytes=disk_bytes - history_bytes,

@@ -29,7 +29,7 @@ _DROPPED_PAGES: Final = 2048
 class TransientStore:
     """The base of the PageStores whose pages do not outlive this process. Every commit is durable at once."""
 
-    lacks_room = is_lost = False
+    lacks_room = is_lost = is_throttled = False
 
     def __init__(self, size_pages: int) -> None:
         self.size_pages = size_pages

@@ -1,5 +1,6 @@
 """Builds a storage node's reply to NodeStatus, which the control plane requests every second or two."""
 
+from collections import Counter
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -7,12 +8,14 @@ from cluster.versions import VERSION
 from native import missing
 from proto import storage_pb2 as pb
 from runtime.rpc.storage_messages import STATUS_ROW
+from storage_node.layers.coverage import LayerInfo
 from storage_node.log.hot_log import SegmentKey
 from storage_node.node import StorageNode
 from storage_node.rpc.change_log import ChangeLog
+from storage_node.store.history_size import own_history_bytes, shared_files, waiting_bytes
 from storage_node.store.segment_store import SegmentStore
 from volume.errors import ArchiveDamaged
-from volume.ids import GroupId
+from volume.ids import Epoch, GroupId, VolumeId
 from volume.segment_state import SegmentState
 
 _STATES: Final = {state: pb.SegmentStatus.State.Value(state.name) for state in SegmentState}
@@ -34,6 +37,28 @@ class _Sums(NamedTuple):
 _NO_LAYERS: Final = _Sums()
 
 
+class _Summed(NamedTuple):
+    """The state of a segment for which its sums are valid."""
+
+    layers: tuple[LayerInfo, ...]
+    epoch: Epoch
+    is_durable: bool
+    """No new timeline annuls layers that end below the VDL."""
+    remote: int
+    is_deferred: bool
+
+    def flushed_since(self, before: "_Summed") -> tuple[LayerInfo, ...] | None:
+        """Return the new deltas, or None if anything else has changed."""
+        is_alike = (self.remote, self.is_deferred) == (before.remote, before.is_deferred)
+        if not is_alike or not (before.is_durable or self.epoch == before.epoch):
+            return None
+        if self.layers is before.layers:
+            return ()
+        new = self.layers[: max(0, len(self.layers) - len(before.layers))]
+        is_flush = not self.is_deferred and all(info.kind == "delta" for info in new)
+        return new if is_flush and self.layers[len(new) :] == before.layers else None
+
+
 class StatusReport:
     """Reports the node, its volumes, and the segments that have changed since the caller's last request."""
 
@@ -41,9 +66,12 @@ class StatusReport:
         self._node = node
         self._changed = node.host.activity.work_list()
         self._log = ChangeLog()
-        self._summed: dict[SegmentKey, object] = {}
-        """The layers and the timeline for which each segment's sums are valid."""
+        self._summed: dict[SegmentKey, _Summed] = {}
         self._sums: dict[SegmentKey, _Sums] = {}
+        self._own_history: dict[SegmentKey, int] = {}
+        self._waiting: dict[SegmentKey, int] = {}
+        self._history = Counter[VolumeId]()
+        """The sum of these two for each volume (history_size.py)."""
         self._stale_groups: dict[GroupId, None] = {}
         """The groups whose shared bytes must be recounted."""
         self._essentials: dict[SegmentKey, object] = {}
@@ -58,7 +86,11 @@ class StatusReport:
         reply.clock_s, reply.lacks_fast_path = host.clock.now(), node.fast_path is None
         reply.missing_native.update(missing())
         reply.version = VERSION
-        reply.disk_is_saturated = host.disk.use().is_saturated
+        reply.disk_is_saturated, reply.disk = (use := host.disk.use()).is_saturated, use.device
+        reply.disk_bytes, reply.waiting_bytes_max = (
+            host.disk.size_bytes(),
+            node.compactor.space.waiting_bytes_max,
+        )
         if host.log.failed is not None:
             reply.failed = f"hot log: {host.log.failed}"
         self._record_changes()
@@ -75,6 +107,7 @@ class StatusReport:
                 hears_writer=node.leases.hears_writer(id),
                 writer_is_overdue=node.leases.is_overdue(id),
                 window_from=node.retention.window_of(id),
+                history_bytes=self._history[id],
             )
             for id in node.host.volumes
         }
@@ -95,8 +128,17 @@ class StatusReport:
         self._log.record(segment.key, is_dropped=True)
         self._summed.pop(segment.key, None)
         self._essentials.pop(segment.key, None)
+        self._count(self._own_history, segment.key, 0)
+        self._count(self._waiting, segment.key, 0)
         if self._sums.pop(segment.key, None):
             self._stale_groups[segment.id.group] = None
+
+    def _count(self, sizes: dict[SegmentKey, int], key: SegmentKey, size: int) -> None:
+        self._history[key[0]] += size - sizes.pop(key, 0)
+        if size:
+            sizes[key] = size
+        elif not self._history[key[0]]:
+            del self._history[key[0]]
 
     def _record_changes(self) -> None:
         copying = self._node.gossip.copier.progress
@@ -113,13 +155,21 @@ class StatusReport:
         """Return whether the sums may have changed."""
         key, chain, deferral = segment.key, segment.chain, segment.deferral
         layers = (deferral.source or segment if deferral else segment).layers
-        # No new timeline annuls layers that end below the VDL.
-        epoch = chain.timeline.epoch if layers.complete_lsn > chain.known_vdl else 0
-        state = (layers.layers, epoch, len(layers.remote), not deferral) if layers.layers else None
-        if self._summed.get(key) == state:
+        if (before := self._summed.get(key)) is None and not layers.layers:
             return False
-        self._summed[key], self._stale_groups[key[1]] = state, None
-        self._sums[key] = _sums_of(segment, self._sums.get(key, _NO_LAYERS).shared_bytes)
+        is_durable = layers.complete_lsn <= chain.known_vdl
+        state = _Summed(layers.layers, chain.timeline.epoch, is_durable, len(layers.remote), bool(deferral))
+        self._summed[key], sums = state, self._sums.get(key, _NO_LAYERS)
+        if (flushed := before and state.flushed_since(before)) == ():
+            return False
+        if flushed:  # a new delta is no history, and only a deferred fork that ends in it shares it
+            size = sums.layer_bytes + sum(info.size_bytes for info in flushed)
+            self._sums[key] = sums._replace(delta_layers=sums.delta_layers + len(flushed), layer_bytes=size)
+        else:
+            self._sums[key] = _sums_of(segment, sums.shared_bytes)
+        if not flushed or any(it.entry.end > flushed[-1].lsn_from for it in segment.dependents):
+            self._stale_groups[key[1]] = None
+        self._count(self._waiting, key, 0 if segment.failed else waiting_bytes(segment))
         return True
 
     def _recount_sharing(self, groups_max: int | None) -> None:
@@ -132,6 +182,15 @@ class StatusReport:
                 if (sums := self._sums.get(key, _NO_LAYERS)).shared_bytes != shared_bytes:
                     self._sums[key] = sums._replace(shared_bytes=shared_bytes)
                     self._log.record(key)
+            self._recount_history(self._node.host.segments_in(group))
+
+    def _recount_history(self, segments: tuple[SegmentStore, ...]) -> None:
+        sums = [self._sums.get(it.key, _NO_LAYERS) for it in segments]
+        shared = shared_files(segments) if any(it.history_bytes and it.shared_bytes for it in sums) else ()
+        for segment, each in zip(segments, sums, strict=True):
+            may_share = each.history_bytes and each.shared_bytes and segment.failed is None
+            size = own_history_bytes(segment, shared) if may_share else each.history_bytes
+            self._count(self._own_history, segment.key, size)
 
     def _describe(self, status: pb.SegmentStatus, segment: SegmentStore, volume: pb.VolumeStatus) -> None:
         """Add what a row lacks."""

@@ -43,6 +43,11 @@ class VolumeRetention:
         """Set the LSN from which the volume retains its history."""
         self._of(volume).set_window(window_from)
 
+    def on_no_writer(self, volume: VolumeId) -> None:
+        """Raise the read floor, which a restart has reset. The next writer reads nothing below the VDL."""
+        for segment in self._host.segments_of(volume):
+            segment.retention.read_floor = max(segment.retention.read_floor, segment.chain.known_vdl)
+
     def window_of(self, volume: VolumeId) -> Lsn | None:
         return self._of(volume).volume_window
 

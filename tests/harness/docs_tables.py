@@ -18,6 +18,7 @@ from cluster.writer_group import MEMBERS_MAX
 from control_plane.metadata import sqlite_store
 from control_plane.probes.health import GONE_AFTER_S
 from control_plane.state.models.core import WINDOW_S
+from control_plane.volumes import history_rules
 from db_instance.engines.postgres.replication.reader_slot import KEPT_BYTES_MAX
 from db_instance.files import superblock
 from db_instance.load import files as load_files
@@ -31,7 +32,6 @@ from runtime.objects import keyring
 from runtime.rpc import socket_transport, stream_format
 from runtime.tls import directory as tls_directory
 from sixfold.local import layout
-from storage_node.compaction import compactor
 from storage_node.layers import layer_file
 from storage_node.log import hot_log
 from storage_node.repair import scrub
@@ -126,7 +126,7 @@ def limit_rows() -> Rows:
     yield "custom endpoints", len(CUSTOM_PORTS), "`endpoints add` fails"
     yield (
         "free disk space needed to keep history",
-        _size(compactor._HISTORY_BYTES),
+        _size(history_rules.FREE_BYTES_MIN),
         "the oldest history is deleted early",
     )
     yield (

@@ -20,6 +20,8 @@ from control_plane.probes.rpc_clients import RpcClients
 from control_plane.rpc import ControlServer, own_status
 from control_plane.state import rules
 from control_plane.state.models.core import Group, Instance, Node, NodeId
+from control_plane.state.models.history import HistoryBudget
+from control_plane.state.volumes.budget import set_history_budget
 from control_plane.status.gauges import Gauges
 from control_plane.storage_controller import StorageController
 from control_plane.volumes.controller import Volumes
@@ -62,6 +64,7 @@ class Control:
         """
         self.start_more: Callable[[Host, RpcClients, NodePoller, Volumes], None] = lambda *_: None
         """Starts the parts that only one simulation needs."""
+        self.history_budget: HistoryBudget | None = None
         self.serves = False
         self._network = network
         self._rng = rng
@@ -85,6 +88,8 @@ class Control:
         metadata = self._metadata = _Metadata(SqliteStore(Path(self._folder.name) / "metadata.db"))
         metadata.newest_epoch = self.epoch
         await metadata.change(rules.put_nodes, self._nodes, self.instances)
+        if self.history_budget:
+            await metadata.change(set_history_budget, self.history_budget)
         rpc_clients = RpcClients(host)
         node_poller = NodePoller(rpc_clients, metadata, clock)
         volumes = Volumes(metadata, rpc_clients, node_poller, clock)

@@ -5,9 +5,11 @@ from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
 
+import control_plane.state.models.node_reports
 import control_plane.state.rules
 import control_plane.state.volumes.retention
 import control_plane.volumes.extended_leases
+import control_plane.volumes.history_budget
 import control_plane.volumes.repair_rules
 import db_instance.files.free_runs
 import db_instance.files.free_space
@@ -19,6 +21,7 @@ import db_instance.volume_io.volume_files
 import storage_node.compaction.cold_chunks
 import storage_node.compaction.compactor
 import storage_node.compaction.compressor
+import storage_node.compaction.space_pace
 import storage_node.fast_append
 import storage_node.layers.compaction
 import storage_node.layers.compressed_file
@@ -72,6 +75,7 @@ import volume_client.writing.log_writer
 import volume_client.writing.redo
 import volume_client.writing.send_queue
 import volume_client.writing.thrifty_quorum
+from control_plane.state.models.history import HistoryBudget
 from runtime.encryption.ciphers import Key
 from runtime.objects.keyring import Keyring
 from storage_node.budget import NodeBudget
@@ -210,6 +214,12 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     },
 }
 
+_TINY_BUDGET: Final[dict[Any, dict[str, Any]]] = {
+    control_plane.state.models.node_reports: {"LAYERS_MAX": 10},
+    control_plane.volumes.history_budget: {"LAYERS_MAX": 10},
+    storage_node.compaction.space_pace: {"_WAITING_BYTES_MIN": 60_000, "_SURVEY_S": 0.1},
+}
+
 _WITHOUT_C: Final[dict[Any, dict[str, Any]]] = {
     storage_node.layers.native_search: {"find_pages": None, "pack_blocks": None},
     storage_node.log.native_log: {"native": None},
@@ -223,11 +233,17 @@ def has_fast_paths(seed: int) -> bool:
     return seed % 5 != 0
 
 
+def tiny_budget(seed: int) -> HistoryBudget | None:
+    """The seeds of every fourth million, such as those from 7,000,000 on, have a history budget of a few layers."""
+    return HistoryBudget(size_bytes=100 << seed % 13) if seed // 1_000_000 % 4 == 3 else None
+
+
 def small_limits(seed: int) -> AbstractContextManager[None]:
     """Lower the limits, so that every run has layers, compaction, hot log rotation and transactions that
     spill.
     """
-    return replaced(_SMALL if has_fast_paths(seed) else _SMALL | _WITHOUT_C)
+    limits = _SMALL | _TINY_BUDGET if tiny_budget(seed) else _SMALL
+    return replaced(limits if has_fast_paths(seed) else limits | _WITHOUT_C)
 
 
 @contextmanager

@@ -241,6 +241,9 @@ class SimDisk:
     def use(self) -> DiskUse:
         return self.load._replace(is_saturated=False) if self.has_room() else self.load
 
+    def size_bytes(self) -> int:
+        return self._capacity
+
     def free_bytes(self) -> int:
         if self.faults.full:
             return 0

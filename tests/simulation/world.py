@@ -24,7 +24,7 @@ from tests.simulation.histories import Histories
 from tests.simulation.idle_checker import IdleChecker
 from tests.simulation.instance import Instance, volume_files
 from tests.simulation.log_programs import MYSQL, POSTGRES, LogModel, LogPrograms
-from tests.simulation.nodes import has_fast_paths, start_node
+from tests.simulation.nodes import has_fast_paths, start_node, tiny_budget
 from tests.simulation.open_files import OpenFiles
 from tests.simulation.process import Process
 from tests.simulation.programs import Model, Programs
@@ -226,6 +226,7 @@ class World:
         if has_many_groups:
             self._pages_per_group = _SMALL_GROUP_PAGES
         self.control = Control(self.network, self.rng, list(self.zones.items()), self._pages_per_group * 4096)
+        self.control.history_budget = tiny_budget(seed)
         World.newest = self
 
     async def start(self) -> None:

@@ -5,7 +5,8 @@ Bulk writes therefore wait for slow nodes between batches, but average at least 
 accumulates as credit, because a node that is writing a layer accepts no log for a while.
 
 If no write quorum of nodes keeps up with compaction, each batch also waits in proportion to their backlog. The engine's
-writes to tables then wait for room, so the load settles at what the nodes can compact. Commits of the engine's log do not wait.
+writes to tables then wait for room, so the load settles at what the nodes can compact. Commits of the engine's log
+wait only if the backlog lacks disk space, because a database that fits its buffers writes little else.
 """
 
 import asyncio
@@ -40,6 +41,11 @@ class BulkThrottle:
         """By how many deltas compaction is behind on the worst node that a write quorum cannot do without."""
         behind = sorted((node.excess_deltas for node in self._nodes.values() if node.connected), reverse=True)
         return next(iter(behind[COPIES - WRITE_QUORUM :]), 0)
+
+    def delays_log(self) -> bool:
+        """Return whether small commits must call `throttle`, too."""
+        asking = [node for node in self._nodes.values() if node.delays_log and node.connected]
+        return len(asking) > COPIES - WRITE_QUORUM
 
     async def throttle(self, bytes_written: int) -> None:
         """Wait for slow nodes, for at most the accumulated credit. Call this between the batches of a bulk write.

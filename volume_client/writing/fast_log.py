@@ -114,8 +114,10 @@ class FastLog:
         lifetime: Lifetime,
         on_committed: Callable[[Iterable[PageNumber]], object],
         grow_soon: Callable[[int], int],
+        is_throttled: Callable[[], bool],
     ) -> None:
         self.grow_soon = grow_soon
+        self._is_throttled = is_throttled
         self.version_of = cache.get
         self._opened = opened
         self._log = log
@@ -128,9 +130,8 @@ class FastLog:
     @property
     def is_open(self) -> bool:
         """False if `grant` would refuse any group."""
-        return (
-            self._quorum.is_thrifty and not self._log.packing.size_bytes and not self._lifetime.ended.done()
-        )
+        is_busy = self._log.packing.size_bytes or self._is_throttled()
+        return self._quorum.is_thrifty and not is_busy and not self._lifetime.ended.done()
 
     def group_of(self, page: int) -> GroupId:
         return GroupId((page - 1) // self._opened.layout.pages_per_group)

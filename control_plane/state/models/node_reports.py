@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from operator import attrgetter
 from typing import Final, NamedTuple, TypeVar
 
+from control_plane.state.models.history import LAYERS_MAX
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.segment_state import SegmentState
 
@@ -81,6 +82,8 @@ class VolumeReport:
     troubled: Mapping[GroupId, SegmentReport] = field(default_factory=dict)
     """The segments in other states, and those that cannot fetch from a backup."""
     retained_from: Mapping[GroupId, Lsn] = field(default_factory=dict)
+    crowded: Mapping[GroupId, bool] = field(default_factory=dict)
+    """The segments with more than LAYERS_MAX layers."""
     known_vdl: Lsn = LSN_ZERO
     """The highest one of any segment."""
     window_from: Lsn | None = None
@@ -96,6 +99,7 @@ class VolumeReport:
         items, ok = changes.items(), SegmentState.OK
         healthy = {id: it.membership_epoch if it and it.state is ok else None for id, it in items}
         troubled = {id: it if it and (it.state is not ok or it.remote_problem) else None for id, it in items}
+        crowded = {id: (it and it.delta_layers + it.image_layers > LAYERS_MAX) or None for id, it in items}
         segments = _updated(self.segments, changes)
         old, new = list(filter(None, map(self.segments.get, changes))), list(filter(None, changes.values()))
         sizes = (
@@ -114,6 +118,7 @@ class VolumeReport:
             retained_from=_updated(
                 self.retained_from, {id: it.retained_from if it else None for id, it in items}
             ),
+            crowded=_updated(self.crowded, crowded),
             known_vdl=vdl,
             sizes=Sizes(*sizes),
         )
@@ -164,6 +169,11 @@ class NodeReport:
     lacks_fast_path: bool = False
     missing_native: Mapping[str, str] = field(default_factory=dict)
     disk_is_saturated: bool = False
+    disk_bytes: int = 0
+    disk: str = ""
+    waiting_bytes_max: int = 0
+    history_bytes: Mapping[VolumeId, int] = field(default_factory=dict)
+    """These four are for the history budget, and proto/storage.proto explains them."""
 
     @classmethod
     def of(cls, segments: Iterable[SegmentReport], free_bytes: int, sync_us: int = 0) -> "NodeReport":

@@ -6,7 +6,7 @@ It sends the nodes the newest sample that is older than the window, and they kee
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from itertools import repeat
+from itertools import pairwise, repeat
 from typing import Final
 
 from control_plane.state.models.core import Group, PlacedVolume
@@ -18,7 +18,12 @@ NO_HISTORY: Final = Lsn(2**63 - 1)
 """The start of an empty retention window: it is above every LSN."""
 
 _SAMPLES: Final = 48
-"""The number of samples in one window. At most 1/48 more history is kept than the window needs."""
+"""The least number of samples in one window. At most 1/48 more history is kept than the window needs."""
+
+_AGE_SHARE: Final = 1 / 16
+_RECENT_S: Final = (5.0, 60.0)
+"""The budget may shorten the window at any time. So samples are also at most this share of their age apart, and new ones
+at an interval in this range. A window of 35 days has about 200."""
 
 _NOTE_EVERY_S: Final = 1.0
 """The minimum interval between samples, however short the window is."""
@@ -37,18 +42,34 @@ def is_due(samples: Sequence[VdlSample], window_s: int, now_s: float, vdl: Lsn) 
     if not samples:
         return True
     newest = samples[-1]
+    recent_s = min(max(_RECENT_S[0], _AGE_SHARE * (now_s - samples[0].time_s)), _RECENT_S[1])
+    interval_s = max(_NOTE_EVERY_S, min(window_s / _SAMPLES, recent_s))
     # The newest sample lies in the future if the clock was set back.
-    return vdl > newest.lsn and abs(now_s - newest.time_s) >= max(_NOTE_EVERY_S, window_s / _SAMPLES)
+    return vdl > newest.lsn and abs(now_s - newest.time_s) >= interval_s
+
+
+def thinned(samples: Sequence[VdlSample], window_s: int) -> tuple[VdlSample, ...]:
+    """Remove each sample whose neighbours are close enough to each other for their age."""
+    kept = list(samples[:1])
+    for sample, following in pairwise(samples[1:]):
+        gap_s = min(window_s / _SAMPLES, _AGE_SHARE * (samples[-1].time_s - following.time_s))
+        if not 0 <= following.time_s - kept[-1].time_s <= gap_s:
+            kept.append(sample)
+    return (*kept, *samples[1:][-1:])
 
 
 def window_from(
-    volume: PlacedVolume, samples: Iterable[VdlSample], now_s: float, forks: Iterable[PlacedVolume]
+    volume: PlacedVolume,
+    samples: Iterable[VdlSample],
+    now_s: float,
+    forks: Iterable[PlacedVolume],
+    cut: Lsn = LSN_ZERO,
 ) -> Lsn:
-    """Return the LSN from which history must be kept, for the window and for forks that are being created."""
+    """Return the LSN from which history must be kept, for the window above the cut, and for forks that are being created."""
     begins = NO_HISTORY
     if volume.window_s:
         older = (sample.lsn for sample in samples if sample.time_s <= now_s - volume.window_s)
-        begins = max(older, default=LSN_ZERO)
+        begins = max(cut, max(older, default=LSN_ZERO))
     return min([begins, *(fork.origin.lsn for fork in forks if is_pending(fork, volume))])  # type: ignore[union-attr]
 
 

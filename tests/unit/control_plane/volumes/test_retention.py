@@ -53,8 +53,10 @@ def test_where_a_window_begins(
     ("why", "moments", "window_s", "now_s", "vdl", "due"),
     [
         ("the first", [], 4800, 0.0, 1, True),
-        ("too soon", MOMENTS, 4800, 1249.0, 50, False),
-        ("after a part of the window", MOMENTS, 4800, 1250.0, 50, True),
+        ("too soon", MOMENTS, 4800, 1159.0, 50, False),
+        ("after a part of the history", MOMENTS, 4800, 1161.0, 50, True),
+        ("after a part of the window", MOMENTS, 96, 1152.0, 50, True),
+        ("after a minute of a long history", [VdlSample(-1e6, Lsn(1)), *MOMENTS], 10**7, 1210.0, 50, True),
         ("nobody has written", MOMENTS, 4800, 9999.0, 40, False),
         ("a short window", MOMENTS, 1, 1150.5, 50, False),
     ],

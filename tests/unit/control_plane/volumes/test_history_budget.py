@@ -1,0 +1,149 @@
+"""The history budget on real storage nodes and a real control plane, in virtual time."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from control_plane.metadata.encoding import as_stored
+from control_plane.state import rules
+from control_plane.state.event_log import warnings_in
+from control_plane.state.models.core import Backup
+from control_plane.state.models.history import DEFAULT_BUDGET, HistoryBudget
+from control_plane.state.models.machines import Machine
+from control_plane.state.state import State
+from control_plane.state.volumes.budget import set_history_budget
+from control_plane.state.volumes.fork_points import ANY_LSN, Bound
+from control_plane.volumes import history_rules
+from db_instance.engines.postgres.files.file_names import FILE_NAMES
+from db_instance.files import ROOT
+from db_instance.volume_io.local_pages import LocalPages
+from db_instance.volume_io.volume_files import VolumeFiles
+from storage_node.compaction import compactor, space_pace
+from tests.simulation.sim_clock import SimClock
+from tests.unit.volume_client.volume_world import GROUP, ONE, VOLUME, World, in_world, soon
+from volume.errors import InvalidRequest, OlderRelease
+from volume.limits import PAGE_SIZE_BYTES, PIN_S
+
+_BUDGET = HistoryBudget(size_bytes=70_000)
+
+
+@pytest.fixture(autouse=True)
+def _prompt_compaction(monkeypatch):
+    monkeypatch.setattr(compactor, "_CALM_S", 0.5)
+
+
+def _segments(world: World, volume=VOLUME):
+    return [world.nodes[name].host.segment(volume, GROUP) for name in "abcdef"]
+
+
+async def _run(world: World, volume, rounds: int) -> None:
+    """In each round, every copy flushes a delta, and the control plane reconciles."""
+    for _ in range(rounds):
+        content = world.rng.randbytes(PAGE_SIZE_BYTES)  # compression would shrink the history
+        await volume.durable(lsn := volume.commit({ONE: content}))
+        world.pages[lsn], world.times_us[lsn] = content, int(1e6 * SimClock().now())
+        await asyncio.sleep(1.0)
+        for name, segment in zip("abcdef", _segments(world, volume.id), strict=True):
+            await world.nodes[name].flusher.flush(segment)
+        await asyncio.sleep(1.0)
+        await world.node_poller.poll(1.0)
+        await world.volumes.windows.reconcile()
+        await asyncio.sleep(0.1)  # so that no commit has the time of a sample
+
+
+def test_history_stays_within_the_budget_and_its_earliest_time_can_be_cloned():
+    async def scene(world: World) -> None:
+        await world.metadata.change(set_history_budget, _BUDGET)
+        volume = await world.open("w")
+        await asyncio.sleep(PIN_S)
+        await _run(world, volume, 30)
+        for segment in _segments(world):
+            assert segment.layers.history_bytes(segment.chain.timeline) <= _BUDGET.size_bytes
+            assert not segment.layers.retains(min(world.pages))
+        actual = world.volumes.windows.actual[VOLUME]
+        assert actual.limit == "budget" and actual.needed_bytes > 100 * _BUDGET.size_bytes
+        time_us = round(1e6 * actual.since_s)
+        await world.forks.fork("main", "copy", Bound(ANY_LSN, time_us))
+        copy = await world.open("w2", "copy")
+        lsn = max(lsn for lsn, at_us in world.times_us.items() if at_us <= time_us)
+        assert await copy.read([ONE]) == [world.pages[lsn]] and lsn < volume.vdl
+
+    in_world(scene)
+
+
+def test_history_that_is_not_uploaded_goes_only_for_a_full_disk_and_with_a_warning(monkeypatch):
+    async def scene(world: World) -> None:
+        await world.metadata.change(set_history_budget, _BUDGET)
+        await world.metadata.change(lambda state: replace(state, backups=(Backup("main", "id", on=True),)))
+        volume = await world.open("w")
+        await _run(world, volume, 20)
+        await asyncio.sleep(PIN_S + 60)
+        await _run(world, volume, 1)
+        assert all(segment.layers.retains(1) for segment in _segments(world))
+        assert world.volumes.windows.actual[VOLUME].waits_for_backup
+        assert not warnings_in(world.metadata.known)
+        monkeypatch.setattr(history_rules, "FREE_BYTES_MIN", 1 << 40)
+        await _run(world, volume, 2)
+        assert not any(segment.layers.retains(1) for segment in _segments(world))
+        (warning,) = warnings_in(world.metadata.known)
+        assert "before its backup had it" in warning.message
+
+    in_world(scene)
+
+
+def test_a_stopped_cluster_gives_up_history_after_its_nodes_have_restarted():
+    async def scene(world: World) -> None:
+        volume = await world.open("w")
+        await _run(world, volume, 10)
+        await volume.close()
+        await world.metadata.change(rules.change_spec, "main", stopped=True)
+        for name in "abcdef":
+            await world.restart_node(name)
+        await world.metadata.change(set_history_budget, HistoryBudget(size_bytes=1000))
+        for _ in range(5):
+            await asyncio.sleep(PIN_S / 2)
+            await world.node_poller.poll(1.0)
+            await world.volumes.windows.reconcile()
+        assert not any(segment.layers.retains(min(world.pages)) for segment in _segments(world))
+
+    in_world(scene)
+
+
+def test_every_commit_slows_down_while_deltas_without_an_image_lack_space(monkeypatch, tmp_path):
+    monkeypatch.setattr(space_pace, "_WAITING_BYTES_MIN", 1)
+    monkeypatch.setattr(compactor, "_CALM_S", 30.0)
+
+    async def scene(world: World) -> None:
+        await world.metadata.change(set_history_budget, HistoryBudget(size_bytes=2000))
+        volume = await world.open("w")
+        files = VolumeFiles(volume, SimClock(), LocalPages(tmp_path), FILE_NAMES)
+        await files.open(0, 0)
+        ino = await files.call(files.tree.names.create, ROOT, b"log", 0o100600, 0, 0)
+        await files.call(files.tree.write, ino, 0, b"record")
+        for _ in range(6):
+            for node in world.nodes.values():
+                node.compactor.on_opening()  # which keeps compaction from its work for some seconds
+            await _run(world, volume, 1)
+        await soon(lambda: volume.is_throttled, 8.0)
+        assert volume.status.excess_deltas and not volume.fast_log.is_open
+        sync = files.begin_sync(ino, data_only=True)
+        assert not files.commit_small(sync)
+        await files.finish(sync)
+        await soon(lambda: not volume.is_throttled, 60.0)
+        assert _segments(world)[0].layers.backlog.deltas < 4
+
+    in_world(scene)
+
+
+@pytest.mark.parametrize("budget", [HistoryBudget(), HistoryBudget(101), HistoryBudget(5, 5)])
+def test_an_invalid_budget_is_refused(budget):
+    with pytest.raises(InvalidRequest, match="1 to 100 percent"):
+        set_history_budget(State(), budget)
+
+
+def test_no_budget_is_stored_while_a_machine_could_not_read_it():
+    state = State(machines=(Machine("m1", "az1", "10.0.0.1", 5432, version="0.2.0.dev4"),))
+    with pytest.raises(OlderRelease, match="upgrade m1 first"):
+        set_history_budget(state, DEFAULT_BUDGET)
+    assert as_stored(replace(state, history_budget=DEFAULT_BUDGET)).history_budget is None
