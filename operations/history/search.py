@@ -24,17 +24,34 @@ def find_change(
         until_us = min(until_us or now_us, now_us)
         asker = _Asker(past, cluster, query, show)
         search = Bisection(lambda time_us: past.commit_at(State(cluster, time_us)), asker.answer_at)
-        start_us = min(since_us or past.earliest_us(cluster) or until_us, until_us)
+        start_us = min(since_us, until_us) or searchable_from(cluster, past.earliest_us(cluster), until_us)
         change = search.between(start_us, until_us) if since_us else search.latest(start_us, until_us)
         if change is None:
+            earlier = (
+                "" if since_us else " Earlier times were not searched, because the history begins there."
+            )
             raise CommandFailed(
                 f"found no change: the answer is {answer_text(search.state_at(until_us)[1])} at"
-                f" {format_time_us(start_us)} and at {format_time_us(until_us)}. If it differed in between,"
-                " pass such a time as --since"
+                f" {format_time_us(start_us)} and at {format_time_us(until_us)}.{earlier} If it differed in"
+                " between, pass such a time as --since"
             )
         show("Counting the transactions of the change")
         with past.opened(State(cluster, change.old_us), State(cluster, change.new_us)) as sides:
             return change, past.transactions_between(*sides), search.commits_asked
+
+
+def searchable_from(cluster: str, earliest_us: int, until_us: int) -> int:
+    """Return where a search without --since begins. Raises CommandFailed if there is no history to search."""
+    if not earliest_us:
+        raise CommandFailed(
+            f"cannot search {cluster}: the start of its history is not known yet. Try again, or pass --since"
+        )
+    if earliest_us >= until_us:
+        raise CommandFailed(
+            f"cannot search {cluster}: its history begins at {format_time_us(earliest_us)}, after the last commit"
+            " to search. For an earlier time, restore a snapshot or a backup"
+        )
+    return earliest_us
 
 
 class _Asker:

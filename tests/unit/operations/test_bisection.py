@@ -2,10 +2,13 @@
 
 from itertools import accumulate
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from operations.errors import CommandFailed
 from operations.history.bisection import Bisection, Change, Commit
+from operations.history.search import searchable_from
 
 _DAY_US = 86_400_000_000
 
@@ -53,3 +56,9 @@ def test_a_backtrack_is_found_at_its_own_time() -> None:
     first = Commit(1, 10)
     search = _search([(10, first, "a"), (500, Commit(2, 500), "b"), (900, first, "a")])
     assert search.between(600, 1000) == Change("b", 600, "a", 900)
+
+
+@pytest.mark.parametrize(("earliest_us", "why"), [(0, "not known yet"), (5_000_000, "its history begins at")])
+def test_a_search_without_history_is_refused_instead_of_finding_no_change(earliest_us, why):
+    with pytest.raises(CommandFailed, match=why):
+        searchable_from("main", earliest_us, 5_000_000)
