@@ -36,7 +36,7 @@ from control_plane.state.models.core import Node, NodeId, PlacedVolume, segments
 from control_plane.state.models.machines import LOOPBACK
 from control_plane.state.state import State
 from control_plane.status.api_settings import settings_without_effect
-from control_plane.status.cluster_status import StatusSources, add_segments, describe
+from control_plane.status.cluster_status import StatusSources, add_segments, budget_message, describe
 from control_plane.status.machine_status import add_machines, add_metadata, add_rotation
 from control_plane.upgrades.rpc import UpgradeHandlers
 from control_plane.volumes.controller import Volumes
@@ -246,6 +246,7 @@ class ControlServer:
         status.engine, status.deployment = state.engine_of(cluster), self._deployment
         self._add_api_warnings(status, state, cluster)
         status.clock.CopyFrom(clock_status(self._poller.deployment_clock))
+        status.history_budget.CopyFrom(budget_message(state.history_budget))
         status.accepts_plain = is_open_to_all(state, self._own.address)
         if key := self._metadata.key:
             status.encrypted, status.master_key = True, master_id_in(key.file)

@@ -91,7 +91,7 @@ class StorageController:
         await self._volumes.leases.drop_expired()
         await self._repairs.reconcile()
         await self._volumes.windows.reconcile()
-        await self._gauges.update(self._node_poller, self._machines)
+        await self._gauges.update(self._node_poller, self._machines, self._volumes.windows.actual)
 
     async def _log_health_changes(self) -> None:
         """Log each change of a node's health."""

@@ -207,7 +207,13 @@ class Components:
     def _add_clusters(self) -> ClusterHandlers:
         clusters, controller = self._clusters, self._controller
         handlers = ClusterHandlers(
-            self._metadata, self._poller, clusters, controller, self._machines, self._clock
+            self._metadata,
+            self._poller,
+            clusters,
+            controller,
+            self._machines,
+            self._clock,
+            self._volumes.windows.actual,
         )
         software = SoftwareHandlers(self._metadata, clusters, self._rpc_clients)
         clones = CloneHandlers(self._metadata, clusters, self._clock)

@@ -11,6 +11,7 @@ from proto import capacity_pb2 as _capacity_pb2
 from proto import control_pb2 as _control_pb2
 from proto import instance_pb2 as _instance_pb2
 from proto import operations_pb2 as _operations_pb2
+from proto import status_pb2 as _status_pb2
 from proto import upgrades_pb2 as _upgrades_pb2
 import builtins as _builtins
 import sys
@@ -174,6 +175,7 @@ class Cluster(_message.Message):
     WINDOW_S_FIELD_NUMBER: _builtins.int
     READABLE_SINCE_S_FIELD_NUMBER: _builtins.int
     BACKUP_SINCE_S_FIELD_NUMBER: _builtins.int
+    ACTUAL_WINDOW_FIELD_NUMBER: _builtins.int
     ENDPOINT_FIELD_NUMBER: _builtins.int
     READER_ENDPOINT_FIELD_NUMBER: _builtins.int
     OPTIONS_FIELD_NUMBER: _builtins.int
@@ -246,6 +248,8 @@ class Cluster(_message.Message):
     """the schedule on which a clone is reset; empty for none"""
     next_refresh_s: _builtins.float
     @_builtins.property
+    def actual_window(self) -> _status_pb2.ActualWindow: ...
+    @_builtins.property
     def options(self) -> Global___Options: ...
     @_builtins.property
     def instance(self) -> _containers.RepeatedCompositeFieldContainer[Global___Instance]: ...
@@ -287,6 +291,7 @@ class Cluster(_message.Message):
         window_s: _builtins.int = ...,
         readable_since_s: _builtins.float = ...,
         backup_since_s: _builtins.float = ...,
+        actual_window: _status_pb2.ActualWindow | None = ...,
         endpoint: _builtins.str = ...,
         reader_endpoint: _builtins.str = ...,
         options: Global___Options | None = ...,
@@ -312,9 +317,9 @@ class Cluster(_message.Message):
         refresh: _builtins.str = ...,
         next_refresh_s: _builtins.float = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_has_regions", b"_has_regions", "capacity", b"capacity", "deletion_protection", b"deletion_protection", "has_regions", b"has_regions", "options", b"options", "requested", b"requested", "s3", b"s3", "scaling", b"scaling", "upgrade", b"upgrade"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_has_regions", b"_has_regions", "actual_window", b"actual_window", "capacity", b"capacity", "deletion_protection", b"deletion_protection", "has_regions", b"has_regions", "options", b"options", "requested", b"requested", "s3", b"s3", "scaling", b"scaling", "upgrade", b"upgrade"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_has_regions", b"_has_regions", "backup_schedule", b"backup_schedule", "backup_since_s", b"backup_since_s", "capacity", b"capacity", "created_s", b"created_s", "creator", b"creator", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "deletion_protection", b"deletion_protection", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "engine_version", b"engine_version", "expires_s", b"expires_s", "has_regions", b"has_regions", "instance", b"instance", "is_secondary", b"is_secondary", "is_snapshot", b"is_snapshot", "login", b"login", "moment_s", b"moment_s", "name", b"name", "next_refresh_s", b"next_refresh_s", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "refresh", b"refresh", "requested", b"requested", "s3", b"s3", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "upgrade", b"upgrade", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_has_regions", b"_has_regions", "actual_window", b"actual_window", "backup_schedule", b"backup_schedule", "backup_since_s", b"backup_since_s", "capacity", b"capacity", "created_s", b"created_s", "creator", b"creator", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "deletion_protection", b"deletion_protection", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "engine_version", b"engine_version", "expires_s", b"expires_s", "has_regions", b"has_regions", "instance", b"instance", "is_secondary", b"is_secondary", "is_snapshot", b"is_snapshot", "login", b"login", "moment_s", b"moment_s", "name", b"name", "next_refresh_s", b"next_refresh_s", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "refresh", b"refresh", "requested", b"requested", "s3", b"s3", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "upgrade", b"upgrade", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__deletion_protection: _TypeAlias = _typing.Literal["deletion_protection"]  # noqa: Y015
     _WhichOneofArgType__deletion_protection: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection"]  # noqa: Y015

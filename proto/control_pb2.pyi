@@ -498,6 +498,41 @@ class SetWindowReply(_message.Message):
 Global___SetWindowReply: _TypeAlias = SetWindowReply  # noqa: Y015
 
 @_typing.final
+class SetHistoryBudgetRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BUDGET_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def budget(self) -> _status_pb2.HistoryBudget: ...
+    def __init__(
+        self,
+        *,
+        budget: _status_pb2.HistoryBudget | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["budget", b"budget"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget", b"budget"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetHistoryBudgetRequest: _TypeAlias = SetHistoryBudgetRequest  # noqa: Y015
+
+@_typing.final
+class SetHistoryBudgetReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetHistoryBudgetReply: _TypeAlias = SetHistoryBudgetReply  # noqa: Y015
+
+@_typing.final
 class GetClustersRequest(_message.Message):
     """A cluster has the name of its volume. Other volumes are snapshots, or volumes that a cluster used before a
     backtrack.

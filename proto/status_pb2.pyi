@@ -33,6 +33,7 @@ class ClusterStatus(_message.Message):
     EPOCH_FIELD_NUMBER: _builtins.int
     VDL_FIELD_NUMBER: _builtins.int
     VOLUME_FIELD_NUMBER: _builtins.int
+    HISTORY_BUDGET_FIELD_NUMBER: _builtins.int
     PROCESSES_FIELD_NUMBER: _builtins.int
     INSTANCES_FIELD_NUMBER: _builtins.int
     NODES_FIELD_NUMBER: _builtins.int
@@ -103,6 +104,10 @@ class ClusterStatus(_message.Message):
 
     @_builtins.property
     def volume(self) -> Global___VolumeSize: ...
+    @_builtins.property
+    def history_budget(self) -> Global___HistoryBudget:
+        """not set by older releases"""
+
     @_builtins.property
     def processes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Process]: ...
     @_builtins.property
@@ -181,6 +186,7 @@ class ClusterStatus(_message.Message):
         epoch: _builtins.int | None = ...,
         vdl: _builtins.int | None = ...,
         volume: Global___VolumeSize | None = ...,
+        history_budget: Global___HistoryBudget | None = ...,
         processes: _abc.Iterable[Global___Process] | None = ...,
         instances: _abc.Iterable[Global___Instance] | None = ...,
         nodes: _abc.Iterable[Global___Node] | None = ...,
@@ -215,9 +221,9 @@ class ClusterStatus(_message.Message):
         api_without_effect: _abc.Iterable[Global___IneffectiveSetting] | None = ...,
         subscription_problems: _abc.Iterable[Global___SubscriptionProblem] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "capacity", b"capacity", "clock", b"clock", "epoch", b"epoch", "gateway", b"gateway", "metadata", b"metadata", "regions", b"regions", "restore", b"restore", "rotation", b"rotation", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "capacity", b"capacity", "clock", b"clock", "epoch", b"epoch", "gateway", b"gateway", "history_budget", b"history_budget", "metadata", b"metadata", "regions", b"regions", "restore", b"restore", "rotation", b"rotation", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "allowed_networks", b"allowed_networks", "api_engine_version", b"api_engine_version", "api_without_effect", b"api_without_effect", "backup", b"backup", "capacity", b"capacity", "changes", b"changes", "claimed_by", b"claimed_by", "clock", b"clock", "cluster", b"cluster", "control_plane", b"control_plane", "degraded_groups", b"degraded_groups", "deployment", b"deployment", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "foreign_hosts", b"foreign_hosts", "gateway", b"gateway", "idle", b"idle", "instances", b"instances", "is_partial", b"is_partial", "machines", b"machines", "master_key", b"master_key", "metadata", b"metadata", "nodes", b"nodes", "paused", b"paused", "processes", b"processes", "regions", b"regions", "restore", b"restore", "rotation", b"rotation", "segments", b"segments", "subscription_problems", b"subscription_problems", "trouble", b"trouble", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "allowed_networks", b"allowed_networks", "api_engine_version", b"api_engine_version", "api_without_effect", b"api_without_effect", "backup", b"backup", "capacity", b"capacity", "changes", b"changes", "claimed_by", b"claimed_by", "clock", b"clock", "cluster", b"cluster", "control_plane", b"control_plane", "degraded_groups", b"degraded_groups", "deployment", b"deployment", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "foreign_hosts", b"foreign_hosts", "gateway", b"gateway", "history_budget", b"history_budget", "idle", b"idle", "instances", b"instances", "is_partial", b"is_partial", "machines", b"machines", "master_key", b"master_key", "metadata", b"metadata", "nodes", b"nodes", "paused", b"paused", "processes", b"processes", "regions", b"regions", "restore", b"restore", "rotation", b"rotation", "segments", b"segments", "subscription_problems", b"subscription_problems", "trouble", b"trouble", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__epoch: _TypeAlias = _typing.Literal["epoch"]  # noqa: Y015
     _WhichOneofArgType__epoch: _TypeAlias = _typing.Literal["_epoch", b"_epoch"]  # noqa: Y015
@@ -616,6 +622,7 @@ class VolumeSize(_message.Message):
     DISK_BYTES_FIELD_NUMBER: _builtins.int
     LIVE_BYTES_FIELD_NUMBER: _builtins.int
     HISTORY_BYTES_FIELD_NUMBER: _builtins.int
+    ACTUAL_WINDOW_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     segment_size: _builtins.int
     groups: _builtins.int
@@ -631,6 +638,8 @@ class VolumeSize(_message.Message):
     """of disk_bytes: what reads of the current state search"""
     history_bytes: _builtins.int
     """the rest of disk_bytes"""
+    @_builtins.property
+    def actual_window(self) -> Global___ActualWindow: ...
     def __init__(
         self,
         *,
@@ -644,10 +653,11 @@ class VolumeSize(_message.Message):
         disk_bytes: _builtins.int = ...,
         live_bytes: _builtins.int | None = ...,
         history_bytes: _builtins.int | None = ...,
+        actual_window: Global___ActualWindow | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_history_bytes", b"_history_bytes", "_live_bytes", b"_live_bytes", "_short_since_s", b"_short_since_s", "_used_bytes", b"_used_bytes", "_used_up_to", b"_used_up_to", "history_bytes", b"history_bytes", "live_bytes", b"live_bytes", "short_since_s", b"short_since_s", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_history_bytes", b"_history_bytes", "_live_bytes", b"_live_bytes", "_short_since_s", b"_short_since_s", "_used_bytes", b"_used_bytes", "_used_up_to", b"_used_up_to", "actual_window", b"actual_window", "history_bytes", b"history_bytes", "live_bytes", b"live_bytes", "short_since_s", b"short_since_s", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_history_bytes", b"_history_bytes", "_live_bytes", b"_live_bytes", "_short_since_s", b"_short_since_s", "_used_bytes", b"_used_bytes", "_used_up_to", b"_used_up_to", "disk_bytes", b"disk_bytes", "groups", b"groups", "history_bytes", b"history_bytes", "live_bytes", b"live_bytes", "name", b"name", "segment_size", b"segment_size", "short_since_s", b"short_since_s", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "window_s", b"window_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_history_bytes", b"_history_bytes", "_live_bytes", b"_live_bytes", "_short_since_s", b"_short_since_s", "_used_bytes", b"_used_bytes", "_used_up_to", b"_used_up_to", "actual_window", b"actual_window", "disk_bytes", b"disk_bytes", "groups", b"groups", "history_bytes", b"history_bytes", "live_bytes", b"live_bytes", "name", b"name", "segment_size", b"segment_size", "short_since_s", b"short_since_s", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "window_s", b"window_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__history_bytes: _TypeAlias = _typing.Literal["history_bytes"]  # noqa: Y015
     _WhichOneofArgType__history_bytes: _TypeAlias = _typing.Literal["_history_bytes", b"_history_bytes"]  # noqa: Y015
@@ -671,6 +681,64 @@ class VolumeSize(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__used_up_to) -> _WhichOneofReturnType__used_up_to | None: ...
 
 Global___VolumeSize: _TypeAlias = VolumeSize  # noqa: Y015
+
+@_typing.final
+class ActualWindow(_message.Message):
+    """Set only while a volume's history is shorter than its retention window, or exceeds the budget."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SINCE_S_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    NEEDED_BYTES_FIELD_NUMBER: _builtins.int
+    WAITS_FOR_BACKUP_FIELD_NUMBER: _builtins.int
+    since_s: _builtins.float
+    """the start of a history that is shorter than the window; otherwise 0"""
+    limit: _builtins.str
+    """what has shortened it: budget, layers or disk; empty if unknown, or if the window was extended"""
+    needed_bytes: _builtins.int
+    """an estimate of the budget with which this volume alone would reach its window"""
+    waits_for_backup: _builtins.bool
+    """it exceeds the budget, because its backup has not uploaded it yet"""
+    def __init__(
+        self,
+        *,
+        since_s: _builtins.float = ...,
+        limit: _builtins.str = ...,
+        needed_bytes: _builtins.int = ...,
+        waits_for_backup: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["limit", b"limit", "needed_bytes", b"needed_bytes", "since_s", b"since_s", "waits_for_backup", b"waits_for_backup"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ActualWindow: _TypeAlias = ActualWindow  # noqa: Y015
+
+@_typing.final
+class HistoryBudget(_message.Message):
+    """What the history of all volumes may take of each disk. At most one field is above 0; with none, there is no budget."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PERCENT_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    percent: _builtins.int
+    size_bytes: _builtins.int
+    def __init__(
+        self,
+        *,
+        percent: _builtins.int = ...,
+        size_bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["percent", b"percent", "size_bytes", b"size_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HistoryBudget: _TypeAlias = HistoryBudget  # noqa: Y015
 
 @_typing.final
 class RestoreStatus(_message.Message):

@@ -72,6 +72,7 @@ def _cluster(cluster: clusters_pb2.Cluster, volumes: Sequence[pb.ClusterFacts]) 
             for each in cluster.instance
         ],
         "since_s": min((each.readable_since_s for each in own if each.readable_since_s), default=0),
+        "actual_window": _fields(cluster.actual_window, "since_s", "limit", "needed_bytes"),
         "own_bytes": sum(each.own_bytes for each in own),
         "shared_bytes": max((each.shared_bytes for each in own), default=0),
     }

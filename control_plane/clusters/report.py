@@ -1,6 +1,6 @@
 """Builds the response to `Describe` (proto/clusters.proto) from the metadata and the latest reports."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 from clients.capacity import capacity_message, scaling_message
 from clients.instance import s3_message, software_message
@@ -18,21 +18,26 @@ from control_plane.state.clusters.local_regions import is_secondary
 from control_plane.state.clusters.s3_access import s3_access_of
 from control_plane.state.clusters.software import known_version
 from control_plane.state.models.core import Instance, InstanceReport
+from control_plane.state.models.history import ActualWindow
 from control_plane.state.state import State, VolumeRecord
 from control_plane.state.volumes.history_starts import readable_samples
 from control_plane.state.volumes.irregular_groups import Reports
 from control_plane.state.volumes.retention import forkable_from, time_of
+from control_plane.status.cluster_status import actual_window_message
 from control_plane.status.upgrade_status import upgrade_status
 from proto import clusters_pb2 as pb
+from volume.ids import VolumeId
 
 
-def describe_all(state: State, poller: NodePoller, targets: Iterable[Target]) -> pb.DescribeReply:
+def describe_all(
+    state: State, poller: NodePoller, targets: Iterable[Target], windows: Mapping[VolumeId, ActualWindow]
+) -> pb.DescribeReply:
     nodes = without_ages(poller.node_reports())
     reports = {id: seen.report for id, seen in poller.instance_reports().items()}
     serving = {(each.cluster, each.id) for each in targets if each.serves}
     reply = pb.DescribeReply()
     for name, record in state.named().items():
-        cluster = _cluster(state, record, nodes)
+        cluster = _cluster(state, record, nodes, windows.get(record.volume.id))
         for each in state.instances_of(name):
             report = reports.get(each.id, InstanceReport())
             cluster.instance.append(_instance(state, each, report, serves=(name, each.id) in serving))
@@ -44,7 +49,7 @@ def describe_all(state: State, poller: NodePoller, targets: Iterable[Target]) ->
     return reply
 
 
-def _cluster(state: State, record: VolumeRecord, nodes: Reports) -> pb.Cluster:
+def _cluster(state: State, record: VolumeRecord, nodes: Reports, actual: ActualWindow | None) -> pb.Cluster:
     volume, spec = record.volume, record.spec
     addresses = {each.name: each.address for each in state.endpoints if each.cluster == volume.name}
     return pb.Cluster(
@@ -84,6 +89,7 @@ def _cluster(state: State, record: VolumeRecord, nodes: Reports) -> pb.Cluster:
             for it in spec.backup_schedules
         ],
         window_s=volume.window_s,
+        actual_window=actual_window_message(actual),
         readable_since_s=time_of(forkable_from(volume, nodes), readable_samples(state, volume.id)) or 0,
         endpoint=addresses.get(WRITER_ENDPOINT, ""),
         reader_endpoint=addresses.get(SAME_PORT_READER_ENDPOINT) or addresses.get(READER_ENDPOINT, ""),

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
+from types import MappingProxyType
 from typing import Final
 
 from clients.capacity import capacity_from
@@ -39,6 +40,7 @@ from control_plane.state.clusters.software import request_software
 from control_plane.state.clusters.upgrades import is_upgrading
 from control_plane.state.legacy_records import put_client_records, records_for_clients
 from control_plane.state.models.core import ApiRecord, Instance, WriterTerm
+from control_plane.state.models.history import ActualWindow
 from control_plane.state.state import Rule, State
 from control_plane.state.subscriptions import start_subscriptions
 from control_plane.state.volumes.fork_points import RestorePoint
@@ -49,7 +51,7 @@ from runtime.clock import Clock
 from runtime.network.addresses import host_and_port
 from runtime.uninterrupted import uninterrupted
 from volume.errors import InvalidRequest
-from volume.ids import MAIN_VOLUME
+from volume.ids import MAIN_VOLUME, VolumeId
 from volume.limits import TIER_DEFAULT
 
 _KEEP_WAL: Final = {"wal_keep_size": "128MB"}
@@ -66,7 +68,9 @@ class ClusterHandlers:
         controller: ClusterController,
         machines: MachineRegistry,
         clock: Clock,
+        windows: Mapping[VolumeId, ActualWindow] = MappingProxyType({}),
     ) -> None:
+        self._windows = windows
         self._metadata = metadata
         self._poller = poller
         self._clusters = clusters
@@ -83,7 +87,7 @@ class ClusterHandlers:
 
     async def describe(self, request: pb.DescribeRequest) -> pb.DescribeReply:
         state = await self._shown_state()
-        found = describe_all(state, self._poller, self._clusters.routing_table.targets())
+        found = describe_all(state, self._poller, self._clusters.routing_table.targets(), self._windows)
         for cluster in found.cluster:
             cluster.encrypted = self._metadata.key is not None
             if self.backup_clones:

@@ -14,7 +14,9 @@ from control_plane.state.clusters.cluster_specs import check_not_idle
 from control_plane.state.clusters.imports import check_no_import
 from control_plane.state.clusters.regions import check_backtrack_allowed
 from control_plane.state.models.core import PlacedVolume
+from control_plane.state.models.history import HistoryBudget
 from control_plane.state.models.node_reports import sizes_of
+from control_plane.state.volumes.budget import set_history_budget
 from control_plane.state.volumes.fork_points import ANY_LSN, ANY_TIME, Bound, RestorePoint
 from control_plane.state.volumes.history_starts import readable_samples
 from control_plane.state.volumes.irregular_groups import Reports
@@ -38,6 +40,11 @@ class VolumeHandlers:
 
     async def set_window(self, request: pb.SetWindowRequest) -> None:
         await self._metadata.change(rules.set_window, request.volume or MAIN_VOLUME, request.window_s)
+
+    async def set_history_budget(self, request: pb.SetHistoryBudgetRequest) -> None:
+        given = request.budget
+        budget = HistoryBudget(given.percent, given.size_bytes) if given.ListFields() else None
+        await self._metadata.change(set_history_budget, budget)
 
     async def get_clusters(self, request: pb.GetClustersRequest) -> pb.GetClustersReply:
         state = await self._metadata.state()

@@ -1,7 +1,7 @@
 """Builds a cluster's status from the metadata and the latest reports. Pure."""
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from functools import cached_property
 from typing import Any, Final
 
@@ -31,7 +31,7 @@ from control_plane.state.models.core import (
     WriterGroup,
     segments_by_node,
 )
-from control_plane.state.models.history import ActualWindow
+from control_plane.state.models.history import ActualWindow, HistoryBudget
 from control_plane.state.models.node_reports import NodeReport, SegmentReport, sizes_of
 from control_plane.state.volumes.irregular_groups import Reports, segment_report, similar_groups
 from control_plane.volumes.placement_rules import replacement_for
@@ -114,17 +114,27 @@ def _volume(sources: StatusSources, volume: PlacedVolume) -> pb.VolumeSize:
     copies = [sizes_of(each.id, sources.reports.values()) for each in sources.volumes if each.name in names]
     disk_bytes = sum(report.layer_bytes + report.hot_bytes for report in copies)
     history_bytes = sum(report.history_bytes for report in copies)
+    actual = sources.actual_windows.get(volume.id)
     return pb.VolumeSize(
         name=volume.name,
         segment_size=volume.segment_size,
         groups=len(volume.groups),
         window_s=volume.window_s,
-        short_since_s=sources.actual_windows.get(volume.id, ActualWindow()).since_s or None,
+        short_since_s=(actual and actual.since_s) or None,
+        actual_window=actual_window_message(actual),
         **_fields(writer and writer.report, "used_bytes", "used_up_to"),
         disk_bytes=disk_bytes,
         live_bytes=disk_bytes - history_bytes,
         history_bytes=history_bytes,
     )
+
+
+def budget_message(budget: HistoryBudget | None) -> pb.HistoryBudget:
+    return pb.HistoryBudget(**asdict(budget or HistoryBudget()))
+
+
+def actual_window_message(actual: ActualWindow | None) -> pb.ActualWindow | None:
+    return pb.ActualWindow(**actual._asdict()) if actual else None
 
 
 def _vdl(sources: StatusSources, volume: PlacedVolume | None) -> int:

@@ -16,12 +16,20 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.state.access_tokens import lasting_tokens
 from control_plane.state.event_log import warnings_in
+from control_plane.state.models.history import ActualWindow
 from runtime.metrics import memory_metrics
+from volume.ids import VolumeId
 
 _GAUGES: Final = {
     "volume_epoch": ("Newest epoch granted", "volume"),
     "volume_groups": ("Protection groups", "volume"),
     "volume_segments_uncreated": ("Segments that their node has not confirmed yet", "volume"),
+    "volume_window_seconds": ("The retention window that was set", "volume"),
+    "volume_actual_window_seconds": ("The same, or the age of the history if that is incomplete", "volume"),
+    "volume_history_needed_bytes": (
+        "While a limit shortens the history: the budget that the whole window would need",
+        "volume",
+    ),
     "node_answering": ("1 while the storage node answers", "node"),
     "machine_answering": ("1 while the machine reports", "machine"),
     "address_conflict": (
@@ -66,13 +74,24 @@ class Gauges:
                 family.add_metric([of], float(value))
             yield family
 
-    async def update(self, poller: NodePoller, machines: MachineRegistry) -> None:
+    async def update(
+        self, poller: NodePoller, machines: MachineRegistry, windows: Mapping[VolumeId, ActualWindow]
+    ) -> None:
         state = await self._metadata.state()
         volumes, nodes = state.volumes(), state.nodes
         answering, reporting, etcd_members = poller.answering(), machines.heard(), state.etcd.members
         running = {each.id for each in machines.statuses() if each.pid} if etcd_members else set()
         disputed = [*self._conflicts.foreign_hosts, *self._conflicts.claimed_by()] if self._conflicts else []
+        actual = {each: windows.get(each, ActualWindow()) for each in state.records}
+        now_s = poller.deployment_clock.history().now_s
         self._values = {
+            "volume_window_seconds": {each.name: each.window_s for each in volumes},
+            "volume_actual_window_seconds": {
+                each.name: min(each.window_s, now_s - actual[each.id].since_s) for each in volumes
+            },
+            "volume_history_needed_bytes": {
+                each.name: actual[each.id].needed_bytes for each in volumes if actual[each.id].limit
+            },
             "address_conflict": dict.fromkeys(disputed, 1),
             "volume_epoch": {each.name: each.epoch for each in volumes},
             "volume_groups": {each.name: len(each.groups) for each in volumes},

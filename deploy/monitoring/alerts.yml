@@ -43,6 +43,10 @@ groups:
       - alert: SixfoldDiskLow
         expr: sixfold_free_bytes < 10e9
         labels: {severity: critical}
+      - alert: SixfoldHistoryShort
+        expr: sixfold_volume_history_needed_bytes > 0
+        for: 15m
+        labels: {severity: warning}
       - alert: SixfoldDataCorruption
         expr: increase(sixfold_scrub_damage_total[1d]) > 0
         labels: {severity: critical}

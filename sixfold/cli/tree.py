@@ -75,7 +75,7 @@ TREE: Final = {
         "machines": Entry(
             "machines", "Machines, and their systemd service", "list invite join remove take-over service"
         ),
-        "nodes": Entry("nodes", "Storage nodes", "list add drain remove scrub accept-loss"),
+        "nodes": Entry("nodes", "Storage nodes", "list add set drain remove scrub accept-loss"),
         "tokens": Entry("tokens", "Access for people and programs, read-only or more", "list create revoke"),
         "security": Entry(
             "security",

@@ -5,19 +5,33 @@ Example:
     sixfold nodes add --az az2
 """
 
+import re
+from contextlib import suppress
 from typing import Annotated
 
 import typer
 
 from clients.as_json import json_object
 from operations.deployment.access import connect
-from proto.control_pb2 import DrainReply, DrainRequest, RemoveNodeRequest
+from proto.control_pb2 import DrainReply, DrainRequest, RemoveNodeRequest, SetHistoryBudgetRequest
+from proto.status_pb2 import HistoryBudget
 from sixfold.deployment.accept_loss import parse_group, rebuild_group
 from sixfold.deployment.nodes import add_node, drain_node
 from sixfold.deployment.scrub import finding_lines, is_intact, scrub_nodes, summary_line
-from sixfold.display.output import console, json_result, print_json, print_lines, size_text, text_table
+from sixfold.display.history_status import budget_line
+from sixfold.display.output import (
+    confirm,
+    console,
+    json_result,
+    print_json,
+    print_lines,
+    size_text,
+    text_table,
+)
+from sixfold.local.layout import parse_size
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes
 from volume.ids import MAIN_VOLUME
+from volume.limits import MIB
 
 Node = Annotated[str, typer.Argument(metavar="NODE", help="A storage node such as s3.")]
 
@@ -29,7 +43,7 @@ def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = Fal
         sixfold nodes list
     """
     with connect(dir, control) as client:
-        found = client.status().nodes
+        found = (status := client.status()).nodes
     if as_json:
         print_json([json_object(each) for each in found])
         return
@@ -46,6 +60,8 @@ def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = Fal
         for it in found
     )
     console.print(text_table(("node", "az", "address", "health", "segments", "free", ""), rows))
+    if status.HasField("history_budget"):
+        console.out(budget_line(status.history_budget))
 
 
 def add(
@@ -82,6 +98,45 @@ def add(
         added = add_node(dir, control, az, id, address)
         result.update(node=added.node, az=added.az, address=added.address)
         console.out(f"Added storage node {added.node} in {added.az} at {added.address}.")
+
+
+def _parse_budget(text: str) -> HistoryBudget:
+    with suppress(ValueError):
+        if text.strip().lower() == "off":
+            return HistoryBudget()
+        if (percent := re.fullmatch(r"(\d+) ?%", text.strip())) and 0 < int(percent[1]) <= 100:
+            return HistoryBudget(percent=int(percent[1]))
+        if (size := parse_size(text)) >= MIB:  # so that a forgotten % deletes nothing
+            return HistoryBudget(size_bytes=size)
+    raise typer.BadParameter(f"{text!r} is not 1% to 100%, a size of at least 1MiB, or off")
+
+
+def set_(
+    history_budget: Annotated[
+        str,
+        typer.Option(
+            metavar="PERCENT|SIZE|off", help="What history may take of each disk, such as 25% or 40GiB."
+        ),
+    ],
+    yes: Yes = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Change how much of each disk the history of all clusters may take.
+
+    Beyond the budget, the clusters with the most history lose its oldest part,
+    even within their retention window. A new deployment has 25%.
+
+    Example:
+        sixfold nodes set --history-budget 50%
+    """
+    budget = _parse_budget(history_budget)
+    with json_result(as_json, history_budget=json_object(budget)), connect(dir, control) as client:
+        if budget.ListFields():
+            confirm("History beyond the budget will be deleted. Snapshots and backups are kept.", yes=yes)
+        client.change(SetHistoryBudgetRequest(budget=budget))
+        console.out(budget_line(budget))
 
 
 def drain(

@@ -6,11 +6,13 @@ from typing import Any
 
 from rich.table import Table
 
+from clients.as_json import json_object
 from clients.capacity import capacity_from, scaling_from
 from cluster.capacity import ACU_STEP, Load
 from cluster.engine import parse_engine_name
 from operations.times import format_duration, format_time
 from proto import clusters_pb2 as pb
+from sixfold.display.history_status import actual_window_text
 from sixfold.display.output import print_fields, text_table
 
 
@@ -26,6 +28,7 @@ def settings_object(cluster: pb.Cluster) -> dict[str, Any]:
         "instances": [each.name for each in cluster.instance],
         "window_s": cluster.window_s,
         "readable_since_s": cluster.readable_since_s or None,
+        "actual_window": json_object(cluster.actual_window) if cluster.HasField("actual_window") else None,
         "capacity": asdict(capacity_from(cluster.capacity)),
         "scaling": asdict(scaling_from(cluster.scaling)) if cluster.HasField("scaling") else None,
         "added": [each.name for each in cluster.instance if each.scaled],
@@ -75,6 +78,7 @@ def print_settings(cluster: pb.Cluster) -> None:
             for it in cluster.instance
         ),
         "retention": (format_duration(cluster.window_s) if cluster.window_s else "none") + since,
+        "actual window": actual_window_text(cluster.actual_window),
         "capacity": _acu_range(cluster),
         "auto-pause": f"after {format_duration(capacity.pause_after_s)}" if capacity.pauses else "disabled",
         "quiet clients": ", ".join(capacity.quiet_clients),

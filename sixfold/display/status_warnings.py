@@ -9,10 +9,10 @@ from rich.text import Text
 
 from cluster.states import ProcessState, RestorePhase
 from operations.deployment.rolling_upgrade import version_warning
-from operations.times import format_time
 from proto import status_pb2 as pb
 from sixfold.display.capacity_status import capacity_notes
 from sixfold.display.clock_status import clock_warnings
+from sixfold.display.history_status import history_notes
 from sixfold.display.import_status import import_notes
 from sixfold.display.machine_status import conflict_notes, machine_notes
 from sixfold.display.native_status import native_notes
@@ -52,7 +52,7 @@ def warnings(status: pb.ClusterStatus) -> list[Text]:
         *upgrade_notes(status),
         *(note for each in status.instances for note in _instance_notes(each)),
         *_session_dependent_columns(status),
-        *_short_history(status.volume),
+        *history_notes(status),
         *_other_version(status),
         *(Text(line, style="yellow") for line in _api_warnings(status)),
         *native_notes(status),
@@ -154,8 +154,8 @@ def _instance_notes(instance: pb.Instance) -> Iterator[Text]:
         )
     if report.excess_deltas:
         yield Text(
-            f"{instance.id} slows down writes to tables: compaction on the storage nodes is {report.excess_deltas}"
-            " delta layers behind. Give the nodes more CPU or faster disks, or reduce the load.",
+            f"{instance.id} slows down writes, because compaction on the storage nodes is behind. Give the nodes more"
+            " CPU, faster disks or a larger history budget, or reduce the load.",
             style="yellow",
         )
     if waiting := ", ".join(report.needs_restart):
@@ -189,13 +189,6 @@ def _session_dependent_columns(status: pb.ClusterStatus) -> Iterator[Text]:
             " never in a session, or use ordinary columns that a trigger fills.",
             style="yellow",
         )
-
-
-def _short_history(volume: pb.VolumeSize) -> list[Text]:
-    if not volume.short_since_s:
-        return []
-    line = f"History goes back only to {format_time(volume.short_since_s)}, although the retention window is {volume.window_s / 3600:g} hours."
-    return [Text(line, style="yellow")]
 
 
 def _restore_lines(restore: pb.RestoreStatus) -> list[Text]:

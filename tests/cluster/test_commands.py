@@ -123,3 +123,13 @@ def test_bash_completes_commands_and_names(cluster: Cluster, tmp_path, typed: st
     )
     environment = os.environ | {"SIXFOLD_DIR": str(cluster.folder.path)}
     assert subprocess.check_output(["bash", "-c", script], env=environment, text=True).strip() == offered
+
+
+def test_a_new_deployment_has_a_history_budget_that_one_command_changes(cluster: Cluster) -> None:
+    assert _json(cluster, "status")["history_budget"] == {"percent": 25, "size_bytes": 0}
+    try:
+        cluster.must("nodes", "set", "--history-budget", "off")
+        assert "History has no budget" in cluster.must("status")
+    finally:
+        cluster.must("nodes", "set", "--history-budget", "25%")
+    assert "25% of each disk" in cluster.must("nodes")

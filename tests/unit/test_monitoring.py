@@ -53,6 +53,7 @@ FAULTS = [
     ("MachineDown", "machine_answering", ZERO),
     ("StorageNodeDown", "node_answering", ZERO),
     ("DiskLow", "free_bytes", "9000000000x90"),
+    ("HistoryShort", "volume_history_needed_bytes", ONE),
     ("DataCorruption", "scrub_damage_total", "0x10 1x80"),
     ("NoBackup", "backup_enabled", ZERO),
     ("BackupBehind", "backup_behind_seconds", "61x90"),

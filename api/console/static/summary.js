@@ -87,8 +87,15 @@ function facts(cluster, status) {
     ["Last resumed", cluster.woken_s > 0 && `${moment(cluster.woken_s)} by ${cluster.woken_by}`],
     ["Unshared disk space", size(cluster.own_bytes)],
     ["Shared with copies", size(cluster.shared_bytes)],
+    ["Actual window", actualWindow(cluster)],
     ["Backup", status && backupState(status.backup)],
   ];
+}
+
+function actualWindow({ actual_window: { since_s, needed_bytes }, window_s }) {
+  if (!since_s) return "";
+  const needed = needed_bytes ? `; ${length(window_s)} would need about ${size(needed_bytes)} on each disk` : "";
+  return `since ${moment(since_s)}${needed}`;
 }
 
 function backupState(backup) {

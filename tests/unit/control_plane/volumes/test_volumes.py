@@ -411,13 +411,13 @@ async def test_a_removed_member_is_no_longer_listed(cluster: Cluster) -> None:
     registry = CollectorRegistry()
     gauges = Gauges(registry, cluster.metadata)
     await cluster.node_poller.poll(1.0)
-    await gauges.update(cluster.node_poller, no_machines())
+    await gauges.update(cluster.node_poller, no_machines(), {})
     assert "s7" in cluster.node_poller.node_reports()
     assert registry.get_sample_value("sixfold_volume_epoch", {"volume": "copy"}) == 0
 
     await cluster.metadata.change(rules.remove_node, NodeId("s7"))
     await cluster.metadata.change(rules.delete_volume, "copy")
     await cluster.node_poller.poll(1.0)
-    await gauges.update(cluster.node_poller, no_machines())
+    await gauges.update(cluster.node_poller, no_machines(), {})
     assert "s7" not in cluster.node_poller.node_reports()
     assert registry.get_sample_value("sixfold_volume_epoch", {"volume": "copy"}) is None
