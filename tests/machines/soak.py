@@ -3,6 +3,8 @@
 Clients write through the gateways at half their maximum throughput, to a table that is larger than the buffers.
 A fault comes every few minutes, and clones are created and deleted throughout. No acknowledged row may be lost,
 resource use and latency must level off, and a restore of the backup must equal the database.
+
+With `--history-budget`, both retention periods have their defaults, and the budget must bound the disks instead.
 """
 
 import argparse
@@ -36,7 +38,7 @@ from tests.harness.dialects import ERRORS, damage
 from tests.harness.ledger import ACCOUNTS, BALANCE, Ledger
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import becomes_true, wait_until
-from tests.machines import soak_load, usage
+from tests.machines import soak_history, soak_load, usage
 from tests.machines.chaos import FAULTS
 from tests.machines.hosts import Host
 from tests.machines.three_machines import ThreeMachines
@@ -58,12 +60,17 @@ class SoakCluster(ThreeMachines):
     SETTING = "Three machines with TLS, encryption, a backup and the gateway"
     TARGET = "soak"
     SCRUB_S_MAX = 600.0
+    history_budget = ""
 
     def start(self) -> None:
         super().start()
         self.backup = str(self._path / "backup")
-        self.hosts[0].must("clusters", "set", "--retention", _WINDOW)
-        self.hosts[0].must("backups", "enable", self.backup, "--keep", _WINDOW)
+        if self.history_budget:
+            self.hosts[0].must("nodes", "set", "--history-budget", self.history_budget)
+            self.hosts[0].must("backups", "enable", self.backup)
+        else:
+            self.hosts[0].must("clusters", "set", "--retention", _WINDOW)
+            self.hosts[0].must("backups", "enable", self.backup, "--keep", _WINDOW)
 
     def sql_address(self, instance: str) -> tuple[str, int]:
         host, port = super().sql_address(instance)
@@ -81,7 +88,7 @@ class SoakCluster(ThreeMachines):
 
     def crashed(self) -> list[str]:
         """Return the id of the process for each crash so far, including those that `exits` expects."""
-        return [each["id"] for each in self._events("process.crashed")]
+        return [each["id"] for each in self.events("process.crashed")]
 
     def check_restore(self, ledger: Ledger) -> Finding:
         """Kill all machines, restore the backup into a new deployment, and compare that with the ledger."""
@@ -109,8 +116,10 @@ class SoakCluster(ThreeMachines):
 class Cloner(threading.Thread):
     """A thread that creates a clone, checks it, writes to it and deletes it, again and again."""
 
-    def __init__(self, cluster: SoakCluster, ledger: Ledger) -> None:
+    def __init__(self, cluster: SoakCluster, ledger: Ledger, timeline: soak_history.Timeline | None) -> None:
+        """With a timeline, every other clone is of the earliest restorable time."""
         super().__init__(daemon=True)
+        self._timeline = timeline
         self._cluster = cluster
         self._ledger = ledger
         self._had_clone_s = -inf
@@ -136,7 +145,10 @@ class Cloner(threading.Thread):
                 return
             name, self._had_clone_s = f"clone{number}", inf
             try:
-                self._check(name)
+                found = self._timeline.check_earliest(name) if self._timeline and number % 2 else None
+                if found is None:
+                    self._check(name)
+                self._violations += found or []
                 self._checked += 1
             except (AssertionError, subprocess.TimeoutExpired, *ERRORS) as error:
                 self.interrupted += 1
@@ -180,10 +192,14 @@ def _reporting(fault: Fault) -> Fault:
     return inject
 
 
-def _inject_faults(injector: FaultInjector, options: argparse.Namespace, begin: float) -> Finding:
+def _inject_faults(
+    injector: FaultInjector, options: argparse.Namespace, begin: float, share: float = 1
+) -> Finding:
+    """Inject faults until this share of the run has passed."""
     faults = [(_reporting(each), weight) for each, weight in FAULTS if options.fault in (None, each.__name__)]
     alone = [fault for fault, _ in faults]
-    injector.run(faults, alone, 60 * options.minutes, partial(print_fault, begin=begin), options.interval)
+    seconds = begin + 60 * options.minutes * share - time.monotonic()
+    injector.run(faults, alone, seconds, partial(print_fault, begin=begin), options.interval)
     return Finding("faults", injector.violations)
 
 
@@ -220,16 +236,23 @@ def _soak(cluster: SoakCluster, options: argparse.Namespace, output: Path) -> Ru
     transfers = soak_load.Transfers(cluster, ledger, rng, rows)
     transfers.limit_to_half()
 
-    cloner, injector = Cloner(cluster, ledger), FaultInjector(cluster, gate, ledger, rng)
+    timeline = soak_history.Timeline(cluster, ledger) if options.history_budget else None
+    cloner, injector = Cloner(cluster, ledger, timeline), FaultInjector(cluster, gate, ledger, rng)
     # A clone's own processes and files would look like growth, and its recovery has priority over the load.
     sampler = usage.Sampler(cluster.hosts, output / "usage.csv", transfers.recent, cloner.had_clone_within)
     begin = time.monotonic()
     if options.no_faults:
         findings = [_run_without_faults(cluster, transfers, cloner, options.minutes)]
     else:
-        findings = [_inject_faults(injector, options, begin)]
+        findings = []
+        if timeline:
+            _inject_faults(injector, options, begin, share=1 / 4)
+            findings += [timeline.check_budget_reached(), soak_history.corrupt_a_layer(cluster, rng)]
+            findings.append(soak_history.replace_a_machine(cluster))
+        findings.append(_inject_faults(injector, options, begin))
     faults_end = time.monotonic()
     findings += [serves := wait_until_served(cluster), cloner.end()]
+    findings += [timeline.end()] if timeline else []
     transfers.end()
     load.end()
     end = time.monotonic()
@@ -243,6 +266,7 @@ def _soak(cluster: SoakCluster, options: argparse.Namespace, output: Path) -> Ru
     samples = [each for each in history.samples if each.begin >= begin]
     results = (samples, injector.records, findings, cluster.exits(), gate.rests)
     mode = "--no-faults" if options.no_faults else f"--interval {options.interval:g}"
+    mode += f" --history-budget {options.history_budget}" if options.history_budget else ""
     setting = (cluster.engine, cluster.SETTING, cluster.TARGET, f" --scale {options.scale} {mode}")
     return Run(options.seed, begin, faults_end, end, *results, *setting)
 
@@ -252,10 +276,12 @@ def main() -> int:
     parser.add_argument("--interval", type=float, default=150.0, help="seconds between faults (default 150)")
     parser.add_argument("--no-faults", action="store_true", help="run only the load and the clones")
     parser.add_argument("--scale", type=int, default=25, help="of the table, as in pgbench (default 25)")
+    parser.add_argument("--history-budget", default="", metavar="SIZE", help="of each disk, such as 1GiB")
     options = read_options(parser, FAULTS, minutes=120.0)
     output = options.output or Path("build/soak")
     output.mkdir(parents=True, exist_ok=True)
     print(f"seed {options.seed}", flush=True)
+    SoakCluster.history_budget = options.history_budget
     up = ("--segment-size", "128MiB")
     up += ("--set", soak_load.buffers_setting(options.engine, options.scale))
     if options.engine is EngineName.MYSQL:

@@ -70,22 +70,22 @@ class ThreeMachines(BaseCluster):
     def join(self, host: Host) -> None:
         joining.join(self.hosts[0], host, f"az{self.hosts.index(host) + 1}", *self._key)
 
-    def until_grown(self) -> None:
+    def until_grown(self, *timeout_s: float) -> None:
         """Wait until each machine has its zone's copies, an instance and a control plane."""
 
         def grown() -> dict[str, Any] | None:
             status = self.status()
             return status if status is not None and _is_grown(status) else None
 
-        status = wait_until(grown, "three machines with a zone and a control plane each")
+        status = wait_until(grown, "three machines with a zone and a control plane each", *timeout_s)
         assert status is not None
         self._learn_addresses(status)
-        wait_until(lambda: is_complete(self), "a complete cluster")
+        wait_until(lambda: is_complete(self), "a complete cluster", *timeout_s)
 
     def _learn_addresses(self, status: dict[str, Any]) -> None:
         self.nodes = [each["id"] for each in status["nodes"]]
         self.instances = [each["id"] for each in status["instances"]]
-        self._sql = {each["id"]: host_and_port(each["sql_address"]) for each in status["instances"]}
+        self._sql |= {each["id"]: host_and_port(each["sql_address"]) for each in status["instances"]}
         port = host_and_port(status["endpoint"])[1]
         self._sql |= {host.name: (host.address, port) for host in self.hosts}
 
@@ -114,7 +114,7 @@ class ThreeMachines(BaseCluster):
     def first_leader_after(self, time_s: float) -> float:
         """When a control plane began to lead, by the logs. Both times are those of time.time()."""
         times = (
-            datetime.fromisoformat(each["timestamp"]).timestamp() for each in self._events("control.leads")
+            datetime.fromisoformat(each["timestamp"]).timestamp() for each in self.events("control.leads")
         )
         return min(each for each in times if each > time_s)
 
@@ -145,11 +145,11 @@ class ThreeMachines(BaseCluster):
                 0,
                 each["how"],
             )
-            for each in self._events("process.crashed")
+            for each in self.events("process.crashed")
             if each["id"] not in ("control", *self.instances)
         ]
 
-    def _events(self, name: str) -> list[dict[str, Any]]:
+    def events(self, name: str) -> list[dict[str, Any]]:
         files = self._path.glob("*/.sixfold/*/log/*.log")
         return [json.loads(line) for file in files for line in _lines(file, f'"{name}"')]
 

@@ -94,3 +94,14 @@ def restore_table(world: World) -> None:
     found = frozenset(id for (id,) in _query(region, name, f"SELECT id FROM {new}"))
     compare(f"numbers at {point.time}", point.rows, found)
     region.succeed("sql", "--cluster", name, f"DROP TABLE {new}")
+
+
+@operation(0.5, LONG_WEIGHTS)
+def history_budget(world: World) -> None:
+    """Change the budget. Each one has room for all history, so later operations must still find every recorded time."""
+    region, name, _ = _writable_cluster(world)
+    text, percent, size = world.rng.choice([("off", 0, 0), ("90%", 90, 0), ("1TiB", 0, 1 << 40)])
+    world.command(region, "nodes", "set", "--history-budget", text)
+    status = json.loads(region.succeed("status", "--json", "--cluster", name))
+    if status["history_budget"] != {"percent": percent, "size_bytes": size}:
+        raise Violation("wrong budget", f"after {text}, the status has {status['history_budget']}")
