@@ -247,11 +247,6 @@ class LayerDirectory:
             with suppress(OSError):  # the files are removed when the segment is opened again
                 release()
 
-    @property
-    def retired_bytes(self) -> int:
-        """The size of the retired layers that are still held, which is freed once peers have copied them."""
-        return sum(self._remove_when_released.values())
-
     def has(self, name: str) -> bool:
         return name in self.readers or name in self._remove_when_released
 
