@@ -40,9 +40,8 @@ async def record_processes(config: Config, metadata: Metadata) -> SharedSettings
         return state.shared
     if config.machine and not config.first_machine:
         raise InvalidRequest("the metadata lists no machine, and this is not the deployment's first machine")
-    if not (
-        state.records or state.nodes
-    ):  # an upgrade must delete no history, so only a new deployment gets one
+    # An upgrade must delete no history, so only a new deployment gets a budget.
+    if not (state.records or state.nodes):
         await metadata.change(set_history_budget, DEFAULT_BUDGET)
     engine = state.engine_of(MAIN_VOLUME) if state.has_volume(MAIN_VOLUME) else config.engine
     instances = [as_configured(state, replace(each, engine=engine)) for each in config.instances]

@@ -55,8 +55,8 @@ class LayerDirectory:
         self._count = 0
         self._held: dict[str, int] = {}
         """The number of outstanding `hold` calls for each file."""
-        self._remove_when_released: dict[str, int] = {}
-        """Files that were retired while they were held, and their sizes in bytes."""
+        self._remove_when_released: set[str] = set()
+        """Files that were retired while they were held."""
 
     @cached_property
     def cache(self) -> LayerCache:
@@ -213,7 +213,7 @@ class LayerDirectory:
             if reader is not None:
                 reader.close()
             if name in self._held and not isinstance(reader, RemoteReader):
-                self._remove_when_released[name] = 0 if reader is None else reader.file.size
+                self._remove_when_released.add(name)
             else:
                 self._disk.remove(self.path(name))
 
@@ -232,7 +232,8 @@ class LayerDirectory:
                 if holds := self._held.pop(name) - 1:
                     self._held[name] = holds
             for name in names:
-                if name not in self._held and self._remove_when_released.pop(name, None) is not None:
+                if name not in self._held and name in self._remove_when_released:
+                    self._remove_when_released.remove(name)
                     self._disk.remove(self.path(name))
 
         return release
