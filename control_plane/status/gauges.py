@@ -25,7 +25,7 @@ _GAUGES: Final = {
     "volume_groups": ("Protection groups", "volume"),
     "volume_segments_uncreated": ("Segments that their node has not confirmed yet", "volume"),
     "volume_window_seconds": ("The retention window that was set", "volume"),
-    "volume_actual_window_seconds": ("The same, or the age of the history if that is incomplete", "volume"),
+    "volume_actual_window_seconds": ("The retention window, or the age of a shorter history", "volume"),
     "volume_history_needed_bytes": (
         "While a limit shortens the history: the budget that the whole window would need",
         "volume",
