@@ -172,9 +172,7 @@ async def adopt(segment: SegmentStore, copied: Mapping[str, LayerAttributes], co
             return False
         opened = await segment.layers.folder.open_copied(copied)
         gone = await _replace_layers(segment, opened, coverage)
-        if coverage.complete > chain.scl:
-            segment.memory = MemoryTable(chain.jump(coverage.complete))
-            segment.condition.wake()
+        _continue_after(segment, coverage.complete)
         await _retire(segment, gone)
         return True
 
@@ -311,10 +309,17 @@ async def append_delta(
         segment.flushed_lsn = end
         segment.memory = segment.memory.clipped(chain.timeline, above=end)
         await segment.save()
-        if end > chain.scl:
-            segment.memory = MemoryTable(chain.jump(end))
-            segment.condition.wake()
+        _continue_after(segment, end)
         return True
+
+
+def _continue_after(segment: SegmentStore, end: Lsn) -> None:
+    """Continue the log after copied layers. Some of their records may have arrived while the manifest was written."""
+    if end > segment.chain.scl:
+        segment.memory = MemoryTable(segment.chain.jump(end))
+        segment.condition.wake()
+    else:
+        segment.memory = segment.memory.clipped(segment.chain.timeline, above=end)
 
 
 async def _retire(segment: SegmentStore, names: list[str]) -> None:

@@ -19,7 +19,7 @@ from storage_node.store.segment_store import SegmentStore
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import KEY, SimDisk
 from tests.unit.storage_node.log_model import GROUP, VOLUME, GroupLog, framed
-from tests.unit.storage_node.reading import reach_of
+from tests.unit.storage_node.reading import reach_of, read
 from tests.unit.storage_node.seven_nodes import FILLING, SevenNodes, with_seven
 from tests.unit.storage_node.single_store import FOLDER, copy_layers, opened_store, with_store
 from tests.unit.volume.quorum_model import quorum_set
@@ -198,3 +198,34 @@ def test_history_does_not_replace_log_that_was_flushed_during_its_copy(
         seven.check("a")
 
     with_seven(work)
+
+
+@pytest.mark.parametrize("copy", ["delta", "all layers"])
+def test_log_that_arrives_while_its_copy_is_saved_is_not_stored_twice(copy: str) -> None:
+    async def work(disk: SimDisk, log: GroupLog, peer: SegmentStore) -> None:
+        ours = await opened_store(SimDisk(random.Random(2)), log)
+        first, *frames = [framed([log.write(1)]) for _ in range(5)]
+        for each in (ours, peer):
+            each.offer(*first)
+            await each.flush()
+        for frame in frames[:3]:
+            peer.offer(*frame)
+        await peer.flush()
+        copied, reach = await copy_layers(peer, disk, ours), reach_of(peer)
+
+        def on_saving(is_final: bool) -> None:
+            while frames:
+                ours.offer(*frames.pop(0))
+
+        ours.condition.watch(on_saving)
+        if copy == "delta":
+            newest = dict([next(iter(copied.items()))])
+            assert await layer_changes.append_delta(ours, newest, ours.flushed_lsn, reach.complete, reach)
+        else:
+            assert await layer_changes.adopt(ours, copied, reach)
+        ours.on_synced(log.end)
+        assert read(ours, 1, log.end, log.end) == log.page_at(1, log.end)
+        await ours.flush()
+        assert [each.lsn for each in ours.layers.deltas.records_of(ours.layers.layers[0].name)] == [log.end]
+
+    with_store(work)
