@@ -36,6 +36,7 @@ RELEASES: Final = {
     "e43732c": "0.2.0.dev0",
     "20b907d": "0.2.0.dev1",
     "9c14e26": "0.2.0.dev3",
+    "8da9920": "0.2.0.dev4",
 }
 """By commit: the version that it reports."""
 _LOGS: Final = ROOT / "build" / "upgrade-machines-logs"
@@ -44,6 +45,7 @@ _NEW_FEATURES: Final = (
     ("backup", "--keep-daily", "7"),
     ("reset", "early"),
 )
+_SET_BUDGET: Final = ("nodes", "set", "--history-budget", "25%")
 _BULK_ROWS: Final = 200_000
 
 
@@ -76,6 +78,8 @@ class MachineUpgrade:
         for words in _NEW_FEATURES[:2]:
             host.must(*words)
         assert "All machines run" in host.run("doctor").stdout
+        assert not any(host.status()["history_budget"].values()), "an upgrade must delete no history"
+        host.must(*_SET_BUDGET)
         self._assert_has(host, "early", early)
         host.must(*_NEW_FEATURES[2])
         findings = final_findings(cluster, ledger, history, load, probe)
@@ -123,6 +127,8 @@ class MachineUpgrade:
             for words in _NEW_FEATURES if self._old_version in PREVIOUS else ():
                 refusal = new.run(*words).stderr
                 assert "needs this release of Sixfold" in refusal, f"{words}: {refusal}"
+            budget = new.run(*_SET_BUDGET)  # an older leader does not know this request
+            assert budget.returncode and (leader is old or "needs this release" in budget.stderr), budget
             self._assert_keeps_records(old, number - 1)
             self._use_records(old, number, "reset", "masked")
             self._assert_has(other, "mixed", self._copy(other, ledger, "clone", "mixed"))
