@@ -115,7 +115,9 @@ def main() -> int:
     parser = parser_of("bench.backup", __doc__)
     parser.add_argument("--size", default="1GB", help="of the COPY (default %(default)s)")
     parser.add_argument("--rounds", type=int, default=2, help="of TPC-B (default %(default)s)")
-    parser.add_argument("--seconds", type=int, default=12, help="of a turn; from 40 on it includes bases")
+    parser.add_argument(
+        "--seconds", type=int, default=12, help="of a turn; a base backup follows 256 MiB of log"
+    )
     settings = parser.parse_args()
     table = TextTable(("Measurement", "Result"))
     return report({"backup": [table]}, settings, lambda folder: measure(settings, table, folder))
