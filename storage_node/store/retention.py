@@ -63,6 +63,9 @@ class Retention:
         """The start of the retention window. NEWEST means that it retains no history."""
         return self._first_window_from if self.volume_window is None else self.volume_window
 
+    def raise_read_floor(self, lsn: Lsn) -> None:
+        self.read_floor = max(self.read_floor, lsn)
+
     def set_window(self, window_from: Lsn) -> None:
         self._holds.window_from = window_from
 

@@ -46,7 +46,7 @@ class VolumeRetention:
     def on_no_writer(self, volume: VolumeId) -> None:
         """Raise the read floor, which a restart has reset. The next writer reads nothing below the VDL."""
         for segment in self._host.segments_of(volume):
-            segment.retention.read_floor = max(segment.retention.read_floor, segment.chain.known_vdl)
+            segment.retention.raise_read_floor(segment.chain.known_vdl)
 
     def window_of(self, volume: VolumeId) -> Lsn | None:
         return self._of(volume).volume_window
