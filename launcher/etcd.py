@@ -55,9 +55,6 @@ async def start_etcd(
         f"--name={etcd_member.name}",
         f"--data-dir={folder.data}",
     ]
-    # Before 3.6, etcd keeps 100,000 Raft entries in memory. 3.6 has this value as its default, and deprecates the flag.
-    if program.minor < 6:
-        words.append("--snapshot-count=10000")
     for option, file in folder.write_tls_files(etcd_member).items():
         words += [f"--{option}-file={file}", f"--peer-{option}-file={file}"]
     members = [
