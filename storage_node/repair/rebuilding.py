@@ -69,6 +69,10 @@ class Rebuilder:
             corrupt = await self._find_corrupt(segment)
             if not corrupt or not all(_may_rebuild(segment, info) for info in corrupt):
                 return False
+            if self._is_shared(segment, corrupt):
+                return False  # its forks cannot rebuild it, and share files again if all copy the same peer
+            # A segment with missing layers cannot give up its history for a copy, so this check comes first.
+            self._check_room(corrupt[0], sum(info.size_bytes for info in corrupt))
             await layer_changes.set_aside(segment, corrupt)
             for info in sorted(corrupt, key=lambda it: (it.lsn_to, it.kind == "image", -it.lsn_from)):
                 self._check_room(info, info.size_bytes)
@@ -79,6 +83,15 @@ class Rebuilder:
         segment.condition.on_repaired()
         events.info("segment.mended", segment=str(segment.id), source="", layers=len(corrupt))
         return segment.failed is None
+
+    def _is_shared(self, segment: SegmentStore, infos: Sequence[LayerInfo]) -> bool:
+        others = (each for each in self._host.segments_in(segment.id.group) if each is not segment)
+        return any(
+            its.identity == info.identity
+            for other in others
+            for info in infos
+            for its in (*other.layers.ending_at(info.lsn_to), *other.missing)
+        )
 
     def _check_room(self, info: LayerInfo, size: int) -> None:
         if size > self._host.spare_bytes:
