@@ -81,6 +81,7 @@ class Gossip:
         """For each peer: the segments that its last digest has left to ask about."""
         self._incomplete = host.activity.work_list()
         self._behind = host.activity.work_list()
+        self._filling = host.activity.work_list()
         self._streaming = host.activity.work_list()
         self.refusals = HistoryRefusals(host.clock)
         self.copier = Copier(host, transport)
@@ -115,7 +116,11 @@ class Gossip:
 
     def _expects_progress(self) -> bool:
         """Return whether the last round has made progress, or something is known to be missing."""
-        return self._made_progress or self.lacks_log()
+        return self._made_progress or self.lacks_log() or bool(self._filling.select(self._is_filling, 1))
+
+    def _is_filling(self, segment: SegmentStore) -> bool:
+        """Return whether a replacement has its layers. It needs a round with a peer of its own group next."""
+        return segment.group_slot.filling and self._takes_log(segment)
 
     def lacks_log(self) -> bool:
         """Return whether some segment has a gap in its log, or corrupt layers."""
