@@ -41,7 +41,7 @@ from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
 from volume.ids import LSN_ZERO, VolumeId
 from volume.limits import BATCH_S, MIB, PAGE_SIZE_BYTES, RESERVE_BYTES
-from volume.quorum import COPIES
+from volume.quorum import COPIES, COPIES_PER_ZONE
 
 events = get_logger("storage_node.compactor")
 
@@ -103,6 +103,12 @@ def waiting_deltas(segment: SegmentStore) -> int:
 def backlog_of(segment: SegmentStore) -> int:
     """Return the `waiting_deltas`, or more if they are large compared with the segment's live pages."""
     return max(waiting_deltas(segment), backlog_for(segment.planner.filled(segment.chain.timeline)))
+
+
+def _nodes_on_disk(segment: SegmentStore) -> int:
+    """Estimate how many copies share the segment's disk: all if they have one host, and otherwise those of a zone."""
+    hosts = {peer.address.rpartition(":")[0] for peer in segment.group_slot.peers}
+    return COPIES if len(hosts) == 1 else COPIES_PER_ZONE
 
 
 def _frees_expired_history(segment: SegmentStore, wanted: Plan) -> bool:
@@ -332,7 +338,10 @@ class Compactor:
         may_wait = backlog.bulk and self._host.free_bytes >= needed and not self.space.backlog(segment.volume)
         bulk = backlog.bulk if may_wait else frozenset()
         live_bytes = segment.planner.state_size.live.size_bytes
-        lacks_room = bool(live_bytes) and self._host.spare_bytes < live_bytes
+        # The nodes of a disk need an image of all pages at the same time, and that must not cost history.
+        lacks_room = (
+            bool(live_bytes) and self._host.free_bytes < _HISTORY_BYTES + _nodes_on_disk(segment) * live_bytes
+        )
         return Exemptions(segment.layers.inherited_end if ends else LSN_ZERO, ends, bulk, lacks_room)
 
     async def _make_image(self, segment: SegmentStore, wanted: Plan) -> None:
