@@ -24,6 +24,10 @@ async def ask_any_release(ask: Callable[[Message], Awaitable[Reply]], request: M
             raise OlderRelease(
                 "a stored operation needs this release of Sixfold on every machine: upgrade the control plane first"
             ) from error
+        if is_unknown and isinstance(request, control_pb2.SetHistoryBudgetRequest):
+            raise OlderRelease(
+                "a history budget needs this release of Sixfold on every machine: upgrade them first"
+            ) from error
         if not is_unknown or (older := _older_form(request)) is None:
             raise
     return await ask(older)
