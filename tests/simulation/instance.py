@@ -73,7 +73,7 @@ class Instance:
             return "stopped" if self._stopped else "fenced"
         return "serving" if self.engine is not None and self.engine.alive else "starting"
 
-    async def open_volume(self, closed: ClosedVolume | None) -> Volume:
+    async def open_volume(self, closed: ClosedVolume | None = None) -> Volume:
         """Open the volume, however long that takes."""
         self.volume = await self._open_with_retries(closed)
         return self.volume

@@ -9,6 +9,7 @@ import sys
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from pathlib import Path
+from types import MappingProxyType
 from typing import Any, cast
 
 import pytest
@@ -390,7 +391,11 @@ class _Idle:
     def windows(self) -> "_Idle":
         return self
 
-    leases = windows
+    leases = deployment_clock = windows
+    actual, now_s = MappingProxyType({}), 0.0
+
+    def history(self) -> "_Idle":
+        return self
 
     def answering(self) -> frozenset[NodeId]:
         return frozenset()
