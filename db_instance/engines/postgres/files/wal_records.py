@@ -9,9 +9,9 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final, NamedTuple
 
-import native
 from db_instance.engines.postgres.files.page_images import HAS_HOLE, IS_COMPRESSED, PageImage
 from db_instance.engines.postgres.files.wal_files import FIRST_PAGE, PAGE
+from native import core, has
 from volume.limits import MIB
 from volume.page import checksum, extend_checksum
 
@@ -108,11 +108,9 @@ class RecordFilter:
 
     def skip(self, segment: bytes, start: int, page_bytes: int, at: int, previous: int) -> tuple[int, int]:
         """Pass valid records that are not wanted. Return the next offset, and the position of the record before it."""
-        if not native.has():
+        if not has():
             return at, previous
-        return native.core.skip_wal(
-            segment, start, page_bytes, at, previous, self._kinds, self._owners, self._seen
-        )
+        return core.skip_wal(segment, start, page_bytes, at, previous, self._kinds, self._owners, self._seen)
 
 
 def _table(numbers: Collection[int]) -> bytes:
