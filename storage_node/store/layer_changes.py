@@ -221,6 +221,7 @@ async def set_aside(segment: SegmentStore, corrupt: Iterable[LayerInfo]) -> None
         segment.missing = tuple(dict.fromkeys([*segment.missing, *corrupt]))
         names = [info.name for info in segment.missing]
         segment.layers.collect(names, LSN_ZERO, segment.layers.kept_points)
+        segment.condition.wake()
 
 
 async def put_back(segment: SegmentStore, corrupt: LayerInfo, content: LayerWriter | MemoryTable) -> None:
