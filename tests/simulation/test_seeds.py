@@ -21,6 +21,7 @@ import volume_client.opening
 import volume_client.writing.durable_frontier
 from tests.simulation import backups, failovers
 from tests.simulation.high_pages import has_high_pages
+from tests.simulation.nodes import tiny_budget
 from tests.simulation.sim_workers import has_workers
 from tests.simulation.simulation import SECONDS, Outcome, simulate
 from tests.simulation.world import has_many_groups, is_encrypted
@@ -107,6 +108,13 @@ def test_guarantees_hold_on_encrypted_disks(worker: ProcessPoolExecutor, seeds: 
         if seeds == 1 or (done >= seeds and met["bits_flipped"] and met["reopened"]):
             return
     pytest.fail(f"the seeds have met only {met}")
+
+
+@pytest.mark.parametrize("count", [1, pytest.param(8, marks=pytest.mark.long)])
+def test_guarantees_hold_with_a_tiny_history_budget(worker: ProcessPoolExecutor, count: int) -> None:
+    seeds = range(7_000_010, 7_000_010 + count)
+    assert all(map(tiny_budget, seeds))
+    assert all(outcome.checked_lsns for outcome in worker.map(simulate, seeds))
 
 
 @pytest.mark.long
