@@ -125,6 +125,7 @@ class Cloner(threading.Thread):
         self._had_clone_s = -inf
         self._checked = self.interrupted = 0
         self._violations: list[str] = []
+        self._refusal = ""
         self._stopping = threading.Event()
         self.start()
 
@@ -154,7 +155,7 @@ class Cloner(threading.Thread):
                 self.interrupted += 1
                 print(f"{name} was interrupted: {' '.join(str(error).split())[-300:]}", flush=True)
             if not becomes_true(partial(self._is_deleted, name), _DELETED_S_MAX, 2.0):
-                self._violations.append(f"{name} cannot be deleted")
+                self._violations.append(f"{name} cannot be deleted: {self._refusal}")
             self._had_clone_s = time.monotonic()
 
     def _check(self, name: str) -> None:
@@ -171,9 +172,10 @@ class Cloner(threading.Thread):
     def _is_deleted(self, name: str) -> bool:
         """Try once to delete the clone."""
         try:
-            self._cluster.hosts[0].run("clusters", "delete", name)
+            self._refusal = self._cluster.hosts[0].run("clusters", "delete", name).stderr
             listed = self._cluster.hosts[0].run("clusters", "--json")
-        except subprocess.TimeoutExpired:
+        except subprocess.TimeoutExpired as error:
+            self._refusal = str(error)
             return False
         return listed.returncode == 0 and f'"{name}"' not in listed.stdout
 

@@ -67,9 +67,7 @@ class Timeline(threading.Thread):
         done = cluster.hosts[0].run(
             "clone", name, "--at", datetime.fromtimestamp(at_s, UTC).isoformat(), "--json"
         )
-        if done.returncode and self._shown()["readable_since_s"] != at_s:
-            return None  # the window has moved meanwhile
-        assert done.returncode == 0, done.stderr
+        assert done.returncode == 0, done.stderr  # if the window has moved meanwhile, the backup has the time
         # A mark's number is taken before its time, so only the second one after `at_s` is certainly later.
         after = bisect_left(self._marks, (at_s,))
         wanted = {
