@@ -134,12 +134,13 @@ def replace_a_machine(cluster: ThreeMachines) -> Finding:
         assert cluster.until(lambda: is_complete(cluster), _REPAIRED_S_MAX), (
             "the cluster was not complete before"
         )
-        began_s = time.monotonic()
+        began_s, instance = time.monotonic(), cluster.instance_on(lost)
         lost.kill()
         removes = ("machines", "remove", lost.address, "--lost")
         assert cluster.until(lambda: first.run(*removes).returncode == 0, _REPAIRED_S_MAX), (
             "it cannot be removed"
         )
+        first.must("instances", "remove", instance)  # it has moved, and the new machine brings its own
         shutil.rmtree(lost.folder)
         cluster.join(lost)
         cluster.until_grown(_REPAIRED_S_MAX)
