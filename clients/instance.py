@@ -136,6 +136,7 @@ def assignment_message(instance: str, assignment: Assignment) -> pb.AttendReques
         allowed_networks=assignment.allowed_networks,
         machine_hosts=assignment.machine_hosts,
         s3=s3_message(assignment.s3),
+        log_bytes_max=assignment.log_bytes_max,
         upgrade=pb.UpgradeAssignment(**asdict(assignment.upgrade)) if assignment.upgrade else None,
         software=software_message(assignment.software),
         database=pb.Database(
@@ -170,6 +171,7 @@ def assignment_from(request: pb.AttendRequest) -> Assignment:
         allowed_networks=tuple(request.allowed_networks),
         machine_hosts=tuple(request.machine_hosts),
         s3=s3_from(request.s3),
+        log_bytes_max=request.log_bytes_max,
         software=software_from(request.software),
         upgrade=UpgradeAssignment(**json_object(request.upgrade)) if request.HasField("upgrade") else None,
         aurora_defaults=request.aurora_defaults,

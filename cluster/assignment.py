@@ -61,6 +61,8 @@ class Assignment:
     """If there are any, the engine admits only these networks and `machine_hosts`."""
     machine_hosts: tuple[str, ...] = ()
     s3: S3Access = NO_S3_ACCESS
+    log_bytes_max: int = 0
+    """What the history budget leaves for MySQL's binary logs; 0 for no limit."""
     aurora_defaults: bool = False
     """If the volume is empty, its database is created with Aurora's defaults."""
     native_verifier: str = field(default="", repr=False)

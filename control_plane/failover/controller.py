@@ -39,6 +39,7 @@ from control_plane.state.clusters.software import record_release
 from control_plane.state.event_log import with_warning
 from control_plane.state.models.core import Instance, WriterTerm
 from control_plane.state.state import State
+from control_plane.state.volumes.budget import binlog_bytes_max
 from launcher.data_directory import DataDirectoryError
 from launcher.local_instances import next_name
 from runtime.clock import Clock, until_tick
@@ -87,6 +88,7 @@ class FailoverController:
         self._routing_table = routing_table
         self._rpc_clients = rpc_clients
         self._metadata = metadata
+        self._node_poller = node_poller
         self._machines = machines
         self._clock = clock
         self._wakeup = Signal()
@@ -397,7 +399,12 @@ class FailoverController:
         assignment = replace(assignment, alone=alone, renews=renews, database=database, writer_serves=serves)
         of_readers = replace(database, volume=upgrades.volume_of_readers(state, self._cluster))
         assignments = dict.fromkeys(instances, replace(assignment, database=of_readers))
-        assignments[writer] = replace(assignment, upgrade=upgrades.writer_assignment(state, self._cluster))
+        nodes = {id: each.report for id, each in self._node_poller.node_reports().items()}
+        assignments[writer] = replace(
+            assignment,
+            upgrade=upgrades.writer_assignment(state, self._cluster),
+            log_bytes_max=binlog_bytes_max(state, self._cluster, writer, nodes),
+        )
         self.instance_watch.assign_each(
             {it: assignment_for(state, self._cluster, it.id, each) for it, each in assignments.items()}
         )

@@ -1,11 +1,20 @@
-"""Sets the deployment's history budget. Pure."""
+"""Sets the deployment's history budget, and derives the limit of MySQL's binary logs from it. Pure."""
 
+import math
+from collections import Counter
+from collections.abc import Mapping
 from dataclasses import replace
+from typing import Final
 
+from cluster.engine import EngineName
 from control_plane.state.machine_versions import check_format_13
+from control_plane.state.models.core import Instance, NodeId
 from control_plane.state.models.history import HistoryBudget
+from control_plane.state.models.node_reports import NodeReport
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
+
+_BINLOG_SHARE: Final = 0.25
 
 
 def set_history_budget(state: State, budget: HistoryBudget | None) -> State:
@@ -15,3 +24,18 @@ def set_history_budget(state: State, budget: HistoryBudget | None) -> State:
             raise InvalidRequest("a history budget is either 1 to 100 percent of each disk, or a size")
         check_format_13(state, "a history budget")
     return replace(state, history_budget=budget)
+
+
+def binlog_bytes_max(
+    state: State, cluster: str, writer: Instance, reports: Mapping[NodeId, NodeReport]
+) -> int:
+    """Return the size at which all copies of a cluster's binary logs take their share of a disk's budget; 0 for no limit.
+
+    A global database has none, because an unreachable region would have to be created again.
+    """
+    budget = state.history_budget
+    if budget is None or writer.engine is not EngineName.MYSQL or state.region_state(cluster).others:
+        return 0
+    disks = Counter((each.disk or node, each.disk_bytes) for node, each in reports.items() if each.disk_bytes)
+    limits = (_BINLOG_SHARE * budget.bytes_on(size_bytes) / nodes for (_, size_bytes), nodes in disks.items())
+    return min(map(math.ceil, limits), default=0)

@@ -49,6 +49,7 @@ from db_instance.engines.mysql.gateways import MysqlGatewaySupport
 from db_instance.engines.mysql.load import MysqlLoad
 from db_instance.engines.mysql.passwords import set_replica_password
 from db_instance.engines.mysql.process import Mysqld, of_machine, of_reader
+from db_instance.engines.mysql.replication.binlog_budget import AUTO_PURGE, EXPIRY, BinlogBudget
 from db_instance.engines.mysql.replication.binlog_keeper import BinlogKeeper
 from db_instance.engines.mysql.replication.conflicts import (
     READER_DELAY_S_MAX,
@@ -158,6 +159,11 @@ class Mysql:
         self._generated = GeneratedColumnWatch(root_session(self._sandbox.folder), clock)
         self._built_indexes = BuiltIndexes(
             root_session(self._sandbox.folder), env.indexes, binaries.version.series
+        )
+        self._binlog_budget = BinlogBudget(
+            root_session(self._sandbox.folder),
+            clock,
+            lambda: bool({EXPIRY, AUTO_PURGE} & self._of_user.keys()),
         )
         self._is_reader = self._has_new_history = self._refuses_replicas = False
         self._disabled: tuple[DisabledLink, ...] = ()
@@ -411,6 +417,9 @@ class Mysql:
             if self._aurora_defaults.are_on:
                 await self._keep_binary_log()
             self._server.run_in_background(self._generated.run())
+            self._server.run_in_background(
+                self._binlog_budget.run(has_aurora_defaults=self._aurora_defaults.are_on)
+            )
         while self._is_reader and self._replication is not None:
             try:
                 state = await self._replication.state()
@@ -431,6 +440,9 @@ class Mysql:
             await copies.purged_gtid(self._data) if is_only_source else "",
         )
         self._server.run_in_background(keeper.run())
+
+    def limit_log(self, bytes_max: int) -> None:
+        self._binlog_budget.bytes_max = bytes_max
 
     async def activity(self) -> Activity:
         # This comes first, because the next query may wait behind a blocked applier.

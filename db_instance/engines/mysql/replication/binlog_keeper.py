@@ -6,6 +6,7 @@ from typing import Final
 
 from db_instance.engines.mysql.configuration.accounts import REPLICA
 from db_instance.engines.mysql.configuration.aurora import RETENTION_S
+from db_instance.engines.mysql.replication.binlog_budget import AUTO_PURGE, EXPIRY
 from db_instance.engines.mysql.sessions import SqlError, SqlSession
 from db_instance.engines.mysql.startup.copies import purging
 from runtime.clock import Clock, until_tick
@@ -14,11 +15,9 @@ from runtime.logs import get_logger
 events = get_logger("instance")
 
 _POLL_S: Final = 2.0
-_EXPIRY: Final = "binlog_expire_logs_seconds"
-_AUTO_PURGE: Final = "binlog_expire_logs_auto_purge"
 
 _STATE: Final = f"""
-SELECT {RETENTION_S} AS retention_s, @@{_EXPIRY} AS expiry_s, @@{_AUTO_PURGE} AS purges,
+SELECT {RETENTION_S} AS retention_s, @@{EXPIRY} AS expiry_s, @@{AUTO_PURGE} AS purges,
        gtid_subset(%s, @@global.gtid_executed) AS has_history
 """
 
@@ -50,12 +49,12 @@ class BinlogKeeper:
         if not row["has_history"]:
             await self._refuse_replicas()
         settings = self._settings()
-        configured_s = int(settings[_EXPIRY]) if settings[_EXPIRY].isdigit() else row["expiry_s"]
+        configured_s = int(settings[EXPIRY]) if settings[EXPIRY].isdigit() else row["expiry_s"]
         wanted_s = configured_s and max(configured_s, int(row["retention_s"]))  # 0 keeps logs forever
         if wanted_s != row["expiry_s"]:
-            await self._session.query(f"SET GLOBAL {_EXPIRY} = %s", wanted_s)
-        if _AUTO_PURGE not in settings and not row["purges"]:
-            await self._session.query(f"SET GLOBAL {_AUTO_PURGE} = ON")
+            await self._session.query(f"SET GLOBAL {EXPIRY} = %s", wanted_s)
+        if AUTO_PURGE not in settings and not row["purges"]:
+            await self._session.query(f"SET GLOBAL {AUTO_PURGE} = ON")
 
     async def _refuse_replicas(self) -> None:
         """After a reset the server reuses GTIDs, so its replicas would skip new transactions without an error."""
