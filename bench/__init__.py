@@ -1,4 +1,4 @@
-"""Benchmarks. `make help` lists their targets, and docs/reference/benchmarks.md has their methods and results.
+"""Benchmarks. `make help NAME=bench` lists them, and docs/reference/benchmarks.md has their methods and results.
 
-`run.py` compares Sixfold with PostgreSQL, and `mysql.py` with MySQL. `script.py` has what all scripts share.
+Each folder has one subject. The files beside them repeat the measurements, and produce parts of the manual.
 """

@@ -12,10 +12,10 @@ import time
 from typing import Final
 
 from bench import page
-from bench.machine import BUSY_CORES, revision, used_cores
-from bench.result_files import RESULTS, commands_to_run, read_results
-from bench.script import say
-from bench.sixfold_side import REPOSITORY
+from bench.databases.sixfold_side import REPOSITORY
+from bench.harness.machine import BUSY_CORES, revision, used_cores
+from bench.harness.result_files import RESULTS, commands_to_run, read_results
+from bench.harness.script import say
 from runtime.loops import poll_until_blocking
 
 _SETTLE_S_MAX: Final = 60.0

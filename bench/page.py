@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from bench.chart import Bar, Panel, svg
-from bench.errors import BenchFailed
-from bench.result_files import read_results
-from bench.tables import TextTable, rows_of
+from bench.harness.errors import BenchFailed
+from bench.harness.result_files import read_results
+from bench.harness.tables import TextTable, rows_of
 
 _DOCS: Final = Path(__file__).resolve().parents[1] / "docs"
 PAGE: Final = _DOCS / "reference/benchmarks.md"
@@ -62,7 +62,7 @@ def one_machine(results: Results) -> tuple[str, list[Bar]]:
 
 
 def three_machines(results: Results) -> str:
-    """Return the table of the runs of bench/cloud.py, PostgreSQL's first."""
+    """Return the table of the runs of bench/cloud/, PostgreSQL's first."""
     table, notes = TextTable(("Run", *_CLOUD_COLUMNS, "Cores busy")), ""
     for name in sorted(results, key=lambda each: ("mysql" in each, each)):
         for run in rows_of(results[name], "Conditions"):

@@ -1,6 +1,6 @@
 """Runs the tests of django_site.py with Django's test runner, and prints the seconds of each phase as JSON.
 
-Run as `python -m tests.clients.django_suite BACKEND HOST PORT USER DATABASE`. bench/many_tables_suites.py does that.
+Run as `python -m tests.clients.django_suite BACKEND HOST PORT USER DATABASE`. bench/throughput/many_tables_suites.py does that.
 """
 
 import json

@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from psycopg import OperationalError
 
-from bench.processes import cpu_seconds
+from bench.harness.processes import cpu_seconds
 from db_instance.engines.postgres.binaries import find_binaries
 from tests.harness.real_cluster import Cluster
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import pytest
 
-from bench.page_cache import data_directories, table_files
+from bench.harness.page_cache import data_directories, table_files
 from cluster.engine import EngineName
 from runtime.encryption.encrypted_disk import HEAD_BYTES
 from tests.harness.plaintext import MARK, places_with_mark

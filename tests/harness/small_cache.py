@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final
 
-from bench.page_cache import evicting
+from bench.harness.page_cache import evicting
 from tests.harness.real_cluster import Cluster
 
 LOCAL_CACHE_MIB: Final = 1

@@ -10,7 +10,7 @@ from functools import partial
 from itertools import takewhile
 from typing import Any, Final
 
-from bench.sustained import third_mib
+from bench.throughput.sustained import third_mib
 from cluster.engine import EngineName
 from tests.harness.chaos.base_cluster import BaseCluster
 from tests.harness.chaos.checks import Finding

@@ -8,24 +8,28 @@ from statistics import mean
 
 import pytest
 
-from bench import cloud, page, page_cache, pgbench, reads, script, sysbench
-from bench.clone_phases import phases
-from bench.cloud_report import Interval as CloudInterval
-from bench.cloud_report import Series, tables_of
-from bench.commands import follow
-from bench.comparison import Comparison
-from bench.errors import BenchFailed
-from bench.lag import lag_ms
-from bench.machine import check_idle
-from bench.processes import CpuMeter, ProcessClass, cpu_seconds_by_class
-from bench.result_files import command_of, commands_to_run, read_results
-from bench.rounds import percentile, spread
-from bench.run import parse_settings, sections
-from bench.sample import Commits, Interval, Run, Sample, observe
-from bench.sixfold_side import PAGES_READ
-from bench.tables import TextTable
-from bench.turns import order, stratified_delays
-from bench.window import Window
+from bench import page
+from bench.cloud import __main__ as cloud
+from bench.cloud.report import Interval as CloudInterval
+from bench.cloud.report import Series, tables_of
+from bench.databases import pgbench, sysbench
+from bench.databases.sixfold_side import PAGES_READ
+from bench.databases.window import Window
+from bench.harness import page_cache, script
+from bench.harness.commands import follow
+from bench.harness.errors import BenchFailed
+from bench.harness.lag import lag_ms
+from bench.harness.machine import check_idle
+from bench.harness.processes import CpuMeter, ProcessClass, cpu_seconds_by_class
+from bench.harness.result_files import command_of, commands_to_run, read_results
+from bench.harness.rounds import percentile, spread
+from bench.harness.sample import Commits, Interval, Run, Sample, observe
+from bench.harness.tables import TextTable
+from bench.harness.turns import order, stratified_delays
+from bench.operations.clone_phases import phases
+from bench.throughput import reads
+from bench.throughput.comparison import Comparison
+from bench.throughput.postgres import parse_settings, sections
 from runtime.system.processor_time import children_of
 from tests.harness.disks import DiskCounters
 
@@ -355,7 +359,7 @@ def run_script(tmp_path, monkeypatch):
             finish()
 
         monkeypatch.setattr(sys, "argv", ["idle.py", "--dir", str(tmp_path), *words])
-        parser, table = script.parser_of("bench.idle", None), TextTable(("what", "cores"))
+        parser, table = script.parser_of("bench.resources.idle", None), TextTable(("what", "cores"))
         script.add_comparison_options(parser)
         return script.report({"idle": [table]}, parser.parse_args(), measure), result.read_text()
 
@@ -432,5 +436,5 @@ def test_the_page_and_the_chart_show_the_recorded_results():
 
 def test_the_recorded_command_omits_the_paths_of_one_machine():
     words = ["--keep=/data", "--only", "TPC-B, 1", "--base-port", "21000", "--write"]
-    assert command_of("bench.run", words) == "make bench ARGS=\"--only 'TPC-B, 1'\""
+    assert command_of("bench.throughput.postgres", words) == "make bench ARGS=\"--only 'TPC-B, 1'\""
     assert command_of("bench.many_groups", ["--write"]) == "make bench NAME=many-groups"

@@ -1,13 +1,13 @@
-"""The accounting of the busiest threads in bench/serial.py."""
+"""The accounting of the busiest threads in bench/throughput/serial.py."""
 
 import subprocess
 import sys
 
 import pytest
 
-from bench.errors import BenchFailed
-from bench.processes import thread_cpu_seconds
-from bench.serial import ThreadMeter, Usage, row_of
+from bench.harness.errors import BenchFailed
+from bench.harness.processes import thread_cpu_seconds
+from bench.throughput.serial import ThreadMeter, Usage, row_of
 from tests.harness.waiting import wait_until
 
 _TWO_THREADS = """

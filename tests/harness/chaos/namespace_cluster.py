@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from bench.page_cache import evicting
+from bench.harness.page_cache import evicting
 from cluster.engine import EngineName
 from control_plane.state.models.core import Instance
 from operations.deployment.control_client import ControlClient

@@ -1,0 +1,1 @@
+"""The benchmark of three machines that are limited by their disks."""

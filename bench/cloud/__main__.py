@@ -1,0 +1,285 @@
+"""Compares Sixfold with a tuned primary and two standbys, each on three machines that are limited by their disks.
+
+    make bench NAME=cloud                                        TPC-B for 20 minutes, without readers and with two
+    make bench NAME=cloud ARGS="--engine mysql --readers 0"      sysbench's oltp_read_write
+    make bench NAME=cloud ARGS="--rate 120 --slow-disk"          the latency while the writer's disk is slow
+    make bench NAME=cloud ARGS="--scale 1 --minutes 0.2 --interval 3 --readers 0"    a smoke test
+
+The machines are network namespaces with a memory limit and a simulated disk. It needs root, and up to 30 GB for
+each side. A disk's reads (r) and writes (w), and the bytes between zones, are those of one transaction. The writer's
+disk comes first.
+"""
+
+import argparse
+import os
+import shlex
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from bench.cloud.report import Interval, Series, tables_of
+from bench.cloud.sides import (
+    MYSQLD_MIB,
+    CloudSide,
+    MySqlOnMachines,
+    PostgresOnMachines,
+    SixfoldOnMachines,
+    in_parallel,
+)
+from bench.databases import sysbench
+from bench.databases.mysql_side import fetched_server
+from bench.databases.side import PROGRAMS
+from bench.databases.sixfold_side import REPOSITORY
+from bench.harness.errors import BenchFailed
+from bench.harness.lag import sampling
+from bench.harness.processes import machine_cpu_seconds
+from bench.harness.script import parser_of, positive, report, say
+from bench.harness.tables import TextTable
+from cluster.engine import EngineName
+from tests.harness.chaos.network import CommandFailed
+from tests.harness.disks import CLOUD_DISK, FAST_DISK, DiskCounters, DiskLimits
+from tests.machines.hosts import Host, keep_logs
+
+SideFactory = Callable[[ExitStack], CloudSide]
+
+SCALE: Final = 100
+PEER_MIB: Final = 512
+SIXFOLD_MIB: Final = 1024
+"""Sixfold's processes take about half of this, so both sides have about the same cache."""
+
+
+def disk_with(requests_per_s: float) -> DiskLimits:
+    """Return a cloud disk with this many requests, and bytes in proportion."""
+    share = requests_per_s / CLOUD_DISK.requests_per_s
+    return DiskLimits(requests_per_s, share * CLOUD_DISK.bytes_per_s, CLOUD_DISK.latency_s)
+
+
+class Counters(NamedTuple):
+    """The totals of a side's machines at one moment."""
+
+    at_s: float
+    disks: list[DiskCounters]
+    sent_bytes: int
+    cpu_s: float
+
+    @classmethod
+    def of(cls, hosts: Sequence[Host]) -> "Counters":
+        disks = [host.disk.counters() for host in hosts if host.disk]
+        return cls(time.monotonic(), disks, sum(host.sent_bytes() for host in hosts), machine_cpu_seconds())
+
+    def since(self, before: "Counters", tps: float, p99_ms: float, lags_s: Sequence[float]) -> Interval:
+        seconds = self.at_s - before.at_s
+        disks = [now.since(then) for now, then in zip(self.disks, before.disks, strict=True)]
+        busy_share = (self.cpu_s - before.cpu_s) / seconds / (os.cpu_count() or 1)
+        return Interval(seconds, tps, p99_ms, lags_s, disks, self.sent_bytes - before.sent_bytes, busy_share)
+
+
+def intervals_of(side: CloudSide, options: argparse.Namespace) -> Iterator[Interval]:
+    """Run the clients on limited disks. A lost machine returns when the side is stopped and started."""
+    count, servers = max(1, round(60 * options.minutes / options.interval)), side.servers()
+    writer = servers[0]
+    hosts = sorted(side.hosts, key=lambda host: host is not writer.host)
+    with ExitStack() as stack:
+        stack.callback(side.limit, FAST_DISK)
+        side.limit(disk_with(options.requests))
+        if options.lose_machine:
+            hosts[-1].kill()
+            servers = [each for each in servers if each.host is not hosts[-1]]
+        for host in hosts if options.delay_ms else ():
+            stack.callback(host.delay(options.delay_ms / 2000))
+        new_lags_s = stack.enter_context(sampling(stack.enter_context(side.replications(servers))))
+        work = side.clients.work(writer, side.scale, count * options.interval, options.interval, options.rate)
+        before = Counters.of(hosts)
+        for number, progress in enumerate(islice(stack.enter_context(closing(work)), count), 1):
+            now = Counters.of(hosts)
+            yield now.since(before, progress.tps, progress.p99_ms, new_lags_s())
+            before = now
+            if options.slow_disk and number == count // 2:
+                assert writer.host.disk
+                writer.host.disk.limit(disk_with(options.requests / 10))
+
+
+@contextmanager
+def machines(options: argparse.Namespace, factories: Sequence[SideFactory] = ()) -> Iterator[list[CloudSide]]:
+    """Yield the chosen sides, which have machines but no databases yet."""
+    with ExitStack() as undoing:
+        sides = [construct(undoing) for construct in factories or _factories(options)]
+        for side in sides:
+            if options.keep_logs:
+                folder = options.keep_logs / f"{side.name} {side.memory_mib}".replace(",", "").replace(
+                    " ", "-"
+                )
+                undoing.callback(keep_logs, side.hosts[0].home.parent, folder)
+            undoing.callback(side.kill)  # its processes also keep the disks of the other sides mounted
+        yield sides
+
+
+def _factories(options: argparse.Namespace) -> list[SideFactory]:
+    is_mysql = options.engine is EngineName.MYSQL
+    extra_mib = MYSQLD_MIB if is_mysql else 0
+
+    def peer(mib: int, undoing: ExitStack) -> CloudSide:
+        return MySqlOnMachines(undoing, mib) if is_mysql else PostgresOnMachines(undoing, mib)
+
+    def sixfold(readers: int, undoing: ExitStack) -> CloudSide:
+        mib = options.memory or SIXFOLD_MIB + extra_mib
+        return SixfoldOnMachines(undoing, options.engine, mib, readers, options.up, options.code.resolve())
+
+    peers: list[SideFactory] = [partial(peer, mib) for mib in options.peer_memory or [PEER_MIB + extra_mib]]
+    ours: list[SideFactory] = [partial(sixfold, readers) for readers in options.readers]
+    return {"peer": peers, "sixfold": ours}.get(options.only, peers + ours)
+
+
+def prepare(sides: Sequence[CloudSide], scale: int) -> None:
+    """Create and fill the databases."""
+
+    def load(side: CloudSide) -> None:
+        before = Counters.of(side.hosts)
+        side.load(scale)
+        used = Counters.of(side.hosts).since(before, 0, 0, ())
+        written = " + ".join(f"{disk.written_bytes / 1e9:.1f}" for disk in used.disks)
+        say(
+            f"{side.name}: loaded in {used.seconds:.0f} s; wrote {written} GB, sent {used.sent_bytes / 1e9:.1f} GB"
+        )
+
+    say("creating the databases")
+    _on_each(sides, lambda side: side.create())
+    say("filling the tables")
+    _on_each(sides, load)
+
+
+def measure(sides: Sequence[CloudSide], options: argparse.Namespace, results: list[Series]) -> None:
+    """Measure the sides at the same time. `results` keeps the completed intervals even if a side fails."""
+    found: dict[CloudSide, list[Interval]] = {side: [] for side in sides}
+
+    def follow(side: CloudSide) -> None:
+        for number, interval in enumerate(intervals_of(side, options), 1):
+            found[side].append(interval)
+            say(f"{number * options.interval:>4} s {side.name:<24} {side.memory_mib:>4} MiB: {interval}")
+
+    try:
+        _on_each(sides, follow)
+    finally:
+        results += [
+            Series(side.name, side.memory_mib, not isinstance(side, SixfoldOnMachines), list(intervals))
+            for side, intervals in found.items()
+            if intervals
+        ]
+
+
+def _on_each(sides: Sequence[CloudSide], step: Callable[[CloudSide], None]) -> None:
+    """Run a step on all sides at once. A failure is printed at once, and raised when the others have finished."""
+
+    def reporting(side: CloudSide) -> None:
+        try:
+            step(side)
+        except Exception as error:
+            say(f"{side.name} has failed: {error}")
+            raise
+
+    in_parallel(reporting, sides)
+
+
+def tables_for(options: argparse.Namespace, results: Sequence[Series]) -> list[TextTable]:
+    conditions = TextTable(("Conditions", "Minutes", "Requests per second of a disk"))
+    load = "oltp_read_write" if options.engine is EngineName.MYSQL else "TPC-B"
+    conditions.add(", ".join([load, *_variations(options)]), f"{options.minutes:g}", str(options.requests))
+    return [conditions, *tables_of(results)] if results else []
+
+
+def _variations(options: argparse.Namespace) -> list[str]:
+    described = {
+        f"scale {options.scale}": options.scale != SCALE,
+        f"{options.delay_ms:g} ms between zones": options.delay_ms,
+        "one machine lost": options.lose_machine,
+        "fixed rate": options.rate,
+        "slow disk": options.slow_disk,
+    }
+    return [text for text, applies in described.items() if applies]
+
+
+def result_name(options: argparse.Namespace) -> str:
+    only = [options.only] if options.only else []
+    return options.name or "-".join(["cloud", options.engine, *_variations(options), *only]).replace(" ", "-")
+
+
+@contextmanager
+def machines_in(folder: Path, engine: EngineName) -> Iterator[None]:
+    """Within the block, test machines keep their disks in this folder, and their failures raise BenchFailed."""
+    if os.geteuid() != 0:
+        raise BenchFailed("the test machines need network namespaces and loop devices. Run this as root.")
+    if engine is EngineName.MYSQL:
+        sysbench.check_installed()
+    tempfile.tempdir = str(folder)
+    try:
+        yield
+    except (AssertionError, CommandFailed, subprocess.TimeoutExpired) as error:
+        raise BenchFailed(str(error)) from error
+    finally:
+        tempfile.tempdir = None
+
+
+def _run(options: argparse.Namespace, tables: list[TextTable], folder: Path) -> None:
+    results, factories = list[Series](), _factories(options)
+    try:
+        for turn in [[each] for each in factories] if options.in_turn else [factories]:
+            with machines_in(folder, options.engine), machines(options, turn) as sides:
+                prepare(sides, options.scale)
+                measure(sides, options, results)
+    finally:
+        tables += tables_for(options, results)
+
+
+def numbers(text: str) -> list[int]:
+    return [int(each) for each in text.split(",")]
+
+
+def parse_options(words: Sequence[str] | None = None) -> argparse.Namespace:
+    parser = parser_of("bench.cloud", __doc__)
+    add = parser.add_argument
+    add("--engine", type=EngineName, choices=list(EngineName), default=EngineName.POSTGRES)
+    add("--minutes", type=float, default=20, help="of the measurement (default %(default)s)")
+    add("--interval", type=positive, default=60, help="seconds between progress lines (default %(default)s)")
+    add("--scale", type=positive, default=SCALE, help="of the tables; the default of %(default)s is 1.6 GB")
+    add("--requests", type=positive, default=500, help="per second of each disk (default %(default)s)")
+    add("--readers", type=numbers, default="0,2", help="one Sixfold for each number (default %(default)s)")
+    add("--only", choices=("peer", "sixfold"), help="run only these sides")
+    add("--in-turn", action="store_true", help="run one side after the other, instead of all at once")
+    more = f"{MYSQLD_MIB} more for MySQL"
+    add("--memory", type=positive, help=f"MiB of each of Sixfold's machines (default {SIXFOLD_MIB}; {more})")
+    add("--peer-memory", type=numbers, help=f"one peer for each number of MiB (default {PEER_MIB}; {more})")
+    add("--up", type=shlex.split, default="", help="options of `sixfold up`: --up='--local-cache off'")
+    add("--code", type=Path, default=REPOSITORY, metavar="FOLDER", help="run this built checkout of Sixfold")
+    add("--delay-ms", type=float, default=0, help="added to each round trip between zones")
+    add("--lose-machine", action="store_true", help="first kill a machine that does not have the writer")
+    add("--rate", type=positive, default=0, help="transactions per second, instead of as many as possible")
+    add(
+        "--slow-disk",
+        action="store_true",
+        help="the writer's disk has a tenth of its limits in the second half",
+    )
+    add("--name", help="of the file in bench/results/ (default: from the engine and the conditions)")
+    add("--keep-logs", type=Path, metavar="DIR", help="copy the machines' logs there")
+    options = parser.parse_args(words)
+    if not set(options.readers) <= {0, 1, 2}:
+        parser.error("--readers takes numbers from 0 to 2")
+    if options.code.resolve() != REPOSITORY:
+        options.before = options.code  # so that --write refuses it
+    return options
+
+
+def main() -> int:
+    options, tables = parse_options(), list[TextTable]()
+    server = fetched_server if options.engine is EngineName.MYSQL else lambda: PROGRAMS / "postgres"
+    return report({result_name(options): tables}, options, partial(_run, options, tables), server)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,1 @@
+"""The databases that the benchmarks start, and the loads that they run on them."""

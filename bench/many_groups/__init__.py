@@ -1,0 +1,1 @@
+"""The benchmark of volumes with many protection groups."""

@@ -1,0 +1,1 @@
+"""Benchmarks of the CPU time, memory and disk space that a deployment takes."""
