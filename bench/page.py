@@ -1,10 +1,11 @@
-"""Generates the chart and the throughput tables of docs/reference/benchmarks.md from the files in bench/results/.
+"""Generates the chart, the throughput tables and the deviations of docs/reference/benchmarks.md from bench/results/.
 
 It replaces the text between `<!-- bench: NAME -->` and the next `<!-- end -->`. A row without a result is left out.
 """
 
 import argparse
 import re
+from collections import defaultdict
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -43,6 +44,8 @@ _ONE_MACHINE: Final = (
     Figure("MySQL write-only, small", "mysql", "write-only, 16", _MYSQL),
 )
 _CLOUD_COLUMNS: Final = ("Database", "Memory, MiB", "tps (range)", "Ratio", "p99, ms (range)", "Lag p95, s")
+_NOTE: Final = re.compile(r"^- (?!Command:|Measured:|Machine:)(?:Deviation: )?(.+)$", re.MULTILINE)
+_NAMES_MAX: Final = 4
 
 
 def _number(cell: str) -> float:
@@ -82,13 +85,25 @@ def _slow_disk_note(sides: list[dict[str, str]]) -> str:
     return f"\nWhen the writer's disk slows to a tenth, p99 changes by a factor of {' and '.join(factors)}.\n"
 
 
+def deviations(results: Results) -> str:
+    """List the notes at the top of the results. One that several results share appears once."""
+    names = defaultdict[str, list[str]](list)
+    for name, text in results.items():
+        for note in _NOTE.findall(text):
+            names[note].append(f"`{name}`")
+    return "".join(
+        f"- {', '.join(each) if len(each) <= _NAMES_MAX else f'{len(each)} results'}: {note}\n"
+        for note, each in names.items()
+    )
+
+
 def with_section(page: str, name: str, text: str) -> str:
     """Replace a section. Blank lines surround the text, because MkDocs would take an adjacent marker for a row of a
     table."""
     found = re.search(f"<!-- bench: {re.escape(name)} -->\n(.*?)<!-- end -->", page, re.DOTALL)
     if found is None:
         raise BenchFailed(f"{PAGE.name} has no section {name!r}. Restore its markers.")
-    text = text or "No result is recorded.\n"
+    text = text or "None is recorded.\n"
     return f"{page[: found.start(1)]}\n{text}\n{page[found.end(1) :]}"
 
 
@@ -102,8 +117,11 @@ def generated(results: Results) -> dict[Path, str]:
             bars,
         ),
     )
+    page = PAGE.read_text()
+    for name, text in (("cloud", cloud), ("one-machine", local), ("deviations", deviations(results))):
+        page = with_section(page, name, text)
     return {
-        PAGE: with_section(with_section(PAGE.read_text(), "cloud", cloud), "one-machine", local),
+        PAGE: page,
         CHART: svg(
             "Sixfold's throughput, as a ratio to replicated PostgreSQL or MySQL (higher is better)", panels
         ),

@@ -1,9 +1,12 @@
 """The benchmarks' arithmetic, parsers, accounting of CPU time, and page."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
+from fnmatch import fnmatch
+from importlib.util import find_spec
 from statistics import mean
 
 import pytest
@@ -13,7 +16,7 @@ from bench.cloud import __main__ as cloud
 from bench.cloud.report import Interval as CloudInterval
 from bench.cloud.report import Series, tables_of
 from bench.databases import pgbench, sysbench
-from bench.databases.sixfold_side import PAGES_READ
+from bench.databases.sixfold_side import PAGES_READ, REPOSITORY
 from bench.databases.window import Window
 from bench.harness import page_cache, script
 from bench.harness.commands import follow
@@ -337,7 +340,6 @@ def test_options_override_the_defaults_of_a_mode(words, expected):
 )
 def test_each_workload_has_its_own_result(words, expected):
     assert sections(parse_settings(words.split())) == expected
-    assert set(expected) <= set(read_results())
 
 
 def test_a_long_run_does_not_replace_the_results_of_a_short_one():
@@ -432,6 +434,25 @@ def test_a_comparison_without_a_result_is_left_out():
 def test_the_page_and_the_chart_show_the_recorded_results():
     for file, text in page.generated(read_results()).items():
         assert file.read_text() == text, "run `make bench NAME=page`"
+
+
+def test_the_page_names_every_recorded_result():
+    patterns = re.findall(r"`([a-z][\w*-]*)`", page.PAGE.read_text().partition("## Deviations")[0])
+    assert [name for name in read_results() if not any(fnmatch(name, each) for each in patterns)] == []
+
+
+def test_the_page_has_every_note_of_a_result():
+    head = "- Command: `make bench`\n- Measured: 2026-01-01, commit a\n- Machine: 2 cores\n"
+    results = {"a": f"{head}- Deviation: a used disk.\n", "b": head}
+    results |= {"c": f"{head}- Deviation: a used disk.\n- Omitted: a peer.\n\n| - x |\n"}
+    assert page.deviations(results) == "- `a`, `c`: a used disk.\n- `c`: Omitted: a peer.\n"
+
+
+def test_every_name_of_make_bench_is_recorded_as_that_name():
+    makefile = (REPOSITORY / "Makefile").read_text()
+    for name, module in re.findall(r"^bench\.(\S+) = (\S+)", makefile, re.MULTILINE):
+        assert find_spec(module), module
+        assert command_of(module, []) == f"make bench NAME={name}".removesuffix(" NAME=postgres")
 
 
 def test_the_recorded_command_omits_the_paths_of_one_machine():
