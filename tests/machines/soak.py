@@ -38,12 +38,14 @@ from tests.harness.dialects import ERRORS, damage
 from tests.harness.ledger import ACCOUNTS, BALANCE, Ledger
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import becomes_true, wait_until
-from tests.machines import soak_history, soak_load, usage
-from tests.machines.chaos import FAULTS
+from tests.machines import chaos, soak_history, soak_load, usage
 from tests.machines.hosts import Host
 from tests.machines.three_machines import ThreeMachines
 
 _CLIENTS: Final = (BankClient, BankClient, LedgerReader, ChurnClient)
+_OF_DISKS: Final = (chaos.disk_stalls, chaos.writers_disk_stalls, chaos.disks_are_slow)
+FAULTS: Final = [each for each in chaos.FAULTS if each[0] not in _OF_DISKS]
+"""These machines have no simulated disks."""
 _WINDOW_MINUTES: Final = 10
 _WINDOW: Final = f"{_WINDOW_MINUTES} minutes"
 """The retention window, and the backup's retention period. Disk use can level off only after it."""
