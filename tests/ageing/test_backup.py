@@ -24,11 +24,14 @@ async def _age(days: float, chunk_bytes: int) -> _Outcome:
     await aged.fill()
     await aged.upload_for_an_hour()
     stored, before = aged.store.stored, set(aged.store.stored)
+    second_base = (await aged.archive.index()).spans[0].bases[1]
     pruning = await lines_of(aged.prune(), aged.store)
 
     index = await aged.archive.index()
     assert {name for name in stored if not name.startswith("index/")} == aged.objects_of(index).keys()
-    assert {name.partition("/")[0] for name in before - stored.keys()} >= {"log", "layers", "bases"}
+    # Log expires only with the oldest base, and old bases can be more than an hour apart.
+    expired = {"log"} if index.spans[0].bases[0].lsn >= second_base.lsn else set()
+    assert {name.partition("/")[0] for name in before - stored.keys()} >= {"layers", "bases", *expired}
     if not index.spans[0].joined:  # stand-ins shrink when they are merged
         assert aged.uploader.size_bytes == sum(stored.values())
     await aged.plan_restore(aged.chunks - round(days * 24 * CHUNKS_PER_HOUR))
