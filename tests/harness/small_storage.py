@@ -27,6 +27,7 @@ from storage_node.native_reads import native_reads
 from storage_node.node import StorageNode
 from storage_node.rpc.server import StorageService
 from tests.harness.machines import no_machines
+from tests.harness.waiting import wait_until_async
 from tests.simulation.process import Process
 from tests.simulation.sim_disk import SimDisk
 from tests.simulation.sim_transport import Network
@@ -167,5 +168,10 @@ class SmallStorage:
                 ClusterController(self._metadata, clusters, no_machines(), self._poller.deployment_clock)
             ),
         )
-        await self._poller.poll(30.0)  # the first group needs an answer from every node
+        await wait_until_async(self._all_nodes_answer)
         await self._volumes.create_main(self._group_bytes)
+
+    async def _all_nodes_answer(self) -> bool:
+        """The first group needs that. A poll gives each node only a second, which a busy machine may need to connect."""
+        await self._poller.poll(30.0)
+        return len(self._poller.answering()) == len(ZONES)
