@@ -4,7 +4,7 @@ They are files of the volume, so a day of them can fill the disks. A retention t
 """
 
 from collections.abc import Callable, Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from typing import Final
 
 from db_instance.engines.mysql.configuration.aurora import RETENTION_S
@@ -12,6 +12,7 @@ from db_instance.engines.mysql.configuration.settings import DEFAULTS
 from db_instance.engines.mysql.sessions import SqlError, SqlSession
 from runtime.clock import Clock
 from runtime.logs import get_logger
+from runtime.loops import ErrorLog
 
 events = get_logger("instance")
 
@@ -42,9 +43,10 @@ class BinlogBudget:
         self._purge_to = ""
 
     async def run(self, *, has_aurora_defaults: bool) -> None:
+        errors = ErrorLog("binlog.not_purged", SqlError)
         while True:
             await self._clock.sleep(_ROUND_S)
-            with suppress(SqlError):  # the next round retries
+            with errors:
                 await self.reconcile(has_aurora_defaults=has_aurora_defaults)
 
     async def reconcile(self, *, has_aurora_defaults: bool) -> None:
