@@ -1,6 +1,7 @@
 """What only etcd must do: fence a deposed leader, and take the metadata over from SQLite."""
 
 import asyncio
+import os
 import ssl
 import time
 from contextlib import suppress
@@ -8,6 +9,7 @@ from dataclasses import replace
 
 import pytest
 
+from bench.harness.processes import memory_bytes
 from control_plane.election.leadership import Leadership
 from control_plane.metadata.etcd_client import EtcdClient
 from control_plane.metadata.etcd_store import EtcdStore
@@ -153,6 +155,18 @@ async def test_old_values_are_compacted(etcd_member):
         revision = await store.write({"a": bytes(4 * MIB)}, revision)
     with pytest.raises(VolumeBusy, match="compacted"):
         await store.client.ask("KV/Compact", pb.CompactionRequest(revision=first + 1), pb.Empty)
+
+
+@pytest.mark.long
+async def test_etcds_memory_levels_off(etcd_member):
+    """etcd keeps up to 6,000 Raft entries in memory, and maps the file with the old values."""
+    store, _ = await leader_on(etcd_member)
+    revision, memory = 0, []
+    for _ in range(2):
+        for _ in range(8_000):
+            revision = await store.write({"a": bytes(4096)}, revision)
+        memory.append(memory_bytes([os.getpid()]))  # etcd is a child
+    assert memory[1] - memory[0] < 15 * MIB
 
 
 async def test_both_ports_demand_a_certificate_of_etcds_ca(etcd_member, tmp_path):
