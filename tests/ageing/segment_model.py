@@ -4,7 +4,7 @@ Layers have no files. A stand-in knows its size and its *cells*, each of which r
 overlaps are exact. Every delta takes one LSN.
 
 A `Workload` says which cells each delta changes, a `Machine` how fast a step runs, and a `Window` what the control
-plane retains. A cache or a disk belongs in `Machine.progress`, which sees the step's layers.
+plane retains. disk_model.py adds reads, a cache and a disk.
 """
 
 import random
@@ -52,15 +52,19 @@ class Workload:
     changes: Callable[[int, random.Random], Iterable[int]]
     """Returns the cells that the delta with this number changes."""
     is_bulk: bool = False
+    delta_bytes: int = DELTA_BYTES
 
 
 def cells_of(size_bytes: int) -> range:
     return range(size_bytes // CELL_BYTES)
 
 
-def updates(cells: Sequence[int], delta_s: float, among: Sequence[int] = ()) -> Workload:
-    """Each delta changes 9,000 random pages, of all cells or `among` some."""
-    return Workload(cells, delta_s, lambda _, rng: rng.choices(among or cells, k=9000 // CELL_PAGES))
+def updates(
+    cells: Sequence[int], delta_s: float, among: Sequence[int] = (), size: int = DELTA_BYTES
+) -> Workload:
+    """Each delta changes 9,000 random pages for each 16 MiB, of all cells or `among` some."""
+    count = 9000 * size // DELTA_BYTES // CELL_PAGES
+    return Workload(cells, delta_s, lambda _, rng: rng.choices(among or cells, k=count), delta_bytes=size)
 
 
 def load(table_bytes: int, delta_s: float) -> Workload:
@@ -139,7 +143,9 @@ class StandIn:
 
 
 @dataclass
-class _Step:
+class Step:
+    """An unfinished image."""
+
     plan: Plan
     image: LayerInfo
     content: StandIn
@@ -159,7 +165,7 @@ class SegmentModel:
         self.now_s = 0.0
         self.live = set(self.workload.cells)
         self._rng, self._numbers = random.Random(1), count(1)
-        self._step: _Step | None = None
+        self._step: Step | None = None
         self._flushed_s = deque[float]()
         """The times of the deltas in the window."""
         disk, none = SimDisk(self._rng, capacity_bytes=1 << 50), cast(Any, None)
@@ -177,7 +183,7 @@ class SegmentModel:
         """Run the workload for this long, or for this many deltas."""
         until_s, until_lsn = self.now_s + seconds, self.layers.complete_lsn + deltas
         while self.now_s < until_s and self.layers.complete_lsn < until_lsn:
-            self._compact(self.workload.delta_s + self._writer_delay_s())
+            self._compact(self._delta_s() + self._writer_delay_s())
             self._flush()
             self._move_window()
             self._observe()
@@ -205,7 +211,7 @@ class SegmentModel:
     ) -> tuple[LayerInfo, StandIn]:
         format = BLOCKS_FORMAT if kind == "image" else LOG_FORMAT if self.workload.is_bulk else PAGES_FORMAT
         content = StandIn(cells, format, next(self._numbers))
-        size = content.page_count * PAGE_BYTES if kind == "image" else DELTA_BYTES
+        size = content.page_count * PAGE_BYTES if kind == "image" else self.workload.delta_bytes
         name = self.layers.folder.new_name(kind, lsn_from, lsn_to)
         return LayerInfo(name, kind, lsn_from, lsn_to, content.page_count, size), content
 
@@ -223,10 +229,20 @@ class SegmentModel:
         self._node.flusher.on_start()  # which counts as a flush
         self._flushed_s.append(self.now_s)
 
+    def _delta_s(self) -> float:
+        return self.workload.delta_s
+
+    def _progress(self, step: Step) -> float:
+        return self.machine.progress(step.plan, step.image, backlog_of(self.segment))
+
     def _writer_delay_s(self) -> float:
         """The writer waits before each batch of 1 MiB."""
         excess = max(0, backlog_of(self.segment) - OVERLOAD_DELTAS)
-        delay_s = DELTA_BYTES // MIB * min(excess * bulk_pace._DELAY_S_PER_DELTA, bulk_pace._DELAY_S_MAX)
+        delay_s = (
+            self.workload.delta_bytes
+            // MIB
+            * min(excess * bulk_pace._DELAY_S_PER_DELTA, bulk_pace._DELAY_S_MAX)
+        )
         self.totals.delayed_s += delay_s
         return delay_s
 
@@ -247,20 +263,27 @@ class SegmentModel:
 
     def _compact(self, seconds: float) -> None:
         while seconds > 0 and (step := self._step or self._begin_step()):
-            speed = self.machine.progress(step.plan, step.image, backlog_of(self.segment))
+            speed = self._progress(step)
             needed_s = (1 - step.done) / speed
             step.done += seconds * speed
+            self._on_progress(step, min(seconds, needed_s) * speed)
             self.now_s += min(seconds, needed_s)
             if (seconds := seconds - needed_s) >= 0:
-                self._insert(step.image, step.content)
-                self.totals.image_bytes += step.image.size_bytes
-                self._step = None
+                self._finish(step)
         self.now_s += max(0.0, seconds)
 
-    def _begin_step(self) -> _Step | None:
+    def _on_progress(self, step: Step, part: float) -> None:
+        pass
+
+    def _finish(self, step: Step) -> None:
+        self._insert(step.image, step.content)
+        self.totals.image_bytes += step.image.size_bytes
+        self._step = None
+
+    def _begin_step(self) -> Step | None:
         if plan := self._next_image():
             cells = set[int]().union(*(self.content(info).cells for info in plan.inputs))
-            self._step = _Step(plan, *self._layer("image", plan.lsn_from, plan.lsn_to, cells))
+            self._step = Step(plan, *self._layer("image", plan.lsn_from, plan.lsn_to, cells))
         return self._step
 
     def _next_image(self) -> Plan | None:
