@@ -1,11 +1,16 @@
 """Compares Sixfold with a tuned primary and two standbys, each on three machines that are limited by their disks.
 
     make bench NAME=cloud                                        TPC-B for 20 minutes, without readers and with two
+    make bench NAME=cloud ARGS="--loads usual,scans"             then short range scans with updates, on the same tables
     make bench NAME=cloud ARGS="--engine mysql --readers 0"      sysbench's oltp_read_write
     make bench NAME=cloud ARGS="--rate 120 --slow-disk"          the latency while the writer's disk is slow
-    make bench NAME=cloud ARGS="--scale 1 --minutes 0.2 --interval 3 --readers 0"    a smoke test
+    make bench NAME=cloud ARGS="--age 0 --only sixfold --readers 0 --minutes 30"     each minute after the load
+    make bench NAME=cloud ARGS="--age 0 --scale 1 --minutes 0.2 --interval 3 --readers 0"    a smoke test
 
-The machines are network namespaces with a memory limit and a simulated disk. It needs root, and up to 30 GB for
+It first ages the tables on unlimited disks, until the compaction backlog and the history have levelled off. --write
+refuses a run whose backlog grew.
+
+The machines are network namespaces with a memory limit and a simulated disk. It needs root, and up to 70 GB for
 each side. A disk's reads (r) and writes (w), and the bytes between zones, are those of one transaction. The writer's
 disk comes first.
 """
@@ -17,13 +22,15 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
+from math import ceil
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from bench.cloud.clients import RANGE_SCANS, Pgbench
 from bench.cloud.report import Interval, Series, tables_of
 from bench.cloud.sides import (
     MYSQLD_MIB,
@@ -33,6 +40,7 @@ from bench.cloud.sides import (
     SixfoldOnMachines,
     in_parallel,
 )
+from bench.cloud.steady_state import Storage, has_levelled_off
 from bench.databases import sysbench
 from bench.databases.mysql_side import fetched_server
 from bench.databases.side import PROGRAMS
@@ -89,6 +97,7 @@ def intervals_of(side: CloudSide, options: argparse.Namespace) -> Iterator[Inter
     with ExitStack() as stack:
         stack.callback(side.limit, FAST_DISK)
         side.limit(disk_with(options.requests))
+        running = hosts[:-1] if options.lose_machine else hosts
         if options.lose_machine:
             hosts[-1].kill()
             servers = [each for each in servers if each.host is not hosts[-1]]
@@ -99,7 +108,8 @@ def intervals_of(side: CloudSide, options: argparse.Namespace) -> Iterator[Inter
         before = Counters.of(hosts)
         for number, progress in enumerate(islice(stack.enter_context(closing(work)), count), 1):
             now = Counters.of(hosts)
-            yield now.since(before, progress.tps, progress.p99_ms, new_lags_s())
+            interval = now.since(before, progress.tps, progress.p99_ms, new_lags_s())
+            yield interval._replace(storage=side.storage(running))
             before = now
             if options.slow_disk and number == count // 2:
                 assert writer.host.disk
@@ -155,11 +165,28 @@ def prepare(sides: Sequence[CloudSide], scale: int) -> None:
     _on_each(sides, load)
 
 
+def age(side: CloudSide, options: argparse.Namespace) -> None:
+    """Run the clients at full speed until the side is in a steady state."""
+    count, samples = ceil(60 * options.age / options.interval), list[Storage]()
+    work = side.clients.work(side.servers()[0], side.scale, count * options.interval, options.interval, 0)
+    with closing(work):
+        for progress in islice(work, count):
+            samples.append(last := side.storage(side.hosts))
+            figures = f"backlog {last.backlog:.0f}, history {last.history_bytes / 1e9:.1f} GB"
+            say(f"ageing {side.name}: {progress.tps:,.0f} tps, {figures}")
+            if has_levelled_off(samples, options.interval):
+                side.wait_for_readers()
+                return
+    raise BenchFailed(f"{side.name} has not levelled off in {options.age:g} minutes. Raise --age.")
+
+
 def measure(sides: Sequence[CloudSide], options: argparse.Namespace, results: list[Series]) -> None:
     """Measure the sides at the same time. `results` keeps the completed intervals even if a side fails."""
     found: dict[CloudSide, list[Interval]] = {side: [] for side in sides}
 
     def follow(side: CloudSide) -> None:
+        if isinstance(side.clients, Pgbench):
+            side.clients.script = RANGE_SCANS if options.load == "scans" else None
         for number, interval in enumerate(intervals_of(side, options), 1):
             found[side].append(interval)
             say(f"{number * options.interval:>4} s {side.name:<24} {side.memory_mib:>4} MiB: {interval}")
@@ -190,12 +217,14 @@ def _on_each(sides: Sequence[CloudSide], step: Callable[[CloudSide], None]) -> N
 def tables_for(options: argparse.Namespace, results: Sequence[Series]) -> list[TextTable]:
     conditions = TextTable(("Conditions", "Minutes", "Requests per second of a disk"))
     load = "oltp_read_write" if options.engine is EngineName.MYSQL else "TPC-B"
-    conditions.add(", ".join([load, *_variations(options)]), f"{options.minutes:g}", str(options.requests))
+    words = [load] * (options.load == "usual") + _variations(options)
+    conditions.add(", ".join(words), f"{options.minutes:g}", str(options.requests))
     return [conditions, *tables_of(results)] if results else []
 
 
 def _variations(options: argparse.Namespace) -> list[str]:
     described = {
+        "range scans": options.load == "scans",
         f"scale {options.scale}": options.scale != SCALE,
         f"{options.delay_ms:g} ms between zones": options.delay_ms,
         "one machine lost": options.lose_machine,
@@ -207,7 +236,9 @@ def _variations(options: argparse.Namespace) -> list[str]:
 
 def result_name(options: argparse.Namespace) -> str:
     only = [options.only] if options.only else []
-    return options.name or "-".join(["cloud", options.engine, *_variations(options), *only]).replace(" ", "-")
+    if options.name:
+        return f"{options.name}{'-range-scans' * (options.load == 'scans')}"
+    return "-".join(["cloud", options.engine, *_variations(options), *only]).replace(" ", "-")
 
 
 @contextmanager
@@ -226,15 +257,32 @@ def machines_in(folder: Path, engine: EngineName) -> Iterator[None]:
         tempfile.tempdir = None
 
 
-def _run(options: argparse.Namespace, tables: list[TextTable], folder: Path) -> None:
-    results, factories = list[Series](), _factories(options)
+def runs_of(options: argparse.Namespace) -> dict[str, argparse.Namespace]:
+    """Return the options of each load, by the name of its result."""
+    runs = (argparse.Namespace(**vars(options) | {"load": load}) for load in options.loads)
+    return {result_name(each): each for each in runs}
+
+
+def check_steady(results: Iterable[Series]) -> None:
+    if names := [each.name for each in results if each.has_growing_backlog]:
+        raise BenchFailed(f"not recorded, because the compaction backlog grew ({'; '.join(names)})")
+
+
+def _run(options: argparse.Namespace, sections: dict[str, list[TextTable]], folder: Path) -> None:
+    runs, factories = runs_of(options), _factories(options)
+    results = {name: list[Series]() for name in runs}
     try:
         for turn in [[each] for each in factories] if options.in_turn else [factories]:
             with machines_in(folder, options.engine), machines(options, turn) as sides:
                 prepare(sides, options.scale)
-                measure(sides, options, results)
+                if options.age:
+                    _on_each(sides, partial(age, options=options))
+                for name, run in runs.items():
+                    measure(sides, run, results[name])
     finally:
-        tables += tables_for(options, results)
+        sections |= {name: tables_for(run, results[name]) for name, run in runs.items()}
+    if options.write:
+        check_steady(chain(*results.values()))
 
 
 def numbers(text: str) -> list[int]:
@@ -246,6 +294,13 @@ def parse_options(words: Sequence[str] | None = None) -> argparse.Namespace:
     add = parser.add_argument
     add("--engine", type=EngineName, choices=list(EngineName), default=EngineName.POSTGRES)
     add("--minutes", type=float, default=20, help="of the measurement (default %(default)s)")
+    add(
+        "--age",
+        type=float,
+        default=120,
+        help="at most this many minutes first; 0: none (default %(default)s)",
+    )
+    add("--loads", type=lambda it: it.split(","), default="usual", help="usual, scans, or both in turn")
     add("--interval", type=positive, default=60, help="seconds between progress lines (default %(default)s)")
     add("--scale", type=positive, default=SCALE, help="of the tables; the default of %(default)s is 1.6 GB")
     add("--requests", type=positive, default=500, help="per second of each disk (default %(default)s)")
@@ -270,15 +325,22 @@ def parse_options(words: Sequence[str] | None = None) -> argparse.Namespace:
     options = parser.parse_args(words)
     if not set(options.readers) <= {0, 1, 2}:
         parser.error("--readers takes numbers from 0 to 2")
+    if not set(options.loads) <= ({"usual"} if options.engine is EngineName.MYSQL else {"usual", "scans"}):
+        parser.error("--loads takes usual and scans. MySQL's usual load already has range scans")
+    if options.lose_machine and len(options.loads) > 1:
+        parser.error("--lose-machine takes only one load")
+    if options.age < 0 or (options.write and not options.age):
+        parser.error("--age must be positive, or 0 without --write: only a steady state is recorded")
+    options.load = options.loads[0]
     if options.code.resolve() != REPOSITORY:
         options.before = options.code  # so that --write refuses it
     return options
 
 
 def main() -> int:
-    options, tables = parse_options(), list[TextTable]()
+    options, sections = parse_options(), dict[str, list[TextTable]]()
     server = fetched_server if options.engine is EngineName.MYSQL else lambda: PROGRAMS / "postgres"
-    return report({result_name(options): tables}, options, partial(_run, options, tables), server)
+    return report(sections, options, partial(_run, options, sections), server)
 
 
 if __name__ == "__main__":

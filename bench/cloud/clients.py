@@ -26,6 +26,8 @@ CLIENTS: Final = 32
 MYSQL_USER: Final = "bench"
 """An account that needs no TLS, because sysbench 1.0 supports TLS only with a client certificate."""
 
+RANGE_SCANS: Final = Path(__file__).with_name("range_scans.sql")
+
 _CONNECT_S_MAX: Final = 120
 ACCOUNTS_PER_BRANCH: Final = 100_000
 _RANDOM_DIGITS: Final = 64
@@ -57,6 +59,8 @@ class Pgbench:
     """The clients of PostgreSQL. `login` has libpq's keywords for the user and the database."""
 
     def __init__(self, login: str) -> None:
+        self.script: Path | None = None
+        """What `work` runs instead of TPC-B."""
         self._login = f"{login} sslmode=require connect_timeout={_CONNECT_S_MAX}"
 
     def dsn(self, server: Server) -> str:
@@ -88,13 +92,14 @@ class Pgbench:
             connection.execute("CHECKPOINT")
 
     def work(
-        self, writer: Server, _scale: int, seconds: int, interval_s: int, rate: int, *, by_key: bool = False
+        self, writer: Server, scale: int, seconds: int, interval_s: int, rate: int, *, by_key: bool = False
     ) -> Generator[Progress, None, None]:
         """Run until the generator is closed, which must happen after `seconds`. `by_key`: only read single rows."""
         words = [str(PROGRAMS / "pgbench"), "--no-vacuum", "--protocol=prepared", f"--client={CLIENTS}"]
         words += [f"--time={seconds + _CONNECT_S_MAX}", f"--progress={interval_s}"]
         words += [f"--rate={rate}"] if rate else []
         words += ["--select-only"] if by_key else []
+        words += [f"--file={self.script}", f"--scale={scale}"] if self.script else []
         with tempfile.TemporaryDirectory(prefix="sixfold-pgbench-") as folder:
             words += ["--log", f"--log-prefix={folder}/log", self.dsn(writer)]
             offset = 0

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from statistics import mean, median
 from typing import Final, NamedTuple
 
+from bench.cloud.steady_state import Storage, backlog_grew
 from bench.harness.rounds import percentile, spread
 from bench.harness.tables import TextTable
 from tests.harness.disks import DiskCounters
@@ -24,6 +25,7 @@ class Interval(NamedTuple):
     disks: Sequence[DiskCounters]
     sent_bytes: int
     busy_share: float
+    storage: Storage = Storage()
 
     @property
     def transactions(self) -> float:
@@ -47,11 +49,22 @@ class Interval(NamedTuple):
 
     def cells(self) -> list[str]:
         clients = [f"{self.tps:,.0f}", f"{self.p99_ms:,.0f}", self.lag_p95]
-        return [*clients, *self.disk_cells(), self.kib_each(self.sent_bytes), f"{self.busy_share:.0%}"]
+        reads = sum(disk.reads for disk in self.disks) / self.transactions
+        storage = [f"{reads:.2f}", f"{self.storage.backlog:.0f}", f"{self.storage.history_bytes / 1e9:.1f}"]
+        return [
+            *clients,
+            *storage,
+            *self.disk_cells(),
+            self.kib_each(self.sent_bytes),
+            f"{self.busy_share:.0%}",
+        ]
 
     def __str__(self) -> str:
-        tps, p99, lag, *disks, sent, busy = self.cells()
+        tps, p99, lag, reads, backlog, history, *disks, sent, busy = self.cells()
         clients = f"{tps} tps, p99 {p99} ms" + (f", lag {lag} s" if lag else "")
+        clients += f", {reads} reads" + (
+            f", backlog {backlog}, history {history} GB" if any(self.storage) else ""
+        )
         return " | ".join([clients, *disks, f"zones {sent} KiB, CPU {busy}"])
 
 
@@ -63,6 +76,10 @@ class Series(NamedTuple):
     is_peer: bool
     intervals: Sequence[Interval]
 
+    @property
+    def has_growing_backlog(self) -> bool:
+        return backlog_grew([each.storage for each in self.intervals])
+
     def quarters(self, first: int, last: int) -> Sequence[Interval]:
         """Return the intervals of these quarters, which count from 1, and at least one interval."""
         start, end = (len(self.intervals) * each // 4 for each in (first - 1, last))
@@ -70,7 +87,7 @@ class Series(NamedTuple):
 
 
 def combined(intervals: Sequence[Interval]) -> Interval:
-    """Combine intervals of equal length. The p99 is the median of theirs."""
+    """Combine intervals of equal length. The p99 is the median of theirs, and backlog and history are their peaks."""
     by_disk = zip(*(each.disks for each in intervals), strict=True)
     return Interval(
         sum(each.seconds for each in intervals),
@@ -80,13 +97,14 @@ def combined(intervals: Sequence[Interval]) -> Interval:
         [DiskCounters(*map(sum, zip(*counters, strict=True))) for counters in by_disk],
         sum(each.sent_bytes for each in intervals),
         mean(each.busy_share for each in intervals),
+        Storage(*map(max, zip(*(each.storage for each in intervals), strict=True))),
     )
 
 
 def tables_of(sides: Sequence[Series]) -> list[TextTable]:
     """Summarize the second half of a run, and list its intervals. Ratios refer to the first peer."""
-    figures = ("tps", "p99, ms", "Lag p95, s", "Writer's disk", "Second disk", "Third disk")
-    columns = (*figures, "Between zones, KiB", "Cores busy")
+    figures = ("tps", "p99, ms", "Lag p95, s", "Disk reads", "Backlog", "History, GB")
+    columns = (*figures, "Writer's disk", "Second disk", "Third disk", "Between zones, KiB", "Cores busy")
     half, intervals = TextTable(("Second half", *columns)), TextTable(("Interval", *columns))
     warnings = TextTable(("Warning",))
     for side in sides:
@@ -94,6 +112,8 @@ def tables_of(sides: Sequence[Series]) -> list[TextTable]:
         half.add(side.name, *total.cells())
         for number, each in enumerate(side.intervals, 1):
             intervals.add(f"{side.name}: {number}", *each.cells())
+        if side.has_growing_backlog:
+            warnings.add(f"{side.name}: the compaction backlog grew, so this is no steady state.")
         if total.busy_share > BUSY_SHARE_MAX:
             warnings.add(
                 f"{side.name}: the cores were {total.busy_share:.0%} busy, so the result depends on the processor."

@@ -9,7 +9,7 @@ import shutil
 import subprocess
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from multiprocessing.pool import ThreadPool
 from pathlib import Path
@@ -18,13 +18,16 @@ from typing import Any, Final, TypeVar
 import psycopg
 
 from bench.cloud.clients import MYSQL_USER, Pgbench, Server, Sysbench
+from bench.cloud.steady_state import Storage
 from bench.databases import mysql_plain, postgres
 from bench.databases.mysql_side import fetched_server, first_answer
 from bench.databases.side import PROGRAMS, value_of
-from bench.databases.sixfold_side import REPOSITORY
+from bench.databases.sixfold_side import REPOSITORY, metrics_at
 from bench.harness.commands import COMMAND_S_MAX, run, start
+from bench.harness.errors import BenchFailed
 from bench.harness.lag import Replication
 from cluster.engine import EngineName, Login
+from launcher.data_directory import DataDirectory
 from runtime.network.addresses import host_and_port
 from runtime.tls.certificates import self_signed
 from tests.harness.chaos.setup import is_complete
@@ -103,13 +106,20 @@ class CloudSide(ABC):
         return [Server(host, _PEER_PORT) for host in self.hosts]
 
     def load(self, scale: int) -> None:
-        """Fill the tables, and wait until the readers and the disks have them."""
         self.scale = scale
         self.clients.fill(self.servers()[0], scale)
+        self.wait_for_readers()
+
+    def wait_for_readers(self) -> None:
+        """Wait until the readers and the disks have all changes."""
         with self.replications(self.servers()) as replications:
             for each in replications:
                 wait_until(partial(each.has_replayed, each.position()), "a reader", _CATCH_UP_S_MAX)
         run(["sync", "--file-system", *(host.home for host in self.hosts)])
+
+    def storage(self, hosts: Sequence[Host]) -> Storage:
+        """Ask the storage nodes of these machines. Raises BenchFailed if none answers."""
+        return Storage()
 
     def limit(self, limits: DiskLimits) -> None:
         for disk in self.disks:
@@ -170,6 +180,17 @@ class SixfoldOnMachines(CloudSide):
         by_address = {host.address: host for host in self.hosts}
         addresses = [host_and_port(each["sql_address"]) for each in self._instances()]
         return [Server(by_address[address], port) for address, port in addresses]
+
+    def storage(self, hosts: Sequence[Host]) -> Storage:
+        nodes = [node for host in hosts for node in DataDirectory(host.folder).load().of_role("storage")]
+        found = []
+        for node in nodes:
+            with suppress(BenchFailed):  # one late answer must not end a long run
+                found.append(metrics_at(node.metrics))
+        if not found:
+            raise BenchFailed("no storage node serves its metrics")
+        names = "sixfold_compaction_backlog", "sixfold_history_bytes"
+        return Storage(*(max(each.get(name, 0.0) for each in found) for name in names))
 
     def _instances(self) -> list[dict[str, Any]]:
         """Return the status of each instance, the writer's first."""

@@ -109,7 +109,7 @@ class SixfoldSide:
         return max(self._of_nodes("sixfold_compaction_backlog"))
 
     def _of_nodes(self, metric: str) -> list[float]:
-        return [_metrics(node.metrics).get(metric, 0.0) for node in self.folder.load().of_role("storage")]
+        return [metrics_at(node.metrics).get(metric, 0.0) for node in self.folder.load().of_role("storage")]
 
     @cached_property
     def _instances(self) -> dict[str, ProcessSpec]:
@@ -132,7 +132,9 @@ class SixfoldSide:
         return {alive.pid: kind for id, kind in by_id.items() if (alive := pids.find(self.folder, id))}
 
     def writer_metrics(self, writer: str = "") -> dict[str, float]:
-        return _metrics((self.folder.load().process(writer) if writer else self._instances["writer"]).metrics)
+        return metrics_at(
+            (self.folder.load().process(writer) if writer else self._instances["writer"]).metrics
+        )
 
     def commits(self) -> Commits | None:
         found = self.writer_metrics()
@@ -144,7 +146,7 @@ class SixfoldSide:
         return wal_replication(self.dsn, self._dsn_of(reader) if reader else None)
 
 
-def _metrics(address: str) -> dict[str, float]:
+def metrics_at(address: str) -> dict[str, float]:
     """Return the value of each metric of a process, summed over its labels."""
     url, without_proxy = f"http://{address}/metrics", urllib.request.ProxyHandler({})
     try:

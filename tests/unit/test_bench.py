@@ -15,6 +15,7 @@ from bench import page
 from bench.cloud import __main__ as cloud
 from bench.cloud.report import Interval as CloudInterval
 from bench.cloud.report import Series, tables_of
+from bench.cloud.steady_state import Storage, has_levelled_off
 from bench.databases import pgbench, sysbench
 from bench.databases.sixfold_side import PAGES_READ, REPOSITORY
 from bench.databases.window import Window
@@ -407,6 +408,48 @@ def test_a_run_on_cloud_disks_is_judged_by_its_second_half():
     assert summary.rows[1][2:] == ("300 (200 to 400)", "3.00", "30 (20 to 40)", "4.0", "0.40", "0.60")
     assert half.rows[1][-3:] == ("1.00 r (8.0 KiB) + 0.50 w (2.0 KiB), 450/s", "1.0", "80%")
     assert [row[0].split(":")[0] for row in warnings.rows] == ["Sixfold"]
+
+
+def _with_backlogs(backlogs):
+    series = _series("Sixfold", [100] * len(backlogs))
+    pairs = zip(series.intervals, backlogs, strict=True)
+    return series._replace(intervals=[it._replace(storage=Storage(count, 2e9)) for it, count in pairs])
+
+
+def test_a_run_whose_backlog_grew_is_not_recorded():
+    level, growing = _with_backlogs([30, 55, 28, 40, 60, 30]), _with_backlogs([30, 40, 50, 60, 70, 80])
+    cloud.check_steady([level, _series("PostgreSQL", [100])])
+    with pytest.raises(BenchFailed, match="backlog grew"):
+        cloud.check_steady([level, growing])
+    assert [len(tables_of([each])[-1].rows) for each in (level, growing)] == [0, 1]
+    assert str(level.intervals[0]).startswith(
+        "100 tps, p99 10 ms, lag 1.0 s, 9.00 reads, backlog 30, history 2.0 GB"
+    )
+
+
+@pytest.mark.parametrize(
+    ("minutes", "storage_at", "is_level"),
+    [
+        (19, lambda _: Storage(), False),
+        (20, lambda _: Storage(), True),
+        (120, lambda minute: Storage(40, minute), False),
+        (30, lambda minute: Storage(4 * minute, 9), False),
+        (60, lambda minute: Storage(30 + 5 * (minute % 7), min(minute, 35 + minute % 6)), True),
+    ],
+)
+def test_tables_are_aged_until_backlog_and_history_are_level(minutes, storage_at, is_level):
+    assert has_levelled_off(list(map(storage_at, range(minutes))), 60) == is_level
+
+
+@pytest.mark.parametrize("words", ["--write --age=0", "--loads=other", "--engine=mysql --loads=scans"])
+def test_invalid_runs_on_cloud_disks_are_refused(words):
+    with pytest.raises(SystemExit):
+        cloud.parse_options(words.split())
+
+
+def test_each_load_has_its_own_result():
+    runs = cloud.runs_of(cloud.parse_options(["--loads=usual,scans"]))
+    assert list(runs) == ["cloud-postgres", "cloud-postgres-range-scans"]
 
 
 def _cloud_result(*words):
