@@ -139,6 +139,7 @@ def test_no_step_of_the_event_loop_grows_faster_than_the_layers(deltas):
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1800)
 def test_a_busy_segment_is_the_same_after_35_days_as_after_one():
     model = SegmentModel(TPC_B, Window(35 * DAY_S)).run(DAY_S)
     first = replace(model.totals)
