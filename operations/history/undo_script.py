@@ -49,8 +49,8 @@ class _Section(Enum):
 class UndoScript:
     """The statements that reverse a difference. Call `build` once, and `close` at the end."""
 
-    def __init__(self, dialect: UndoDialect, live: TableReader) -> None:
-        self._dialect = dialect
+    def __init__(self, dialect: UndoDialect, live: TableReader, *, merge: bool = False) -> None:
+        self._dialect, self._merge = dialect, merge
         self._live_tables = live.tables()
         self._foreign_keys = dialect.foreign_keys()
         self._sections = {each: SpooledTemporaryFile(_SECTION_BYTES_IN_MEMORY) for each in _Section}  # noqa: SIM115

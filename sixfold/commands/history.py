@@ -82,7 +82,7 @@ def when(
             )
         for purpose, words in (
             ("see", ("diff", *options)),
-            ("reverse", ("undo", *options, "--max-transactions", "1")),
+            ("reverse", ("undo", *options, "--max-transactions", "1", "--merge")),
         ):
             console.out(
                 f"To {purpose} the change: {command(*words, dir=dir, control=control, cluster=cluster)}"
@@ -144,6 +144,9 @@ def undo(
     apply: Annotated[
         bool, typer.Option("--apply", help="Take a snapshot, and run the SQL in one transaction.")
     ] = False,
+    merge: Annotated[
+        bool, typer.Option("--merge", help="Also undo rows in which only other columns have changed since.")
+    ] = False,
     skip_changed: Annotated[
         bool, typer.Option("--skip-changed", help="Keep the rows that have changed since, and undo the rest.")
     ] = False,
@@ -160,8 +163,8 @@ def undo(
     """Print or run the SQL that reverses all commits in a span. Later commits stay.
 
     `sixfold when` finds the span. If one of the rows has changed since, or a
-    foreign key would break, nothing is changed. Only rows are restored, not the
-    schema.
+    foreign key would break, nothing is changed. Dropped tables and columns
+    return too.
 
     Example:
         sixfold undo --at 10:04:59 --to 10:05:01 --apply
@@ -176,6 +179,7 @@ def undo(
             new,
             tables or [],
             apply=apply,
+            merge=merge,
             skip_changed=skip_changed,
             max_transactions=max_transactions,
             as_json=as_json,

@@ -33,12 +33,15 @@ def undo_span(
     tables: list[str],
     *,
     apply: bool,
+    merge: bool,
     skip_changed: bool,
     max_transactions: int | None,
     as_json: bool,
 ) -> None:
     with ExitStack() as stack:
-        script, differences, transactions = _prepare(past, old, new, tables, max_transactions, stack)
+        script, differences, transactions = _prepare(
+            past, old, new, tables, max_transactions, stack, merge=merge
+        )
         with text_output(as_json=as_json or not apply):
             print_lines(summary_lines(differences))
             if not any(each.rows_differ for each in differences):
@@ -72,7 +75,14 @@ def undo_span(
 
 
 def _prepare(
-    past: Past, old: State, new: State, tables: list[str], max_transactions: int | None, stack: ExitStack
+    past: Past,
+    old: State,
+    new: State,
+    tables: list[str],
+    max_transactions: int | None,
+    stack: ExitStack,
+    *,
+    merge: bool,
 ) -> tuple[UndoScript, list[TableDifference], Transactions]:
     engine, writer = past.engine, past.writer_of(old.source)
     with (
@@ -96,7 +106,9 @@ def _prepare(
             notices.append(
                 "the schema changed in that span too, which undo does not reverse; see `sixfold diff`"
             )
-        script = stack.enter_context(closing(UndoScript(engine.undo_dialect(before, after, live), live)))
+        script = stack.enter_context(
+            closing(UndoScript(engine.undo_dialect(before, after, live), live, merge=merge))
+        )
         only, left_out = select_tables(engine, sides, (before, after), tables)
         differences = script.build(before, after, only, progress.show_table)
         if not tables and (others := other_differences(before, after)):

@@ -60,10 +60,10 @@ class PlainDatabase:
         self.run(*statements)
         return old, self.snapshot()
 
-    def undo_script(self, old, new) -> UndoScript:
+    def undo_script(self, old, new, *, merge: bool = False) -> UndoScript:
         live = self.snapshot()
         script = self._stack.enter_context(
-            closing(UndoScript(self.engine.undo_dialect(old, new, live), live))
+            closing(UndoScript(self.engine.undo_dialect(old, new, live), live, merge=merge))
         )
         script.build(old, new)
         self.close_snapshots()

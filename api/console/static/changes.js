@@ -28,7 +28,7 @@ const answerText = ({ rows, error }) =>
 export function findChange(cluster, sql, time_s) {
   request("when", { cluster, sql, time_s }, "Searching the history with temporary clones…", (found) => {
     const line = (label, side) => h("tr", {}, h("td", {}, `${label} ${side.time}`), h("td", {}, answerText(side)));
-    const undo = h("pre", {}, `sixfold undo --cluster ${cluster} --at '${found.old.time}' --to '${found.new.time}' --max-transactions 1`);
+    const undo = h("pre", {}, `sixfold undo --cluster ${cluster} --at '${found.old.time}' --to '${found.new.time}' --max-transactions 1 --merge`);
     const { committed, is_exact } = found.transactions ?? {};
     const shared = `This span has ${is_exact ? committed : "an unknown number of"} transactions, so the undo refuses to run.`;
     const onclick = () => compare(cluster, found.old.time_s, found.new.time_s, undo);
