@@ -127,7 +127,7 @@ def _compare_table(
     old, new = sides
     found, sides = _structure_difference(*sides.values()), _common_parts(sides)
     old_sums, new_sums = _on_both(old, new, lambda reader: reader.checksums(sides[reader]))
-    for change in _changes(
+    for change in changed_rows(
         sides, [it for it in {*old_sums, *new_sums} if old_sums.get(it) != new_sums.get(it)]
     ):
         found.add(change)
@@ -172,7 +172,8 @@ def _common_parts(sides: dict[TableReader, Table]) -> dict[TableReader, Table]:
     }
 
 
-def _changes(sides: dict[TableReader, Table], buckets: list[int]) -> Iterator[RowChange]:
+def changed_rows(sides: dict[TableReader, Table], buckets: Collection[int]) -> Iterator[RowChange]:
+    """Yield the rows of these buckets that differ. The key must have the same positions in both tables."""
     old, new = sides
     if not buckets:
         return

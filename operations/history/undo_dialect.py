@@ -1,10 +1,14 @@
 """What an undo script needs from an engine: the constraints of the live database, and the engine's SQL."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, runtime_checkable
 
 from cluster.engines.table_name import TableName
 from operations.comparison.tables import Column, Row, Table, Value
+from operations.history.undo_schema import Dropped, SchemaRestore
+
+if TYPE_CHECKING:
+    from operations.history.engine import Server
 
 
 class KeyEnd(NamedTuple):
@@ -39,6 +43,8 @@ class TableRules(NamedTuple):
     """Generated columns. If there are any, the script verifies that the restored rows equal the old ones."""
     may_adjust: bool = False
     """Whether the engine may store another value instead of failing. The script then verifies the rows too."""
+    required: Collection[str] = ()
+    """Columns that are NOT NULL and have no default."""
 
 
 class Related(NamedTuple):
@@ -64,6 +70,14 @@ class UndoDialect(Protocol):
 
     def query_old(self, statement: str) -> list[Any]:
         """Run a query in the state before the span. The comparison must have ended."""
+
+    def live_rows(self, table: Table, condition: str) -> Iterable[Row]: ...
+
+    def schema_restore(self, dropped: Dropped, source: "Server") -> SchemaRestore:
+        """Read the definitions of what was dropped. `source` is the server with the state before the span.
+
+        Raises CommandFailed if they cannot return.
+        """
 
     def foreign_keys(self) -> list[ForeignKey]: ...
 

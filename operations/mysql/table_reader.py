@@ -178,14 +178,19 @@ class MysqlReader:
         return {int(bucket): (int(count), int(total)) for bucket, count, total in found}
 
     def rows(self, table: Table, buckets: Collection[int]) -> Generator[Row]:
+        if len(buckets) == BUCKETS:
+            return self.rows_where(table, "TRUE")
+        listed = ",".join(map(str, buckets))
+        return self.rows_where(table, f"{key_hash_of(table)} & {BUCKETS - 1} IN ({listed})")
+
+    def rows_where(self, table: Table, condition: str) -> Generator[Row]:
         codecs = list(map(codec_of, table.columns))
         selected = [
             key_hash_of(table),
             checksum_of(table),
             *(it for each in codecs for it in each.selected()),
         ]
-        where = f"WHERE {key_hash_of(table)} & {BUCKETS - 1} IN ({','.join(map(str, buckets))}) ORDER BY 1"
-        with closing(self.fields(table.name, selected, where)) as found:
+        with closing(self.fields(table.name, selected, f"WHERE {condition} ORDER BY 1")) as found:
             for key_hash, checksum, *rest in found:
                 fields = iter(rest)
                 yield Row(int(key_hash), int(checksum), tuple(each.decode(fields) for each in codecs))

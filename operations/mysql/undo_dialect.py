@@ -9,8 +9,11 @@ from typing import Any, Final
 from cluster.engines.mysql_names import quote_name
 from cluster.engines.table_name import TableName
 from operations.comparison.tables import Column, Row, Table, Value
+from operations.history.engine import Server
 from operations.history.undo_dialect import ForeignKey, KeyEnd, Related, TableRules
-from operations.mysql.quoting import quote_text
+from operations.history.undo_schema import Dropped
+from operations.mysql.quoting import quote_text, require
+from operations.mysql.schema_restore import MysqlSchemaRestore
 from operations.mysql.table_reader import SETTINGS, MysqlReader, checksum_of, key_hash_of
 from operations.mysql.values import ZERO_TIME, literal
 
@@ -44,6 +47,17 @@ def _zone(*, has_expressions: bool) -> str:
     return "time_zone = " + ("@@global.time_zone" if has_expressions else "'+00:00'")
 
 
+def _has_expressions(query: Callable[[str], list[Any]], table: Table) -> bool:
+    schema, name = map(quote_text, table.name)
+    where = f"WHERE table_schema = {schema} AND table_name = {name}"
+    return any(each.generated for each in table.columns) or bool(
+        query(
+            f"SELECT 1 FROM information_schema.statistics {where} AND column_name IS NULL UNION ALL"
+            f" SELECT 1 FROM information_schema.table_constraints {where} AND constraint_type = 'CHECK'"
+        )
+    )
+
+
 def _counter(query: Callable[[str], list[Any]], table: TableName) -> tuple[str, int] | None:
     """Return the table's AUTO_INCREMENT column, and its next value."""
     query("SET information_schema_stats_expiry = 0")
@@ -68,9 +82,16 @@ class MysqlUndo:
 
     def __init__(self, old: MysqlReader, live: MysqlReader) -> None:
         self.query, self.query_old = live.query, old.query
-        self._old = old
+        self.live_rows = live.rows_where
+        self._old, self._live = old, live
         self._has_expressions = False
         self._may_repeat = lru_cache(_CACHED_HOURS)(self._clocks_go_back)
+
+    def schema_restore(self, dropped: Dropped, source: Server) -> MysqlSchemaRestore:
+        tables = self._old.tables()
+        for name in (*dropped.tables, *dropped.columns):
+            self._has_expressions |= _has_expressions(self._old.query, tables[name])
+        return MysqlSchemaRestore(dropped, self._old, self._live, foreign_keys(self._old.query))
 
     def foreign_keys(self) -> list[ForeignKey]:
         return foreign_keys(self.query)
@@ -83,6 +104,10 @@ class MysqlUndo:
         )
         automatic = self.query(
             f"SELECT column_name FROM information_schema.columns {where} AND extra LIKE '%on update%'"
+        )
+        required = self.query(
+            f"SELECT column_name FROM information_schema.columns {where} AND is_nullable = 'NO'"
+            " AND column_default IS NULL AND extra NOT REGEXP 'auto_increment|GENERATED'"
         )
         triggers = self.query(
             "SELECT event_manipulation, trigger_name FROM information_schema.triggers"
@@ -102,6 +127,7 @@ class MysqlUndo:
             obstacles,
             [each.name for each in table.columns if each.generated],
             may_adjust=True,
+            required={each for (each,) in required},
         )
 
     def _choose_zone(self, table: Table) -> None:
@@ -110,14 +136,7 @@ class MysqlUndo:
         Expressions need the cluster's own zone: in another one, a write corrupts their indexes. All else gets UTC,
         where no two keys have the same local time.
         """
-        schema, name = map(quote_text, table.name)
-        where = f"WHERE table_schema = {schema} AND table_name = {name}"
-        has_expressions = any(each.generated for each in table.columns) or bool(
-            self.query(
-                f"SELECT 1 FROM information_schema.statistics {where} AND column_name IS NULL UNION ALL"
-                f" SELECT 1 FROM information_schema.table_constraints {where} AND constraint_type = 'CHECK'"
-            )
-        )
+        has_expressions = _has_expressions(self.query, table)
         self._has_expressions |= has_expressions
         self.query(f"SET {_zone(has_expressions=has_expressions)}")
 
@@ -179,8 +198,7 @@ class MysqlUndo:
         return (near - _ZONE_SHIFT_MAX).timestamp() > 0 and timedelta(seconds=seconds) < 2 * _ZONE_SHIFT_MAX
 
     def require(self, condition: str, message: str) -> str:
-        # Only a stored program can SIGNAL. But the error for an invalid value of a variable quotes that value.
-        return f"SET sql_notes = IF({condition},\n  'ON', {quote_text(message)})"
+        return require(condition, message)
 
     def opening(self, tables: Sequence[Table]) -> list[str]:
         limits = (

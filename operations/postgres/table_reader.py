@@ -181,14 +181,17 @@ class PostgresReader:
         return {bucket: (count, int(total)) for bucket, count, total in found}
 
     def rows(self, table: Table, buckets: Collection[int]) -> Generator[Row]:
+        if len(buckets) == BUCKETS:
+            return self.rows_where(table, "true")
+        listed = ",".join(map(str, buckets))
+        return self.rows_where(table, f"{_bucket(table)} = ANY ('{{{listed}}}'::bigint[])")
+
+    def rows_where(self, table: Table, condition: str) -> Generator[Row]:
         hashes = [hash_of(table, table.key or table.names), hash_of(table, table.names)]
         values, is_utf8 = list(map(quote_name, table.names)), self.encoding == "UTF8"
         if not is_utf8:  # a conversion could fail, or change the bytes
             values = [f"CASE num_nulls({each}) WHEN 0 THEN {_stored_text(each)} END" for each in values]
-        query = (
-            f"SELECT {', '.join([*hashes, *values])} FROM {relation(table)}"
-            f" WHERE {_bucket(table)} = ANY ('{{{','.join(map(str, buckets))}}}'::bigint[]) ORDER BY 1"
-        )
+        query = f"SELECT {', '.join([*hashes, *values])} FROM {relation(table)} WHERE {condition} ORDER BY 1"
         with self._connection.cursor().copy(f"COPY ({query}) TO STDOUT") as copy:
             for row in copy.rows():
                 found = row[2:]

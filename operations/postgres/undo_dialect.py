@@ -7,9 +7,12 @@ from typing import Final
 from cluster.engines.table_name import TableName
 from cluster.settings.postgres_sessions import TIMEOUTS, known_to
 from operations.comparison.tables import Column, Row, Table, Value
+from operations.history.engine import Server
 from operations.history.undo_dialect import ForeignKey, KeyEnd, Related, TableRules
+from operations.history.undo_schema import Dropped
 from operations.postgres import large_objects, sequences, unvalidated
 from operations.postgres.literals import quote_text
+from operations.postgres.schema_restore.statements import PostgresSchemaRestore
 from operations.postgres.table_reader import (
     APPLICATION_SETTINGS,
     OWN_SETTINGS,
@@ -49,6 +52,10 @@ SELECT attname FROM pg_attribute a WHERE attrelid IN (TABLE tree) AND (attidenti
     SELECT FROM pg_index WHERE indrelid = attrelid AND (indisunique OR indisexclusion)
         AND (attnum = ANY (indkey) OR indexprs IS NOT NULL OR indpred IS NOT NULL)
 ))
+"""
+_REQUIRED: Final = """
+SELECT attname FROM pg_attribute JOIN pg_type t ON t.oid = atttypid WHERE attrelid IN (TABLE tree) AND attnum > 0
+    AND (attnotnull OR typnotnull) AND NOT atthasdef AND attidentity = '' AND typdefaultbin IS NULL
 """
 _OBSTACLES: Final = """
 SELECT format('the trigger %I, which is enabled on replicas', tgname), tgtype & 4 > 0, tgtype & 16 > 0, tgtype & 8 > 0
@@ -101,11 +108,17 @@ class PostgresUndo:
 
     def __init__(self, old: PostgresReader, new: PostgresReader, live: PostgresReader) -> None:
         self._old, self._new, self._live = old, new, live
-        self._referring: dict[TableName, list[int]] = {}
+        self._referring: dict[TableName, list[str]] = {}
         self._absent_objects: set[int] = set()
         self.query, self.query_old = live.query, old.query
+        self.live_rows = live.rows_where
         self._major = major_of(live.connection)
         self._operator_schemas = dict(self.query(_EXTENSION_OPERATORS))
+
+    def schema_restore(self, dropped: Dropped, source: Server) -> PostgresSchemaRestore:
+        for name in (*dropped.tables, *dropped.columns):
+            self._referring[name] = large_objects.referring_columns(self._old, name)
+        return PostgresSchemaRestore(dropped, source, self._old, self._new, self._live)
 
     def foreign_keys(self) -> list[ForeignKey]:
         earlier = set(_foreign_keys(self._old))
@@ -119,7 +132,9 @@ class PostgresUndo:
             if does_apply
         }
         reinserted = {name for (name,) in self.query(with_partitions(table.name, _REINSERTED))}
-        return TableRules(reinserted, (), obstacles, [each.name for each in table.columns if each.generated])
+        required = {name for (name,) in self.query(with_partitions(table.name, _REQUIRED))}
+        generated = [each.name for each in table.columns if each.generated]
+        return TableRules(reinserted, (), obstacles, generated, required=required)
 
     def insert(self, table: TableName, columns: Sequence[str], rows: Sequence[str]) -> str:
         head = f"INSERT INTO {quote_name(*table)}"
@@ -193,9 +208,9 @@ class PostgresUndo:
 
     def note_restored(self, table: Table, rows: Sequence[Row]) -> None:
         if table.name not in self._referring:
-            names = large_objects.referring_columns(self._live, table.name)
-            self._referring[table.name] = [table.names.index(each) for each in names]
-        values = (row.values[at] for at in self._referring[table.name] for row in rows)
+            self._referring[table.name] = large_objects.referring_columns(self._live, table.name)
+        positions = [at for at, name in enumerate(table.names) if name in self._referring[table.name]]
+        values = (row.values[at] for at in positions for row in rows)
         self._absent_objects.update(large_objects.absent(self._live, values))
 
     def related(self, chosen: Collection[TableName], restored: Sequence[Table]) -> Iterator[Related]:

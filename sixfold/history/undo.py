@@ -16,9 +16,10 @@ from operations.errors import CommandFailed
 from operations.history.engine import Transactions
 from operations.history.past import Past, State
 from operations.history.selection import select_tables
+from operations.history.undo_run import UndoRun
 from operations.history.undo_script import UndoScript
 from operations.reporting import command, notice
-from operations.text import counted
+from operations.text import counted, some_of
 from proto.clusters_pb2 import MakeClusterReply, MakeSnapshotRequest
 from proto.control_pb2 import DeleteClusterRequest
 from sixfold.display.output import console, print_lines, text_output
@@ -44,9 +45,9 @@ def undo_span(
         )
         with text_output(as_json=as_json or not apply):
             print_lines(summary_lines(differences))
-            if not any(each.rows_differ for each in differences):
+            if not script.schema.restored and not any(each.rows_differ for each in differences):
                 console.out("No rows changed in that span.")
-            _report_conflicts(script, skip=skip_changed)
+            _report_conflicts(script, merge=merge, skip=skip_changed)
             print_lines([printable(f"The undo also restores {each}.") for each in script.related])
             snapshot = _apply(past, old.source, script) if apply and not script.is_empty else ""
             if snapshot:
@@ -101,16 +102,20 @@ def _prepare(
                 " Check it with `sixfold diff --rows`. If the mistake made every change, or every change of the"
                 " tables that you choose with --table, repeat the undo without --max-transactions"
             )
-        notices = []
-        if engine.schema_text(sides[0]) != engine.schema_text(sides[1]):
-            notices.append(
-                "the schema changed in that span too, which undo does not reverse; see `sixfold diff`"
-            )
         script = stack.enter_context(
             closing(UndoScript(engine.undo_dialect(before, after, live), live, merge=merge))
         )
         only, left_out = select_tables(engine, sides, (before, after), tables)
-        differences = script.build(before, after, only, progress.show_table)
+        differences = script.build(before, after, only, progress.show_table, sides[0])
+        notices = []
+        if script.schema.restored:
+            notices.append(
+                "if that span changed the schema in other ways too, those stay; see `sixfold diff`"
+            )
+        elif engine.schema_text(sides[0]) != engine.schema_text(sides[1]):
+            notices.append(
+                "the schema changed in that span too, which undo does not reverse; see `sixfold diff`"
+            )
         if not tables and (others := other_differences(before, after)):
             notices.append(
                 f"other data changed in that span too: {', '.join(others)}. Undo refreshes no view, and of large"
@@ -123,41 +128,37 @@ def _prepare(
     return script, differences, transactions
 
 
-def _report_conflicts(script: UndoScript, *, skip: bool) -> None:
+def _report_conflicts(script: UndoScript, *, merge: bool, skip: bool) -> None:
     if not script.conflicts:
         return
-    rows = ", ".join(script.first_conflicts) + (
-        ", ..." if script.conflicts > len(script.first_conflicts) else ""
-    )
+    rows, columns = script.changed_again, printable(some_of(sorted(script.conflicting_columns)))
+    if merge and columns:
+        later, verb = f"later, in {columns}", "Keeping the values of"
+        advice = "--skip-changed to keep those values, and undo the rest"
+    else:
+        later, verb, advice = "later", "Skipping", "--skip-changed to undo only the other rows"
     if not skip:
+        merging = "" if merge else "--merge to accept later changes of other columns, or "
         raise CommandFailed(
-            f"nothing was undone, because {script.conflicts} of these rows changed again later: {rows}. Add"
-            " --skip-changed to undo only the other rows"
+            f"nothing was undone, because {rows.count} of these rows changed again {later}: {rows}. Add"
+            f" {merging}{advice}"
         )
-    console.out(f"Skipping {counted(script.conflicts, 'row')} that changed again later: {rows}")
+    console.out(f"{verb} {counted(rows.count, 'row')} that changed again {later}: {rows}")
 
 
 def _apply(past: Past, cluster: str, script: UndoScript) -> str:
     """Take a snapshot, run the script, and return the snapshot's name."""
-    engine = past.engine
     snapshot = f"before-undo-{time.strftime('%Y%m%d-%H%M%S')}-{secrets.token_hex(2)}"
-    is_committing = False
+    request = MakeSnapshotRequest(source=cluster, name=snapshot)
+    undo = UndoRun(past.engine, past.writer_of(cluster), script)
     try:
-        with engine.connect(past.writer_of(cluster)) as connection:
-            past.client.ask(MakeSnapshotRequest(source=cluster, name=snapshot), MakeClusterReply, SLOW_S_MAX)
-            for statement in script.statements():
-                engine.execute(connection, statement)
-            is_committing = True
-            engine.execute(connection, "COMMIT")
-    except engine.ERROR as error:
-        if not is_committing:
-            raise CommandFailed(f"nothing was undone: {engine.error_text(error)}") from error
-        raise CommandFailed(
-            f"the undo may or may not have been committed: {engine.error_text(error)}. Repeating the command is"
-            f" safe. The snapshot {snapshot} has the state before it"
-        ) from error
+        undo.run(lambda: past.client.ask(request, MakeClusterReply, SLOW_S_MAX))
+    except CommandFailed as error:
+        if undo.may_have_committed:
+            raise CommandFailed(f"{error}. The snapshot {snapshot} has the state before it") from error
+        raise
     finally:
-        if not is_committing:
+        if not undo.may_have_committed:
             with suppress(VolumeError):
                 past.client.change(DeleteClusterRequest(name=snapshot))
     return snapshot

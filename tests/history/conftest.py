@@ -1,12 +1,14 @@
 """A plain server of each engine. Open snapshots stand for the clones that the commands read."""
 
 from collections.abc import Iterator
+from contextlib import ExitStack
 
 import pytest
 
 from cluster.engine import EngineName
 from tests.harness.plain_database import PlainDatabase
 from tests.harness.plain_servers import plain_server
+from tests.harness.plain_timeline import MysqlTimeline, PostgresTimeline, Timeline
 
 
 @pytest.fixture(scope="session")
@@ -36,3 +38,26 @@ def mysql(mysql_url: str) -> Iterator[PlainDatabase]:
 @pytest.fixture(params=["postgres", pytest.param("mysql", marks=pytest.mark.long)])
 def database(request: pytest.FixtureRequest) -> PlainDatabase:
     return request.getfixturevalue(request.param)
+
+
+@pytest.fixture(scope="session")
+def mysql_clone_urls() -> Iterator[tuple[str, str]]:
+    with plain_server(EngineName.MYSQL) as old, plain_server(EngineName.MYSQL) as new:
+        yield old, new
+
+
+@pytest.fixture
+def postgres_timeline(postgres_url: str) -> Iterator[Timeline]:
+    with ExitStack() as stack:
+        yield PostgresTimeline(postgres_url, stack)
+
+
+@pytest.fixture
+def mysql_timeline(mysql_url: str, mysql_clone_urls: tuple[str, str]) -> Iterator[Timeline]:
+    with ExitStack() as stack:
+        yield MysqlTimeline([mysql_url, *mysql_clone_urls], stack)
+
+
+@pytest.fixture(params=["postgres", pytest.param("mysql", marks=pytest.mark.long)])
+def timeline(request: pytest.FixtureRequest) -> Timeline:
+    return request.getfixturevalue(f"{request.param}_timeline")

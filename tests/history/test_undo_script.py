@@ -88,14 +88,6 @@ def test_many_rows_in_a_cycle_of_foreign_keys(database) -> None:
     assert database.rows("SELECT count(*) FROM t WHERE next = mod(id + 1, 1100)") == [(1100,)]
 
 
-def test_a_table_with_other_columns_now_is_refused(postgres) -> None:
-    postgres.run(*_SHOP)
-    span = postgres.mistake("DELETE FROM orders")
-    postgres.run("ALTER TABLE orders ADD note text")
-    with pytest.raises(CommandFailed, match=r"s\.orders no longer has the columns"):
-        postgres.undo_script(*span)
-
-
 def test_triggers_do_not_fire_and_their_rows_are_undone(postgres) -> None:
     postgres.run(
         *_SHOP,

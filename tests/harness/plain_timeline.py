@@ -1,0 +1,157 @@
+"""Undoes schema changes on plain servers. Copies stand for the clones, because a snapshot would block such a change."""
+
+import subprocess
+from contextlib import ExitStack, closing
+from urllib.parse import urlsplit
+
+from cluster.engine import EngineName, Login
+from cluster.engines.table_name import TableName
+from db_instance.engines.programs import MYSQL
+from operations.comparison.compare import compare
+from operations.history.engine import Server
+from operations.history.past import history_engine
+from operations.history.undo_run import UndoRun
+from operations.history.undo_script import UndoScript
+from operations.postgres.connections import in_database, program_words
+
+
+def _server(engine: EngineName, url: str) -> Server:
+    parts = urlsplit(url)
+    return Server(engine, f"{parts.hostname}:{parts.port}", Login(parts.username, parts.path[1:]))
+
+
+class Timeline:
+    """A schema `s` before a mistake, after it, and now."""
+
+    _USE: str
+    live: Server
+    old: Server
+    new: Server
+
+    def __init__(self, name: EngineName, stack: ExitStack) -> None:
+        self.name, self.engine, self._stack = name, history_engine(name), stack
+
+    def begin(self, setup: str, mistake: str, later: str = "") -> None:
+        self._intended = (setup, later)
+        self._record(setup, mistake)
+        self.run(later)
+
+    def _record(self, setup: str, mistake: str) -> None:
+        raise NotImplementedError
+
+    def _empty(self, server: Server) -> None:
+        raise NotImplementedError
+
+    def _client(self) -> list:
+        raise NotImplementedError
+
+    def run(self, statements: str, server: Server | None = None) -> None:
+        with self.engine.connect(server or self.live) as connection:
+            self.engine.execute(connection, f"{self._USE}; {statements}")
+
+    def rows(self, query: str) -> list[tuple]:
+        """Return the values as text."""
+        return list(self.engine.result(self.live, f"{self._USE}; {query}", read_only=False).rows)
+
+    def script(self, *tables: str, merge: bool = False) -> UndoScript:
+        reader, only = self.engine.reader, {TableName("s", each) for each in tables} or None
+        with reader(self.old) as old, reader(self.new) as new, reader(self.live) as live:
+            script = UndoScript(self.engine.undo_dialect(old, new, live), live, merge=merge)
+            self._stack.enter_context(closing(script)).build(old, new, only, None, self.old)
+            return script
+
+    def apply(self, script: UndoScript) -> None:
+        UndoRun(self.engine, self.live, script).run()
+
+    def apply_text(self, script: UndoScript) -> None:
+        done = subprocess.run(self._client(), input="".join(script.text()).encode(), capture_output=True)
+        assert done.returncode == 0, done.stderr.decode()
+
+    def undo(self, *tables: str, merge: bool = False) -> UndoScript:
+        script = self.script(*tables, merge=merge)
+        assert script.first_conflicts == []
+        self.apply(script)
+        return script
+
+    def definitions(self, server: Server | None = None) -> list[str]:
+        """Return the lines of the schema in an order that does not depend on that of the columns."""
+        return sorted(each.rstrip(",") for each in self.engine.schema_text(server or self.live).splitlines())
+
+    def assert_as_without_mistake(self) -> None:
+        """Compare with a database that ran only the other statements. It replaces the state after the mistake."""
+        self._empty(self.new)
+        for each in self._intended:
+            self.run(each, self.new)
+        assert self.definitions() == self.definitions(self.new)
+        changes = []
+        with self.engine.reader(self.new) as expected, self.engine.reader(self.live) as live:
+            compare(expected, live, on_change=lambda table, change: changes.append((table.name, change)))
+        assert changes == []
+
+
+class PostgresTimeline(Timeline):
+    """Three databases of one server."""
+
+    _USE = "SET search_path = s"
+
+    def __init__(self, url: str, stack: ExitStack) -> None:
+        super().__init__(EngineName.POSTGRES, stack)
+        self._admin = stack.enter_context(self.engine.connect(server := _server(self.name, url)))
+        self.live, self.old, self.new = (in_database(server, each) for each in ("live", "old", "new"))
+        for each in ("live", "old", "new"):
+            stack.callback(self._admin.execute, f"DROP DATABASE IF EXISTS {each} WITH (FORCE)")
+
+    def _record(self, setup: str, mistake: str) -> None:
+        self._empty(self.live)
+        for statements, copy in ((setup, "old"), (mistake, "new")):
+            self.run(statements)
+            self._admin.execute(f"CREATE DATABASE {copy} TEMPLATE live STRATEGY file_copy")
+
+    def _empty(self, server: Server) -> None:
+        self._admin.execute(f"DROP DATABASE IF EXISTS {server.login.database} WITH (FORCE)")
+        self._admin.execute(f"CREATE DATABASE {server.login.database} STRATEGY file_copy")
+        self.run("CREATE SCHEMA s", server)
+
+    def _client(self) -> list:
+        return [*program_words("psql", self.live), "-Xq", "-v", "ON_ERROR_STOP=1"]
+
+
+class MysqlTimeline(Timeline):
+    """Three servers that run the same statements."""
+
+    _USE = "USE s"
+
+    def __init__(self, urls: list[str], stack: ExitStack) -> None:
+        super().__init__(EngineName.MYSQL, stack)
+        self.live, self.old, self.new = self._servers = [_server(self.name, each) for each in urls]
+        for each in self._servers:
+            stack.callback(self._execute, each, "DROP SCHEMA IF EXISTS s")
+
+    def _execute(self, server: Server, statements: str) -> None:
+        with self.engine.connect(server) as connection:
+            self.engine.execute(connection, statements)
+
+    def _record(self, setup: str, mistake: str) -> None:
+        for each in self._servers:
+            self._empty(each)
+        # As in clones, a table must have the same ID before and after the mistake.
+        ids = {each: self._next_id(each) for each in (self.old, self.new)}
+        for server in ids:
+            while ids[server] < max(ids.values()):
+                ids[server] = self._next_id(server)
+        for each in self._servers:
+            self.run(setup if each is self.old else f"{setup}; {mistake}", each)
+
+    def _next_id(self, server: Server) -> int:
+        self.run("CREATE TABLE counted (n int)", server)
+        with self.engine.reader(server) as reader:
+            found = max(reader.storage())
+        self.run("DROP TABLE counted", server)
+        return found
+
+    def _empty(self, server: Server) -> None:
+        self._execute(server, "DROP SCHEMA IF EXISTS s; CREATE SCHEMA s")
+
+    def _client(self) -> list:
+        host, port = self.live.address.split(":")
+        return [MYSQL.installed / "bin/mysql", "--no-defaults", "-h", host, "-P", port, "-u", "root"]

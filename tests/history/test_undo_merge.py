@@ -1,0 +1,146 @@
+"""Later changes of other columns, and columns that were added since, are kept."""
+
+import pytest
+
+from operations.errors import CommandFailed
+
+_USERS = (
+    "CREATE TABLE users (id int PRIMARY KEY, email varchar(20) UNIQUE, name text, logins int)",
+    "INSERT INTO users VALUES (1, 'a', 'Ann', 0), (2, 'b', 'Bob', 0), (3, 'c', NULL, 0)",
+)
+_SETUP = "; ".join(_USERS)
+
+
+def _users(database) -> list[tuple]:
+    return database.rows("SELECT * FROM users ORDER BY id")
+
+
+def test_only_a_column_that_changed_twice_is_a_conflict(database) -> None:
+    database.run(*_USERS)
+    old, new = database.mistake("UPDATE users SET name = 'x'")
+    database.run("UPDATE users SET logins = 1", "UPDATE users SET name = 'Bo' WHERE id = 2")
+    script = database.undo_script(old, new, merge=True)
+    assert (script.rows, script.first_conflicts) == (2, ["s.users (id = '2')"])
+    database.run("UPDATE users SET logins = 2")  # the application does not wait for the undo
+    assert database.apply(script) == ""
+    assert _users(database) == [(1, "a", "Ann", 2), (2, "b", "Bo", 2), (3, "c", None, 2)]
+
+
+def test_a_conflict_leaves_out_only_its_own_column(database) -> None:
+    database.run(*_USERS)
+    span = database.mistake("UPDATE users SET name = 'x', logins = 1 WHERE id = 1")
+    database.run("UPDATE users SET logins = 2")
+    script = database.undo_script(*span, merge=True)
+    assert (script.conflicting_columns, database.apply(script)) == ({"logins"}, "")
+    assert _users(database)[0] == (1, "a", "Ann", 2)
+
+
+def test_without_merge_any_later_change_is_a_conflict(database) -> None:
+    database.run(*_USERS)
+    span = database.mistake("UPDATE users SET name = 'x'")
+    database.run("UPDATE users SET logins = 1")
+    assert database.undo_script(*span).conflicts == 3
+
+
+def test_inserted_and_deleted_rows_are_merged_too(database) -> None:
+    database.run(*_USERS)
+    span = database.mistake(
+        "UPDATE users SET name = 'x'",
+        "DELETE FROM users WHERE id = 3",
+        "INSERT INTO users (id) VALUES (4), (5), (6)",
+    )
+    database.run("DELETE FROM users WHERE id IN (2, 4)", "UPDATE users SET logins = 1 WHERE id = 5")
+    script = database.undo_script(*span, merge=True)
+    assert script.first_conflicts == ["s.users (id = '5')"]
+    assert script.notices == [
+        "1 row of s.users that the span changed and a later commit deleted will not return"
+    ]
+    assert database.apply_text(script) == ""
+    assert _users(database) == [(1, "a", "Ann", 0), (3, "c", None, 0), (5, None, None, 1)]
+
+
+def test_swapped_unique_values_return_with_the_later_ones(database) -> None:
+    database.run(*_USERS)
+    span = database.mistake(
+        "UPDATE users SET email = NULL",
+        "UPDATE users SET email = CASE id WHEN 1 THEN 'b' WHEN 2 THEN 'a' END",
+    )
+    database.run("UPDATE users SET logins = id")
+    assert database.apply(database.undo_script(*span, merge=True)) == ""
+    assert _users(database) == [(1, "a", "Ann", 1), (2, "b", "Bob", 2), (3, "c", None, 3)]
+
+
+@pytest.mark.parametrize(
+    ("mistake", "later"),
+    [
+        ("UPDATE users SET name = 'x'", "UPDATE users SET name = 'y' WHERE id = 3"),
+        (
+            "UPDATE users SET email = NULL; UPDATE users SET email = 'b' WHERE id = 1",
+            "UPDATE users SET logins = 1",
+        ),
+    ],
+)
+def test_a_change_after_the_script_was_built_is_never_overwritten(database, mistake: str, later: str) -> None:
+    database.run(*_USERS)
+    script = database.undo_script(*database.mistake(*mistake.split("; ")), merge=True)
+    database.run(later)
+    before = _users(database)
+    assert "s.users has changed" in database.apply(script)
+    assert _users(database) == before
+
+
+def test_a_merged_foreign_key_is_verified(database) -> None:
+    database.run(
+        "CREATE TABLE p (a int, b int, PRIMARY KEY (a, b))",
+        "CREATE TABLE c (id int PRIMARY KEY, a int, b int, CONSTRAINT pair FOREIGN KEY (a, b) REFERENCES p (a, b))",
+        "INSERT INTO p VALUES (1, 1), (2, 1), (2, 2)",
+        "INSERT INTO c VALUES (1, 1, 1)",
+    )
+    span = database.mistake("UPDATE c SET a = 2")
+    database.run("UPDATE c SET b = 2")
+    assert "foreign key pair" in database.apply(database.undo_script(*span, merge=True))
+
+
+def test_a_generated_column_follows_the_merged_values(database) -> None:
+    database.run(
+        "CREATE TABLE t (id int PRIMARY KEY, a int, b int, total int GENERATED ALWAYS AS (a + b) STORED)",
+        "INSERT INTO t (id, a, b) VALUES (1, 1, 10)",
+    )
+    span = database.mistake("UPDATE t SET a = 2")
+    database.run("UPDATE t SET b = 20")
+    assert database.apply(database.undo_script(*span, merge=True)) == ""
+    assert database.rows("SELECT total FROM t") == [(21,)]
+
+
+@pytest.mark.long
+def test_mysql_keeps_the_later_time_of_an_automatic_column(mysql) -> None:
+    mysql.run(
+        "CREATE TABLE t (id int PRIMARY KEY, a int, b int, at datetime ON UPDATE CURRENT_TIMESTAMP)",
+        "INSERT INTO t VALUES (1, 0, 0, '2001-01-01'), (2, 0, 0, '2001-01-01')",
+    )
+    span = mysql.mistake("UPDATE t SET a = 1")
+    mysql.run("UPDATE t SET b = 1, at = '2002-01-01' WHERE id = 2")
+    assert mysql.apply(mysql.undo_script(*span, merge=True)) == ""
+    assert mysql.rows("SELECT a, b, year(at) FROM t ORDER BY id") == [(0, 0, 2001), (0, 1, 2002)]
+
+
+@pytest.mark.parametrize("merge", [False, True])
+def test_added_columns_keep_their_values_and_restored_rows_get_defaults(timeline, merge: bool) -> None:
+    timeline.begin(
+        f"{_SETUP}; CREATE TABLE log (n int); INSERT INTO log VALUES (1), (1)",
+        "DELETE FROM users WHERE id = 3; UPDATE users SET email = NULL; UPDATE users SET email = 'b' WHERE id = 1;"
+        " INSERT INTO users (id) VALUES (4); DELETE FROM log",
+        "ALTER TABLE users ADD plan int NOT NULL DEFAULT 7, ADD note text; UPDATE users SET note = 'n' WHERE id < 3;"
+        " ALTER TABLE log ADD level int DEFAULT 2",
+    )
+    timeline.undo(merge=merge)
+    timeline.assert_as_without_mistake()
+
+
+def test_an_added_column_without_a_default_needs_one(timeline) -> None:
+    timeline.begin(_SETUP, "DELETE FROM users", "ALTER TABLE users ADD plan int NOT NULL")
+    with pytest.raises(CommandFailed, match="need a value in plan") as refusal:
+        timeline.script()
+    timeline.run(str(refusal.value).partition("run: ")[2].replace("...", "7"))
+    timeline.undo()
+    assert timeline.rows("SELECT plan FROM users") == [("7",)] * 3

@@ -1,0 +1,265 @@
+"""Dropped tables and columns return, and other schema changes are refused with advice that works."""
+
+import pytest
+
+from cluster.engine import EngineName
+from operations.errors import CommandFailed
+
+_SHOP = """
+CREATE TABLE plans (id int PRIMARY KEY);
+CREATE TABLE users (
+    id int PRIMARY KEY, email varchar(20) NOT NULL, plan int DEFAULT 1, age int NOT NULL DEFAULT 18, logins int,
+    CONSTRAINT adult CHECK (age > 17), CONSTRAINT one_email UNIQUE (email),
+    CONSTRAINT paid FOREIGN KEY (plan) REFERENCES plans (id) ON DELETE SET NULL
+);
+CREATE INDEX by_age ON users (logins, age);
+CREATE TABLE orders (id serial PRIMARY KEY, buyer int, CONSTRAINT buyer FOREIGN KEY (buyer) REFERENCES users (id));
+CREATE TABLE log (line text);
+INSERT INTO plans VALUES (1), (2);
+INSERT INTO users VALUES (1, 'a', 2, 30, 0), (2, 'b', NULL, 40, 0), (3, 'c', 1, 50, 0);
+INSERT INTO orders (buyer) VALUES (1), (2);
+INSERT INTO log VALUES ('x'), ('x'), (NULL)
+"""
+_DROP_COLUMNS = "ALTER TABLE users DROP CONSTRAINT paid; ALTER TABLE users DROP plan, DROP age"
+_DROP_TABLES = "ALTER TABLE orders DROP CONSTRAINT buyer; DROP TABLE users, plans, log"
+_NEW_USER = "INSERT INTO users (id, email) VALUES (4, 'd')"
+
+
+@pytest.mark.parametrize("is_printed", [False, True])
+def test_dropped_columns_return_with_their_definitions(timeline, is_printed: bool) -> None:
+    timeline.begin(
+        _SHOP,
+        f"{_DROP_COLUMNS}; DELETE FROM orders; DELETE FROM users WHERE id = 2",
+        f"{_NEW_USER}; UPDATE users SET logins = 1 WHERE id = 1; DELETE FROM users WHERE id = 3",
+    )
+    script = timeline.script()
+    (timeline.apply_text if is_printed else timeline.apply)(script)
+    assert script.conflicts == 0
+    assert (
+        f"the column age of s.users, in position {4 + (timeline.name is EngineName.POSTGRES)}"
+        in script.related
+    )
+    assert "the default value in the column age for 1 later row: s.users (id = '4')" in script.notices
+    assert timeline.script().is_empty
+    timeline.assert_as_without_mistake()
+
+
+def test_later_rows_without_a_value_are_reported(timeline) -> None:
+    timeline.begin(_SHOP, "ALTER TABLE users DROP email", "INSERT INTO users (id) VALUES (4)")
+    rows, nullable = timeline.undo().notices
+    assert rows == "no value in the column email for 1 later row: s.users (id = '4')"
+    assert timeline.rows("SELECT email FROM users ORDER BY id") == [("a",), ("b",), ("c",), (None,)]
+    timeline.run(f"UPDATE users SET email = 'd' WHERE id = 4; {nullable.partition('run: ')[2]}")
+    assert timeline.definitions() == timeline.definitions(timeline.old)
+
+
+def test_a_column_that_was_added_again_is_filled_where_it_is_empty(timeline) -> None:
+    timeline.begin(
+        _SHOP,
+        "ALTER TABLE users DROP email",
+        "ALTER TABLE users ADD email varchar(20); UPDATE users SET email = 'new' WHERE id = 2",
+    )
+    script = timeline.script()
+    assert script.first_conflicts == ["s.users (id = '2')"]
+    timeline.apply(script)
+    assert timeline.rows("SELECT email FROM users ORDER BY id") == [("a",), ("new",), ("c",)]
+    assert timeline.definitions() == timeline.definitions(timeline.old)
+
+
+def test_a_skipped_row_still_gets_its_dropped_values(timeline) -> None:
+    timeline.begin(
+        _SHOP, "UPDATE users SET logins = 5; ALTER TABLE users DROP email", "UPDATE users SET logins = 6"
+    )
+    script = timeline.script(merge=True)
+    assert script.conflicts == 3
+    timeline.apply(script)
+    assert timeline.rows("SELECT email, logins FROM users ORDER BY id") == [
+        ("a", "6"),
+        ("b", "6"),
+        ("c", "6"),
+    ]
+
+
+def test_generated_and_numbered_columns_return(timeline) -> None:
+    numbered = "AUTO_INCREMENT" if timeline.name is EngineName.MYSQL else "GENERATED ALWAYS AS IDENTITY"
+    timeline.begin(
+        f"CREATE TABLE t (id int PRIMARY KEY, n int {numbered} UNIQUE, a int DEFAULT 3,"
+        " twice int GENERATED ALWAYS AS (a * 2) STORED); CREATE INDEX by_twice ON t (twice);"
+        " INSERT INTO t (id, a) VALUES (1, 1), (2, NULL)",
+        "ALTER TABLE t DROP twice; ALTER TABLE t DROP n, DROP a",
+        "INSERT INTO t (id) VALUES (3)",
+    )
+    timeline.undo()
+    timeline.assert_as_without_mistake()
+    timeline.run("INSERT INTO t (id) VALUES (4)")
+
+
+@pytest.mark.parametrize("is_printed", [False, True])
+def test_dropped_tables_return_with_the_keys_that_referred_to_them(timeline, is_printed: bool) -> None:
+    cycle = "ALTER TABLE plans ADD owner int, ADD CONSTRAINT owned FOREIGN KEY (owner) REFERENCES users (id)"
+    timeline.begin(
+        f"{_SHOP}; {cycle}; UPDATE plans SET owner = 1", _DROP_TABLES, "INSERT INTO orders (buyer) VALUES (3)"
+    )
+    (timeline.apply_text if is_printed else timeline.apply)(timeline.script())
+    assert timeline.script().is_empty
+    timeline.assert_as_without_mistake()
+
+
+def test_a_restored_table_continues_its_numbers(timeline) -> None:
+    timeline.begin(f"{_SHOP}; DELETE FROM orders WHERE id = 2", "DROP TABLE orders")
+    timeline.undo("orders")
+    assert timeline.rows("INSERT INTO orders (buyer) VALUES (1); SELECT max(id) FROM orders") == [("3",)]
+
+
+@pytest.mark.parametrize(
+    ("mistake", "later", "correction"),
+    [
+        (_DROP_TABLES, "INSERT INTO orders (buyer) VALUES (9)", "DELETE FROM orders WHERE buyer = 9"),
+        (_DROP_COLUMNS, "DELETE FROM plans WHERE id = 2", "INSERT INTO plans VALUES (2)"),
+    ],
+    ids=["tables", "columns"],
+)
+def test_a_broken_foreign_key_leaves_everything_as_it_was(timeline, mistake, later, correction) -> None:
+    timeline.begin(_SHOP, mistake, later)
+    before = timeline.definitions()
+    with pytest.raises(CommandFailed, match=r"nothing was undone: .*foreign key"):
+        timeline.undo()
+    assert timeline.definitions() == before
+    timeline.run(correction)
+    timeline.undo()
+    assert timeline.definitions() == timeline.definitions(timeline.old)
+
+
+def test_a_table_needs_the_dropped_table_that_it_refers_to(timeline) -> None:
+    timeline.begin(_SHOP, _DROP_TABLES)
+    with pytest.raises(CommandFailed, match=r"needs .*s\.plans.*--table"):
+        timeline.script("users")
+    timeline.undo("plans")
+    timeline.undo("users", "log")
+    timeline.assert_as_without_mistake()
+
+
+@pytest.mark.parametrize(
+    ("mistake", "later", "error", "advice"),
+    [
+        ("ALTER TABLE users RENAME COLUMN email TO mail", "", "rename it back", "ALTER TABLE users RENAME COLUMN mail TO email"),
+        ("ALTER TABLE users ADD mail varchar(20), DROP email", "", "Drop it", "ALTER TABLE users DROP mail"),
+        ("ALTER TABLE log RENAME TO lines2", "", "s.log became rows of s.lines2", "ALTER TABLE lines2 RENAME TO log"),
+        ("CREATE TABLE extra (n int); DROP TABLE log", "", "s.extra was created", "DROP TABLE extra"),
+        ("DELETE FROM log", "ALTER TABLE log RENAME COLUMN line TO l", "rename it back", "ALTER TABLE log RENAME COLUMN l TO line"),
+        ("DELETE FROM log", "ALTER TABLE log RENAME TO l", "rename it back", "ALTER TABLE l RENAME TO log"),
+    ],
+)  # fmt: skip
+def test_the_advice_of_a_refusal_works(timeline, mistake: str, later: str, error: str, advice: str) -> None:
+    timeline.begin(_SHOP, f"{mistake}; DELETE FROM orders; DELETE FROM users WHERE id = 1", later)
+    with pytest.raises(CommandFailed, match=error):
+        timeline.script()
+    timeline.run(advice)
+    timeline.undo()
+    assert timeline.definitions() == timeline.definitions(timeline.old)
+    assert timeline.rows("SELECT email FROM users ORDER BY id") == [("a",), ("b",), ("c",)]
+    assert timeline.rows("SELECT count(*) FROM log") == [("3",)]
+
+
+@pytest.mark.parametrize(
+    ("mistake", "later", "error"),
+    [
+        ("ALTER TABLE t {}", "", "type of the column a of s.t changed"),
+        ("DELETE FROM t", "ALTER TABLE t {}", "Change it back"),
+        ("ALTER TABLE t DROP b", "", "no key that lasted"),
+        ("UPDATE t SET a = 2", "ALTER TABLE t ADD c int", "would lose their values in c"),
+    ],
+)
+def test_what_cannot_be_matched_is_refused(timeline, mistake: str, later: str, error: str) -> None:
+    retype = "MODIFY a bigint" if timeline.name is EngineName.MYSQL else "ALTER a TYPE bigint"
+    timeline.begin(
+        "CREATE TABLE t (a int, b int); INSERT INTO t VALUES (1, 1)",
+        mistake.format(retype),
+        later.format(retype),
+    )
+    with pytest.raises(CommandFailed, match=rf"{error}.*restore-table s\.t --at TIME --as NAME"):
+        timeline.script()
+
+
+_POSTGRES_OBJECTS = """
+CREATE TYPE mood AS ENUM ('ok'); CREATE DOMAIN positive int CHECK (VALUE > 0);
+CREATE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.note = 1; RETURN NEW; END';
+CREATE TABLE t (id int PRIMARY KEY, m mood DEFAULT 'ok', p positive, n serial, note text COLLATE "POSIX" CHECK (note <> ''))
+    PARTITION BY RANGE (id);
+CREATE TABLE low PARTITION OF t FOR VALUES FROM (0) TO (2); CREATE TABLE high PARTITION OF t DEFAULT;
+CREATE TABLE top (id int PRIMARY KEY, v int NOT NULL DEFAULT 1 CHECK (v > 0)); CREATE TABLE heir (PRIMARY KEY (id)) INHERITS (top);
+CREATE TABLE child (id int REFERENCES t);
+INSERT INTO t VALUES (1, NULL, 1, DEFAULT, 'a'), (2, 'ok', 2, DEFAULT, NULL); INSERT INTO top VALUES (1, 5); INSERT INTO heir VALUES (1, 6);
+CREATE INDEX ON t (lower(note)) WHERE p > 1; CREATE STATISTICS pairs ON m, p FROM t;
+CREATE TRIGGER stamped BEFORE UPDATE OF note ON t FOR EACH ROW EXECUTE FUNCTION stamp();
+CREATE VIEW notes AS SELECT id, note FROM t GROUP BY id; CREATE VIEW outer_notes AS TABLE notes;
+CREATE MATERIALIZED VIEW total AS SELECT sum(p) FROM t; CREATE INDEX ON total (sum);
+ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON t USING (p > 0);
+COMMENT ON COLUMN t.note IS 'it''s'; COMMENT ON VIEW notes IS 'all'; ALTER TABLE t ALTER note SET STORAGE MAIN;
+GRANT SELECT (note) ON t TO pg_monitor; GRANT SELECT ON notes TO pg_monitor;
+ALTER DEFAULT PRIVILEGES GRANT UPDATE ON TABLES TO pg_monitor
+"""
+
+
+@pytest.mark.parametrize(
+    "mistake",
+    [
+        "DROP TABLE t, top CASCADE; DROP TYPE mood; DROP DOMAIN positive; DROP FUNCTION stamp",
+        "DROP TYPE mood CASCADE; ALTER TABLE t DROP p CASCADE, DROP n, DROP note CASCADE; ALTER TABLE top DROP v",
+        "DROP SCHEMA s CASCADE",
+    ],
+    ids=["tables", "columns", "schema"],
+)
+def test_postgres_restores_what_cascade_removed(postgres_timeline, mistake: str) -> None:
+    postgres_timeline.begin(_POSTGRES_OBJECTS, mistake)
+    script = postgres_timeline.undo()
+    assert {"the view s.outer_notes", "the type s.mood"} <= set(script.related)
+    postgres_timeline.assert_as_without_mistake()
+    assert postgres_timeline.rows("INSERT INTO t (id) VALUES (3); SELECT max(n), (TABLE total) FROM t") == [
+        ("3", "3")
+    ]
+
+
+def test_postgres_keeps_a_view_that_was_defined_again(postgres_timeline) -> None:
+    postgres_timeline.begin(
+        f"{_SHOP}; CREATE VIEW v AS SELECT id, age FROM users",
+        "ALTER TABLE users DROP age CASCADE; CREATE VIEW v AS SELECT id FROM users; CREATE INDEX by_age ON log (line)",
+    )
+    with pytest.raises(CommandFailed, match=r"index s\.by_age cannot return"):
+        postgres_timeline.script()
+    postgres_timeline.run("ALTER INDEX by_age RENAME TO by_line")
+    assert postgres_timeline.undo().notices == ["the view s.v has been defined again, and stays as it is"]
+
+
+_MYSQL_OBJECTS = """
+CREATE TABLE t (
+    id int PRIMARY KEY, `a``b` varchar(9) CHARACTER SET latin1 NOT NULL DEFAULT ' NOT NULL' COMMENT 'x;\\n',
+    f float DEFAULT 1.2345678, at timestamp NOT NULL DEFAULT '2001-01-01' ON UPDATE CURRENT_TIMESTAMP,
+    e enum('a', 'b') NOT NULL, KEY mixed (e, `a``b`(3) DESC), FULLTEXT (`a``b`)
+);
+INSERT INTO t VALUES (1, 'é', NULL, '2002-01-01', 'b');
+CREATE TRIGGER checked BEFORE INSERT ON plans FOR EACH ROW BEGIN SET NEW.id = NEW.id + 1; END
+"""
+
+
+@pytest.mark.long
+def test_mysql_finishes_in_a_second_run_wherever_the_first_one_stopped(mysql_timeline) -> None:
+    timeline, stop = mysql_timeline, 0
+    mistake = "ALTER TABLE t DROP `a``b`, DROP f, DROP at; ALTER TABLE users DROP CONSTRAINT paid; DROP TABLE plans, log"
+    while True:
+        timeline.begin(
+            f"{_SHOP}; {_MYSQL_OBJECTS}", f"{mistake}; UPDATE users SET logins = 1; DELETE FROM orders"
+        )
+        script = timeline.script()
+        statements = [*script.statements(), "COMMIT", *script.schema.after_commit]
+        ends = [at for at, each in enumerate(statements) if each.startswith(("CREATE", "ALTER", "COMMIT"))]
+        if stop == len(ends):
+            timeline.apply_text(script)
+            timeline.assert_as_without_mistake()
+            return
+        with timeline.engine.connect(timeline.live) as connection:
+            for each in statements[: ends[stop] + 1]:
+                timeline.engine.execute(connection, each)
+        timeline.undo()
+        timeline.assert_as_without_mistake()
+        stop += 1
