@@ -143,7 +143,7 @@ class Batch:
         for start in range(0, len(values), BATCH_ROWS):
             some = values[start : start + BATCH_ROWS]
             tests = (
-                f"EXISTS (SELECT 1 FROM {key.parent.relation} WHERE {self._matching(columns, [it])})"
+                f"EXISTS (SELECT 1 FROM {key.parent.relation} WHERE {self.matching(columns, [it])})"
                 for it in some
             )
             yield from compress(some, self._sql.query_old(f"SELECT {', '.join(tests)}")[0])
@@ -171,7 +171,7 @@ class Batch:
         for start in range(0, len(values), BATCH_ROWS):
             orphans = (
                 f"SELECT 1 FROM {key.child.relation} c"
-                f" WHERE ({self._matching(columns, values[start : start + BATCH_ROWS])})"
+                f" WHERE ({self.matching(columns, values[start : start + BATCH_ROWS])})"
                 f" AND NOT EXISTS (SELECT 1 FROM {key.parent.relation} p WHERE {joined}{sql.shared_lock})"
             )
             message = f"{problem} (foreign key {key.name})"
@@ -243,10 +243,10 @@ class Batch:
     def selector(self, rows: Iterable[Row]) -> str:
         """Return a condition for these rows: by their key, or else by their checksum."""
         if key := self._table.key:
-            return self._matching(self._table.columns_named(key), [self._values(row, key) for row in rows])
+            return self.matching(self._table.columns_named(key), [self._values(row, key) for row in rows])
         return f"{self._sql.checksum(self._table)} IN ({', '.join(str(row.checksum) for row in rows)})"
 
-    def _matching(self, columns: Sequence[Column], rows: Sequence[Sequence[Value]]) -> str:
+    def matching(self, columns: Sequence[Column], rows: Sequence[Sequence[Value]]) -> str:
         sql, first = self._sql, columns[0]
         is_list = len(rows) > 1 and len(columns) == 1 and sql.equals(first) == "="
         if is_list and not any(sql.exact_match(first, value) for (value,) in rows):

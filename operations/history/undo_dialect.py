@@ -45,6 +45,8 @@ class TableRules(NamedTuple):
     """Whether the engine may store another value instead of failing. The script then verifies the rows too."""
     required: Collection[str] = ()
     """Columns that are NOT NULL and have no default."""
+    unique: Collection[str] = ()
+    """Those of `reinserted` that have only unique indexes of their own, so an unused value is no duplicate."""
 
 
 class Related(NamedTuple):

@@ -107,12 +107,27 @@ class Merge:
         for each in changes:
             self._plan(each, present.get(_key(table, each.row)))
         updated = [RowChange(each.merged, each.live) for each in self._updates if each.assigned]
-        self._wide_rows = Batch(dialect, self._wide, rules, updated)
+        reinserted = {*rules.reinserted} - {name for name in rules.unique if not self._is_taken(name)}
+        self._wide_rows = Batch(dialect, self._wide, rules._replace(reinserted=reinserted), updated)
         self.batches = (
             Batch(dialect, table, rules, self._inserted),
             Batch(dialect, self._live, rules, self._deleted),
             self._wide_rows,
         )
+
+    def _is_taken(self, name: str) -> bool:
+        """Return whether a live row has a value that another one gets back.
+
+        Only then are the rows deleted and inserted again, which fails if any of their columns changes meanwhile.
+        """
+        at = self._wide.names.index(name)
+        changed = (
+            each.merged.values[at] for each in self._updates if each.merged.values[at] != each.live.values[at]
+        )
+        if not (values := [(each,) for each in changed if each is not None]):
+            return False
+        rows = self._old_rows.matching([self._wide.columns[at]], values)
+        return bool(self._sql.query(f"SELECT 1 FROM {self._sql.relation(self._live)} WHERE {rows} LIMIT 1"))
 
     def _plan(self, change: RowChange, row: Row | None) -> None:
         old, new = (_values(self._target.table, each) for each in (change.old, change.new))

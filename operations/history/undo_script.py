@@ -206,6 +206,11 @@ class UndoScript:
         target, present = self._targets[-1], self._live_tables[name].names
         self._without_value |= {(name, each): RowList() for each in lost}
         self._add_all(undo_schema.paired_rows({old: table, new: common}))
+        self.notices += [
+            f"the column {each} of {name} exists again. It gets its old values only where it is NULL"
+            for each in lost
+            if each in present
+        ]
         if lost:
             for values in undo_schema.later_rows(new, self._live, table, set(lost) & set(present)):
                 self._note_later_row(values)
@@ -255,6 +260,10 @@ class UndoScript:
                 raise CommandFailed(
                     f"{table.name} has no key, so its rows would lose their values in {', '.join(added)}, which it"
                     f" got later: choose other tables with --table. {copy_advice(table.name)}"
+                )
+            if added and difference.inserted and difference.deleted:
+                self.notices.append(
+                    f"if that span changed the keys of rows of {table.name}, they lose their values in {', '.join(added)}"
                 )
             if difference.deleted and (required := [name for name in added if name in rules.required]):
                 raise CommandFailed(

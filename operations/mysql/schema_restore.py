@@ -45,7 +45,7 @@ def _has(pattern: str, text: str) -> bool:
 
 
 def _nullable(definition: str) -> str:
-    return _without(r"(?<!is) NOT NULL\b", _without(" AUTO_INCREMENT", definition), " NULL")
+    return _without(r" NOT NULL\b", _without(" AUTO_INCREMENT", definition), " NULL")
 
 
 def _show_create(reader: MysqlReader, table: TableName) -> str:
@@ -135,19 +135,23 @@ class MysqlSchemaRestore:
     def _add_table(self, script: SchemaScript, name: TableName) -> None:
         table = quote_name(*name)
         definition = _show_create(self._old, name).replace(quote_name(name.name), table, 1)
-        script.before_transaction += [definition, *self._float_defaults(name)]
+        script.before_transaction.append(self._exact(name, definition))
         script.cleanup.append(_unless_used(table, "TRUE", f"DROP TABLE {table}"))
         script.restored.append(f"the table {name}")
 
-    def _float_defaults(self, name: TableName, only: Collection[str] | None = None) -> Iterator[str]:
-        for table, column, default in float_defaults(self._old.query, name.schema):
-            if table == name.name and (only is None or column in only):
-                yield f"ALTER TABLE {quote_name(*name)} ALTER {quote_name(column)} SET DEFAULT {default!r}"
+    def _exact(self, name: TableName, definition: str) -> str:
+        """Correct the defaults of FLOAT columns, which SHOW CREATE TABLE rounds."""
+        if " float" in definition:
+            for table, column, default in float_defaults(self._old.query, name.schema):
+                if table == name.name:
+                    shown = rf"(?m)^( *{re.escape(quote_name(column))} float[^']* DEFAULT )'[^']*'"
+                    definition = re.sub(shown, rf"\g<1>{default!r}", definition)
+        return definition
 
     def _add_columns(self, script: SchemaScript, name: TableName, incomplete: Collection[ColumnName]) -> None:
         table, then, now = quote_name(*name), self._parts[name], _parts(self._live, name)
         order = list(map(quote_name, self._present[name].names))
-        added, defaults, last = [], [], []
+        added, defaults, last, repeated = [], [], [], []
         for column in sorted(self._dropped.columns[name], key=lambda it: it.generated):
             quoted = quote_name(column.name)
             current, final = now.get(quoted), then[quoted]
@@ -166,11 +170,15 @@ class MysqlSchemaRestore:
             # With ON UPDATE, the application would fill the column before the undo does.
             interim = _without(r" ON UPDATE \S+", _nullable(final))
             if current is None or (_same(current, _nullable(current)) and not _same(current, final)):
-                defaults.append(f"MODIFY {interim}")
+                defaults.append(f"MODIFY {self._exact(name, interim)}")
             if not _same(final, current or interim):
-                last.append(f"MODIFY {final}")
+                last.append(f"MODIFY {self._exact(name, final)}")
                 if current:
                     script.restored.append(f"the definition of the column {column.name} of {name}")
+            elif (
+                exact := self._exact(name, final)
+            ) != final:  # ALTER TABLE rounds the defaults that it omits
+                repeated.append(f"MODIFY {exact}")
         names = [each.name for each in self._dropped.columns[name]]
         for each in names:
             if quote_name(each) not in now:
@@ -179,10 +187,8 @@ class MysqlSchemaRestore:
         script.before_transaction += [
             f"ALTER TABLE {table} {', '.join(each)}" for each in (added, defaults) if each
         ]
-        script.before_transaction += self._float_defaults(name, names) if defaults else []
-        script.after_commit += (
-            [f"ALTER TABLE {table} {', '.join(last)}", *self._float_defaults(name, names)] if last else []
-        )
+        if last:
+            script.after_commit.append(f"ALTER TABLE {table} {', '.join(last + repeated)}")
 
     def _indexes(
         self, script: SchemaScript, table: TableName, now: Mapping[str, str], columns: Collection[str]

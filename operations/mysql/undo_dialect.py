@@ -102,6 +102,10 @@ class MysqlUndo:
         unique = self.query(
             f"SELECT column_name FROM information_schema.statistics {where} AND non_unique = 0"
         )
+        shared = self.query(
+            f"SELECT column_name FROM information_schema.statistics {where} AND non_unique = 0 AND index_name IN"
+            f" (SELECT index_name FROM information_schema.statistics {where} AND (seq_in_index > 1 OR sub_part))"
+        )
         automatic = self.query(
             f"SELECT column_name FROM information_schema.columns {where} AND extra LIKE '%on update%'"
         )
@@ -128,6 +132,7 @@ class MysqlUndo:
             [each.name for each in table.columns if each.generated],
             may_adjust=True,
             required={each for (each,) in required},
+            unique=() if has_expression else {each for (each,) in {*unique} - {*shared}},
         )
 
     def _choose_zone(self, table: Table) -> None:

@@ -48,11 +48,17 @@ WHERE o.oprname = '=' AND o.oprleft = o.oprright AND o.oprnamespace <> 'pg_catal
 
 # The following queries read `tree`: a table and its partitions.
 _REINSERTED: Final = """
-SELECT attname FROM pg_attribute a WHERE attrelid IN (TABLE tree) AND (attidentity = 'a' OR EXISTS (
-    SELECT FROM pg_index WHERE indrelid = attrelid AND (indisunique OR indisexclusion)
-        AND (attnum = ANY (indkey) OR indexprs IS NOT NULL OR indpred IS NOT NULL)
-))
+SELECT attname, every(
+    attidentity <> 'a' AND indisunique AND indnatts = 1 AND indkey[0] = attnum AND indcollation[0] = attcollation
+    AND indpred IS NULL AND NOT indnullsnotdistinct
+) FROM pg_attribute LEFT JOIN pg_index ON indrelid = attrelid AND (indisunique OR indisexclusion) AND (
+    attnum = ANY (indkey) OR (indexrelid, attrelid, attnum::int) IN (
+        SELECT objid, refobjid, refobjsubid FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = indexrelid
+    )
+)
+WHERE attrelid IN (TABLE tree) AND (attidentity = 'a' OR indrelid IS NOT NULL) GROUP BY 1
 """
+"""pg_depend has the columns of an index's expressions and of its predicate."""
 _REQUIRED: Final = """
 SELECT attname FROM pg_attribute JOIN pg_type t ON t.oid = atttypid WHERE attrelid IN (TABLE tree) AND attnum > 0
     AND (attnotnull OR typnotnull) AND NOT atthasdef AND attidentity = '' AND typdefaultbin IS NULL
@@ -131,10 +137,11 @@ class PostgresUndo:
             for event, does_apply in zip(_EVENTS, applies, strict=True)
             if does_apply
         }
-        reinserted = {name for (name,) in self.query(with_partitions(table.name, _REINSERTED))}
+        reinserted = dict(self.query(with_partitions(table.name, _REINSERTED)))
         required = {name for (name,) in self.query(with_partitions(table.name, _REQUIRED))}
         generated = [each.name for each in table.columns if each.generated]
-        return TableRules(reinserted, (), obstacles, generated, required=required)
+        unique = {name for name, is_simple in reinserted.items() if is_simple}
+        return TableRules(reinserted, (), obstacles, generated, required=required, unique=unique)
 
     def insert(self, table: TableName, columns: Sequence[str], rows: Sequence[str]) -> str:
         head = f"INSERT INTO {quote_name(*table)}"

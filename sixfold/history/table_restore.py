@@ -25,7 +25,7 @@ def restore_table_from(past: Past, state: State, table: str, new_name: str | Non
             found = tables[find_table(then.stored_name(table), tables, "at that time")]
             name = found.name._replace(name=now.stored_name(new_name or found.name.name))
         if name in taken:
-            advice = "reverse changes to its rows with `sixfold undo`"
+            advice = "restore its rows and dropped columns with `sixfold undo`"
             if dropped := [str(each.name) for each in found.partitions if each.name not in taken]:
                 advice = f"restore its dropped partitions by their names: {some_of(dropped)}"
             raise CommandFailed(f"{name} exists: choose another name with --as, or {advice}")

@@ -82,11 +82,12 @@ class Timeline:
         self._empty(self.new)
         for each in self._intended:
             self.run(each, self.new)
-        assert self.definitions() == self.definitions(self.new)
+        found, intended = self.definitions(), self.definitions(self.new)
+        assert found == intended, set(found) ^ set(intended)
         changes = []
         with self.engine.reader(self.new) as expected, self.engine.reader(self.live) as live:
             compare(expected, live, on_change=lambda table, change: changes.append((table.name, change)))
-        assert changes == []
+        assert not changes, changes
 
 
 class PostgresTimeline(Timeline):

@@ -2,6 +2,7 @@
 
 import pytest
 
+from cluster.engine import EngineName
 from operations.errors import CommandFailed
 
 _USERS = (
@@ -68,6 +69,26 @@ def test_swapped_unique_values_return_with_the_later_ones(database) -> None:
     database.run("UPDATE users SET logins = id")
     assert database.apply(database.undo_script(*span, merge=True)) == ""
     assert _users(database) == [(1, "a", "Ann", 1), (2, "b", "Bob", 2), (3, "c", None, 3)]
+
+
+def test_unique_values_return_while_other_columns_keep_changing(database) -> None:
+    database.run(*_USERS)
+    if database.name is EngineName.POSTGRES:
+        database.run("CREATE UNIQUE INDEX ON users (lower(name))")
+    script = database.undo_script(*database.mistake("UPDATE users SET email = concat('x', id)"), merge=True)
+    database.run("UPDATE users SET logins = id")
+    assert database.apply(script) == ""
+    assert _users(database) == [(1, "a", "Ann", 1), (2, "b", "Bob", 2), (3, "c", None, 3)]
+
+
+def test_values_that_an_expression_makes_unique_are_swapped_back(postgres) -> None:
+    postgres.run(*_USERS, "CREATE UNIQUE INDEX ON users (lower(name))")
+    span = postgres.mistake(
+        "UPDATE users SET name = NULL",
+        "UPDATE users SET name = CASE id WHEN 1 THEN 'BOB' WHEN 2 THEN 'ANN' END",
+    )
+    assert postgres.apply(postgres.undo_script(*span, merge=True)) == ""
+    assert postgres.rows("SELECT name FROM users ORDER BY id") == [("Ann",), ("Bob",), (None,)]
 
 
 @pytest.mark.parametrize(

@@ -214,6 +214,7 @@ def test_postgres_restores_what_cascade_removed(postgres_timeline, mistake: str)
     postgres_timeline.begin(_POSTGRES_OBJECTS, mistake)
     script = postgres_timeline.undo()
     assert {"the view s.outer_notes", "the type s.mood"} <= set(script.related)
+    assert postgres_timeline.script().related == []
     postgres_timeline.assert_as_without_mistake()
     assert postgres_timeline.rows("INSERT INTO t (id) VALUES (3); SELECT max(n), (TABLE total) FROM t") == [
         ("3", "3")
@@ -238,6 +239,7 @@ CREATE TABLE t (
     e enum('a', 'b') NOT NULL, KEY mixed (e, `a``b`(3) DESC), FULLTEXT (`a``b`)
 );
 INSERT INTO t VALUES (1, 'é', NULL, '2002-01-01', 'b');
+ALTER TABLE log ADD weight float DEFAULT 7.6543217;
 CREATE TRIGGER checked BEFORE INSERT ON plans FOR EACH ROW BEGIN SET NEW.id = NEW.id + 1; END
 """
 

@@ -32,7 +32,8 @@ SELECT class, object, part, type, identity FROM (
     UNION SELECT tableoid, oid, 0 FROM pg_namespace UNION SELECT tableoid, oid, 0 FROM pg_publication
     UNION SELECT c.tableoid, attrelid, attnum FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
     WHERE attnum > 0 AND NOT attisdropped AND relkind IN {_TABLE_KINDS}
-) found (class, object, part), pg_identify_object(class, object, part) WHERE object >= 16384
+) found (class, object, part), pg_identify_object(class, object, part)
+WHERE object >= 16384 AND schema IS DISTINCT FROM 'pg_toast'
 """
 _WITH_ROWS: Final = ("table", "foreign table", "table column", "foreign table column")
 
