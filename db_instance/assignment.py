@@ -7,6 +7,7 @@ from cluster.assignment import Assignment
 from cluster.engine import EngineName
 from cluster.settings.aurora_parameters import translate
 from cluster.settings.formulas import InstanceSize
+from cluster.settings.parameters import LOG_END
 from db_instance.engines.engine import DesiredParameters
 
 
@@ -22,7 +23,9 @@ class Role(StrEnum):
 def desired_parameters(
     assignment: Assignment, instance: str, engine: EngineName, size: InstanceSize
 ) -> DesiredParameters:
-    settings, without_effect = translate(engine, assignment.parameters.settings, size)
+    chosen = dict(assignment.parameters.settings)
+    log_end = int(chosen.pop(LOG_END, 0))
+    settings, without_effect = translate(engine, chosen.items(), size)
     # In a multi-writer cluster only one member creates accounts, because the same statement on two would
     # conflict.
     group = assignment.group
@@ -40,5 +43,6 @@ def desired_parameters(
         native_verifier=assignment.native_verifier,
         without_effect=without_effect,
         is_staging=assignment.is_staging,
+        log_end=log_end,
         clone_login=None if assignment.database.region_state.follows else assignment.clone_login,
     )

@@ -530,6 +530,7 @@ class MakeClusterRequest(_message.Message):
     IS_STAGING_FIELD_NUMBER: _builtins.int
     PREPARE_SCRIPT_FIELD_NUMBER: _builtins.int
     KEEPS_WAL_FIELD_NUMBER: _builtins.int
+    LOG_END_FIELD_NUMBER: _builtins.int
     FROM_BACKUP_FIELD_NUMBER: _builtins.int
     LOGIN_FIELD_NUMBER: _builtins.int
     IMPORTING_FIELD_NUMBER: _builtins.int
@@ -559,6 +560,8 @@ class MakeClusterRequest(_message.Message):
     """every reset must run it again"""
     keeps_wal: _builtins.bool
     """a PostgreSQL clone keeps its source's last WAL, so that a command can read it"""
+    log_end: _builtins.int
+    """a temporary clone discards its engine's log from this position on; an older release does not"""
     from_backup: _builtins.bool
     """restore `at` from the source's backup. Until the reply, it is described as not `ready`"""
     @_builtins.property
@@ -606,6 +609,7 @@ class MakeClusterRequest(_message.Message):
         is_staging: _builtins.bool = ...,
         prepare_script: _builtins.str | None = ...,
         keeps_wal: _builtins.bool = ...,
+        log_end: _builtins.int = ...,
         from_backup: _builtins.bool = ...,
         login: _instance_pb2.CloneLogin | None = ...,
         importing: _instance_pb2.Import | None = ...,
@@ -613,7 +617,7 @@ class MakeClusterRequest(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "at", b"at", "capacity", b"capacity", "claim", b"claim", "importing", b"importing", "login", b"login", "options", b"options", "prepare_script", b"prepare_script"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "at", b"at", "aurora_defaults", b"aurora_defaults", "capacity", b"capacity", "claim", b"claim", "deletion_protection", b"deletion_protection", "engine", b"engine", "engine_version", b"engine_version", "from_backup", b"from_backup", "importing", b"importing", "is_staging", b"is_staging", "keeps_wal", b"keeps_wal", "login", b"login", "name", b"name", "options", b"options", "own_options", b"own_options", "port", b"port", "prepare_script", b"prepare_script", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "at", b"at", "aurora_defaults", b"aurora_defaults", "capacity", b"capacity", "claim", b"claim", "deletion_protection", b"deletion_protection", "engine", b"engine", "engine_version", b"engine_version", "from_backup", b"from_backup", "importing", b"importing", "is_staging", b"is_staging", "keeps_wal", b"keeps_wal", "log_end", b"log_end", "login", b"login", "name", b"name", "options", b"options", "own_options", b"own_options", "port", b"port", "prepare_script", b"prepare_script", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__prepare_script: _TypeAlias = _typing.Literal["prepare_script"]  # noqa: Y015
     _WhichOneofArgType__prepare_script: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script"]  # noqa: Y015

@@ -16,6 +16,8 @@ from volume.errors import InvalidRequest
 
 SETTINGS_MAX: Final = 200
 VALUE_LENGTH_MAX: Final = 4096
+LOG_END: Final = "sixfold.log_end"
+"""The parameter that carries `MakeClusterRequest.log_end` to a temporary clone's instance. No user can set it."""
 _SETTING: Final = re.compile(r"[a-z_][a-z0-9_]{0,62}(\.[a-z_][a-z0-9_]{0,62})?")
 _NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_]*")
 _RESERVED_USERS: Final = re.compile(rf"{Login().user}(_replica)?|(pg|rds)_.*|rdsadmin|public|none|all")
@@ -111,6 +113,8 @@ def why_refused(engine: EngineName, name: str, value: str) -> str | None:
         return "a name has only letters, digits and underscores, and at most one dot"
     if len(value) > VALUE_LENGTH_MAX or not value.isprintable():
         return f"a value is one line of at most {VALUE_LENGTH_MAX} characters"
+    if name == LOG_END:
+        return "only temporary clones have it"
     if is_left_out(engine, name, value):
         return None
     if name in postgres_settings.FILES | mysql_settings.FILES:

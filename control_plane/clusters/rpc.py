@@ -13,7 +13,13 @@ from cluster.engine import EngineName, parse_engine_name
 from cluster.engines.software import Software, check_software, parse_version
 from cluster.routing.endpoint import WRITER_ENDPOINT, Endpoint, parse_balancing_policy
 from cluster.security.passwords import SALT_BYTES
-from cluster.settings.parameters import NO_PARAMETERS, ClusterParameters, new_admin, validate_settings
+from cluster.settings.parameters import (
+    LOG_END,
+    NO_PARAMETERS,
+    ClusterParameters,
+    new_admin,
+    validate_settings,
+)
 from control_plane.auth.authentication import current_principal
 from control_plane.clusters import capacity_rules
 from control_plane.clusters.backup_clones import BackupClones
@@ -105,9 +111,7 @@ class ClusterHandlers:
         inherited = state.spec(rules.cluster_of(state.record(source))).options if source else NO_PARAMETERS
         if request.own_options:
             inherited = ClusterParameters(admin=inherited.admin)
-        options = _initial_parameters(engine, inherited, request.options)
-        if request.keeps_wal and engine is EngineName.POSTGRES:
-            options = replace(options, settings=tuple(sorted((dict(options.settings) | _KEEP_WAL).items())))
+        options = _with_log_settings(_initial_parameters(engine, inherited, request.options), engine, request)
         software = _initial_software(state, engine, request)
 
         def finish(state: State) -> State:
@@ -442,6 +446,20 @@ def _initial_software(state: State, engine: EngineName, request: pb.MakeClusterR
     # A source that has never had a writer has an empty volume, which names no version.
     is_empty = not state.volume(request.source).first_opened_us
     return state.spec(request.source).software if is_empty else Software()
+
+
+def _with_log_settings(
+    options: ClusterParameters, engine: EngineName, request: pb.MakeClusterRequest
+) -> ClusterParameters:
+    """Add what a temporary clone asks of its engine's log. No copy inherits an end of the log."""
+    settings = {name: value for name, value in options.settings if name != LOG_END}
+    if request.keeps_wal and engine is EngineName.POSTGRES:
+        settings |= _KEEP_WAL
+    if request.log_end:
+        if not (request.source and request.at.time_us and (request.claim.id or request.ttl_s)):
+            raise InvalidRequest("only a temporary clone of a past time can discard the end of its log")
+        settings[LOG_END] = str(request.log_end)
+    return replace(options, settings=tuple(sorted(settings.items())))
 
 
 def _initial_parameters(

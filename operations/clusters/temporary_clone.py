@@ -52,11 +52,17 @@ def temporary_clone(
     *,
     is_staging: bool = False,
     keeps_wal: bool = False,
+    log_end: int = 0,
 ) -> Iterator[TemporaryClone]:
     """Clone a cluster or a snapshot at a point in time (0: now), and delete the clone when the block exits."""
     name = f"{source[:_SOURCE_LENGTH_MAX]}-at-{secrets.token_hex(6)}"
     request = MakeClusterRequest(
-        name=name, source=source, at=Moment(time_us=time_us), is_staging=is_staging, keeps_wal=keeps_wal
+        name=name,
+        source=source,
+        at=Moment(time_us=time_us),
+        is_staging=is_staging,
+        keeps_wal=keeps_wal,
+        log_end=log_end,
     )
     with _owning(client, request):
         created = make_cluster(client, request, or_from_backup=is_staging)

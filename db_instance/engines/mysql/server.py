@@ -153,6 +153,7 @@ class Mysql:
         )
         self.follower: Final = MysqlFollower(self._sandbox.folder, binaries.version.series, clock)
         self._offline: Mapping[str, str] = {}
+        self._log_end = 0
         self._replication: Replication | None = None
         self._applier: ApplierWatch | None = None
         self._gate = StatementGate(root_session(self._sandbox.folder), self._to_source)
@@ -224,6 +225,7 @@ class Mysql:
         is_empty = not await self._data.replica_password()
         await self._aurora_defaults.load(is_empty=is_empty, requested=desired.aurora_defaults)
         self._offline = {"offline_mode": "ON"} if desired.is_staging or desired.clone_login else {}
+        self._log_end = desired.log_end
         self._parameters.prepare(desired)
         self.gateway_support.take(desired)
 
@@ -279,6 +281,8 @@ class Mysql:
         self._has_new_history = histories_used > 0
         if await self._is_new_copy(owner, histories_used):
             await alone()
+            if owner and self._log_end:
+                await self._data.cut_binary_log(self._log_end)
             await self._data.take_new_uuid()
             if self._has_new_history:
                 await copies.abandon_replicas(self._data)

@@ -39,6 +39,7 @@ from db_instance.engines.postgres.startup.sequences import advance_sequences
 from db_instance.engines.postgres.startup.single_user import run_single_user
 from db_instance.engines.postgres.startup.takeover import Takeover
 from db_instance.engines.postgres.startup.unlogged_indexes import rebuild_empty_indexes
+from db_instance.engines.postgres.startup.wal_cut import cut_wal
 from db_instance.engines.postgres.upgrade.upgrading import refuse_if_unfinished
 from db_instance.engines.recovery_time import RecoveryTimeTarget
 from runtime.loops import ErrorLog
@@ -56,6 +57,8 @@ class Primary:
     """The steps of a writer's start, and its activity. `engine.Engine` describes the methods."""
 
     def __init__(self, server: Postmaster, takeover: Takeover, monitor: Monitor) -> None:
+        self.log_end = 0
+        """See `DesiredParameters.log_end`."""
         self._server = server
         self._data = server.data
         self._clock = server.clock
@@ -85,8 +88,12 @@ class Primary:
         chosen = self._server.settings
         if await self._takeover.plan(owner, histories_used):
             self._server.settings = copies.inherited(chosen)
-        await self._warn_of_unsafe_copy()
         is_new_copy = bool(self._takeover.new_owner)
+        if is_new_copy and self.log_end:  # before anything reads the WAL
+            await alone()
+            segment_bytes = int((await self._server.control())["Bytes per WAL segment"])
+            await cut_wal(self._data, segment_bytes, self.log_end)
+        await self._warn_of_unsafe_copy()
         if prefetch := self._server.env.prefetch:
             self._server.run_in_background(self._prefetch(prefetch))
         if not is_new_copy and (

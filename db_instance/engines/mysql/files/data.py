@@ -5,6 +5,7 @@ import struct
 import uuid
 from typing import Final
 
+from cluster.engines.binlog_positions import file_and_offset
 from db_instance.engines.data_directory import EngineDataDirectory
 from db_instance.engines.mysql.configuration.accounts import PASSWORD_FILE
 
@@ -38,6 +39,15 @@ class MysqlData(EngineDataDirectory):
         """Make the next server's first binary log get the last possible number. Use this only in a reader's local
         overlay."""
         await self.run(f": > binlog.{_LAST_LOG_NUMBER - 1}")
+
+    async def cut_binary_log(self, position: int) -> None:
+        """Discard the binary log from this position on, so that recovery rolls back the transactions there.
+
+        They must not have been synced, or InnoDB may have committed them. So only the last file is ever cut.
+        """
+        name, offset = file_and_offset(position)
+        if (await self.read("binlog.index")).decode(errors="replace").rstrip().endswith(name):
+            await self.run(f"truncate --no-create --size='<{offset}' {name} && sync {name}")
 
     async def last_commit_s(self) -> int:
         """Return a lower bound for the time of the last commit in the binary logs, by its server's clock; 0 if
