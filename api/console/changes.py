@@ -17,12 +17,18 @@ _running: Final = asyncio.Semaphore(2)
 
 
 async def when(control: ControlClient, *, cluster: str, sql: str, time_s: float = 0) -> dict[str, Any]:
-    """Find the commit since `time_s` that changed the query's answer. Without a time, search back from now."""
+    """Find the transaction since `time_s` that changed the query's answer. Without a time, search back from now."""
     return await _run(control, Kind.WHEN, cluster, sql=sql, since_us=round(time_s * 1e6))
 
 
-async def diff(control: ControlClient, *, cluster: str, time_s: float, to_s: float = 0) -> dict[str, Any]:
-    """Compare the cluster at `time_s` with its state at `to_s`, or now."""
+async def diff(
+    control: ControlClient, *, cluster: str, time_s: float = 0, to_s: float = 0, transaction: str = ""
+) -> dict[str, Any]:
+    """Show what a transaction has changed, or compare the cluster at `time_s` with its state at `to_s`, or now."""
+    if bool(transaction) == bool(time_s):
+        raise invalid("diff needs a value for time_s, or else for transaction.")
+    if transaction:  # without times, so that a worker of an older release fails
+        return await _run(control, Kind.DIFF, cluster, transaction=transaction)
     return await _run(control, Kind.DIFF, cluster, times_us=[round(time_s * 1e6), round(to_s * 1e6)])
 
 

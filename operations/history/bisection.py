@@ -32,10 +32,6 @@ class Bisection(Generic[A]):
         self._commit_at, self._answer_at = commit_at, answer_at
         self._answers: dict[Commit, A] = {}
 
-    @property
-    def commits_asked(self) -> int:
-        return len(self._answers)
-
     def state_at(self, time_us: int) -> tuple[Commit, A]:
         commit = self._commit_at(time_us)
         if commit not in self._answers:

@@ -8,6 +8,7 @@ from cluster.engine import EngineName, Login
 from cluster.engines.table_name import TableName
 from operations.comparison.coverage import Compared
 from operations.comparison.tables import Table, TableReader, Value
+from operations.errors import CommandFailed
 from operations.history.undo_dialect import UndoDialect
 from operations.text import counted
 
@@ -67,6 +68,28 @@ class Transactions(NamedTuple):
 UNCOUNTED: Final = Transactions(0, is_exact=False)
 
 
+class Transaction(NamedTuple):
+    """A committed transaction in the engine's log."""
+
+    name: str
+    """PostgreSQL's transaction ID, or MySQL's GTID."""
+    time_us: int
+    """The time of its commit, by the engine's clock."""
+    position: int
+    """Where its commit record begins in the WAL, or its first event in the binary log."""
+
+
+class Log(NamedTuple):
+    """The transactions that a temporary clone has from its source, from the position `start` on, in commit order."""
+
+    start: int
+    transactions: list[Transaction]
+
+
+class Inseparable(CommandFailed):
+    """The history has no states that differ by exactly one transaction. The text says why."""
+
+
 class HistoryEngine(Protocol):
     """An engine's driver. Failures raise `ERROR`, or CommandFailed."""
 
@@ -93,6 +116,12 @@ class HistoryEngine(Protocol):
 
     def transactions_between(self, old: Server, new: Server) -> Transactions:
         """Count the transactions that the temporary clone `new` has, and `old` lacks."""
+
+    def read_log(self, clone: Server, since: int = 0) -> Log:
+        """Return the log from a position on, or else its last megabytes. Raises Inseparable."""
+
+    def roll_back_prepared(self, server: Server) -> int:
+        """Roll back all prepared transactions, and return their number."""
 
     def has_database(self, server: Server) -> bool:
         """Return whether the login's database exists. `reader` must have succeeded."""

@@ -1,7 +1,7 @@
 """Opens past states of clusters as temporary clones, for the duration of a command."""
 
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -16,7 +16,7 @@ from operations.deployment.engines import client_bindir, use_password
 from operations.deployment.sql_target import connection_target
 from operations.errors import CommandFailed
 from operations.history.bisection import Commit
-from operations.history.engine import UNCOUNTED, HistoryEngine, Server, Transactions
+from operations.history.engine import UNCOUNTED, HistoryEngine, Inseparable, Server, Transaction, Transactions
 from proto.control_pb2 import FindPointReply, FindPointRequest, Moment
 from volume.errors import QuorumLost, VolumeBusy, no_such_cluster
 
@@ -34,11 +34,19 @@ def history_engine(engine: EngineName) -> HistoryEngine:
     return postgres
 
 
+class Cut(NamedTuple):
+    """A point between two transactions that one commit of the volume has made durable."""
+
+    last_kept: Transaction
+    first_discarded: Transaction
+
+
 class State(NamedTuple):
     """A cluster or a snapshot at a point in time. 0 means its newest state."""
 
     source: str
     time_us: int = 0
+    cut: Cut | None = None
 
 
 class Past:
@@ -65,9 +73,9 @@ class Past:
             min((each.readable_since_s for each in volumes if each.readable_since_s), default=0) * 1_000_000
         )
 
-    def commit_at(self, state: State) -> Commit:
+    def commit_at(self, state: State, lsn_max: int = 0) -> Commit:
         """Return the last commit of that state, without creating a clone."""
-        request = FindPointRequest(volume=state.source, at=Moment(time_us=state.time_us))
+        request = FindPointRequest(volume=state.source, at=Moment(time_us=state.time_us, lsn=lsn_max))
         with explaining_early_times(self.client, state.source):
             for attempt in range(1, _FIND_ATTEMPTS + 1):
                 try:
@@ -85,16 +93,37 @@ class Past:
 
     @contextmanager
     def opened(self, *states: State) -> Iterator[list[Server]]:
-        """Yield a running temporary clone of each state. They start at the same time."""
+        """Yield a running temporary clone of each state. Raises Inseparable if one does not end at its cut."""
+        with self._started(states) as clones:
+            for state, clone in zip(states, clones, strict=True):
+                if state.cut:
+                    self._check_cut(clone, state.cut)
+                with suppress(self.engine.ERROR):  # only their locks matter, which would never be released
+                    self.engine.roll_back_prepared(clone)
+            yield clones
+
+    def _check_cut(self, clone: Server, cut: Cut) -> None:
+        """A control plane or an instance of an older release ignores the cut."""
+        if self.engine.read_log(clone, cut.last_kept.position).transactions != [cut.last_kept]:
+            raise Inseparable(
+                "a temporary clone did not stop between two transactions of one flush, which needs this release of"
+                " Sixfold on every machine"
+            )
+
+    @contextmanager
+    def _started(self, states: Sequence[State]) -> Iterator[list[Server]]:
+        """Start all clones at the same time."""
         for each in states:
             if self._engine_of(each.source) != self._engine_name:
                 raise CommandFailed(f"cannot compare {each.source} with a cluster of another engine")
             if not each.time_us:
                 catch_up(self.client, each.source)
         with ExitStack() as stack:
-            clones = [
-                stack.enter_context(temporary_clone(self.client, *each, keeps_wal=True)) for each in states
-            ]
+            clones = []
+            for source, time_us, cut in states:
+                log_end = cut.first_discarded.position if cut else 0
+                clone = temporary_clone(self.client, source, time_us, keeps_wal=True, log_end=log_end)
+                clones.append(stack.enter_context(clone))
             yield list(map(self._server_of, clones))
 
     def transactions_between(self, old: Server, new: Server) -> Transactions:
@@ -124,5 +153,9 @@ def open_past(cluster: str, dir: Path, control: str | None, database: str | None
         past = Past(client, cluster, dir, control, database)
         try:
             yield past
+        except Inseparable as error:
+            raise CommandFailed(
+                f"cannot isolate that transaction: {error}. Choose a span with --at and --to instead"
+            ) from error
         except past.engine.ERROR as error:
             raise CommandFailed(past.engine.error_text(error)) from error

@@ -1,7 +1,7 @@
 """`when` and `diff` as operations, for the console. Their results have the fields of the commands' --json."""
 
 import signal
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict
 from difflib import unified_diff
@@ -11,10 +11,11 @@ from cluster.operations import OperationStep
 from operations.comparison.compare import compare, other_differences
 from operations.comparison.coverage import Compared
 from operations.comparison.text import difference_json
-from operations.history.engine import Answer, HistoryEngine, Server
+from operations.history.engine import HistoryEngine, Server, Transaction
 from operations.history.past import Past, State, open_past
-from operations.history.search import commit_time, find_change
+from operations.history.search import Found, commit_time, find_change
 from operations.history.selection import select_tables
+from operations.history.transactions import id_of, parse_ids, spans_of
 from operations.stored.run import Run
 
 _RUN_S_MAX: Final = 130
@@ -24,20 +25,15 @@ _SCHEMA_CHARACTERS_MAX: Final = 100_000
 
 def when(run: Run) -> None:
     with _past(run) as past:
-        change, transactions, clones = find_change(
-            past, run.cluster, run.arguments["sql"], run.arguments["since_us"], 0
-        )
-    old, new = side_of(change.old_us, change.old), side_of(change.new_us, change.new)
-    run.saved.update(
-        cluster=run.cluster, old=old, new=new, transactions=transactions._asdict(), clones=clones
-    )
+        found = find_change(past, run.cluster, run.arguments["sql"], run.arguments["since_us"], 0)
+    run.saved.update(cluster=run.cluster, **found_json(found))
 
 
 def diff(run: Run) -> None:
-    states, compared = [State(run.cluster, each) for each in run.arguments["times_us"]], Compared()
+    compared = Compared()
     with (
         _past(run) as past,
-        past.opened(*states) as sides,
+        past.opened(*_states(past, run)) as sides,
         past.engine.reader(sides[0]) as old,
         past.engine.reader(sides[1]) as new,
     ):
@@ -60,6 +56,12 @@ def diff(run: Run) -> None:
     )
 
 
+def _states(past: Past, run: Run) -> Sequence[State]:
+    if id := run.arguments.get("transaction"):
+        return spans_of(past, run.cluster, parse_ids([id]))[0]
+    return [State(run.cluster, each) for each in run.arguments["times_us"]]
+
+
 @contextmanager
 def _past(run: Run) -> Iterator[Past]:
     signal.alarm(_RUN_S_MAX)
@@ -68,8 +70,25 @@ def _past(run: Run) -> Iterator[Past]:
         yield past
 
 
-def side_of(time_us: int, answer: Answer) -> dict[str, Any]:
-    return {"time": commit_time(time_us), "time_s": time_us / 1e6, **answer._asdict()}
+def found_json(found: Found) -> dict[str, Any]:
+    change, cause = found.change, found.cause
+    return {
+        "old": _time_json(change.old_us) | change.old._asdict(),
+        "new": _time_json(change.new_us) | change.new._asdict(),
+        "transactions": found.transactions._asdict(),
+        "transaction": _transaction_json(cause.transaction) if cause else None,
+        "before": list(map(_transaction_json, cause.before if cause else ())),
+        "after": list(map(_transaction_json, cause.after if cause else ())),
+        "clones": found.clones,
+    }
+
+
+def _transaction_json(transaction: Transaction) -> dict[str, Any]:
+    return {"id": str(id_of(transaction))} | _time_json(transaction.time_us)
+
+
+def _time_json(time_us: int) -> dict[str, Any]:
+    return {"time": commit_time(time_us), "time_s": time_us / 1e6}
 
 
 def schema_diff(engine: HistoryEngine, old: Server, new: Server) -> list[str]:

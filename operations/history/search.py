@@ -1,24 +1,48 @@
-"""Finds the commit that changed a query's answer, for `sixfold when`."""
+"""Finds the transaction that changed a query's answer, for `sixfold when`."""
 
+from bisect import bisect_left
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from typing import Final
+from functools import partial
+from typing import Final, NamedTuple
 
 from operations.comparison.text import printable
 from operations.errors import CommandFailed
 from operations.history.bisection import Bisection, Change
-from operations.history.engine import ANSWER_ROWS_MAX, Answer, Server, Transactions
+from operations.history.engine import ANSWER_ROWS_MAX, Answer, Inseparable, Server, Transaction, Transactions
 from operations.history.past import Past, State
-from operations.reporting import Update, progress
+from operations.history.transactions import Flush, Span, flush_of
+from operations.reporting import Update, notice, progress
 from operations.text import counted
 from operations.times import format_time_us
 
 _ANSWER_WIDTH: Final = 200
+_SETTLED_US: Final = 5_000_000
+"""If the answer has also changed this shortly before, both changes may belong to one mistake."""
 
 
-def find_change(
-    past: Past, cluster: str, query: str, since_us: int, until_us: int
-) -> tuple[Change[Answer], Transactions, int]:
-    """Return the change, its transactions, and the number of clones that were asked. A time of 0 means no limit."""
+class Cause(NamedTuple):
+    """The transaction that has changed an answer, and its neighbours in commit order."""
+
+    transaction: Transaction
+    before: list[Transaction]
+    after: list[Transaction]
+
+
+class Found(NamedTuple):
+    """The result of a search."""
+
+    change: Change[Answer]
+    transactions: Transactions
+    """Those between the two times of the change."""
+    cause: Cause | None
+    """None if no transaction has made the change, or if it cannot be separated from others."""
+    clones: int
+    """How many were asked."""
+
+
+def find_change(past: Past, cluster: str, query: str, since_us: int, until_us: int) -> Found:
+    """A time of 0 means no limit."""
     with progress() as show:
         now_us = past.now_us(cluster)
         until_us = min(until_us or now_us, now_us)
@@ -35,9 +59,42 @@ def find_change(
                 f" {format_time_us(start_us)} and at {format_time_us(until_us)}.{earlier} If it differed in"
                 " between, pass such a time as --since"
             )
-        show("Counting the transactions of the change")
-        with past.opened(State(cluster, change.old_us), State(cluster, change.new_us)) as sides:
-            return change, past.transactions_between(*sides), search.commits_asked
+        earlier_us = max(start_us, change.old_us - _SETTLED_US)
+        if (answer := search.state_at(earlier_us)[1]) != change.old and not answer.error:
+            notice(
+                f"the answer was still {answer_text(answer)} at {commit_time(earlier_us)}. If the mistake had several"
+                " transactions, this is its last one, and it was half done before. To find the previous one, add"
+                f" --until '{commit_time(change.old_us)}'"
+            )
+        show("Reading the transactions of the change")
+        flush, transactions = _read_flush(
+            past, Span(State(cluster, change.old_us), State(cluster, change.new_us))
+        )
+        cause = _find_cause(past, flush, lambda state: asker.answer_in(state) == change.new, now_us)
+        return Found(change, transactions, cause, asker.clones)
+
+
+def _read_flush(past: Past, span: Span) -> tuple[Flush, Transactions]:
+    with past.opened(*span) as (old, new):
+        try:
+            flush = flush_of(span, past.engine.read_log(old), partial(past.engine.read_log, new))
+        except Inseparable as error:
+            notice(f"the change cannot be traced to one transaction: {error}")
+            return Flush(span, [], []), past.transactions_between(old, new)
+    return flush, Transactions(len(flush.transactions))
+
+
+def _find_cause(past: Past, flush: Flush, is_changed: Callable[[State], bool], now_us: int) -> Cause | None:
+    """Bisect the flush. The answer is known to have changed after its last transaction."""
+    if not flush.transactions:
+        return None
+    try:
+        counts = range(1, len(flush.transactions))
+        index = bisect_left(counts, True, key=lambda count: is_changed(flush.state_after(past, count)))
+    except Inseparable as error:
+        notice(f"the change cannot be traced to one transaction: {error}")
+        return None
+    return Cause(flush.transactions[index], flush.before(index), flush.after(past, index, now_us))
 
 
 def searchable_from(cluster: str, earliest_us: int, until_us: int) -> int:
@@ -59,18 +116,21 @@ class _Asker:
 
     def __init__(self, past: Past, cluster: str, query: str, show: Update) -> None:
         self._past, self._cluster, self._query, self._show = past, cluster, query, show
-        self._is_repeatable = False
+        self.clones = 0
 
     def answer_at(self, time_us: int) -> Answer:
-        self._show(f"Asking {self._cluster} as of {format_time_us(time_us)}")
-        with self._past.opened(State(self._cluster, time_us)) as (clone,):
+        return self.answer_in(State(self._cluster, time_us))
+
+    def answer_in(self, state: State) -> Answer:
+        self._show(f"Asking {self._cluster} as of {format_time_us(state.time_us)}")
+        with self._past.opened(state) as (clone,):
             answer = self._ask(clone)
-            if not self._is_repeatable and self._ask(clone) != answer:
+            if not self.clones and self._ask(clone) != answer:
                 raise CommandFailed(
                     "the query gives different answers for the same data: remove functions such as now() and"
                     " random()"
                 )
-            self._is_repeatable = True
+        self.clones += 1
         return answer
 
     def _ask(self, clone: Server) -> Answer:

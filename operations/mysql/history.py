@@ -10,12 +10,14 @@ from pymysql.constants import ER
 
 from cluster.engines.mysql_names import quote_name
 from operations.history.engine import ANSWER_ROWS_MAX, Answer, Result, Server, Transactions
+from operations.mysql.binary_log import read_log as read_log
 from operations.mysql.connections import connect as connect
 from operations.mysql.connections import connect_as_user
 from operations.mysql.connections import execute as execute
 from operations.mysql.quoting import quote_text
 from operations.mysql.restore_table import restore_table as restore_table
 from operations.mysql.row_copy import float_defaults
+from operations.mysql.staging import roll_back_prepared as roll_back_prepared
 from operations.mysql.table_reader import MysqlReader, stored_database
 from operations.mysql.undo_dialect import MysqlUndo
 

@@ -13,10 +13,11 @@ from psycopg.types.string import TextLoader
 
 from operations.errors import CommandFailed
 from operations.history.engine import ANSWER_ROWS_MAX, Answer, Result, Server
-from operations.postgres import connections
+from operations.postgres import connections, staging
 from operations.postgres.connections import error_text as error_text
 from operations.postgres.table_reader import PostgresReader
 from operations.postgres.table_restore.restore_table import restore_table as restore_table
+from operations.postgres.transactions import read_log as read_log
 from operations.postgres.transactions import transactions_between as transactions_between
 from operations.postgres.undo_dialect import PostgresUndo
 from runtime.sql.environment import program_environment
@@ -26,6 +27,9 @@ undo_dialect: Final = PostgresUndo
 
 _NOT_ANSWERS: Final = ("08", "25", "53", "57", "58", "XX", "42601")
 """SQLSTATEs that say nothing about the data: a lost connection, a write, a lack of resources, a syntax error."""
+
+_WHOLE_DATABASE: Final = "SELECT FROM pg_database WHERE datname = %s AND datconnlimit <> -2"
+"""DROP DATABASE sets that limit before it deletes anything, and commits much later."""
 
 _ONLY_TEXT: Final = AdaptersMap()
 _ONLY_TEXT.register_loader(0, TextLoader)  # the loader of unknown types, which here are all types
@@ -48,7 +52,7 @@ def answer(server: Server, query: str) -> Answer:
         connection = connections.connect_as_user(server, _ONLY_TEXT)
     except psycopg.OperationalError:
         with connect(server._replace(login=server.login._replace(database="template1"))) as other:
-            if other.execute("SELECT FROM pg_database WHERE datname = %s", [server.login.database]).rowcount:
+            if other.execute(_WHOLE_DATABASE, [server.login.database]).rowcount:
                 raise
         return Answer(error=f'database "{server.login.database}" does not exist')
     with closing(connection):
@@ -78,6 +82,10 @@ def result(server: Server, statements: str, *, read_only: bool) -> Result:
 def reader(server: Server) -> Iterator[PostgresReader]:
     with connect(server) as connection:
         yield PostgresReader(connection)
+
+
+def roll_back_prepared(server: Server) -> int:
+    return staging.roll_back_prepared(connections.in_database(server, "template1"))
 
 
 def has_database(server: Server) -> bool:

@@ -1,20 +1,21 @@
-"""Counts the transactions between two temporary clones, from the commit records in their WAL.
+"""Lists and counts the transactions of temporary clones, from the commit records in their WAL.
 
 The commit log would not do, because it cannot tell a transaction from its savepoints.
 """
 
+from collections.abc import Sequence
 from contextlib import closing
 from typing import Final
 
 import psycopg
 
-from operations.history.engine import UNCOUNTED, Server, Transactions
+from operations.history.engine import UNCOUNTED, Inseparable, Log, Server, Transaction, Transactions
 from operations.postgres import connections
 from operations.reporting import notice
 
-_OLD_BYTES: Final = 16 << 20
-_NEW_BYTES: Final = 64 << 20
-"""How much of the end of each side's WAL is read."""
+_LAST_BYTES: Final = 16 << 20
+_BYTES_MAX: Final = 64 << 20
+"""How much of the end of the WAL is read without a position, and with one."""
 
 _PREPARE: Final = """
 SET LOCAL TimeZone = 'UTC';
@@ -32,30 +33,58 @@ SELECT min(('x' || substr(name, 9, 8))::bit(32)::bigint * 4294967296
 FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'
 """
 
-_COMMITS: Final = r"""
-SELECT count(*), (max(end_lsn) - '0/0')::bigint
+_RECORDS: Final = r"""
+SELECT CASE kind WHEN 'COMMIT' THEN xid::text WHEN 'COMMIT_PREPARED' THEN substring(description, '^\d+') END,
+       CASE manager WHEN 'Transaction' THEN
+           (extract(epoch FROM substring(description, '\d{4}-\d\d-\d\d [\d:.]+')::timestamptz) * 1000000)::bigint END,
+       (start_lsn - '0/0')::bigint
 FROM pg_temp.wal_records('0/0'::pg_lsn + %s::numeric, '0/0'::pg_lsn + %s::numeric)
-WHERE CASE WHEN manager = 'Transaction' AND kind IN ('COMMIT', 'COMMIT_PREPARED') THEN
-    extract(epoch FROM substring(description, '\d{4}-\d\d-\d\d [\d:.]+')::timestamptz) * 1000000 <= %s END
+WHERE manager = 'Transaction' AND kind IN ('COMMIT', 'COMMIT_PREPARED')
+   OR manager = 'XLOG' AND kind IN ('END_OF_RECOVERY', 'CHECKPOINT_SHUTDOWN')
 """
-"""Later commits than the clone's restore point are the clone's own."""
+"""The commits, and without a name the records that precede each run of a server."""
 
 
 def transactions_between(old: Server, new: Server) -> Transactions:
     try:
-        _, _, since = _commits(old, 0, _OLD_BYTES)
-        count, start, _ = _commits(new, since, _NEW_BYTES)
-    except psycopg.Error as error:  # for example, pg_walinspect is not installed
-        notice(f"the transactions of that span cannot be counted: {connections.error_text(error)}")
+        earlier = _read(old, 0)
+        since = earlier.transactions[-1].position + 1 if earlier.transactions else earlier.start
+        later = _read(new, since)
+    except Inseparable as error:
+        notice(f"the transactions of that span cannot be counted: {error}")
         return UNCOUNTED
-    return Transactions(count, is_exact=start == since)
+    return Transactions(len(later.transactions), is_exact=later.start == since)
 
 
-def _commits(server: Server, since: int, bytes_max: int) -> tuple[int, int, int]:
-    """Return the number of commits from the position `since` on, where the search began, and where the last ends."""
-    with closing(connections.connect(connections.in_database(server, "template1"))) as session:
-        session.execute(f"BEGIN; {_PREPARE}")
-        ((first, end),) = session.execute(_EXTENT).fetchall()
-        start = max(since, first, end - bytes_max)
-        ((count, last),) = session.execute(_COMMITS, [start, end, server.time_us]).fetchall()
-    return count, start, last or start
+def read_log(clone: Server, since: int = 0) -> Log:
+    log = _read(clone, since)
+    if since and log.start != since:
+        raise Inseparable("PostgreSQL no longer had that part of its WAL")
+    return log
+
+
+def _read(clone: Server, since: int) -> Log:
+    """Return as much of the log from `since` on as the clone has, within the limit."""
+    try:
+        with closing(connections.connect(connections.in_database(clone, "template1"))) as session:
+            session.execute(f"BEGIN; {_PREPARE}")
+            ((first, end),) = session.execute(_EXTENT).fetchall()
+            start = max(since, first, end - (_BYTES_MAX if since else _LAST_BYTES))
+            records = [Transaction(*each) for each in session.execute(_RECORDS, [start, end])]
+    except psycopg.Error as error:  # for example, pg_walinspect is not installed
+        raise Inseparable(f"the WAL cannot be read: {connections.error_text(error)}") from error
+    return Log(start, of_source(records, clone.time_us))
+
+
+def of_source(records: Sequence[Transaction], restore_point_us: int) -> list[Transaction]:
+    """Leave out the clone's own commits, which follow its first start.
+
+    The times alone cannot tell, because the engine's clock may differ from the volume's. Nor can the starts alone,
+    because both the source and the clone may have had several.
+    """
+    starts = [index for index, each in enumerate(records) if not each.name]
+    if not starts:
+        raise Inseparable("the WAL does not show where the clone has started")
+    older = (at for at in range(starts[-1]) if records[at].name and records[at].time_us <= restore_point_us)
+    last_older = max(older, default=-1)
+    return [each for each in records[: next(at for at in starts if at > last_older)] if each.name]

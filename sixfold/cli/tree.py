@@ -45,7 +45,7 @@ TREE: Final = {
         "backtrack": Entry("restore", "Rewind a cluster in place"),
         "restore": Entry("restore", "Create a cluster from a snapshot or a backup"),
         "restore-table": Entry("history", "Bring back one table"),
-        "when": Entry("history", "Find the commit that changed a query's answer"),
+        "when": Entry("history", "Find the transaction that changed a query's answer"),
         "diff": Entry("history", "Compare two points in time, clones or snapshots"),
         "undo": Entry("history", "Reverse a mistake, and keep later commits"),
         "import": Entry("importing", "Copy and follow a live database"),

@@ -1,20 +1,24 @@
 """`sixfold when`, `diff`, `undo` and `restore-table`: find a mistake, and take back only that."""
 
 import sys
+from functools import partial
 from typing import Annotated, Final
 
 import typer
 
 from operations.history.past import State, open_past
-from operations.history.queries import side_of
-from operations.history.search import answer_text, find_change
-from operations.reporting import command, notice
+from operations.history.queries import found_json
+from operations.history.search import find_change
+from operations.history.sides import Chosen, chosen_by_ids
+from operations.history.transactions import Span, parse_ids
+from operations.reporting import command
 from operations.times import parse_time_us
 from runtime.files.user_files import checked_utf8, chunks_of, decode_text
-from sixfold.display.output import console, json_result
+from sixfold.display.output import json_result
 from sixfold.history.diff import print_diff
 from sixfold.history.table_restore import restore_table_from
 from sixfold.history.undo import undo_span
+from sixfold.history.when import print_found
 from sixfold.options import (
     DEFAULT_DIR,
     AsJson,
@@ -30,6 +34,15 @@ from volume.ids import MAIN_VOLUME
 
 _DIFFERENT: Final = 3
 """The exit status with --exit-code. 1 and 2 mean errors."""
+
+_Transactions = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--transaction",
+        metavar="ID",
+        help="An ID from `when`, instead of times. Repeatable.",
+    ),
+]
 
 
 def when(
@@ -52,11 +65,10 @@ def when(
     control: Control = None,
     as_json: AsJson = False,
 ) -> None:
-    """Find the commit from which a query has its current answer.
+    """Find the transaction from which a query has its current answer.
 
-    The command bisects the history with temporary clones. An error, such as a
-    missing table, is an answer too. If the answer changes all the time, ask a
-    yes-or-no question, such as whether a certain row exists.
+    An error is an answer too. If the answer changes all the time, ask whether a
+    certain row exists.
 
     Example:
         sixfold when "SELECT count(*) FROM orders" --since '2 hours ago'
@@ -68,25 +80,9 @@ def when(
     if until_us and since_us > until_us:
         raise typer.BadParameter("--since must be before --until")
     with open_past(cluster, dir, control, database) as past:
-        change, transactions, clones = find_change(past, cluster, query, since_us, until_us)
-    old, new = side_of(change.old_us, change.old), side_of(change.new_us, change.new)
-    options = (*(("--database", database) if database else ()), "--at", old["time"], "--to", new["time"])
-    with json_result(
-        as_json, cluster=cluster, old=old, new=new, transactions=transactions._asdict(), clones=clones
-    ):
-        console.out(f"Until {old['time']}: {answer_text(change.old)}")
-        console.out(f"From  {new['time']}: {answer_text(change.new)}")
-        if transactions.exceeds(1):
-            notice(
-                f"this span has {transactions}, so the undo below refuses to run. Check the span with the diff"
-            )
-        for purpose, words in (
-            ("see", ("diff", *options)),
-            ("reverse", ("undo", *options, "--max-transactions", "1", "--merge")),
-        ):
-            console.out(
-                f"To {purpose} the change: {command(*words, dir=dir, control=control, cluster=cluster)}"
-            )
+        found = find_change(past, cluster, query, since_us, until_us)
+    with json_result(as_json, cluster=cluster, **found_json(found)):
+        print_found(found, database, partial(command, dir=dir, control=control, cluster=cluster))
 
 
 def diff(
@@ -105,6 +101,7 @@ def diff(
     ] = None,
     at: Annotated[str | None, typer.Option(metavar="TIME", help="The time of OLD. Default: now.")] = None,
     to: Annotated[str | None, typer.Option(metavar="TIME", help="The time of NEW. Default: now.")] = None,
+    transactions: _Transactions = None,
     tables: Tables = None,
     rows: Annotated[bool, typer.Option("--rows", help="Also print each changed row.")] = False,
     exit_code: Annotated[
@@ -118,28 +115,36 @@ def diff(
 ) -> None:
     """Compare the schema and the rows of two points in time, clones or snapshots.
 
-    Both sides are read from temporary clones, so the clusters' own instances do
-    no work. With --table, only rows are compared.
+    It reads temporary clones. With --table, only rows are compared.
 
     Example:
         sixfold diff --at '1 hour ago' --rows
         sixfold diff main dev
     """
-    if old is None and at is None:
-        raise typer.BadParameter("specify an earlier time with --at, or name a cluster or a snapshot")
+    ids = parse_ids(transactions or [])
+    if ids and (old, at, to) != (None, None, None):
+        raise typer.BadParameter(
+            "--transaction excludes OLD, NEW, --at and --to; name the cluster with --cluster"
+        )
+    if not ids and old is None and at is None:
+        raise typer.BadParameter(
+            "specify an earlier time with --at, or name a cluster, a snapshot or a --transaction"
+        )
     states = [
         State(resolve_cluster_name(context, name) if name else cluster, parse_time_us(time))
         for name, time in ((old, at), (new, to))
     ]
     with open_past(states[0].source, dir, control, database) as past:
-        differs = print_diff(past, states, tables or [], rows=rows, as_json=as_json)
+        chosen = chosen_by_ids(past, cluster, ids) if ids else Chosen([Span(*states)])
+        differs = print_diff(past, chosen, tables or [], rows=rows, as_json=as_json)
     if exit_code and differs:
         raise typer.Exit(_DIFFERENT)
 
 
 def undo(
-    at: Annotated[str, typer.Option(metavar="TIME", help="The last time before the mistake.")],
-    to: Annotated[str, typer.Option(metavar="TIME", help="The first time after the mistake.")],
+    transactions: _Transactions = None,
+    at: Annotated[str | None, typer.Option(metavar="TIME", help="The last time before the mistake.")] = None,
+    to: Annotated[str | None, typer.Option(metavar="TIME", help="The first time after the mistake.")] = None,
     tables: Tables = None,
     apply: Annotated[
         bool, typer.Option("--apply", help="Take a snapshot, and run the SQL in one transaction.")
@@ -160,23 +165,25 @@ def undo(
     control: Control = None,
     as_json: AsJson = False,
 ) -> None:
-    """Print or run the SQL that reverses all commits in a span. Later commits stay.
+    """Print or run the SQL that reverses transactions, or all commits in a span. Other commits stay.
 
-    `sixfold when` finds the span. If one of the rows has changed since, or a
+    If one of the rows has changed since, or a
     foreign key would break, nothing is changed. Dropped tables and columns
     return too.
 
     Example:
         sixfold undo --at 10:04:59 --to 10:05:01 --apply
     """
-    old, new = State(cluster, parse_time_us(at)), State(cluster, parse_time_us(to))
-    if old.time_us >= new.time_us:
+    ids = parse_ids(transactions or [])
+    if (at is None, to is None) != (bool(ids), bool(ids)):
+        raise typer.BadParameter("specify either --transaction, or both --at and --to")
+    span = Span(State(cluster, parse_time_us(at)), State(cluster, parse_time_us(to)))
+    if not ids and span.old.time_us >= span.new.time_us:
         raise typer.BadParameter("--at must be before --to")
     with open_past(cluster, dir, control, database) as past:
         undo_span(
             past,
-            old,
-            new,
+            chosen_by_ids(past, cluster, ids) if ids else Chosen([span]),
             tables or [],
             apply=apply,
             merge=merge,

@@ -82,7 +82,7 @@ def _undo_a_delete(cluster: Cluster, terminal: _Terminal) -> None:
     terminal.run("sql", "DELETE FROM orders WHERE id <= 900")
     terminal.run("sql", f"INSERT INTO orders VALUES {', '.join(f'({id})' for id in _LATER_ORDERS)}")
     found = terminal.run("when", "SELECT min(id) FROM orders", "--since", since, lines=2)
-    _, *undo = shlex.split(found.splitlines()[-1].partition(": ")[2])
+    _, *undo = shlex.split(found.splitlines()[3].partition(": ")[2])
     terminal.run(*undo, "--apply", lines=2)
     terminal.run("sql", "SELECT count(*) FROM orders", lines=3)
 

@@ -13,16 +13,21 @@ from operations.history.engine import Server
 from operations.history.past import Past, State
 from operations.history.queries import schema_diff
 from operations.history.selection import select_tables
+from operations.history.sides import Chosen, opened_sides
 from operations.times import format_time_us
 from sixfold.display.progress import ProgressLine
 
 
-def print_diff(past: Past, states: Sequence[State], tables: list[str], *, rows: bool, as_json: bool) -> bool:
+def print_diff(past: Past, chosen: Chosen, tables: list[str], *, rows: bool, as_json: bool) -> bool:
     """Compare the two states, and return whether they differ."""
     engine = past.engine
-    with past.opened(*states) as sides, engine.reader(sides[0]) as old, engine.reader(sides[1]) as new:
+    with (
+        opened_sides(past, chosen, tables, merge=True) as sides,
+        engine.reader(sides[0]) as old,
+        engine.reader(sides[1]) as new,
+    ):
         only, notices = select_tables(engine, sides, (old, new), tables)
-        output = (_JsonOutput if as_json else _TextOutput)(states, sides)
+        output = (_JsonOutput if as_json else _TextOutput)(chosen.spans[0], sides)
         schema = [] if tables else schema_diff(engine, *sides)
         output.begin(schema, notices)
         differences, compared = _compare_rows(old, new, only, output if rows else None)

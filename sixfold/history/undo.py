@@ -14,8 +14,9 @@ from operations.comparison.text import difference_json, printable, summary_lines
 from operations.deployment.control_client import SLOW_S_MAX
 from operations.errors import CommandFailed
 from operations.history.engine import Transactions
-from operations.history.past import Past, State
+from operations.history.past import Past
 from operations.history.selection import select_tables
+from operations.history.sides import Chosen, opened_sides
 from operations.history.undo_run import UndoRun
 from operations.history.undo_script import UndoScript
 from operations.reporting import command, notice
@@ -29,8 +30,7 @@ from volume.errors import VolumeError
 
 def undo_span(
     past: Past,
-    old: State,
-    new: State,
+    chosen: Chosen,
     tables: list[str],
     *,
     apply: bool,
@@ -39,9 +39,10 @@ def undo_span(
     max_transactions: int | None,
     as_json: bool,
 ) -> None:
+    cluster = chosen.cluster
     with ExitStack() as stack:
         script, differences, transactions = _prepare(
-            past, old, new, tables, max_transactions, stack, merge=merge
+            past, chosen, tables, max_transactions, stack, merge=merge
         )
         with text_output(as_json=as_json or not apply):
             print_lines(summary_lines(differences))
@@ -49,7 +50,7 @@ def undo_span(
                 console.out("No rows changed in that span.")
             _report_conflicts(script, merge=merge, skip=skip_changed)
             print_lines([printable(f"The undo also restores {each}.") for each in script.related])
-            snapshot = _apply(past, old.source, script) if apply and not script.is_empty else ""
+            snapshot = _apply(past, cluster, script) if apply and not script.is_empty else ""
             if snapshot:
                 console.out(
                     f"Reversed the changes of {counted(script.rows, 'row')}. Later commits were kept."
@@ -60,7 +61,7 @@ def undo_span(
                 console.out("Nothing was changed. Add --apply to run the SQL.")
             console.out(f"{script.compared} The span has {transactions}.")
         result = {
-            "cluster": old.source,
+            "cluster": cluster,
             "tables": list(map(difference_json, differences)),
             "compared": asdict(script.compared),
             "transactions": transactions._asdict(),
@@ -77,17 +78,16 @@ def undo_span(
 
 def _prepare(
     past: Past,
-    old: State,
-    new: State,
+    chosen: Chosen,
     tables: list[str],
     max_transactions: int | None,
     stack: ExitStack,
     *,
     merge: bool,
 ) -> tuple[UndoScript, list[TableDifference], Transactions]:
-    engine, writer = past.engine, past.writer_of(old.source)
+    engine, writer = past.engine, past.writer_of(chosen.cluster)
     with (
-        past.opened(old, new) as sides,
+        opened_sides(past, chosen, tables, merge=merge) as sides,
         engine.reader(sides[0]) as before,
         engine.reader(sides[1]) as after,
         engine.reader(writer) as live,
@@ -95,7 +95,7 @@ def _prepare(
     ):
         if len({each.login.database for each in (*sides, writer)}) > 1:
             raise CommandFailed("the default database was dropped or renamed: choose one with --database")
-        transactions = past.transactions_between(*sides)
+        transactions = chosen.transactions(past, sides)
         if max_transactions and transactions.exceeds(max_transactions):
             raise CommandFailed(
                 f"nothing was undone, because that span has {transactions}, and an undo reverses all of them."

@@ -32,7 +32,7 @@ def test_a_deletion_is_found_and_shown(cluster, tmp_path):
         browser.screenshot("when")
         browser.press("Show what changed")
         browser.sees("#changes", "public.lost 0 0 3")
-        browser.sees("#changes", "sixfold undo --cluster main --at")
+        browser.sees("#changes", "sixfold undo --cluster main --transaction")
 
         cluster.must("sql", "DROP TABLE lost")
         browser.press("Compare with now")

@@ -7,9 +7,9 @@ import signal
 import subprocess
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 
 import pytest
@@ -18,10 +18,18 @@ from cluster.engine import EngineName
 from operations.deployment.control_client import ControlClient
 from sixfold.testing.commands import SIXFOLD
 from sixfold.testing.drivers import DRIVERS, rows
+from tests.harness.busy_histories import Ending, Work, begin, check_undo, execute, plain_session
 from tests.harness.random_histories import RandomHistory, run_transactions
 from tests.harness.real_cluster import Cluster
 
 pytestmark = pytest.mark.long
+
+SEEDS = (0,)
+
+_SETTINGS = {
+    EngineName.POSTGRES: ("--set", "max_prepared_transactions=10"),
+    EngineName.MYSQL: ("--set", "binlog_group_commit_sync_delay=50000"),  # so that commits share a flush
+}
 
 _SHOP = [
     "DROP TABLE IF EXISTS orders, customers, old_orders",
@@ -38,15 +46,50 @@ _SHOP = [
 def deployment(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     cluster = Cluster(tmp_path_factory.mktemp("undo"), deadline_s=600, engine=request.param)
     try:
-        cluster.must("up", "--detach", "--base-port", str(cluster.port), "--engine", request.param)
+        cluster.must(
+            "up",
+            "--detach",
+            "--base-port",
+            str(cluster.port),
+            "--engine",
+            request.param,
+            *_SETTINGS[request.param],
+        )
         yield cluster
     finally:
         cluster.down()
 
 
+class _Subject:
+    """The cluster, as `check_undo` needs it."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        scheme = "mysql" if cluster.engine is EngineName.MYSQL else "postgresql"
+        self.name, self.run = cluster.engine, cluster.run
+        self.url = f"{scheme}://sixfold@127.0.0.1:{cluster.port}/main"
+
+    def record(self) -> None:
+        """Every commit is a point of the history."""
+
+    def commit_together(self, endings: Sequence[Ending]) -> None:
+        ready = threading.Barrier(len(endings), timeout=60)
+
+        def commit(ending: Ending) -> None:
+            if self.name is EngineName.POSTGRES:
+                waits = "off" if ending.is_asynchronous else "on"
+                execute(
+                    ending.session,
+                    f"SET commit_delay = 100000; SET commit_siblings = 0; SET synchronous_commit = {waits}",
+                )
+            ready.wait()
+            execute(ending.session, ending.statement)
+
+        with ThreadPoolExecutor(len(endings)) as clients:
+            list(clients.map(commit, endings))
+
+
 def _connect(cluster: Cluster):
-    scheme = "mysql" if cluster.engine is EngineName.MYSQL else "postgresql"
-    return DRIVERS[cluster.engine].connect(f"{scheme}://sixfold@127.0.0.1:{cluster.port}/main")
+    return DRIVERS[cluster.engine].connect(_Subject(cluster).url)
 
 
 @pytest.fixture
@@ -73,24 +116,41 @@ def _refusal(cluster: Cluster, *arguments: str) -> str:
     return result.stderr
 
 
-def test_when_finds_the_bad_transaction_and_undo_removes_only_that(deployment: Cluster, session) -> None:
-    for seed in range(int(os.environ.get("SIXFOLD_TEST_SEEDS", "1"))):
-        without = RandomHistory(deployment.engine, seed, f"without{seed}")
-        run_transactions(session, without.setup, *without.earlier, *without.later)
-        history = RandomHistory(deployment.engine, seed, f"with{seed}")
-        run_transactions(session, history.setup)
-        since = _now()
-        run_transactions(session, *history.earlier)
-        began_s = time.time()
-        run_transactions(session, history.bad)
-        ended_s = time.time()
-        run_transactions(session, *history.later)
+def test_when_finds_the_bad_transaction_and_undo_removes_only_that(
+    deployment: Cluster, session, history_seed: int
+) -> None:
+    without = RandomHistory(deployment.engine, history_seed, f"without{history_seed}")
+    run_transactions(session, without.setup, *without.earlier, *without.later)
+    history = RandomHistory(deployment.engine, history_seed, f"with{history_seed}")
+    run_transactions(session, history.setup)
+    since = _now()
+    run_transactions(session, *history.earlier)
+    began_s = time.time()
+    run_transactions(session, history.bad)
+    ended_s = time.time()
+    run_transactions(session, *history.later)
 
-        found = json.loads(deployment.must("when", history.question, "--since", since, "--json"))
-        assert began_s < found["new"]["time_s"] < ended_s
-        assert found["old"]["rows"] == [["0"]]
-        deployment.must("undo", "--at", found["old"]["time"], "--to", found["new"]["time"], "--apply")
-        assert history.contents(session) == without.contents(session)
+    found = json.loads(deployment.must("when", history.question, "--since", since, "--json"))
+    assert began_s < found["new"]["time_s"] < ended_s
+    assert found["old"]["rows"] == [["0"]]
+    deployment.must("undo", "--at", found["old"]["time"], "--to", found["new"]["time"], "--apply")
+    assert history.contents(session) == without.contents(session)
+
+
+@pytest.fixture(scope="module")
+def plain(deployment: Cluster) -> Iterator:
+    with plain_session(deployment.engine) as opened:
+        yield opened
+
+
+def test_undo_among_eight_clients_equals_a_plain_server(
+    deployment: Cluster, plain, history_seed: int, record_property
+) -> None:
+    with closing(_connect(deployment)) as session:
+        execute(session, _SHOP[0])
+    record_property("shared_flush", check_undo(_Subject(deployment), plain, history_seed))
+    for each in _names(deployment, "before-undo"):
+        deployment.must("snapshots", "delete", each)
 
 
 def _printed_undo(cluster: Cluster, question: str, since: str) -> list[str]:
@@ -131,21 +191,23 @@ def test_undo_refuses_more_transactions_than_its_limit(deployment: Cluster, sess
 
 
 def test_the_printed_undo_keeps_the_commits_that_share_the_flush(deployment: Cluster, session) -> None:
-    since, committing = _now(), threading.Barrier(12)
-
-    def commit(statement: str) -> None:
-        with closing(_connect(deployment)) as client, client.cursor() as cursor:
-            cursor.execute("BEGIN")
-            cursor.execute(statement)
-            committing.wait()
-            cursor.execute("COMMIT")
-
-    with ThreadPoolExecutor(committing.parties) as clients:
-        others = ["INSERT INTO orders (customer) VALUES (2)"] * (committing.parties - 1)
-        list(clients.map(commit, [*others[:5], "DELETE FROM orders WHERE id = 1", *others[5:]]))
-    result = deployment.run(*_printed_undo(deployment, "SELECT count(*) FROM orders WHERE id = 1", since))
-    assert result.returncode == 0 or "transactions, and an undo reverses all of them" in result.stderr
-    assert rows(session, "SELECT count(*) FROM orders WHERE id > 3") == [(len(others),)]
+    others = ["INSERT INTO orders (customer) VALUES (2)"] * 11
+    since, statements = _now(), [*others[:5], "DELETE FROM orders WHERE id = 1", *others[5:]]
+    with ExitStack() as stack:
+        clients = [(stack.enter_context(closing(_connect(deployment))), Work([each])) for each in statements]
+        _Subject(deployment).commit_together(
+            [Ending(it, begin(deployment.engine, it, work)) for it, work in clients]
+        )
+    question = "SELECT count(*) FROM orders WHERE id = 1"
+    found = json.loads(deployment.must("when", question, "--since", since, "--json"))
+    assert found["transactions"]["committed"] > 1
+    neighbor = min(
+        found["before"] + found["after"], key=lambda it: abs(it["time_s"] - found["transaction"]["time_s"])
+    )
+    [table] = json.loads(deployment.must("diff", "--transaction", neighbor["id"], "--json"))["tables"]
+    assert (table["inserted"], table["deleted"]) == (1, 0)
+    deployment.must("undo", "--transaction", found["transaction"]["id"], "--merge", "--apply")
+    assert rows(session, "SELECT count(*) FROM orders") == [(3 + len(others),)]
 
 
 def test_diff_and_undo_of_a_cascade(deployment: Cluster, session) -> None:
@@ -180,7 +242,7 @@ def test_a_dropped_table_is_found_and_restored(deployment: Cluster, session) -> 
     assert printed[0].endswith(": 3")
     assert "ERROR" in printed[1]
     _, *undo = shlex.split(printed[3].partition(": ")[2])
-    assert "restore-table" in _refusal(deployment, *undo)
+    assert "CREATE TABLE" in deployment.must(*undo)
     changes = deployment.must("diff", "intact", "main")
     assert "\n-CREATE TABLE " in changes
     assert "orders  3 deleted, table dropped" in changes

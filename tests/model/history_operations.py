@@ -1,6 +1,7 @@
 """`when`, `diff`, `undo` and `restore-table` in the model-based test. Each starts several temporary clones."""
 
 import json
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Any
 
@@ -74,6 +75,36 @@ def undo(world: World) -> None:
     world.write(region, name)
     expected = before | (cluster.rows - after)
     words = ("undo", "--cluster", name, "--at", at, "--to", to, "--apply")
+    _apply_undo(world, region, name, words, expected)
+
+
+@operation(0.5, LONG_WEIGHTS)
+def undo_transactions(world: World) -> None:
+    """Find two DELETEs, and undo them by their IDs. An INSERT between them and a later one stay."""
+    region, name, cluster = _writable_cluster(world)
+    world.write(region, name)
+    since, victims = datetime.now(UTC).isoformat(), set(world.rng.sample(sorted(cluster.rows), 2))
+    for victim in victims:
+        world.write(region, name, delete=victim)
+        world.write(region, name)
+    chosen = ["--cluster", name]
+    for victim in victims:
+        question = f"SELECT count(*) FROM numbers WHERE id = {victim}"
+        found = _result(
+            world.command(region, "when", question, "--cluster", name, "--since", since, "--json")
+        )
+        if not found["transaction"]:
+            raise Violation("no transaction", f"`when` names none for the DELETE of {victim}")
+        chosen += ["--transaction", found["transaction"]["id"]]
+    tables = _result(world.command(region, "diff", *chosen, "--table", "numbers", "--json"))["tables"]
+    if [(each["inserted"], each["deleted"]) for each in tables] != [(0, 2)]:
+        raise Violation("wrong diff", f"two DELETEs have changed {tables}")
+    _apply_undo(world, region, name, ("undo", *chosen, "--merge", "--apply"), cluster.rows | victims)
+
+
+def _apply_undo(
+    world: World, region: Deployment, name: str, words: Sequence[str], expected: frozenset[int]
+) -> None:
     world.command(region, *words, done=lambda: region.rows(name) == expected)
     world.expect(region, name, expected)
     snapshots = [each for each in region.listed() if each.startswith("before-undo-")]

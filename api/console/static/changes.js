@@ -1,4 +1,4 @@
-// Finds the commit that changed a query's answer, and shows what changed between two times.
+// Finds the transaction that changed a query's answer, and shows what changed between two times.
 
 import { byId, h, table } from "./dom.js";
 import { act } from "./server.js";
@@ -28,17 +28,36 @@ const answerText = ({ rows, error }) =>
 export function findChange(cluster, sql, time_s) {
   request("when", { cluster, sql, time_s }, "Searching the history with temporary clones…", (found) => {
     const line = (label, side) => h("tr", {}, h("td", {}, `${label} ${side.time}`), h("td", {}, answerText(side)));
-    const undo = h("pre", {}, `sixfold undo --cluster ${cluster} --at '${found.old.time}' --to '${found.new.time}' --max-transactions 1 --merge`);
-    const { committed, is_exact } = found.transactions ?? {};
-    const shared = `This span has ${is_exact ? committed : "an unknown number of"} transactions, so the undo refuses to run.`;
-    const onclick = () => compare(cluster, found.old.time_s, found.new.time_s, undo);
-    return [
-      table("The change", ["Time", "Answer"], [line("Until", found.old), line("From", found.new)]),
-      ...(is_exact && committed <= 1 ? [] : [h("p", {}, shared)]),
-      undo,
-      h("button", { id: "show-change", onclick }, "Show what changed"),
-    ];
+    const answers = table("The change", ["Time", "Answer"], [line("Until", found.old), line("From", found.new)]);
+    return [answers, ...(found.transaction ? ofTransaction(cluster, found) : ofSpan(cluster, found))];
   });
+}
+
+const undoCommand = (cluster, options) => h("pre", {}, `sixfold undo --cluster ${cluster} ${options} --merge`);
+
+function ofTransaction(cluster, { transaction, before, after }) {
+  const undo = ({ id }) => undoCommand(cluster, `--transaction ${id}`);
+  const show = (each) => () => showDiff({ cluster, transaction: each.id }, undo(each));
+  const row = (label) => (each) =>
+    h("tr", {}, [label, each.time, each.id, h("button", { onclick: show(each) }, "Show")].map((cell) => h("td", {}, cell)));
+  const rows = [...before.map(row("Before")), row("The change")(transaction), ...after.map(row("After"))];
+  return [
+    table("Transactions in commit order", ["Transaction", "Time", "ID", "Changes"], rows),
+    undo(transaction),
+    h("button", { id: "show-change", onclick: show(transaction) }, "Show what changed"),
+  ];
+}
+
+function ofSpan(cluster, found) {
+  const undo = undoCommand(cluster, `--at '${found.old.time}' --to '${found.new.time}' --max-transactions 1`);
+  const { committed, is_exact } = found.transactions ?? {};
+  const shared = `This span has ${is_exact ? committed : "an unknown number of"} transactions, so the undo refuses to run.`;
+  const onclick = () => showDiff({ cluster, time_s: found.old.time_s, to_s: found.new.time_s }, undo);
+  return [
+    ...(is_exact && committed <= 1 ? [] : [h("p", {}, shared)]),
+    undo,
+    h("button", { id: "show-change", onclick }, "Show what changed"),
+  ];
 }
 
 function tableRow({ schema, table: name, inserted, updated, deleted, only_in, columns_differ, also_changed = [] }) {
@@ -47,9 +66,12 @@ function tableRow({ schema, table: name, inserted, updated, deleted, only_in, co
   return h("tr", {}, [`${schema}.${name}${note}`, inserted, updated, deleted].map((each) => h("td", {}, each)));
 }
 
-/** `to_s`: 0 for now. `footer` is shown below the result. */
-export function compare(cluster, time_s, to_s = 0, footer = null) {
-  request("diff", { cluster, time_s, to_s }, "Comparing two temporary clones…", ({ schema, tables }) => [
+/** Compares the cluster at that time with its current state. */
+export const compare = (cluster, time_s) => showDiff({ cluster, time_s }, null);
+
+/** `footer` is shown below the result. */
+function showDiff(fields, footer) {
+  request("diff", fields, "Comparing two temporary clones…", ({ schema, tables }) => [
     schema && h("pre", {}, schema),
     tables.length ? table("Changed rows", ["Table", "Inserted", "Updated", "Deleted"], tables.map(tableRow)) : h("p", {}, "No rows differ."),
     footer,

@@ -38,11 +38,15 @@ def test_the_neighbouring_commits_are_found(gaps: list[int], data: st.DataObject
 
 
 def test_a_million_commits_need_about_twenty_clones() -> None:
-    search = Bisection(
-        lambda time_us: Commit(0, time_us // 86_400 * 86_400), lambda time_us: time_us >= 86_400_000
-    )
+    asked = []
+
+    def answer_at(time_us: int) -> bool:
+        asked.append(time_us)
+        return time_us >= 86_400_000
+
+    search = Bisection(lambda time_us: Commit(0, time_us // 86_400 * 86_400), answer_at)
     assert search.between(0, _DAY_US).new_us == 86_400_000
-    assert search.commits_asked <= 23
+    assert len(asked) <= 23
 
 
 def test_looking_back_finds_a_row_that_came_and_went() -> None:

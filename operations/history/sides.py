@@ -1,0 +1,78 @@
+"""Opens the two states that `diff` and `undo` compare: those of a span of time, or around chosen transactions."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from typing import NamedTuple
+
+from operations.comparison.text import printable
+from operations.errors import CommandFailed
+from operations.history.engine import Server, Transactions
+from operations.history.past import Past
+from operations.history.selection import select_tables
+from operations.history.transactions import Span, TransactionId, spans_of
+from operations.history.undo_run import UndoRun
+from operations.history.undo_script import UndoScript
+from operations.reporting import notice
+
+
+class Chosen(NamedTuple):
+    """A part of the history."""
+
+    spans: Sequence[Span]
+    """In commit order. Other transactions lie between two of them."""
+    named: int = 0
+    """The number of transactions, if the user has chosen them by their IDs."""
+
+    @property
+    def cluster(self) -> str:
+        return self.spans[0].old.source
+
+    def transactions(self, past: Past, sides: Sequence[Server]) -> Transactions:
+        return Transactions(self.named) if self.named else past.transactions_between(*sides)
+
+
+def chosen_by_ids(past: Past, cluster: str, ids: Sequence[TransactionId]) -> Chosen:
+    return Chosen(spans_of(past, cluster, ids), len(ids))
+
+
+@contextmanager
+def opened_sides(past: Past, chosen: Chosen, tables: Sequence[str], *, merge: bool) -> Iterator[list[Server]]:
+    """Yield two temporary clones that differ by the chosen part.
+
+    They are those of the last span. The earlier spans are reversed in the older clone, so that one undo covers all.
+    """
+    *earlier, last = chosen.spans
+    with past.opened(*last) as (old, new):
+        for span in reversed(earlier):
+            old = old._replace(time_us=_reverse_in(old, past, span, tables, merge=merge))
+        yield [old, new]
+
+
+def _reverse_in(clone: Server, past: Past, span: Span, tables: Sequence[str], *, merge: bool) -> int:
+    """Undo the span in the clone, and return the time at which it begins."""
+    engine = past.engine
+    with ExitStack() as stack:
+        with (
+            past.opened(*span) as sides,
+            engine.reader(sides[0]) as old,
+            engine.reader(sides[1]) as new,
+            engine.reader(clone) as live,
+        ):
+            script = stack.enter_context(
+                closing(UndoScript(engine.undo_dialect(old, new, live), live, merge=merge))
+            )
+            script.build(old, new, select_tables(engine, sides, (old, new), tables)[0], source=sides[0])
+            if engine.schema_text(sides[0]) != engine.schema_text(sides[1]):
+                notice(
+                    "one of the earlier transactions changed the schema. Only its dropped tables and columns count"
+                    " here; `sixfold diff` with that transaction alone shows the rest"
+                )
+        if script.conflicts:
+            raise CommandFailed(
+                f"a transaction between the chosen ones changed the same rows: {script.changed_again}. Choose it"
+                " too, or take one transaction at a time, the newest first"
+            )
+        for each in script.notices:
+            notice(printable(each))
+        UndoRun(engine, clone, script).run()
+    return sides[0].time_us
