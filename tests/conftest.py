@@ -10,7 +10,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from xdist.scheduler import LoadFileScheduling
 
-pytest_plugins = ["tests.harness.seeds", "tests.harness.shared_deployment", "tests.harness.shares"]
+pytest_plugins = ["tests.harness.history_seeds", "tests.harness.shared_deployment", "tests.harness.shares"]
 
 _CLIENTS: Final = "tests/clients/"
 _AWS: Final = "tests/aws/"

@@ -61,7 +61,14 @@ def _reverse_in(clone: Server, past: Past, span: Span, tables: Sequence[str], *,
             script = stack.enter_context(
                 closing(UndoScript(engine.undo_dialect(old, new, live), live, merge=merge))
             )
-            script.build(old, new, select_tables(engine, sides, (old, new), tables)[0], source=sides[0])
+            only, _ = select_tables(engine, sides, (old, new), tables)
+            try:
+                script.build(old, new, only, source=sides[0])
+            except CommandFailed as error:
+                raise CommandFailed(
+                    f"{error}. That concerns a past state between the chosen transactions, so take one transaction"
+                    " at a time, the newest first"
+                ) from error
             if engine.schema_text(sides[0]) != engine.schema_text(sides[1]):
                 notice(
                     "one of the earlier transactions changed the schema. Only its dropped tables and columns count"

@@ -98,6 +98,8 @@ class Merge:
         self.conflicting_columns: set[str] = set()
         self.gone = 0
         """How many rows that the span updated have been deleted since."""
+        self.vanished: list[Row] = []
+        """The rows that the span inserted, and that no longer exist under their key."""
         self.filled: set[str] = set()
         """The lost columns that get a value."""
         self.without_value: list[_Values] = []
@@ -137,10 +139,7 @@ class Merge:
                 self._inserted.append(change)
                 self._restores(change.row, self._target.lost)
             elif not old or not _agree(old, new):
-                if self._by_column or (self._resumes and not old):
-                    self.gone += bool(old)
-                else:
-                    self.conflicts.append(change)
+                self._plan_missing(change)
         elif not change.old:
             if _agree(new, now):
                 self._deleted.append(RowChange(None, row))
@@ -151,6 +150,16 @@ class Merge:
             self._plan_update(change, row, old, new, now)
         else:
             self.conflicts.append(change)
+
+    def _plan_missing(self, change: RowChange) -> None:
+        if self._resumes and not change.old:
+            return  # an earlier run has deleted it
+        if not self._by_column:
+            self.conflicts.append(change)
+        elif change.old:
+            self.gone += 1
+        else:
+            self.vanished.append(change.row)
 
     def _kept(self, values: _Values) -> Iterator[str]:
         return (each for each in values if each not in self._target.lost)

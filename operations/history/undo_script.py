@@ -7,7 +7,7 @@ Dropped tables and columns are created before that, and get their constraints an
 """
 
 import json
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from tempfile import SpooledTemporaryFile
@@ -50,6 +50,10 @@ class RowList:
                 describe_row(table, row._replace(values=values), table.key or table.names, width=40)
             )
 
+    def extend(self, other: "RowList") -> None:
+        self.count += other.count
+        self.first = (self.first + other.first)[:_ROWS_NAMED]
+
     def __str__(self) -> str:
         return ", ".join(self.first) + (", ..." if self.count > len(self.first) else "")
 
@@ -74,6 +78,7 @@ class UndoScript:
         self._resumes = False
         """Whether something that the span dropped exists again, so that an earlier run may have committed."""
         self._gone = Counter[TableName]()
+        self._vanished = defaultdict[TableName, RowList](RowList)
         self._filled: set[ColumnName] = set()
         self._without_value: dict[ColumnName, RowList] = {}
         self.schema = SchemaScript()
@@ -150,6 +155,10 @@ class UndoScript:
         if restore:
             self._add_schema(restore)
         self._check_added_columns(differences)
+        # A changed key looks like a deleted and an inserted row, so the old row may be one that a later commit removed.
+        for each in differences:
+            if each.deleted:
+                self.changed_again.extend(self._vanished[each.name])
         self._finish(self._live_tables if only is None else only)
         return differences
 
@@ -330,6 +339,8 @@ class UndoScript:
             statements = merge.statements(self._foreign_keys)
             self.conflicting_columns |= merge.conflicting_columns
             self._gone[table.name] += merge.gone
+            for row in merge.vanished:
+                self._vanished[table.name].add(table, row)
             self._filled |= {(table.name, each) for each in merge.filled}
             for values in merge.without_value:
                 self._note_later_row(values)

@@ -167,9 +167,8 @@ def undo(
 ) -> None:
     """Print or run the SQL that reverses transactions, or all commits in a span. Other commits stay.
 
-    If one of the rows has changed since, or a
-    foreign key would break, nothing is changed. Dropped tables and columns
-    return too.
+    If one of the rows has changed since, or a foreign key would break, nothing
+    is changed. Dropped tables and columns return too.
 
     Example:
         sixfold undo --at 10:04:59 --to 10:05:01 --apply

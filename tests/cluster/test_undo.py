@@ -172,8 +172,12 @@ def test_savepoints_and_rollbacks_do_not_count_as_transactions(deployment: Clust
         *map(wide.format, range(1, 9)),
     ]
     run_transactions(session, mistake, ["INSERT INTO orders (customer) VALUES (2)"])
-    undo = _printed_undo(deployment, "SELECT count(*) FROM orders WHERE id = 1", since)
-    assert "The span has 1 transaction." in deployment.must(*undo)
+    question = "SELECT count(*) FROM orders WHERE id = 1"
+    found = json.loads(deployment.must("when", question, "--since", since, "--json"))
+    span = "--at", found["old"]["time"], "--to", found["new"]["time"]
+    assert "The span has 1 transaction." in deployment.must(
+        "undo", *span, "--max-transactions", "1", "--apply"
+    )
     assert rows(session, "SELECT count(*) FROM orders UNION ALL SELECT count(*) FROM customers") == [
         (5,),
         (2,),
@@ -206,7 +210,7 @@ def test_the_printed_undo_keeps_the_commits_that_share_the_flush(deployment: Clu
     )
     [table] = json.loads(deployment.must("diff", "--transaction", neighbor["id"], "--json"))["tables"]
     assert (table["inserted"], table["deleted"]) == (1, 0)
-    deployment.must("undo", "--transaction", found["transaction"]["id"], "--merge", "--apply")
+    deployment.must(*_printed_undo(deployment, question, since))
     assert rows(session, "SELECT count(*) FROM orders") == [(3 + len(others),)]
 
 

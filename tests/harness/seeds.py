@@ -1,17 +1,9 @@
-"""The option --seeds. A test with the argument `history_seed` runs once for each, or else for its module's `SEEDS`."""
+"""Seeds of random tests: CI runs the first few, and `make test-long` runs the others."""
 
 import pytest
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--seeds", metavar="N", help="run N random histories, or those of FIRST-LAST")
-
-
-def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    if "history_seed" not in metafunc.fixturenames:
-        return
-    seeds = metafunc.module.SEEDS
-    if chosen := metafunc.config.getoption("seeds"):
-        first, _, last = chosen.partition("-")
-        seeds = range(int(first), int(last) + 1) if last else range(int(first))
-    metafunc.parametrize("history_seed", seeds)
+def seeds(count: int, *, by_default: int) -> list[object]:
+    """Values for `pytest.mark.parametrize`."""
+    long = (pytest.param(seed, marks=pytest.mark.long) for seed in range(by_default, count))
+    return [*range(by_default), *long]

@@ -43,6 +43,24 @@ def test_without_merge_any_later_change_is_a_conflict(database) -> None:
     assert database.undo_script(*span).conflicts == 3
 
 
+@pytest.mark.parametrize(
+    "later", ["DELETE FROM users WHERE id = 11", "UPDATE users SET id = 21 WHERE id = 11"]
+)
+def test_a_row_whose_key_changed_twice_is_a_conflict(database, later: str) -> None:
+    database.run(*_USERS)
+    span = database.mistake("UPDATE users SET id = 11, email = NULL WHERE id = 1")
+    database.run(later)
+    assert database.undo_script(*span, merge=True).first_conflicts == ["s.users (id = '11')"]
+
+
+def test_an_inserted_row_that_was_deleted_since_is_no_conflict(database) -> None:
+    database.run(*_USERS)
+    span = database.mistake("INSERT INTO users (id) VALUES (4), (5)")
+    database.run("DELETE FROM users WHERE id = 4")
+    script = database.undo_script(*span, merge=True)
+    assert (script.conflicts, database.apply(script), len(_users(database))) == (0, "", 3)
+
+
 def test_inserted_and_deleted_rows_are_merged_too(database) -> None:
     database.run(*_USERS)
     span = database.mistake(
@@ -52,7 +70,7 @@ def test_inserted_and_deleted_rows_are_merged_too(database) -> None:
     )
     database.run("DELETE FROM users WHERE id IN (2, 4)", "UPDATE users SET logins = 1 WHERE id = 5")
     script = database.undo_script(*span, merge=True)
-    assert script.first_conflicts == ["s.users (id = '5')"]
+    assert script.first_conflicts == ["s.users (id = '5')", "s.users (id = '4')"]
     assert script.notices == [
         "1 row of s.users that the span changed and a later commit deleted will not return"
     ]
