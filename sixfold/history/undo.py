@@ -144,6 +144,8 @@ def _report_conflicts(script: UndoScript, *, merge: bool, skip: bool) -> None:
             f" {merging}{advice}"
         )
     console.out(f"{verb} {counted(rows.count, 'row')} that changed again {later}: {rows}")
+    if not merge:
+        notice("--merge would also undo those in which only other columns changed.")
 
 
 def _apply(past: Past, cluster: str, script: UndoScript) -> str:
