@@ -19,6 +19,7 @@ from storage_node.native_reads import NativeReads
 from storage_node.rpc.read_stream import Declined
 from storage_node.rpc.read_thread import ServerSettings, Turn
 from storage_node.segment.memory_table import MemoryTable
+from storage_node.store import read_views
 from storage_node.store.read_views import ReadView, ReadViews
 from tests.simulation.read_twin import ReadTwin
 from tests.unit.storage_node.random_segment import RandomSegment, pages_in, versions_in
@@ -148,6 +149,29 @@ async def test_a_filter_spares_the_index_of_a_delta_without_the_page(tmp_path: P
         segment.layer_files()[-1].write_bytes(b"")
         assert pages_in(both.in_c(absent.SerializeToString()), absent) == segment.expected(absent)
         assert isinstance(both.in_c(present.SerializeToString()), Declined)
+
+
+async def test_a_segment_that_is_read_releases_the_layers_of_its_history(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(read_views, "_TICK_S", 3600.0)
+    async with _served(tmp_path) as (segment, both):
+
+        def shared_after(ticks: int, *requests: pb.ReadPagesRequest) -> int:
+            for _ in range(ticks):
+                for request in requests:
+                    assert both.views.publish_for(segment.store, request)
+                    assert both.compare(request) == segment.expected(request)
+                both.views._tick()
+            return len(segment.open_layer_files()) - len(segment.layer_files())
+
+        await segment.flush()
+        snapshot = segment.request(epoch=0)
+        assert shared_after(1, snapshot) == 2
+        await segment.compact()
+        assert shared_after(read_views._UNUSED_TICKS + 1, segment.request(), snapshot) == 3
+        await segment.store.save()  # withdraws the views
+        assert shared_after(read_views._UNUSED_TICKS - 1, segment.request()) == 3
+        assert shared_after(1, segment.request()) == 1
+        assert shared_after(1, snapshot) == 3
 
 
 async def test_both_decline_what_is_outside_the_view_or_unusual(tmp_path: Path) -> None:
