@@ -12,9 +12,11 @@ from runtime.encryption.master_key import add_encryption_option
 from runtime.network.addresses import address_argument
 from runtime.password_file import read_password
 from runtime.rpc.leader_discovery import control_argument
+from runtime.system.cgroups import usable_bytes
 from runtime.tls.directory import Tls, add_tls_option
 from volume.errors import InvalidRequest
 from volume.limits import LOCAL_CACHE_BYTES, LOCAL_CACHE_BYTES_MAX, MIB
+from volume.machine_memory import divide_memory
 from volume_client.local.size import default_bytes_in
 from volume_client.reading.read_plan import ReadZones
 
@@ -171,7 +173,7 @@ def _add_cache_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--cache-mib",
         type=int,
-        default=64,
+        default=divide_memory(usable_bytes()).page_cache_bytes // MIB,
         help="memory for pages, in addition to the engine's buffers (default %(default)s)",
     )
     parser.add_argument(

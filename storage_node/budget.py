@@ -1,14 +1,11 @@
-"""Divides a machine's memory and a process's descriptors among the caches of a storage node. Pure."""
+"""The limits of a storage node's caches, from its share of the machine's memory and from its descriptors. Pure."""
 
 from typing import Final, NamedTuple
 
-from volume.limits import GIB, MIB
+from volume.limits import GIB
+from volume.machine_memory import divide_memory
 
-_MEMORY_UNIT_BYTES: Final = 8 * GIB
-_UNITS_MAX: Final = 16
-"""The budget grows with each unit of the machine's memory, which six nodes and their instances may share."""
-
-_INDEX_BYTES: Final = 32 * MIB
+_DEFAULT: Final = divide_memory(8 * GIB)
 _OPEN_LAYERS: Final = 2048
 _DESCRIPTORS_SHARE: Final = 8
 
@@ -18,16 +15,16 @@ class NodeBudget(NamedTuple):
 
     open_layers: int = _OPEN_LAYERS
     """The event loop keeps this many layer files open, and the read threads as many again."""
-    index_bytes: int = _INDEX_BYTES
+    index_bytes: int = _DEFAULT.index_bytes
     """For the indexes and Bloom filters that the event loop has loaded."""
     log_factor: int = 1
     """While many segments receive log, the node keeps up to this many times HOT_BYTES_MAX in memory."""
 
 
-SMALLEST_BUDGET: Final = NodeBudget()
+DEFAULT_BUDGET: Final = NodeBudget()
 
 
 def budget_for(memory_bytes: int, descriptors: int) -> NodeBudget:
-    units = min(max(1, round(memory_bytes / _MEMORY_UNIT_BYTES)), _UNITS_MAX)
-    open_layers = min(units * _OPEN_LAYERS, max(1, descriptors // _DESCRIPTORS_SHARE))
-    return NodeBudget(open_layers, units * _INDEX_BYTES, units)
+    shares = divide_memory(memory_bytes)
+    open_layers = min(shares.node_units * _OPEN_LAYERS, max(1, descriptors // _DESCRIPTORS_SHARE))
+    return NodeBudget(open_layers, shares.index_bytes, shares.node_units)

@@ -8,7 +8,7 @@ from runtime.fast_path import FileContent
 from runtime.files.disk import content_of
 from runtime.rpc.socket_stream import SocketStream
 from runtime.rpc.transport import Stream
-from storage_node.budget import SMALLEST_BUDGET, NodeBudget
+from storage_node.budget import DEFAULT_BUDGET, NodeBudget
 from storage_node.layers import layer_file
 from storage_node.layers.compressed_file import ChunkTable, CompressedFile
 from storage_node.layers.layer_file import LayerReader
@@ -35,7 +35,7 @@ class LayerDescription(NamedTuple):
 class NativeReads:
     """The `ReadThreads` of one node, in C."""
 
-    def __init__(self, budget: NodeBudget = SMALLEST_BUDGET) -> None:
+    def __init__(self, budget: NodeBudget = DEFAULT_BUDGET) -> None:
         self.table: Final = core.new_view_table()
         self.layers_max = budget.open_layers
 
@@ -84,6 +84,6 @@ class NativeReads:
         return core.pages_served(self.table)
 
 
-def native_reads(budget: NodeBudget = SMALLEST_BUDGET) -> ReadThreads | None:
+def native_reads(budget: NodeBudget = DEFAULT_BUDGET) -> ReadThreads | None:
     """Return the native read threads, or None without the C extension."""
     return NativeReads(budget) if has() else None

@@ -3,10 +3,8 @@
 from math import inf
 from typing import Final
 
-from volume.limits import KIB, MIB
-
-_MEMORY_SHARE: Final = 0.1
-_MEMORY_BYTES_MAX: Final = 256 * MIB
+from volume.limits import KIB
+from volume.machine_memory import divide_memory
 
 _SATURATED_S: Final = 15.0
 """A shorter burst is not worth the CPU time of frequent rebases."""
@@ -26,7 +24,7 @@ class MemoryBudget:
 
     def __init__(self, machine_bytes: int) -> None:
         self.size_bytes = 0
-        self._bytes_max = min(_MEMORY_BYTES_MAX, int(_MEMORY_SHARE * machine_bytes))
+        self._bytes_max = divide_memory(machine_bytes).overlay_bytes
         self._saturated_since_s = inf
         self._until_s = -inf
 

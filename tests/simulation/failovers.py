@@ -57,6 +57,7 @@ from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_workers import SimWorkers
 from tests.simulation.trace import Trace, stop_capturing
 from tests.simulation.virtual_loop import run
+from volume import machine_memory
 from volume.errors import VolumeError
 from volume.ids import Lsn, VolumeId
 from volume.limits import MIB
@@ -470,8 +471,8 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "evict_from_kernel": lambda *_: asyncio.sleep(0.05),
         "load_of": lambda _: SimpleNamespace(use=lambda: DiskUse(asyncio.get_running_loop().time() % 4 < 2)),
     },
+    machine_memory: {"_OVERLAY_BYTES_MAX": 40_000},
     db_instance.overlay.memory_budget: {
-        "_MEMORY_BYTES_MAX": 40_000,
         "_SATURATED_S": 0.1,
         "_HOLD_S": 0.5,
         "_GROWTH_SHARE": 1e9,

@@ -1,0 +1,19 @@
+"""One function divides a machine's memory."""
+
+import pytest
+
+from volume.limits import GIB, MIB
+from volume.machine_memory import divide_memory
+
+
+@pytest.mark.parametrize(
+    ("gib", "engine_mib", "overlay_mib", "units"),
+    [(2, 256, 204, 1), (8, 1024, 256, 1), (31, 3968, 256, 4), (4096, 8192, 256, 16)],
+)
+def test_the_shares_of_a_machine_with_enough_memory(
+    gib: int, engine_mib: int, overlay_mib: int, units: int
+) -> None:
+    shares = divide_memory(gib * GIB)
+    assert (shares.engine_bytes // MIB, shares.overlay_bytes // MIB) == (engine_mib, overlay_mib)
+    assert (shares.node_units, shares.index_bytes) == (units, units * 32 * MIB)
+    assert shares.page_cache_bytes == 64 * MIB

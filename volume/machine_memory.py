@@ -1,0 +1,45 @@
+"""Divides a machine's memory among the caches of its processes. Pure.
+
+Each process calls `divide_memory` with `cgroups.usable_bytes()`, so they agree without talking to each other. What the
+shares leave is for the processes themselves, the log in transit, compaction, and the kernel's page cache.
+"""
+
+from typing import Final, NamedTuple
+
+from volume.limits import GIB, MIB
+
+_UNIT_BYTES: Final = 8 * GIB
+_UNITS_MAX: Final = 16
+"""A node's share grows with each unit of the machine's memory, which six nodes and their instances may share."""
+
+_ENGINE_BYTES_MIN: Final = 128 * MIB
+_ENGINE_BYTES_MAX: Final = 8 * GIB
+_PAGE_CACHE_BYTES: Final = 64 * MIB
+_OVERLAY_BYTES_MAX: Final = 256 * MIB
+_INDEX_BYTES: Final = 32 * MIB
+
+
+class MemoryShares(NamedTuple):
+    """The limits of each engine, instance and storage node of a machine. They do not depend on how much it stores."""
+
+    engine_bytes: int
+    """An engine's buffers. The engines' manuals advise more, but a machine may run several instances."""
+    page_cache_bytes: int
+    """An instance's pages in memory."""
+    overlay_bytes: int
+    """The part of a reader's overlay that stays in memory while the disk is saturated."""
+    node_units: int
+    """Multiplies a node's limits on open layers and on log."""
+    index_bytes: int
+    """The indexes and Bloom filters that a node's event loop has loaded."""
+
+
+def divide_memory(machine_bytes: int) -> MemoryShares:
+    units = min(max(1, round(machine_bytes / _UNIT_BYTES)), _UNITS_MAX)
+    return MemoryShares(
+        engine_bytes=min(max(machine_bytes // 8, _ENGINE_BYTES_MIN), _ENGINE_BYTES_MAX),
+        page_cache_bytes=_PAGE_CACHE_BYTES,
+        overlay_bytes=min(machine_bytes // 10, _OVERLAY_BYTES_MAX),
+        node_units=units,
+        index_bytes=units * _INDEX_BYTES,
+    )
