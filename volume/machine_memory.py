@@ -8,6 +8,9 @@ from typing import Final, NamedTuple
 
 from volume.limits import GIB, MIB
 
+_ENOUGH_BYTES: Final = 7 * GIB // 4
+"""A machine that is sold with 2 GB has at least this much."""
+
 _UNIT_BYTES: Final = 8 * GIB
 _UNITS_MAX: Final = 16
 """A node's share grows with each unit of the machine's memory, which six nodes and their instances may share."""
@@ -32,6 +35,8 @@ class MemoryShares(NamedTuple):
     """Multiplies a node's limits on open layers and on log."""
     index_bytes: int
     """The indexes and Bloom filters that a node's event loop has loaded."""
+    is_scarce: bool
+    """True if the processes may need more than the machine has while they are under load."""
 
 
 def divide_memory(machine_bytes: int) -> MemoryShares:
@@ -42,4 +47,5 @@ def divide_memory(machine_bytes: int) -> MemoryShares:
         overlay_bytes=min(machine_bytes // 10, _OVERLAY_BYTES_MAX),
         node_units=units,
         index_bytes=units * _INDEX_BYTES,
+        is_scarce=machine_bytes < _ENOUGH_BYTES,
     )

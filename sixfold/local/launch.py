@@ -23,9 +23,10 @@ from operations.deployment.readiness import did_not_start, status_or_none
 from operations.reporting import command
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import Capacity
+from runtime.system.cgroups import usable_bytes
 from sixfold.clusters.capacity import apply_capacity
 from sixfold.display.capacity_status import pause_lines
-from sixfold.display.output import console, print_lines
+from sixfold.display.output import console, print_lines, print_warnings, size_text
 from sixfold.display.status_warnings import warnings
 from sixfold.engines import connection_lines, writer_connection_lines
 from sixfold.local import machine_up, systemd
@@ -37,6 +38,7 @@ from sixfold.local.stop import running, stop
 from sixfold.options import DEFAULT_DIR
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
+from volume.machine_memory import divide_memory
 
 
 def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | None = None) -> None:
@@ -65,10 +67,17 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
         console.print(warning, soft_wrap=True)
     if not admission_library():
         console.print(WITHOUT_LIBRARY, style="yellow", soft_wrap=True)
+    print_warnings(memory_warnings(usable_bytes()) if started else ())
     print_lines(pause_lines(found)[:1] if found.paused else ())
     if started and not detach:
         systemd.notify_ready(notify_socket)
         _run_in_foreground(folder, spec, notify_socket)
+
+
+def memory_warnings(machine_bytes: int) -> list[str]:
+    found = f"Sixfold can use only {size_text(machine_bytes)} of memory here"
+    risk = "so the kernel may kill one of its processes under sustained load. Give it at least 2 GB for that"
+    return [f"{found}, {risk}"] if divide_memory(machine_bytes).is_scarce else []
 
 
 def _set_capacity(folder: DataDirectory, capacity: Capacity, *, started: bool) -> None:

@@ -16,11 +16,17 @@ from operations.deployment.readiness import last_lines, readiness_problem
 from operations.errors import CommandFailed
 from proto.status_pb2 import ClusterStatus, Process
 from sixfold.local import machine_up, startup_wait
-from sixfold.local.launch import next_steps, run
+from sixfold.local.launch import memory_warnings, next_steps, run
 from sixfold.local.layout import cluster_spec, next_storage
 from sixfold.local.settings import Settings, check_engines, prepare
 from tests.harness.idle_process import idle_process
 from tests.harness.ports import free_ports
+
+
+def test_a_machine_with_less_than_2_gb_gets_a_warning() -> None:
+    (warning,) = memory_warnings(1 << 30)
+    assert "only 1.0 GiB of memory" in warning and "at least 2 GB" in warning
+    assert not memory_warnings(1900 << 20)
 
 
 def test_a_new_cluster_has_the_defaults(tmp_path: Path) -> None:
