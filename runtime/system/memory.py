@@ -11,7 +11,9 @@ from typing import Final
 from runtime.clock import until_tick
 from runtime.system import linux
 from runtime.system.buffer_pool import BufferPool
+from runtime.system.cgroups import usable_bytes
 from volume.limits import MIB, PAGE_SIZE_BYTES, READ_PAGES_MAX
+from volume.machine_memory import divide_memory
 
 _POLL_S: Final = 4.0
 _IDLE_CPU_S: Final = 0.1
@@ -70,7 +72,11 @@ def release_free_memory() -> None:
 
 
 async def release_when_idle() -> None:
-    """Return free memory to the kernel after each period of activity. A busy process would need it again immediately."""
+    """Return free memory to the kernel after each period of activity. A busy process would need it again immediately.
+
+    Where memory is scarce, a busy process returns its free heap too. Otherwise each one would keep its own peak.
+    """
+    is_scarce = divide_memory(usable_bytes()).is_scarce
     linux.keep_freed_memory(_PIECE_BYTES, _KEPT_BYTES)
     released_at_cpu_s = -_IDLE_CPU_S
     while True:
@@ -80,3 +86,5 @@ async def release_when_idle() -> None:
         if cpu_s - before_s < _IDLE_CPU_S < cpu_s - released_at_cpu_s:
             release_free_memory()
             released_at_cpu_s = cpu_s
+        elif is_scarce and cpu_s - before_s >= _IDLE_CPU_S:
+            linux.release_free_memory()
