@@ -19,6 +19,8 @@ class NodeBudget(NamedTuple):
     """For the indexes and Bloom filters that the event loop has loaded."""
     log_factor: int = 1
     """While many segments receive log, the node keeps up to this many times HOT_BYTES_MAX in memory."""
+    index_block_bytes: int = _DEFAULT.index_block_bytes
+    """For the index blocks that the read threads keep."""
 
 
 DEFAULT_BUDGET: Final = NodeBudget()
@@ -27,4 +29,4 @@ DEFAULT_BUDGET: Final = NodeBudget()
 def budget_for(memory_bytes: int, descriptors: int) -> NodeBudget:
     shares = divide_memory(memory_bytes)
     open_layers = min(shares.node_units * _OPEN_LAYERS, max(1, descriptors // _DESCRIPTORS_SHARE))
-    return NodeBudget(open_layers, shares.index_bytes, shares.node_units)
+    return NodeBudget(open_layers, shares.index_bytes, shares.node_units, shares.index_block_bytes)

@@ -30,6 +30,8 @@ class LayerDescription(NamedTuple):
     lsn_from: Lsn
     first_page: PageNumber
     last_page: PageNumber
+    cache_bytes: int
+    """Its index blocks are cached while those of all layers take less than this."""
 
 
 class NativeReads:
@@ -38,6 +40,7 @@ class NativeReads:
     def __init__(self, budget: NodeBudget = DEFAULT_BUDGET) -> None:
         self.table: Final = core.new_view_table()
         self.layers_max = budget.open_layers
+        self._cache_bytes = budget.index_block_bytes
 
     async def start(self, stream: Stream, request: bytes) -> ReadThread | None:
         if not isinstance(stream, SocketStream):
@@ -59,6 +62,7 @@ class NativeReads:
             lsn_from=reader.lsn_from,
             first_page=reader.first_page,
             last_page=reader.last_page,
+            cache_bytes=self._cache_bytes,
         )
         return core.share_layer(description)
 

@@ -6,8 +6,7 @@
 #include <stdatomic.h>
 #include <unistd.h>
 
-/* Almost every read ends in an image, so deltas may not fill the whole cache. */
-enum { INDEX_CACHE_BYTES = 32 << 20, DELTA_INDEX_CACHE_BYTES = 24 << 20, ALL_FILTERS_BYTES = 16 << 20 };
+enum { ALL_FILTERS_BYTES = 16 << 20 };
 enum {
     FILTER_WORDS_PER_BLOCK = 32,
     FILTERED_BLOCKS_MAX = 2048,
@@ -46,7 +45,8 @@ static bool parse_layer(PyObject *tuple, SharedLayer *layer) {
     if (!GET_FIELD(tuple, layer, lsn_from) || !GET_FIELD(tuple, layer, first_page) ||
         !GET_FIELD(tuple, layer, last_page) || !GET_FIELD(tuple, layer, blobs) ||
         !GET_FIELD(tuple, layer, index_offset) || !GET_FIELD(tuple, layer, block_bytes) ||
-        !GET_FIELD(tuple, layer, sparse) || !GET_FIELD(tuple, &given, content) || !GET_FIELD(tuple, &given, chunks))
+        !GET_FIELD(tuple, layer, cache_bytes) || !GET_FIELD(tuple, layer, sparse) ||
+        !GET_FIELD(tuple, &given, content) || !GET_FIELD(tuple, &given, chunks))
         return false;
     if (layer->blobs == BLOBS_UNKNOWN || !block_count(layer) || layer->block_bytes < INDEX_BLOCK_END ||
         layer->block_bytes > INDEX_BLOCK_BYTES_MAX)
@@ -82,7 +82,8 @@ bool read_index(FileReader *reader, SharedLayer *layer, size_t first, size_t cou
 }
 
 void cache_index_block(SharedLayer *layer, size_t number, const u8 *block) {
-    size_t budget = layer->blobs == BLOBS_RECORDS ? DELTA_INDEX_CACHE_BYTES : INDEX_CACHE_BYTES;
+    /* Almost every read ends in an image, so deltas may not fill the whole cache. */
+    size_t budget = layer->blobs == BLOBS_RECORDS ? layer->cache_bytes / 4 * 3 : layer->cache_bytes;
     u8 *copy = allocate_within(&index_cache_used, budget, layer->block_bytes), *none = NULL;
     if (!copy) return;
     memcpy(copy, block, layer->block_bytes);

@@ -17,7 +17,7 @@ typedef struct {
     u64 *filter;
     size_t filter_words, filtered_blocks;
     int blobs;
-    u64 index_offset, block_bytes;
+    u64 index_offset, block_bytes, cache_bytes;
     Input sparse;
     _Atomic(u8 *) *blocks;
     SharedFile file;

@@ -117,7 +117,7 @@ class Layers:
         layer.index_block = lambda number: blocks[number][: 32 * min(blocks[number][96], 3)]
         layer.read = lambda offset, size: data[offset : offset + size]
         layer.content, layer.chunks = Grant(fd=_FILE, offset=0, key=None), None
-        layer.index_offset, layer.block_bytes = at + 9, len(blocks[0])
+        layer.index_offset, layer.block_bytes, layer.cache_bytes = at + 9, len(blocks[0]), 1 << 20
         layer.lsn_from, layer.first_page, layer.last_page = 0, 1, 99
         return layer
 

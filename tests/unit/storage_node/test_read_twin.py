@@ -13,6 +13,7 @@ from native import core, has
 from proto import storage_pb2 as pb
 from runtime.rpc.link import Link
 from runtime.rpc.stream_format import HEAD, MESSAGE
+from storage_node.budget import DEFAULT_BUDGET, NodeBudget
 from storage_node.layers import compressed_file, delta_writing, layer_file
 from storage_node.log import native_log
 from storage_node.native_reads import NativeReads
@@ -43,8 +44,10 @@ class Both:
 
     layers_max = 100
 
-    def __init__(self, near: socket.socket, far: socket.socket, always_readable: int) -> None:
-        self._tables = in_c, self._twin = NativeReads(), ReadTwin()
+    def __init__(
+        self, near: socket.socket, far: socket.socket, always_readable: int, budget: NodeBudget
+    ) -> None:
+        self._tables = in_c, self._twin = NativeReads(budget), ReadTwin()
         self.views, self._near, self._turn = ReadViews(self), near, Turn(b"", (), always_readable, True)
         settings = ServerSettings(Link(far.fileno()), in_c.table, 3600, 3600, gap_bytes=100, read_bytes=500)
         self._server = core.new_server(settings)
@@ -96,11 +99,13 @@ class Both:
 
 
 @asynccontextmanager
-async def _served(folder: Path, seed: int = 0) -> AsyncIterator[tuple[RandomSegment, Both]]:
+async def _served(
+    folder: Path, seed: int = 0, budget: NodeBudget = DEFAULT_BUDGET
+) -> AsyncIterator[tuple[RandomSegment, Both]]:
     near, far = socket.socketpair()
     with near, far, io.FileIO(os.eventfd(1)) as always_readable:
         async with RandomSegment(folder, seed, is_encrypted=seed % 2 == 1) as segment:
-            yield segment, Both(near, far, always_readable.fileno())
+            yield segment, Both(near, far, always_readable.fileno(), budget)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -149,6 +154,17 @@ async def test_a_filter_spares_the_index_of_a_delta_without_the_page(tmp_path: P
         segment.layer_files()[-1].write_bytes(b"")
         assert pages_in(both.in_c(absent.SerializeToString()), absent) == segment.expected(absent)
         assert isinstance(both.in_c(present.SerializeToString()), Declined)
+
+
+@pytest.mark.parametrize("budget", [DEFAULT_BUDGET, NodeBudget(index_block_bytes=135)])
+async def test_an_index_block_is_cached_only_within_the_budget(budget: NodeBudget, tmp_path: Path) -> None:
+    async with _served(tmp_path, budget=budget) as (segment, both):
+        (info,), (path,) = segment.store.layers.layers, segment.layer_files()
+        reader = segment.store.layers.reader(info.name)
+        assert both.views.publish_for(segment.store, request := segment.request(page=[reader.first_page]))
+        assert both.compare(request) == segment.expected(request)
+        os.truncate(path, reader.index_offset)
+        assert isinstance(both.in_c(request.SerializeToString()), bytes) == (budget is DEFAULT_BUDGET)
 
 
 async def test_a_segment_that_is_read_releases_the_layers_of_its_history(tmp_path: Path, monkeypatch) -> None:

@@ -17,3 +17,11 @@ def test_the_shares_of_a_machine_with_enough_memory(
     assert (shares.engine_bytes // MIB, shares.overlay_bytes // MIB) == (engine_mib, overlay_mib)
     assert (shares.node_units, shares.index_bytes) == (units, units * 32 * MIB)
     assert shares.page_cache_bytes == 64 * MIB
+    assert (shares.index_block_bytes, shares.is_scarce) == (32 * MIB, False)
+
+
+@pytest.mark.parametrize(("machine_mib", "share"), [(0, 0.5), (1024, 0.5), (1408, 0.75), (1792, 1)])
+def test_caches_shrink_on_a_small_machine(machine_mib: int, share: float) -> None:
+    shares = divide_memory(machine_mib * MIB)
+    assert shares.is_scarce == (share < 1)
+    assert shares.index_block_bytes == share * 32 * MIB
