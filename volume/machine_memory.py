@@ -53,7 +53,7 @@ def divide_memory(machine_bytes: int) -> MemoryShares:
     scale = min(max(_SCALE_MIN, (machine_bytes - _PROCESS_BYTES) / (_ENOUGH_BYTES - _PROCESS_BYTES)), 1.0)
     return MemoryShares(
         engine_bytes=min(max(machine_bytes // 8, _ENGINE_BYTES_MIN), _ENGINE_BYTES_MAX),
-        page_cache_bytes=_PAGE_CACHE_BYTES,
+        page_cache_bytes=int(scale * _PAGE_CACHE_BYTES),
         overlay_bytes=min(machine_bytes // 10, _OVERLAY_BYTES_MAX),
         node_units=units,
         index_bytes=units * _INDEX_BYTES,

@@ -63,7 +63,7 @@ VARIABLES: Final = {
         "SIXFOLD_INVITATIONS_SECRET": "The [Kubernetes](../operate/kubernetes.md) Secret in which the first machine stores join tokens. Without it, the tokens are written to files.",
         "SIXFOLD_PASSWORD_SECRET": "The file with the first password of a new deployment. The default is `/run/secrets/password`.",
         "SIXFOLD_SQL_NAMES": "Further DNS names for the certificates of the engines and the gateway, separated by commas. The chart sets the Service's.",
-        "SIXFOLD_MEMORY_BYTES": "The memory by which the engines and storage nodes size their buffers, if it is less than the limit. The chart sets the pod's request.",
+        "SIXFOLD_MEMORY_BYTES": "The memory by which all processes size their caches, if it is less than the limit. The chart sets the pod's request.",
         "KUBERNETES_SERVICE_HOST KUBERNETES_SERVICE_PORT": "The API server, which stores the join tokens and reports the pods' addresses. Kubernetes sets both.",
         "SIXFOLD_COMPOSE": "The [Compose layout](../operate/compose.md): `machines` or `processes`. By default, existing volumes decide.",
         "COMPOSE_PROJECT_NAME": "The Compose project in which `deploy/compose.sh` looks for existing volumes. The default is `deploy`.",

@@ -25,3 +25,4 @@ def test_caches_shrink_on_a_small_machine(machine_mib: int, share: float) -> Non
     shares = divide_memory(machine_mib * MIB)
     assert shares.is_scarce == (share < 1)
     assert shares.index_block_bytes == share * 32 * MIB
+    assert shares.page_cache_bytes == share * 64 * MIB
