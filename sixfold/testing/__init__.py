@@ -2,6 +2,7 @@
 
 from operations.errors import CommandFailed
 from sixfold.testing.cluster import Cluster
+from sixfold.testing.database import Database
 from sixfold.testing.temporary import temporary_cluster
 
-__all__ = ["Cluster", "CommandFailed", "temporary_cluster"]
+__all__ = ["Cluster", "CommandFailed", "Database", "temporary_cluster"]

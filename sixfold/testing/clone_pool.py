@@ -9,6 +9,7 @@ import secrets
 from collections import deque
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
+from pathlib import Path
 from typing import Final, NamedTuple, Self
 
 from operations.errors import CommandFailed
@@ -37,11 +38,11 @@ class _Creation(NamedTuple):
 class ClonePool:
     """Spare clones of one cluster. Use it as a context manager, which deletes them."""
 
-    def __init__(self, source: Cluster) -> None:
+    def __init__(self, source: Cluster, spares_max: int = SPARES_MAX) -> None:
         self._source = source
         self._commands = source.commands
         self._server: CommandServer | None = None
-        self._spares_max = SPARES_MAX
+        self._spares_max = spares_max
         self._state: SourceState | None = None
         self._spares: deque[_Creation] = deque()
         self._deletions: deque[RunningCommand] = deque()
@@ -78,7 +79,8 @@ class ClonePool:
                 self._spares.append(self._start_clone())
             yield clone
         finally:
-            self._start_deletion(clone.name)
+            if clone.name not in self._commands.kept:
+                self._start_deletion(clone.name)
             self._finish_deletions(leaving=_DELETIONS_MAX if following and self._spares_max else 0)
 
     def _before_command(self, command: str) -> None:
@@ -94,17 +96,17 @@ class ClonePool:
     def _start(self, *arguments: str) -> RunningCommand:
         if self._server is None:
             self._server = CommandServer(
-                self._commands.environment(self._source.name), [self._commands.in_use_fd]
+                self._commands.environment(self._source.name), self._commands.inherited_fds
             )
-        return self._server.start(arguments, self._commands.folder)
+        return self._server.start(arguments, Path("/"))
 
     def _start_clone(self) -> _Creation:
         name = f"test-{secrets.token_hex(4)}"
-        return _Creation(name, self._start("clone", name))
+        return _Creation(name, self._start("clone", name, *self._commands.clone_options))
 
     def _finish(self, creation: _Creation) -> Cluster:
         try:
-            return Cluster(
+            return type(self._source)(
                 self._commands, creation.name, url_in(output_of("clone", creation.command.result()))
             )
         except CommandFailed:

@@ -1,5 +1,6 @@
 """The test API of a running cluster or clone: connect, clone, crash and backtrack."""
 
+import ctypes
 import json
 import os
 import secrets
@@ -20,6 +21,13 @@ from sixfold.testing.drivers import DRIVERS, rows
 
 _WAIT_S_MAX: Final = 120.0
 _LOOK_EVERY_S: Final = 0.05
+
+
+def _real_time_s() -> float:
+    """Ask the C library, because freezegun and time-machine replace Python's clocks."""
+    timespec = (ctypes.c_long * 2)()
+    ctypes.CDLL(None).clock_gettime(time.CLOCK_REALTIME, timespec)
+    return float(timespec[0] + timespec[1] / 1e9)
 
 
 class Cluster:
@@ -60,11 +68,12 @@ class Cluster:
         try:
             yield Cluster(self.commands, name, url)
         finally:
-            self.run("delete", name)
+            if name not in self.commands.kept:
+                self.run("delete", name)
 
     def now(self) -> datetime:
         """Return a point in time for `backtrack`. It includes every commit that has returned."""
-        return datetime.now(UTC)
+        return datetime.fromtimestamp(_real_time_s(), UTC)
 
     def backtrack(self, to: datetime | str) -> None:
         """Backtrack to a point in time, or forward again, and wait for the writer. Open connections are
@@ -73,7 +82,7 @@ class Cluster:
         self.run("backtrack", to if isinstance(to, str) else to.astimezone(UTC).isoformat())
         # A backtrack takes effect at the next full second. Until then, `now` would refer to the state before
         # it.
-        time.sleep(-time.time() % 1)
+        time.sleep(-_real_time_s() % 1)
 
     def writer(self) -> dict[str, Any]:
         """The writer's entry among the processes of `status`: its `id`, `az` and `pid`."""

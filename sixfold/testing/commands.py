@@ -1,10 +1,11 @@
 """Runs `sixfold` commands as a user would. This package has no other interface to Sixfold."""
 
+import json
 import os
 import re
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -14,6 +15,14 @@ from operations.errors import CommandFailed
 SIXFOLD: Final = (sys.executable, "-P", "-m", "sixfold")
 FIRST_CLUSTER: Final = "main"
 
+TAKE_A_TARGET: Final = {
+    "faults": ("kill", "freeze", "thaw", "restart"),
+    "instances": ("remove", "restart", "set"),
+}
+"""These commands ignore the cluster, and act on the process or zone that they name."""
+
+_OLD_SPELLINGS: Final = ("kill", "pause", "resume", "start", "remove-reader")
+
 
 @dataclass(frozen=True, slots=True)
 class Commands:
@@ -21,12 +30,18 @@ class Commands:
 
     folder: Path
     in_use_fd: int
-    """Each command inherits this pipe, so the directory is not removed while the command runs."""
+    """Each command inherits this pipe, so the directory is not removed while the command runs. -1 is none."""
+    variables: Mapping[str, str] = field(default_factory=dict, kw_only=True, compare=False, repr=False)
+    """These are added to each command's environment, and may have a token."""
+    clone_options: tuple[str, ...] = field(default=(), kw_only=True)
+    kept: set[str] = field(default_factory=set, init=False, compare=False)
+    """The clones that are not deleted after their test."""
     observers: list[Callable[[str], None]] = field(default_factory=list, init=False, compare=False)
     """`run` first calls each of these with the command's first word."""
 
     def run(self, *args: str, cluster: str = FIRST_CLUSTER, stdin: str = "") -> str:
         """Return what the command prints. Raises CommandFailed with its output if it fails."""
+        self._check(args, cluster)
         for observer in self.observers:
             observer(args[0])
         done = subprocess.run(
@@ -35,9 +50,13 @@ class Commands:
             input=stdin,
             capture_output=True,
             text=True,
-            pass_fds=[self.in_use_fd],
+            pass_fds=self.inherited_fds,
         )
         return output_of(args[0], done)
+
+    @property
+    def inherited_fds(self) -> list[int]:
+        return [self.in_use_fd] if self.in_use_fd >= 0 else []
 
     def environment(self, cluster: str) -> dict[str, str]:
         # Variables such as PGHOSTADDR and MYSQL_PWD are meant for another server.
@@ -50,7 +69,26 @@ class Commands:
             "SIXFOLD_CONTROL": "",
             "TTY_COMPATIBLE": "0",
         }
-        return inherited | own
+        return {**inherited, **own, **self.variables}
+
+    def _check(self, args: Sequence[str], cluster: str) -> None:
+        """Refuse a clone's command that names another cluster's instance, such as `db1`."""
+        if cluster != FIRST_CLUSTER and (has_target(args) or args[0] in _OLD_SPELLINGS):
+            for name in args:
+                if re.fullmatch(r"(.+-)?db\d+", name) and not name.startswith(f"{cluster}-"):
+                    self._check_instance(name, cluster)
+
+    def _check_instance(self, name: str, cluster: str) -> None:
+        own = [each["id"] for each in json.loads(self.run("status", "--json", cluster=cluster))["instances"]]
+        if name not in own:
+            raise CommandFailed(
+                f"{name} is not an instance of {cluster}, which has {', '.join(own) or 'none'}:"
+                ' use `writer()["id"]` or `status()["instances"]`'
+            )
+
+
+def has_target(args: Sequence[str]) -> bool:
+    return any(each in TAKE_A_TARGET.get(args[0], ()) for each in args[1:2])
 
 
 def output_of(command: str, done: subprocess.CompletedProcess[str]) -> str:

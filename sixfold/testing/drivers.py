@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
-from urllib.parse import unquote, urlsplit
+from urllib.parse import parse_qs, unquote, urlsplit
 
 import psycopg
 import pymysql
@@ -31,7 +31,7 @@ def _connect_to_postgres(url: str) -> Any:
         connect_timeout=_CONNECT_S_MAX,
         # These override PG* variables, which are meant for another server.
         hostaddr=urlsplit(url).hostname,
-        sslmode="prefer",
+        sslmode=parse_qs(urlsplit(url).query).get("sslmode", ["prefer"])[0],
         options="",
     )
 

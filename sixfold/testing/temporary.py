@@ -5,10 +5,10 @@ import os
 import socket
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import IO, Final, NamedTuple
 
 from operations.errors import CommandFailed
 from sixfold.testing.cluster import Cluster
@@ -19,7 +19,16 @@ _BASE_PORTS: Final = range(13_000, 20_000, 50)
 
 _PREFIX: Final = "sixfold-temporary-"
 
-_CLEANER: Final = 'trap "" HUP INT TERM; read -r line; "$@" down --dir "$0" && rm -rf -- "$0"'
+KEPT_FILE: Final = "kept"
+"""This file has the seconds for which a deployment outlives its owner. Deleting the file ends them."""
+
+_CLEANER: Final = f"""trap "" HUP INT TERM; read -r line
+if [ -e "$0/{KEPT_FILE}" ]; then
+    exec 2>/dev/null; read -r left <"$0/{KEPT_FILE}"
+    while [ -e "$0/{KEPT_FILE}" ] && [ $((left -= 1)) -ge 0 ]; do sleep 1; done
+fi
+"$@" down --dir "$0" && rm -rf -- "$0"
+"""
 """A shell script that waits for a line or EOF, then stops the deployment in the directory $0 and
 deletes it.
 """
@@ -28,11 +37,16 @@ deletes it.
 @contextmanager
 def temporary_cluster(*options: str) -> Iterator[Cluster]:
     """A new, running cluster. `options` are those of `sixfold up`. Raises CommandFailed if it does not start."""
+    with reserved_ports() as port, temporary_folder() as commands:
+        yield start(commands, port, options)
+
+
+def start(commands: Commands, port: int, options: Sequence[str]) -> Cluster:
+    """Start the deployment of a temporary data directory, and return its first cluster."""
     if any(option.partition("=")[0] == "--dir" for option in options):
         raise ValueError("a temporary cluster creates its own data directory: set TMPDIR instead of --dir")
-    with reserved_ports() as port, temporary_folder() as commands:
-        output = commands.run("up", "--detach", "--base-port", str(port), *options)
-        yield Cluster(commands, FIRST_CLUSTER, url_in(output))
+    output = commands.run("up", "--detach", "--base-port", str(port), *options)
+    return Cluster(commands, FIRST_CLUSTER, url_in(output))
 
 
 @contextmanager
@@ -40,26 +54,54 @@ def temporary_folder() -> Iterator[Commands]:
     """Yield a temporary data directory. A separate process removes it, even after `kill -9` or a second
     Ctrl-C.
     """
+    folder = new_folder()
+    with folder.pipe:
+        try:
+            yield Commands(folder.path, folder.pipe.fileno())
+        finally:
+            folder.remove()
+
+
+class TemporaryFolder(NamedTuple):
+    """A data directory. Its cleanup process removes it once every process has closed the pipe."""
+
+    path: Path
+    cleaner_pid: int
+    pipe: IO[bytes]
+
+    def remove(self) -> None:
+        """Remove the directory now, unless it is kept."""
+        is_kept = (self.path / KEPT_FILE).exists()
+        with suppress(BrokenPipeError):
+            self.pipe.write(b"\n")  # closing is not enough: a fork of this process may hold the pipe
+        if is_kept:
+            return
+        with suppress(FileNotFoundError), _opened(self.path) as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)  # the cleanup process holds it until it exits
+        with suppress(ChildProcessError):  # another process has started it
+            os.waitpid(self.cleaner_pid, 0)
+        if self.path.exists():
+            raise CommandFailed(
+                f"{self.path} was not removed: run `sixfold down --dir {self.path}`, then delete it"
+            )
+
+
+def new_folder() -> TemporaryFolder:
     _remove_abandoned()
     folder = Path(tempfile.mkdtemp(prefix=_PREFIX)).resolve()
     with _opened(folder) as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         cleaner = _start_cleaner(folder, lock)
-        assert cleaner.stdin is not None
-        try:
-            yield Commands(folder, cleaner.stdin.fileno())
-        finally:
-            cleaner.communicate(b"\n")  # closing is not enough: a fork of this process may hold the pipe
-            if cleaner.returncode != 0:
-                raise CommandFailed(
-                    f"{folder} was not removed: run `sixfold down --dir {folder}`, then delete it"
-                )
+    assert cleaner.stdin is not None
+    cleaner.returncode = 0  # it may outlive this process, of which Popen would warn
+    return TemporaryFolder(folder, cleaner.pid, cleaner.stdin)
 
 
 def _start_cleaner(folder: Path, lock: int) -> "subprocess.Popen[bytes]":
     """Start the cleanup process, which shares the directory's lock."""
     return subprocess.Popen(
         ["/bin/sh", "-c", _CLEANER, folder, *SIXFOLD],
+        bufsize=0,
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
         pass_fds=[lock],
@@ -76,6 +118,7 @@ def _remove_abandoned() -> None:
             # An empty directory may be new, and not locked yet.
             if os.fstat(lock).st_uid == os.geteuid() and os.listdir(lock):
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                (folder / KEPT_FILE).unlink(missing_ok=True)
                 _start_cleaner(folder, lock).communicate(b"\n")
 
 

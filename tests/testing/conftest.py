@@ -10,6 +10,8 @@ from typing import Final
 
 import pytest
 
+from tests.testing.suites import Suite
+
 _ROOT: Final = Path(__file__).parents[2]
 
 
@@ -52,3 +54,8 @@ def programs(tmp_path: Path) -> Iterator[Programs]:
     for process in programs.started:
         with process:
             process.kill()
+
+
+@pytest.fixture
+def suite(programs: Programs, tmp_path_factory: pytest.TempPathFactory) -> Suite:
+    return Suite(programs, tmp_path_factory.mktemp("suite"))

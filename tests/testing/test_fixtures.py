@@ -78,8 +78,8 @@ def sql(cluster, statement):
         return cursor.description and cursor.fetchone()[0]
 
 def started_spares(cluster):
-    from sixfold.testing.fixtures import _POOLS
-    return {each.name for each in _POOLS[cluster]._spares if each.command.wait() == 0}
+    from sixfold.testing.fixtures import _SUITES
+    return {each.name for each in _SUITES[cluster].pool._spares if each.command.wait() == 0}
 
 @pytest.fixture(scope="module")
 def sixfold_cluster(sixfold_cluster):

@@ -1,0 +1,109 @@
+"""Suites that clone a cluster or snapshot of a running deployment."""
+
+import json
+import re
+from collections.abc import Iterator
+
+import pytest
+
+from sixfold.testing import Cluster, temporary_cluster
+from sixfold.testing.drivers import DRIVERS, rows
+from tests.harness.waiting import wait_until
+from tests.testing.suites import PLUGIN
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+
+_ROLE = {
+    "postgres": "CREATE ROLE app LOGIN; GRANT ALL ON t TO app",
+    "mysql": "CREATE USER app; GRANT ALL ON main.* TO app",
+}
+
+_PREPARE = """
+@pytest.fixture(scope="session")
+def sixfold_prepare():
+    def prepare(cluster):
+        with cluster.connect() as db, db.cursor() as cursor:
+            cursor.execute("UPDATE t SET n = n + 10")
+    return prepare
+"""
+
+_TESTS = """
+@pytest.mark.parametrize("turn", range(2))
+def test_a_clone_has_the_prepared_data(sixfold_clone, turn):
+    assert sql(sixfold_clone, "TABLE t") == 11
+    sql(sixfold_clone, "UPDATE t SET n = 0")
+
+def test_fails(sixfold_clone):
+    sql(sixfold_clone, "UPDATE t SET n = 99")
+    pytest.fail()
+"""
+
+_DRILLS = """
+def test_drills_reach_only_the_clone(sixfold_clone, request):
+    before = sixfold_clone.now()
+    sql(sixfold_clone, "UPDATE t SET n = 0")
+    sixfold_clone.kill_writer()
+    sixfold_clone.backtrack(before)
+    assert sql(sixfold_clone, "TABLE t") == 11
+    for words in (
+        "down", "kill az1", "faults kill az1", "faults --json kill db1", "instances restart db1",
+        "clusters stop main", "sql --cluster=main TRUNCATE/**/t", "sql --instance db1 TRUNCATE/**/t",
+    ):
+        with pytest.raises(CommandFailed):
+            sixfold_clone.run(*words.split())
+    with pytest.raises(CommandFailed, match="other users"):
+        request.getfixturevalue("sixfold_aws")
+"""
+
+
+@pytest.fixture(scope="module", params=list(_ROLE))
+def source(request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    with temporary_cluster("--engine", request.param) as cluster:
+        cluster.run("sql", stdin=f"CREATE TABLE t AS SELECT 1 AS n; {_ROLE[request.param]};")
+        cluster.run("snapshots", "create", "monday")
+        yield cluster
+
+
+def _clones(source: Cluster) -> list[dict]:
+    listed = json.loads(source.run("clusters", "--json"))
+    return [each for each in listed if each["kind"] == "cluster" and each["name"] != "main"]
+
+
+def _check_that_only_the_failed_clone_is_left(source: Cluster, output: str) -> None:
+    (kept,) = _clones(source)
+    assert kept["expires_s"] and kept["endpoint"] in output and f"delete {kept['name']}`" in output
+    with DRIVERS[source.engine].connect(
+        source.url.replace(f"{source.host}:{source.port}", kept["endpoint"])
+    ) as db:
+        assert rows(db, "TABLE t") == [(99,)]
+    source.run("delete", kept["name"])
+    with source.connect() as db:
+        assert rows(db, "TABLE t") == [(1,)]
+
+
+def test_a_cluster_of_a_local_deployment(source: Cluster, suite) -> None:
+    suite.write(PLUGIN + _PREPARE, _TESTS + _DRILLS)
+    options, writer = ("--sixfold-source=main", "--sixfold-keep-failed"), source.writer()["pid"]
+    output = suite.run("1 failed, 3 passed", *options, SIXFOLD_DIR=str(source.folder))
+    _check_that_only_the_failed_clone_is_left(source, output)
+    assert source.writer()["pid"] == writer
+
+
+def test_a_snapshot_with_a_clone_token(source: Cluster, suite) -> None:
+    suite.write(PLUGIN + _PREPARE, _TESTS)
+    token = re.findall(r"SIXFOLD_TOKEN=(\S+)", source.run("tokens", "create", "ci", "--clones-of", "monday"))[
+        0
+    ]
+    (control,) = (each["address"] for each in source.status()["processes"] if each["role"] == "control")
+    options = ("--sixfold-source=app@monday/main", "--sixfold-keep-failed")
+    output = suite.run("1 failed, 2 passed", *options, SIXFOLD_CONTROL=control, SIXFOLD_TOKEN=token)
+    assert token not in output and "://app@" in output and "://app:" not in output
+    _check_that_only_the_failed_clone_is_left(source, output)
+
+
+def test_the_clones_of_a_killed_run_expire(source: Cluster, suite) -> None:
+    suite.write(PLUGIN, "def test_dies(sixfold_clone):\n    os.kill(os.getpid(), 9)\n")
+    run = suite.start("--sixfold-source=main", "--sixfold-ttl=45 s", SIXFOLD_DIR=str(source.folder))
+    output, _ = run.communicate()
+    assert run.returncode == -9, output
+    wait_until(lambda: not _clones(source), timeout_s=120)
