@@ -76,7 +76,11 @@ def adopt(state: State, spec: DeploymentSpec) -> State:
     All processes are recorded again if `up` has moved the ports, or a restore has chosen another engine. That
     includes the first start with the metadata of an earlier release, which has no base port.
     """
-    recorded = managed_ids(state)
+    if state.nodes and state.copies != spec.copies:
+        raise InvalidRequest(
+            f"cluster.json has {spec.copies} as the number of copies, but the metadata has {state.copies}"
+        )
+    state, recorded = replace(state, copies=spec.copies), managed_ids(state)
     if (state.shared.base_port, state.shared.engine) != (spec.base_port, spec.engine):
         recorded, spec = set(), _with_unlisted_instances(spec, state)
     new = [each for each in spec.processes if each.id not in recorded]

@@ -244,6 +244,7 @@ class ControlServer:
         if not request.brief and status.volume.groups:
             await _list_all_segments(status, sources, state.volume(cluster))
         status.engine, status.deployment = state.engine_of(cluster), self._deployment
+        status.copies = state.copies
         self._add_api_warnings(status, state, cluster)
         status.clock.CopyFrom(clock_status(self._poller.deployment_clock))
         status.history_budget.CopyFrom(budget_message(state.history_budget))

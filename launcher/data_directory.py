@@ -40,12 +40,15 @@ from runtime.encryption.encrypted_disk import is_encrypted_file
 from runtime.encryption.master_key import ENCRYPTION_FILE
 from runtime.network.addresses import address_at
 from volume.errors import no_such_cluster
-from volume.ids import MAIN_VOLUME
+from volume.ids import MAIN_VOLUME, ZONE_NAMES
 from volume.limits import TIER_DEFAULT
+from volume.quorum import COPIES, QUORUMS
 from volume.typed_json import MALFORMED, typed
 
-FORMAT: Final = 6
-"""Format 5 knows only loopback. Format 4 has no api process and no stopped clusters.
+FORMAT: Final = 7
+"""Format 6 has no `copies`. A deployment with six keeps that format, so that only one copy keeps older releases out.
+
+Format 5 knows only loopback. Format 4 has no api process and no stopped clusters.
 
 Format 3 also knows only PostgreSQL. Format 2 also has no locale, no size of the local cache, and no endpoints
 of clones.
@@ -167,6 +170,8 @@ class DeploymentSpec:
     """The value of `up --read-zones`, for every instance; empty for auto."""
     cache_dir: str = ""
     """The value of `up --cache-dir` on this machine; empty if the caches are in the data directory."""
+    copies: int = COPIES
+    """The value of `up --copies` when the deployment was created."""
 
     @property
     def shared_options(self) -> tuple[object, ...]:
@@ -194,7 +199,9 @@ class DeploymentSpec:
 
     @property
     def zones(self) -> list[str]:
-        return sorted({process.az for process in self.processes if process.az})
+        """With one copy, instances may also run in the zones that have no storage node."""
+        used = {process.az for process in self.processes if process.az}
+        return sorted(used if self.copies == COPIES else used.union(ZONE_NAMES))
 
     @property
     def first_version(self) -> str:
@@ -285,14 +292,18 @@ class DeploymentSpec:
         return replace(self, processes=tuple(each for each in self.processes if each.id != id))
 
     def to_json(self) -> str:
-        return json.dumps({"format": FORMAT, **asdict(self)}, indent=2) + "\n"
+        fields = {"format": FORMAT, **asdict(self)}
+        if self.copies == COPIES:
+            del fields["copies"]
+            fields["format"] = 6
+        return json.dumps(fields, indent=2) + "\n"
 
     @classmethod
     def from_json(cls, text: str) -> "DeploymentSpec":
         """Raises DataDirectoryError unless the text is what `to_json` writes."""
         try:
             found = json.loads(text)
-            if found["format"] not in (2, 3, 4, 5, FORMAT):
+            if found["format"] not in (2, 3, 4, 5, 6, FORMAT):
                 raise DataDirectoryError(
                     f"this deployment was created by another release (format {found['format']}; this"
                     f" release supports {FORMAT}): choose another data directory with --dir"
@@ -318,6 +329,7 @@ class DeploymentSpec:
                 int(found.get("first_writers", 1)),
                 str(found.get("read_zones", "")),
                 str(found.get("cache_dir", "")),
+                QUORUMS[found.get("copies", COPIES)].copies,
             )
         except (KeyError, TypeError, ValueError) as error:
             raise DataDirectoryError(f"cluster.json is corrupt: {type(error).__name__}: {error}") from error

@@ -45,6 +45,7 @@ class ClusterStatus(_message.Message):
     IS_PARTIAL_FIELD_NUMBER: _builtins.int
     IDLE_FIELD_NUMBER: _builtins.int
     WITHOUT_READ_QUORUM_FIELD_NUMBER: _builtins.int
+    COPIES_FIELD_NUMBER: _builtins.int
     DEGRADED_GROUPS_FIELD_NUMBER: _builtins.int
     CONTROL_PLANE_FIELD_NUMBER: _builtins.int
     ENDPOINT_FIELD_NUMBER: _builtins.int
@@ -80,8 +81,10 @@ class ClusterStatus(_message.Message):
     """a clone token has asked, so this has only the instances and their addresses"""
     idle: _builtins.bool
     """it is stopped or has no instance; `trouble` says which"""
+    copies: _builtins.int
+    """of each protection group: 6 or 1. Not set by older releases, which keep six"""
     degraded_groups: _builtins.int
-    """those with fewer than six available copies"""
+    """those with fewer available copies"""
     control_plane: _builtins.str
     """"running"; "down" if the command line had to do without it"""
     endpoint: _builtins.str
@@ -198,6 +201,7 @@ class ClusterStatus(_message.Message):
         is_partial: _builtins.bool = ...,
         idle: _builtins.bool = ...,
         without_read_quorum: _abc.Iterable[Global___LostGroup] | None = ...,
+        copies: _builtins.int | None = ...,
         degraded_groups: _builtins.int = ...,
         control_plane: _builtins.str = ...,
         endpoint: _builtins.str = ...,
@@ -221,16 +225,20 @@ class ClusterStatus(_message.Message):
         api_without_effect: _abc.Iterable[Global___IneffectiveSetting] | None = ...,
         subscription_problems: _abc.Iterable[Global___SubscriptionProblem] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "capacity", b"capacity", "clock", b"clock", "epoch", b"epoch", "gateway", b"gateway", "history_budget", b"history_budget", "metadata", b"metadata", "regions", b"regions", "restore", b"restore", "rotation", b"rotation", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_copies", b"_copies", "_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "capacity", b"capacity", "clock", b"clock", "copies", b"copies", "epoch", b"epoch", "gateway", b"gateway", "history_budget", b"history_budget", "metadata", b"metadata", "regions", b"regions", "restore", b"restore", "rotation", b"rotation", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "allowed_networks", b"allowed_networks", "api_engine_version", b"api_engine_version", "api_without_effect", b"api_without_effect", "backup", b"backup", "capacity", b"capacity", "changes", b"changes", "claimed_by", b"claimed_by", "clock", b"clock", "cluster", b"cluster", "control_plane", b"control_plane", "degraded_groups", b"degraded_groups", "deployment", b"deployment", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "foreign_hosts", b"foreign_hosts", "gateway", b"gateway", "history_budget", b"history_budget", "idle", b"idle", "instances", b"instances", "is_partial", b"is_partial", "machines", b"machines", "master_key", b"master_key", "metadata", b"metadata", "nodes", b"nodes", "paused", b"paused", "processes", b"processes", "regions", b"regions", "restore", b"restore", "rotation", b"rotation", "segments", b"segments", "subscription_problems", b"subscription_problems", "trouble", b"trouble", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copies", b"_copies", "_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "allowed_networks", b"allowed_networks", "api_engine_version", b"api_engine_version", "api_without_effect", b"api_without_effect", "backup", b"backup", "capacity", b"capacity", "changes", b"changes", "claimed_by", b"claimed_by", "clock", b"clock", "cluster", b"cluster", "control_plane", b"control_plane", "copies", b"copies", "degraded_groups", b"degraded_groups", "deployment", b"deployment", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "foreign_hosts", b"foreign_hosts", "gateway", b"gateway", "history_budget", b"history_budget", "idle", b"idle", "instances", b"instances", "is_partial", b"is_partial", "machines", b"machines", "master_key", b"master_key", "metadata", b"metadata", "nodes", b"nodes", "paused", b"paused", "processes", b"processes", "regions", b"regions", "restore", b"restore", "rotation", b"rotation", "segments", b"segments", "subscription_problems", b"subscription_problems", "trouble", b"trouble", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__copies: _TypeAlias = _typing.Literal["copies"]  # noqa: Y015
+    _WhichOneofArgType__copies: _TypeAlias = _typing.Literal["_copies", b"_copies"]  # noqa: Y015
     _WhichOneofReturnType__epoch: _TypeAlias = _typing.Literal["epoch"]  # noqa: Y015
     _WhichOneofArgType__epoch: _TypeAlias = _typing.Literal["_epoch", b"_epoch"]  # noqa: Y015
     _WhichOneofReturnType__vdl: _TypeAlias = _typing.Literal["vdl"]  # noqa: Y015
     _WhichOneofArgType__vdl: _TypeAlias = _typing.Literal["_vdl", b"_vdl"]  # noqa: Y015
     _WhichOneofReturnType__writer: _TypeAlias = _typing.Literal["writer"]  # noqa: Y015
     _WhichOneofArgType__writer: _TypeAlias = _typing.Literal["_writer", b"_writer"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__copies) -> _WhichOneofReturnType__copies | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__epoch) -> _WhichOneofReturnType__epoch | None: ...
     @_typing.overload

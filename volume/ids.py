@@ -18,6 +18,8 @@ VolumeId = NewType("VolumeId", int)
 MAIN_VOLUME: Final = "main"
 """The name of a deployment's first volume, and the default for a request that names no volume."""
 
+ZONE_NAMES: Final = ("az1", "az2", "az3")
+
 GroupId = NewType("GroupId", int)
 """A protection group: a fixed slice of the page space, numbered from 0."""
 

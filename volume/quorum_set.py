@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection, Container, Mapping
 from dataclasses import dataclass, field
 
 from volume.ids import LSN_ZERO, Lsn
-from volume.quorum import COPIES, group_complete_lsn
+from volume.quorum import Quorum, group_complete_lsn, quorum_of
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -34,8 +34,9 @@ class Member:
 
 def membership_problem(members: Collection[Member]) -> str:
     """Return why these members do not form a valid group, or "" if they do."""
-    if {member.slot for member in members} != set(range(COPIES)):
-        return f"slots {sorted({member.slot for member in members})}: there are {COPIES}"
+    copies = quorum_of(member.slot for member in members).copies
+    if {member.slot for member in members} != set(range(copies)):
+        return f"slots {sorted({member.slot for member in members})}: there are {copies}"
     if len({member.node for member in members}) != len(members):
         return "a node holds two of its segments"
     for kind in (True, False):
@@ -53,10 +54,12 @@ class QuorumSet:
     members: tuple[Member, ...]
     is_changing: bool = field(init=False, compare=False)
     """True while a segment is being replaced."""
+    quorum: Quorum = field(init=False, compare=False, repr=False)
 
     def __post_init__(self) -> None:
         assert not membership_problem(self.members), membership_problem(self.members)
         object.__setattr__(self, "is_changing", any(member.filling for member in self.members))
+        object.__setattr__(self, "quorum", quorum_of(member.slot for member in self.members))
 
     def of(self, node: str) -> Member | None:
         """Return the member on this node, or None."""
@@ -82,7 +85,7 @@ class QuorumSet:
 
     def slot_lsns(self, scl_by_node: Mapping[str, Lsn]) -> list[Lsn]:
         """Return the LSN up to which each slot is complete: the lowest SCL of its members."""
-        lsns = [LSN_ZERO] * COPIES
+        lsns = [LSN_ZERO] * self.quorum.copies
         if not self.is_changing:
             for member in self.members:
                 lsns[member.slot] = scl_by_node.get(member.node, LSN_ZERO)
@@ -95,4 +98,4 @@ class QuorumSet:
 
     def complete_lsn(self, scl_by_node: Mapping[str, Lsn]) -> Lsn:
         """Return the PGCL: the highest LSN up to which four slots are complete."""
-        return group_complete_lsn(self.slot_lsns(scl_by_node))
+        return group_complete_lsn(self.slot_lsns(scl_by_node), self.quorum)

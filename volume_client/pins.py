@@ -18,7 +18,6 @@ from runtime.clock import Clock
 from volume.errors import LsnCollected, PeerUnavailable, VolumeError
 from volume.ids import GroupId, Lsn
 from volume.limits import PIN_S
-from volume.quorum import WRITE_QUORUM
 from volume_client.control_client import VolumeControl, VolumeLayout
 from volume_client.segment_calls import SegmentCalls
 
@@ -45,7 +44,7 @@ class Pin:
         """
         pin = cls(await control.look(), control, clock, holder, lsn)
         if few := await pin._renew():
-            raise LsnCollected(f"pin lsn {lsn} of {pin.layout.name}: fewer than four of pg{few[0]} keep it")
+            raise LsnCollected(f"pin lsn {lsn} of {pin.layout.name}: no write quorum of pg{few[0]} keeps it")
         pin._renewing = asyncio.create_task(pin._keep())
         return pin
 
@@ -121,8 +120,8 @@ class Pin:
         for alike in self._by_membership().values():
             members = groups[alike[0]]
             with_all = {it.node for it in members.members if kept.get(it.node, _NONE).issuperset(alike)}
-            for group in alike if members.count(with_all) < WRITE_QUORUM else ():
-                if members.count({node for node in kept if group in kept[node]}) < WRITE_QUORUM:
+            for group in alike if members.count(with_all) < members.quorum.write else ():
+                if members.count({node for node in kept if group in kept[node]}) < members.quorum.write:
                     few.append(group)
         return sorted(few)
 

@@ -8,7 +8,6 @@ from typing import Generic, TypeVar
 from runtime.loops import Signal, cancel_and_wait
 from volume.errors import DeadlineExceeded, QuorumLost, StaleEpoch, StaleMembership, VolumeError
 from volume.ids import LSN_ZERO, GroupId, Lsn
-from volume.quorum import COPIES
 from volume.quorum_set import QuorumSet
 from volume_client.segment_calls import AskedSegment, OnReply
 
@@ -55,10 +54,10 @@ class QuorumRound(Generic[T]):
         finally:
             await cancel_and_wait(everyone, *tasks)
         if self._short:
-            group = min(self._short)
+            members = self._groups[group := min(self._short)]
             raise QuorumLost(
-                f"open volume: {self._groups[group].count(self._found[group])} of {COPIES} segments of pg{group}"
-                f" were ready in time, {self._needed} are needed"
+                f"open volume: {members.count(self._found[group])} of {members.quorum.copies} segments of"
+                f" pg{group} were ready in time, {self._needed} are needed"
             )
         return self._found
 

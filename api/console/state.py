@@ -17,7 +17,7 @@ from proto import clusters_pb2
 from proto import control_pb2 as pb
 from proto.status_pb2 import ClusterStatus
 from volume.ids import MAIN_VOLUME
-from volume.quorum import WRITE_QUORUM
+from volume.quorum import QUORUMS, SIX_COPIES
 from volume.segment_state import SERVING_STATES
 
 QUERY_S_MAX: Final = 3.0
@@ -85,9 +85,11 @@ def _status(status: ClusterStatus) -> dict[str, Any]:
     slots: dict[int, set[int]] = defaultdict(set)
     for each in status.segments:
         slots[each.group] |= {each.slot} if each.state in SERVING_STATES else set()
+    quorum = QUORUMS.get(status.copies, SIX_COPIES)
     counts = {
         "copies": min(map(len, slots.values()), default=None),
-        "copies_needed": WRITE_QUORUM,
+        "copies_needed": quorum.write,
+        "copies_total": quorum.copies,
         "changes": len(status.changes),
     }
     del status.segments[:], status.changes[:]

@@ -29,7 +29,6 @@ from volume.errors import (
 )
 from volume.ids import GroupId, Lsn, VolumeId
 from volume.limits import CALL_TIMEOUT_S
-from volume.quorum import READ_QUORUM
 from volume.timeline import EMPTY_TIMELINE, Timeline
 
 _TIMEOUT_S: Final = 20.0
@@ -78,7 +77,7 @@ class BackupNodes:
         reports = {node.id: report for node, report in zip(nodes, answers, strict=True) if report}
         for groups in similar_groups(volume, reports):
             found = (segment_report(reports, id, groups[0].id, voter.node) for voter in groups[0].voters)
-            if sum(each.state.serves for each in found if each) < READ_QUORUM:
+            if sum(each.state.serves for each in found if each) < state.quorum.read:
                 active.update(group.id for group in groups)
         for node, report in reports.items():
             segments = report.volume(id).segments
@@ -108,9 +107,9 @@ class BackupNodes:
             for each in answer or ():
                 found[each.group].append(each)
         for group, source_segments in found.items():
-            if len(source_segments) < READ_QUORUM:
+            if len(source_segments) < state.quorum.read:
                 raise QuorumLost(
-                    f"only {len(source_segments)} segments of pg{group} are responding; {READ_QUORUM} are needed"
+                    f"only {len(source_segments)} segments of pg{group} are responding; {state.quorum.read} are needed"
                 )
         return found
 

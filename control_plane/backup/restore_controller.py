@@ -43,7 +43,6 @@ from volume.errors import (
     VolumeError,
 )
 from volume.ids import GroupId, VolumeId
-from volume.quorum import COPIES, WRITE_QUORUM
 
 events = get_logger("control.restores")
 
@@ -177,7 +176,8 @@ class RestoreController:
     async def _until_nodes_answer(self) -> None:
         while self._clock.monotonic() < self._started_s + _NODES_S:
             await self._node_poller.poll(_POLL_S)
-            if len(self._node_poller.answering()) >= max(COPIES, len((await self._metadata.state()).nodes)):
+            state = await self._metadata.state()
+            if len(self._node_poller.answering()) >= max(state.copies, len(state.nodes)):
                 return
             await self._clock.sleep(_POLL_S)
 
@@ -227,7 +227,7 @@ class RestoreController:
             answers = [each for of_node in await asyncio.gather(*on_nodes) for each in of_node]
             errors = [each for each in answers if isinstance(each, VolumeError)]
             copies = Counter(group for group, _ in made)
-            if any(copies[group.id] < WRITE_QUORUM for group in volume.groups):
+            if any(copies[group.id] < group.quorum.write for group in volume.groups):
                 if final := next((each for each in errors if isinstance(each, _FATAL_ERRORS)), None):
                     raise final
             elif False not in answers and (not errors or self._clock.monotonic() > deadline_s):

@@ -14,7 +14,6 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.fan_out import gather_responses
 from control_plane.probes.rpc_clients import RpcClients
 from volume.ids import GroupId
-from volume.quorum import READ_QUORUM
 
 _ANSWER_S_MAX: Final = 1.0
 
@@ -40,7 +39,7 @@ async def check_writer_lease(
     )
     held = [report.volume(volume.id) for report in answers if report is not None]
     segments = [each for each in held if GroupId(0) in each.segments]
-    if sum(not each.hears_writer for each in segments) >= READ_QUORUM:
+    if sum(not each.hears_writer for each in segments) >= volume.quorum.read:
         return LeaseStatus.LOST
-    is_overdue = sum(each.writer_is_overdue for each in segments) >= READ_QUORUM
+    is_overdue = sum(each.writer_is_overdue for each in segments) >= volume.quorum.read
     return LeaseStatus.OVERDUE if is_overdue else LeaseStatus.ALIVE

@@ -18,18 +18,17 @@ from control_plane.state.machine_versions import check_format_12
 from control_plane.state.models.core import Instance
 from control_plane.state.models.machines import (
     LOOPBACK,
-    ZONE_NAMES,
     JoinToken,
     Machine,
     SharedSettings,
     is_full_name,
 )
-from control_plane.state.rules import put_endpoints, put_nodes
+from control_plane.state.rules import check_has_six_copies, put_endpoints, put_nodes
 from control_plane.state.state import State
 from control_plane.volumes.deletion_rules import skip_volume_ids
 from launcher.local_instances import INSTANCES_MAX, next_name
 from volume.errors import InvalidRequest
-from volume.ids import MAIN_VOLUME
+from volume.ids import MAIN_VOLUME, ZONE_NAMES
 from volume.quorum import COPIES_PER_ZONE
 
 TOKEN_S: Final = 3600
@@ -42,6 +41,7 @@ _NAME: Final = re.compile(r"[a-z]([a-z0-9-]{0,30}[a-z0-9])?")
 
 def found(state: State, machine: Machine, shared: SharedSettings) -> State:
     """Move a loopback deployment to this machine's address: every process and endpoint gets a new address."""
+    check_has_six_copies(state, "listen for other machines")
     _check_zone(machine.az)
     before = state
     state = replace(state, machines=(machine,), shared=shared, instances=(), endpoints=())

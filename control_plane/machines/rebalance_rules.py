@@ -11,9 +11,9 @@ from cluster.processes import DesiredState
 from control_plane.machines import placement_rules
 from control_plane.state.clusters.cluster_specs import change_instance
 from control_plane.state.models.core import Instance, segments_by_node
-from control_plane.state.models.machines import ZONE_NAMES
 from control_plane.state.rules import put_endpoints
 from control_plane.state.state import State
+from volume.ids import ZONE_NAMES
 from volume.quorum import COPIES_PER_ZONE
 
 

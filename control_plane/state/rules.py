@@ -30,7 +30,7 @@ from control_plane.state.state import State, VolumeRecord
 from control_plane.state.volumes.retention import VdlSample, is_pending, thinned
 from volume.errors import InvalidRequest, StaleEpoch, StaleMembership
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
-from volume.quorum import COPIES
+from volume.quorum import COPIES, ONE_COPY, one_copy_refusal
 
 WRITER_TERMS_KEPT: Final = 1000
 
@@ -40,12 +40,20 @@ HISTORIES_UNREPORTED: Final = 4
 # Storage nodes, instances and endpoints
 
 
+def check_has_six_copies(state: State, action: str) -> None:
+    """Refuse an action that involves a second node. A single copy never moves, because commits would wait for it."""
+    if state.quorum is ONE_COPY:
+        raise InvalidRequest(one_copy_refusal(action))
+
+
 def put_nodes(state: State, nodes: Sequence[Node], instances: Sequence[Instance]) -> State:
     """Add or update nodes and instances. A node keeps its `draining` flag, and an instance its cluster and settings.
 
     Members know each other by address, so a group with a member that has moved gets a new membership epoch.
     """
     known, moved = {each.id: each for each in state.nodes}, set()
+    if len({*known, *(node.id for node in nodes)}) > 1:
+        check_has_six_copies(state, "add a storage node")
     for node in nodes:
         old = known.get(node.id, node)
         known[node.id] = replace(node, draining=old.draining)
@@ -68,11 +76,13 @@ def put_nodes(state: State, nodes: Sequence[Node], instances: Sequence[Instance]
 def set_draining(state: State, node: NodeId, draining: bool) -> State:
     if all(each.id != node for each in state.nodes):
         raise InvalidRequest(f"cannot drain {node}: there is no storage node of that name")
+    check_has_six_copies(state, f"drain {node}")
     nodes = (replace(each, draining=draining) if each.id == node else each for each in state.nodes)
     return replace(state, nodes=tuple(nodes))
 
 
 def remove_node(state: State, node: NodeId) -> State:
+    check_has_six_copies(state, f"remove {node}")
     if held := segments_by_node(state.volumes())[node]:
         raise InvalidRequest(
             f"cannot remove {node}: it still holds segments ({held}); run `sixfold nodes drain {node}` first"
@@ -400,7 +410,7 @@ def _checked(state: State, group: Group) -> Group:
     """Validate and sort the group's members. Each needs one of the six slots, and a known node of its own."""
     free = {node.id for node in state.nodes}
     for member in group.members:
-        if member.node not in free or not 0 <= member.slot < COPIES:
+        if member.node not in free or not 0 <= member.slot < state.copies:
             raise InvalidRequest(f"place pg{group.id}: {member.node} cannot hold slot {member.slot}")
         free.remove(member.node)
     members = tuple(sorted(group.members, key=lambda each: (each.slot, each.filling)))

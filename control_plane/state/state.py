@@ -37,6 +37,7 @@ from control_plane.state.models.usage import MeterState
 from control_plane.state.volumes.retention import VdlSample
 from volume.errors import InvalidRequest
 from volume.ids import LSN_ZERO, MAIN_VOLUME, Lsn, VolumeId
+from volume.quorum import COPIES, QUORUMS, Quorum
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,6 +122,12 @@ class State:
     history_budget: HistoryBudget | None = None
     """None in a deployment that an earlier release has created, until its operator sets one."""
     operations: Mapping[str, Operation] = field(default_factory=dict)
+    copies: int = COPIES
+    """Of each protection group. It never changes once there is a node, and the key exists only if it is 1."""
+
+    @property
+    def quorum(self) -> Quorum:
+        return QUORUMS[self.copies]
 
     def machine(self, name: str) -> Machine:
         for each in self.machines:

@@ -37,7 +37,6 @@ from control_plane.state.volumes.irregular_groups import Reports, segment_report
 from control_plane.volumes.placement_rules import replacement_for
 from proto import status_pb2 as pb
 from volume.ids import MAIN_VOLUME, GroupId, Lsn, VolumeId
-from volume.quorum import COPIES, READ_QUORUM
 from volume.segment_state import SERVING_STATES
 
 LAST_GROUPS: Final = 8
@@ -307,14 +306,15 @@ def _add_groups(status: pb.ClusterStatus, sources: StatusSources, volume: Placed
     """Add the segments, and the groups that lack copies. Without a read quorum, no new writer can open the volume."""
     listed = {group.id: group for group in volume.groups[-LAST_GROUPS:]}
     lost: list[tuple[GroupId, int, bool]] = []
+    quorum = volume.quorum
     for groups in similar_groups(volume, sources.reports):
         listed[groups[0].id] = groups[0]
         copies = _copies(sources, volume, groups[0])
-        status.degraded_groups += len(groups) if copies < COPIES else 0
-        if groups[0].created_count and copies < READ_QUORUM:
+        status.degraded_groups += len(groups) if copies < quorum.copies else 0
+        if groups[0].created_count and copies < quorum.read:
             lost += [(group.id, copies, group.loss_accepted) for group in groups]
     for id, copies, accepted in sorted(lost):
-        status.without_read_quorum.add(group=id, copies=copies, needed=READ_QUORUM, loss_accepted=accepted)
+        status.without_read_quorum.add(group=id, copies=copies, needed=quorum.read, loss_accepted=accepted)
     add_segments(status, sources, volume, [listed[id] for id in sorted(listed)])
 
 

@@ -24,7 +24,6 @@ from runtime.clock import Clock
 from runtime.logs import get_logger
 from volume.errors import InvalidRequest, QuorumLost, StaleEpoch, VolumeBusy
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
-from volume.quorum import COPIES, WRITE_QUORUM
 
 events = get_logger("control.volumes")
 
@@ -119,7 +118,7 @@ class Volumes:
         )
         volume = state.volume(MAIN_VOLUME)
         soon = self.clock.monotonic() - self._started_s < FIRST_NODES_S
-        if soon and len(self._node_poller.answering()) < COPIES:
+        if soon and len(self._node_poller.answering()) < state.copies:
             return
         if not volume.groups:
             await self._place(volume, GroupId(0))
@@ -160,7 +159,9 @@ class Volumes:
     async def _place(self, volume: PlacedVolume, group: GroupId) -> None:
         state = await self._metadata.state()
         load = segments_by_node(state.volumes())
-        members = place(state.nodes, load, self._node_poller.fit() - self._node_poller.refusing())
+        members = place(
+            state.nodes, load, self._node_poller.fit() - self._node_poller.refusing(), state.quorum
+        )
         await self._metadata.change(
             lambda state: rules.add_group(state, _current(state, volume).name, group, members)
         )
@@ -182,8 +183,8 @@ class Volumes:
         if short := without_quorum(volume, group):
             first = short[0][0]
             raise QuorumLost(
-                f"create group {first.id} of {volume.name}: {first.created_count} of {COPIES} segments made,"
-                f" {WRITE_QUORUM} needed"
+                f"create group {first.id} of {volume.name}: {first.created_count} of {first.quorum.copies}"
+                f" segments made, {first.quorum.write} needed"
             )
         return volume
 

@@ -40,7 +40,6 @@ from volume.commit_stamps import JUMP_S, period_of
 from volume.errors import InvalidRequest, LsnCollected, QuorumLost, VolumeBusy, VolumeError
 from volume.ids import GroupId
 from volume.limits import SEGMENT_SIZE_BYTES
-from volume.quorum import WRITE_QUORUM
 
 events = get_logger("control.forks")
 
@@ -158,13 +157,13 @@ class Forks:
                 slots[node]
             )
 
-        answers = await gather_quorums({node: pin(node) for node in slots}, restore_point.point.group_ends)
-        pinned = Counter(chain.from_iterable(answers.values()))
+        questions = {node: pin(node) for node in slots}
+        answers = await gather_quorums(questions, restore_point.point.group_ends, volume.quorum)
+        pinned, needed = Counter(chain.from_iterable(answers.values())), volume.quorum.write
         for group in volume.groups:
-            if pinned[group.id] < WRITE_QUORUM:
+            if pinned[group.id] < needed:
                 raise LsnCollected(
-                    f"cannot copy {volume.name} at lsn {lsn}: fewer than four segments of pg{group.id}"
-                    " can read it"
+                    f"cannot copy {volume.name} at lsn {lsn}: no write quorum of pg{group.id} can read it"
                 )
 
     async def _create(self, forked: PlacedVolume) -> None:

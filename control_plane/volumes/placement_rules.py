@@ -6,21 +6,20 @@ is deterministic, so a control plane that restarts halfway places a group in the
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Final
 
 from control_plane.state.models.core import Group, Node, NodeId, SlotHolder
 from volume.errors import QuorumLost
-from volume.quorum import COPIES, COPIES_PER_ZONE
-
-ZONES: Final = COPIES // COPIES_PER_ZONE
-
-assert ZONES * COPIES_PER_ZONE == COPIES
+from volume.quorum import COPIES_PER_ZONE, SIX_COPIES, Quorum
 
 
 def place(
-    nodes: Iterable[Node], segments_on: Mapping[NodeId, int], fit: Collection[NodeId]
+    nodes: Iterable[Node],
+    segments_on: Mapping[NodeId, int],
+    fit: Collection[NodeId],
+    quorum: Quorum = SIX_COPIES,
 ) -> tuple[SlotHolder, ...]:
     """Choose the six nodes of a new group. Raises QuorumLost unless three AZs have two nodes each."""
+    per_zone, zones = quorum.per_zone, quorum.copies // quorum.per_zone
 
     def cost(node: Node) -> tuple[bool, int, str]:
         return node.id not in fit, segments_on.get(node.id, 0), node.id
@@ -28,11 +27,11 @@ def place(
     by_az: dict[str, list[Node]] = {}
     for node in sorted((node for node in nodes if not node.draining), key=cost):
         by_az.setdefault(node.az, []).append(node)
-    chosen = {az: _pair(found, fit) for az, found in by_az.items() if len(found) >= COPIES_PER_ZONE}
-    if len(chosen) < ZONES:
+    chosen = {az: _best(found, fit, per_zone) for az, found in by_az.items() if len(found) >= per_zone}
+    if len(chosen) < zones:
         raise QuorumLost(
-            f"cannot place a protection group: {len(chosen)} zones have {COPIES_PER_ZONE} storage nodes,"
-            f" but {ZONES} are needed"
+            f"cannot place a protection group: {len(chosen)} zones have {per_zone} storage nodes,"
+            f" but {zones} are needed"
         )
 
     def cost_of_az(az: str) -> tuple[bool, int, str]:
@@ -40,19 +39,17 @@ def place(
         unfit = any(node.id not in fit for node in pair)
         return unfit, sum(segments_on.get(node.id, 0) for node in pair), az
 
-    cheapest = sorted(sorted(chosen, key=cost_of_az)[:ZONES])
+    cheapest = sorted(sorted(chosen, key=cost_of_az)[:zones])
     six = [node for az in cheapest for node in chosen[az]]
-    assert len({node.id for node in six}) == COPIES
+    assert len({node.id for node in six}) == quorum.copies
     return tuple(SlotHolder(slot, node.id) for slot, node in enumerate(six))
 
 
-def _pair(nodes: Sequence[Node], fit: Collection[NodeId]) -> list[Node]:
-    """The best of a zone's nodes, and the best one on another machine."""
+def _best(nodes: Sequence[Node], fit: Collection[NodeId], count: int) -> list[Node]:
+    """The best of a zone's nodes, and then the best on other machines."""
     first, *others = nodes
-    return [
-        first,
-        min(others, key=lambda node: (node.id not in fit, node.failure_domain == first.failure_domain != "")),
-    ]
+    others.sort(key=lambda node: (node.id not in fit, node.failure_domain == first.failure_domain != ""))
+    return [first, *others][:count]
 
 
 def replacement_for(

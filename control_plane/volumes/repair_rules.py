@@ -47,7 +47,6 @@ from control_plane.volumes.repair_steps import (
 )
 from volume.ids import GroupId, VolumeId
 from volume.limits import LEASE_S
-from volume.quorum import COPIES, READ_QUORUM
 from volume.segment_state import SegmentState
 
 MOVES_AT_ONCE: Final = 4
@@ -117,7 +116,7 @@ class _Planner:
                 yield from steps
 
     def _steps(self, volume: PlacedVolume, group: Group) -> list[Step]:
-        if group.loss_accepted and self._count_healthy(volume, group) >= READ_QUORUM:
+        if group.loss_accepted and self._count_healthy(volume, group) >= group.quorum.read:
             return [EndLoss(volume, group)]
         if self._needs_no_step(volume, group):
             return []
@@ -251,7 +250,7 @@ class _Planner:
 
         Returns None if too few healthy segments can fill it, or no node can take it.
         """
-        if self._count_healthy(volume, group) < (1 if group.loss_accepted else READ_QUORUM):
+        if self._count_healthy(volume, group) < (1 if group.loss_accepted else group.quorum.read):
             return None
         voter = group.voter_of(slot) or next(m for m in group.members if m.slot == slot)
         report = self._report(volume, group, voter.node)
@@ -268,7 +267,7 @@ class _Planner:
 
     def _move(self, volume: PlacedVolume, group: Group) -> Begin | None:
         """Move a healthy segment to a better node, but only while the whole group is healthy."""
-        if len(group.voters) < COPIES or not (unsettled := self._movable(group)):
+        if len(group.voters) < group.quorum.copies or not (unsettled := self._movable(group)):
             return None
         if not all(self._is_healthy(volume, group, member) for member in group.voters):
             return None
@@ -347,7 +346,7 @@ class _Planner:
         return report is not None and report.membership_epoch >= group.membership_epoch
 
     def _drops(self, volume: PlacedVolume, group: Group) -> list[Step]:
-        if sum(self._knows_epoch(volume, group, voter) for voter in group.voters) < READ_QUORUM:
+        if sum(self._knows_epoch(volume, group, voter) for voter in group.voters) < group.quorum.read:
             return []
         members = {member.node for member in group.members}
         return [

@@ -14,7 +14,6 @@ from control_plane.state.models.core import (
 )
 from control_plane.state.models.node_reports import SegmentReport
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
-from volume.quorum import READ_QUORUM
 
 Key = tuple[VolumeId, GroupId, NodeId]
 
@@ -135,7 +134,7 @@ def fence_of(
         before = None
     joined = [acks[voter.node] for voter in group.voters if voter.node in acks]
     left = sum(voter.node in acks or voter.node in awaited for voter in group.voters)
-    needed = min(READ_QUORUM, left) if group.loss_accepted and joined else READ_QUORUM
+    needed = min(group.quorum.read, left) if group.loss_accepted and joined else group.quorum.read
     if len(joined) < needed:
         return before
     return Fence(

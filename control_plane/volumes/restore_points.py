@@ -65,7 +65,7 @@ class RestorePointFinder:
 
         `until_us` is as in `stamp_at`. Raises LsnCollected, QuorumLost, VolumeBusy or InvalidRequest.
         """
-        reason: VolumeError = VolumeBusy("its last commit is not on four of six disks yet")
+        reason: VolumeError = VolumeBusy("its last commit is not on a write quorum of disks yet")
         loop = asyncio.get_running_loop()
         latest_s = loop.time() + _SEARCH_S + _GROUP_S * (len(volume.groups) - 1)
 
@@ -104,10 +104,11 @@ class _Search:
         self._on_progress = on_progress
         self._groups = [group.id for group in volume.groups]
         self._slots = voting_slots(volume)
+        self._quorum = volume.quorum
 
     async def end_of_log(self) -> LogEnd:
         found = await self._ask_all(SegmentBatches.tails)
-        return end_of_log([tail for tails in found.values() for tail in tails], self._groups)
+        return end_of_log([tail for tails in found.values() for tail in tails], self._groups, self._quorum)
 
     async def find_up_to(self, end: LogEnd, bound: Bound | None, until_us: int) -> RestorePoint | None:
         """Find the restore point up to `end`. Returns None if a newer writer has opened the volume since."""
@@ -133,7 +134,7 @@ class _Search:
         point, found = await self._until_durable(past)
         if point is None:
             return None
-        if not commit.lsn or not is_retained(found):
+        if not commit.lsn or not is_retained(found, self._quorum):
             raise LsnCollected(f"the history of {self._volume.name} does not go back that far")
         return RestorePoint(point, commit.time_us)
 
@@ -141,7 +142,7 @@ class _Search:
         """Poll until four of six segments of each group have the log up to `end`."""
         while True:
             found = await self._find_commits(Bound(end.lsn, ANY_TIME), end)
-            if (point := durable_point(end, found)) is not None:
+            if (point := durable_point(end, found, self._quorum)) is not None:
                 return point, found
             if any(each.promised > end.timeline.epoch for answers in found.values() for each in answers):
                 return None, found
@@ -171,7 +172,8 @@ class _Search:
             return {group: each for group, each in answers.items() if each.slot == slots.get(group)}
 
         found: dict[GroupId, list[T]] = {group: [] for group in self._groups}
-        for answers in (await gather_quorums({node: ask(node) for node in self._slots}, found)).values():
+        questions = {node: ask(node) for node in self._slots}
+        for answers in (await gather_quorums(questions, found, self._quorum)).values():
             for group, answer in answers.items():
                 found[group].append(answer)
         return found

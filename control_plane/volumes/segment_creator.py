@@ -19,7 +19,6 @@ from runtime.logs import get_logger
 from runtime.loops import cancel_and_wait
 from volume.errors import SegmentFailed, VolumeError
 from volume.ids import GroupId, VolumeId
-from volume.quorum import WRITE_QUORUM
 
 events = get_logger("control.volumes")
 
@@ -64,7 +63,7 @@ class SegmentCreator:
         lacking, wanted = dict[GroupId, int](), defaultdict[NodeId, _Members](dict)
         for alike in short:
             first, ids = alike[0], [each.id for each in alike]
-            lacking |= dict.fromkeys(ids, WRITE_QUORUM - first.created_count)
+            lacking |= dict.fromkeys(ids, first.quorum.write - first.created_count)
             for member in filter(first.may_be_created, first.voters):
                 wanted[member.node] |= dict.fromkeys(ids, member)
         await self._request([(volume, node, members) for node, members in wanted.items()], lacking)

@@ -33,7 +33,7 @@ typedef struct {
 
 /* fast_log.Chain, and the frames that the run has added to it */
 typedef struct {
-    u32 group, nodes, quorum;
+    u32 group, nodes, quorum, copies;
     u64 first_page, page_base, last_lsn, durable_lsn;
     Buffer log;
     size_t durable_bytes;
@@ -522,10 +522,10 @@ static bool parse_chains(PyObject *list, Run *run) {
         Chain *chain = &run->chains[run->chain_count++];
         if (!(GET_FIELD(tuple, chain, group) && GET_FIELD(tuple, chain, last_lsn) && GET_FIELD(tuple, chain, nodes) &&
               GET_FIELD(tuple, chain, quorum) && GET_FIELD(tuple, chain, first_page) &&
-              GET_FIELD(tuple, chain, page_base)))
+              GET_FIELD(tuple, chain, page_base) && GET_FIELD(tuple, chain, copies)))
             return false;
         if (chain->nodes >> run->node_count || chain->quorum & ~chain->nodes ||
-            __builtin_popcount(chain->quorum) < QUORUM)
+            __builtin_popcount(chain->quorum) < (chain->copies == 1 ? 1 : QUORUM))
             return PyErr_Format(PyExc_ValueError, "expected a write quorum for group %u", chain->group);
         run->follows_others |= run->vdl < chain->last_lsn;
     }

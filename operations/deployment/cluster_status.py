@@ -54,6 +54,7 @@ def status_of(
     processes = [_process_status(process, alive.get(process.id)) for process in spec.processes]
     status = pb.ClusterStatus(cluster=cluster, processes=processes, control_plane=ProcessState.DOWN)
     status.foreign_hosts.extend(foreign_hosts)
+    status.copies = spec.copies
     status.engine, status.encrypted = spec.engine_of(cluster), data_dir.is_encrypted
     writers = [each for each in ask_instances(data_dir, cluster) if each.report.role == "writer"]
     if spec.group_addresses and cluster == MAIN_VOLUME:

@@ -84,7 +84,7 @@ def restore_from(
         cluster = _start_deployment(data_dir, new, restore_plan.properties, settings)
     elif settings != NO_SETTINGS:
         raise CommandFailed(
-            "--base-port, --set, --postgres and --mysql apply only to a deployment on this machine"
+            "--base-port, --copies, --set, --postgres and --mysql apply only to a deployment on this machine"
         )
     status_command = command("status", dir=dir, control=control, cluster=cluster)
     with connect(dir, control) as client:

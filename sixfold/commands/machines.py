@@ -36,6 +36,7 @@ from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes
 from sixfold.parsing.hosts import own_address, parse_address, parse_zone
 from sixfold.regions.steps import leave_region
 from volume.ids import MAIN_VOLUME
+from volume.quorum import one_copy_refusal
 
 Zone = Annotated[
     str | None,
@@ -113,6 +114,8 @@ def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = Fal
     elif status.machines:
         console.print(machines_table(status.machines))
         console.out(metadata_line(status.metadata))
+    elif status.copies == 1:
+        console.out("This deployment keeps one copy, so no machine can join it.")
     else:
         console.out(
             "This deployment listens only on loopback. `sixfold up --listen ADDRESS` lets machines join."
@@ -125,9 +128,11 @@ def invite(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = Fa
     Example:
         sixfold machines invite
     """
-    if control is None and DataDirectory(dir).load().machine is None:
+    if control is None and (spec := DataDirectory(dir).load()).machine is None:
         raise CommandFailed(
-            "this deployment listens only on loopback: run `sixfold up --listen ADDRESS` to let machines join"
+            one_copy_refusal("let a machine join")
+            if spec.copies == 1
+            else "this deployment listens only on loopback: run `sixfold up --listen ADDRESS` to let machines join"
         )
     with connect(dir, control) as client:
         token = client.ask(pb.MakeJoinTokenRequest(), pb.MakeJoinTokenReply).token

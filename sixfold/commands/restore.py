@@ -28,7 +28,7 @@ from sixfold.clusters.clones import CloneOptions, clone_and_report
 from sixfold.display.disabled import print_copy_json, print_disabled
 from sixfold.display.output import console, print_json, text_output
 from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
-from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
+from sixfold.local.options import BasePort, Copies, MySql, Postgres, Set, engine_options
 from sixfold.local.settings import Settings
 from sixfold.options import (
     DEFAULT_DIR,
@@ -222,6 +222,7 @@ def restore(
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
     base_port: BasePort = None,
+    copies: Copies = None,
     set: Set = None,
     postgres: Postgres = None,
     mysql: MySql = None,
@@ -237,14 +238,14 @@ def restore(
     Only --take-over modifies the source. With --from, the cluster is
     available at once, and fetches its data in the background. If the data
     directory has no deployment, the command starts one, and takes --base-port,
-    --set, --postgres and --mysql as `up` does.
+    --copies, --set, --postgres and --mysql as `up` does.
 
     Example:
         sixfold restore before-release copy
         sixfold restore --from s3://bucket/shop --at 'yesterday 23:00' shop
     """
     names, key = names or [], key_source(master_key_file, master_key_command)
-    settings = replace(engine_options(set, postgres, mysql), base_port=base_port)
+    settings = replace(engine_options(set, postgres, mysql), base_port=base_port, copies=copies)
     _check_restore(names, url, at, take_over=take_over, starts=bool(key) or settings != Settings())
     if url is None:
         clone_and_report(CloneOptions(names[0], names[1]), dir, control, as_json=as_json)

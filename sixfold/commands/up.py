@@ -36,7 +36,18 @@ from sixfold.display.status import status_object
 from sixfold.engines import AuroraDefaults, EngineOption, EngineVersion
 from sixfold.local.launch import run
 from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source, use_master_key
-from sixfold.local.options import Api, BasePort, CacheDir, Detach, Dns, MySql, Postgres, Set, engine_options
+from sixfold.local.options import (
+    Api,
+    BasePort,
+    CacheDir,
+    Copies,
+    Detach,
+    Dns,
+    MySql,
+    Postgres,
+    Set,
+    engine_options,
+)
 from sixfold.local.settings import requiring_passwords
 from sixfold.local.starting import check_exists
 from sixfold.local.stop import running, stop
@@ -53,6 +64,7 @@ def up(
     writers: Writers = None,
     detach: Detach = False,
     existing: Existing = False,
+    copies: Copies = None,
     segment_size: SegmentSize = None,
     set: Set = None,
     require_passwords: RequirePasswords = False,
@@ -98,6 +110,7 @@ def up(
         engine=engine,
         engine_version=engine_version,
         aurora_defaults=aurora_defaults,
+        copies=copies,
         segment_size=segment_size,
         base_port=base_port,
         readers=readers,

@@ -20,6 +20,7 @@ from proto.control_pb2 import AddNodeReply, AddNodeRequest, DrainReply, DrainReq
 from sixfold.display.output import console, on_interrupt, print_progress
 from sixfold.display.status_tables import copy_progress, segment_name
 from sixfold.local.layout import HOST, next_storage
+from volume.quorum import COPIES, one_copy_refusal
 from volume.segment_state import SERVING_STATES
 
 POLL_S: Final = 0.25
@@ -57,6 +58,8 @@ def _start_node(data_dir: DataDirectory, az: str | None) -> ProcessSpec:
         return spec.with_process(next_storage(spec, zone, lambda port: not is_taken(f"{HOST}:{port}")))
 
     spec = data_dir.load()
+    if spec.copies < COPIES:
+        raise CommandFailed(one_copy_refusal("add a storage node"))
     check_zone(spec, az)
     with connect(data_dir.path) as control:
         control.status()  # raises if no control plane would start the process

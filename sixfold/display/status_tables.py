@@ -96,7 +96,7 @@ def _stuck(node: pb.Node) -> str:
     return f"no other node has room for {count} of its segments" if count else ""
 
 
-def segments_table(segments: Sequence[pb.Segment], total: int) -> Table:
+def segments_table(segments: Sequence[pb.Segment], total: int, copies: int = COPIES) -> Table:
     """A row for each group, and a column for each slot: its node, and how far behind the segment is.
 
     Of many groups, it shows those with the fewest available copies, and then the last ones.
@@ -104,12 +104,12 @@ def segments_table(segments: Sequence[pb.Segment], total: int) -> Table:
     groups: dict[int, list[pb.Segment]] = {}
     for segment in segments:
         groups.setdefault(segment.group, []).append(segment)
-    table = new_table("group", "SCL", *SLOTS)
+    table = new_table("group", "SCL", *SLOTS[:copies])
     by_need = sorted(groups, key=lambda id: (sum(each.state in SERVING_STATES for each in groups[id]), -id))
     for group in sorted(by_need[:GROUPS_SHOWN_MAX]):
         members = groups[group]
         furthest = max(each.scl for each in members)
-        table.add_row(f"pg{group}", str(furthest), *(_slot(members, slot) for slot in range(COPIES)))
+        table.add_row(f"pg{group}", str(furthest), *(_slot(members, slot) for slot in range(copies)))
     if total > GROUPS_SHOWN_MAX:
         table.caption = f"{GROUPS_SHOWN_MAX} of {total} groups; --json lists all"
     return table

@@ -27,6 +27,9 @@ LOST_SHOWN_MAX: Final = 3
 HOLDS_VACUUM_S: Final = 300
 """A reader that holds VACUUM back for less time is not worth a warning."""
 
+_ONE_COPY: Final = (
+    "This deployment keeps one copy. Nothing can repair its data if a block is corrupted or the disk is lost."
+)
 _ACCEPTS_PLAIN: Final = (
     "This deployment accepts connections without TLS, so anyone who can reach its ports can read and"
     " change all data. Give each process a certificate (`sixfold security certificate`), then run `sixfold security require-tls`."
@@ -38,7 +41,7 @@ def warnings(status: pb.ClusterStatus) -> list[Text]:
         *conflict_notes(status),
         *(Text(line, style="red") for line in _failures(status)),
         *(Text(line, style="yellow") for line in _crashes(status.processes)),
-        *(Text(line, style="yellow") for line in _missing_copies(status.segments, status.degraded_groups)),
+        *(Text(line, style="yellow") for line in _missing_copies(status)),
         *([Text(_ACCEPTS_PLAIN, style="yellow")] if status.accepts_plain else []),
         *(Text(line, style="yellow") for line in clock_warnings(status.clock)),
         *capacity_notes(status.instances),
@@ -101,14 +104,19 @@ def _api_warnings(status: pb.ClusterStatus) -> Iterator[str]:
 def _failures(status: pb.ClusterStatus) -> list[str]:
     lines = [status.trouble] if status.trouble else []
     lines += restore_advice(status)
-    lines += [without_read_quorum(group) for group in status.without_read_quorum[:LOST_SHOWN_MAX]]
+    describe = _without_only_copy if status.copies == 1 else without_read_quorum
+    lines += [describe(group) for group in status.without_read_quorum[:LOST_SHOWN_MAX]]
     if (lost := len(status.without_read_quorum)) > LOST_SHOWN_MAX:
         lines.append(f"In all, {lost} groups have no read quorum; `sixfold status --json` lists them.")
     return lines + [f"{each.id}: {each.failure}" for each in status.instances if each.failure]
 
 
-def _missing_copies(segments: Sequence[pb.Segment], total: int) -> Iterator[str]:
+def _missing_copies(status: pb.ClusterStatus) -> Iterator[str]:
     """Yield a warning about the protection group with the fewest available copies."""
+    if status.copies == 1:
+        yield _ONE_COPY
+        return
+    segments, total = status.segments, status.degraded_groups
     copies = Counter(dict.fromkeys((each.group for each in segments), 0))
     copies.update(
         each.group for each in segments if each.state in SERVING_STATES and not each.HasField("reason")
@@ -217,6 +225,13 @@ def restore_advice(status: pb.ClusterStatus) -> list[str]:
         "If the missing copies are permanently lost, restoring the backup is safer, because it contains"
         f" only whole transactions: `sixfold restore --from {shlex.quote(backup.url)} --dir NEW_DIR NEW`"
     ]
+
+
+def _without_only_copy(group: pb.LostGroup) -> str:
+    return (
+        f"The only copy of pg{group.group} is unavailable, so queries wait. If it is corrupt or lost, restore a backup"
+        " or create a new deployment."
+    )
 
 
 def without_read_quorum(group: pb.LostGroup) -> str:

@@ -193,7 +193,7 @@ def _redundancy(status: pb.ClusterStatus, reported: list[str]) -> _Results:
     """Yield the warnings of `sixfold status`, except for those that another check has reported."""
     styled = [(str(each.style), each.plain) for each in warnings(status) if each.plain not in reported]
     found = [(_LEVEL_OF_STYLE[style], line) for style, line in styled if style in _LEVEL_OF_STYLE]
-    if not status.machines:
+    if not status.machines and status.copies != 1:
         fix = "For high availability, run `sixfold up --listen ADDRESS`, and join two more machines."
         found.append(("warning", f"All six copies are on this machine. {fix}"))
     yield from found or [

@@ -34,6 +34,7 @@ from operations.errors import CommandFailed
 from runtime.network.addresses import PORT_MAX, host_and_port
 from volume.ids import MAIN_VOLUME
 from volume.limits import SEGMENT_SIZE_BYTES
+from volume.quorum import COPIES
 
 HOST: Final = "127.0.0.1"
 
@@ -45,6 +46,7 @@ def cluster_spec(
     base_port: int = BASE_PORT,
     segment_size: int = SEGMENT_SIZE_BYTES,
     engine: EngineName = EngineName.POSTGRES,
+    copies: int = COPIES,
 ) -> DeploymentSpec:
     def process(offset: int, id: str, role: str, az: str) -> ProcessSpec:
         address, metrics = (f"{HOST}:{base_port + each}" for each in (offset, metrics_port(offset)))
@@ -52,10 +54,15 @@ def cluster_spec(
 
     processes = (
         process(CONTROL_PORT, "control", "control", ""),
-        *(process(at, f"s{n}", "storage", f"az{(n + 1) // 2}") for n, at in enumerate(STORAGE_PORTS, 1)),
+        *(
+            process(at, f"s{n}", "storage", f"az{(n + 1) // 2}")
+            for n, at in enumerate(STORAGE_PORTS[:copies], 1)
+        ),
         ProcessSpec("endpoints", "endpoints", "", f"{HOST}:{base_port + READER_PORT}", metrics=""),
     )
-    spec = DeploymentSpec("main", segment_size, base_port, f"{HOST}:{base_port}", processes, engine=engine)
+    spec = DeploymentSpec(
+        "main", segment_size, base_port, f"{HOST}:{base_port}", processes, engine=engine, copies=copies
+    )
     return with_api(with_readers(spec, 0))
 
 

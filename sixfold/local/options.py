@@ -11,6 +11,7 @@ from cluster.engine import EngineName
 from cluster.routing.ports import BASE_PORT_MAX, BASE_PORTS
 from sixfold.local.api_access import parse_api
 from sixfold.local.settings import Settings
+from volume.quorum import QUORUMS
 
 # Each declares an option under its heading in --help.
 engine_option: Final = partial(typer.Option, rich_help_panel="Database engine")
@@ -87,6 +88,23 @@ CacheDir = Annotated[
         metavar="DIR",
         help="Directory on a separate disk for this machine's local caches and readers' overlays. It is saved"
         " until `off` removes it.",
+    ),
+]
+
+
+def _parse_copies(text: str) -> int:
+    if text.strip() not in map(str, QUORUMS):
+        raise typer.BadParameter(f"{text!r} is not 1 or 6")
+    return int(text)
+
+
+Copies = Annotated[
+    int | None,
+    typer.Option(
+        rich_help_panel="Storage",
+        parser=_parse_copies,
+        metavar="1|6",
+        help="Copies that a new deployment keeps. Choose 1 only for disposable data. Default: 6.",
     ),
 ]
 

@@ -28,6 +28,7 @@ from sixfold.local.stop import running
 from sixfold.multi_writer import check_writers, writers_of
 from volume.ids import MAIN_VOLUME
 from volume.limits import LOCAL_CACHE_AUTO, SEGMENT_SIZE_BYTES
+from volume.quorum import COPIES, one_copy_refusal
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +36,7 @@ class Settings:
     """The options of `sixfold up`. None keeps the saved value, or takes the default in a new deployment."""
 
     segment_size: int | None = None
+    copies: int | None = None
     base_port: int | None = None
     postgres: str | None = None
     """The directory of PostgreSQL's binaries."""
@@ -120,6 +122,23 @@ def check_aurora_defaults(folder: DataDirectory, settings: Settings) -> None:
         )
 
 
+def check_copies(folder: DataDirectory, settings: Settings) -> None:
+    """Raise CommandFailed if the settings ask for another number of copies, or for one copy on several machines."""
+    spec = saved_or_new_spec(folder, settings)
+    if settings.copies not in (None, spec.copies):
+        raise CommandFailed(
+            f"this deployment was created with --copies {spec.copies}, which cannot be changed. Choose another"
+            " directory with --dir. To take the data along, back it up with `sixfold backups enable URL`, and run"
+            f" `sixfold restore --from URL --dir NEW_DIR --copies {settings.copies} NAME`"
+        )
+    if spec.copies < COPIES and settings.listen is not None:
+        raise CommandFailed(
+            one_copy_refusal("listen for other machines")
+            if folder.exists()
+            else "several machines need six copies: omit either --copies or --listen"
+        )
+
+
 def requiring_passwords(folder: DataDirectory, settings: Settings) -> Settings:
     """Add the setting that --require-passwords stands for. Raises CommandFailed."""
     if engine_for(folder, settings) is EngineName.MYSQL:
@@ -190,7 +209,9 @@ def newer_mysql(folder: DataDirectory, settings: Settings) -> str:
 
 def new_spec(engine: EngineName, settings: Settings) -> DeploymentSpec:
     base_port = settings.base_port or BASE_PORTS[engine]
-    spec = cluster_spec(base_port, settings.segment_size or SEGMENT_SIZE_BYTES, engine)
+    spec = cluster_spec(
+        base_port, settings.segment_size or SEGMENT_SIZE_BYTES, engine, settings.copies or COPIES
+    )
     options = [AURORA_DEFAULTS] if settings.aurora_defaults else []
     if settings.engine_version is not None:
         options.append(f"{ENGINE_VERSION}={parse_version(engine, settings.engine_version)}")

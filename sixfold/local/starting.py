@@ -24,6 +24,7 @@ from sixfold.local.settings import (
     changes,
     check_api,
     check_aurora_defaults,
+    check_copies,
     check_engines,
     check_ports,
     newer_mysql,
@@ -72,7 +73,7 @@ def start_processes(folder: DataDirectory, settings: Settings) -> None:
     may be missing or lost.
     """
     if _is_running(folder) and not changes(folder.load(), settings):
-        settings = Settings()
+        settings = Settings(copies=settings.copies)
     _start_with_lock(folder, settings, wait_for_control_plane)
 
 
@@ -98,6 +99,7 @@ def _start(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResul
     # This check is first, because `sixfold down` would not help with another engine or version.
     software_of_main(folder, settings)
     check_aurora_defaults(folder, settings)
+    check_copies(folder, settings)
     before = saved_or_new_spec(folder, settings)
     check_no_conflict(folder)
     machine_up.check_machine(before, settings)
@@ -149,7 +151,7 @@ def _needs_restart(folder: DataDirectory, before: DeploymentSpec, settings: Sett
     if before.machine:
         return changes(before, replace(settings, readers=0))
     writers = settings.writers and writers_of(before)
-    same = Settings(readers=settings.readers, engine=settings.engine, writers=writers)
+    same = Settings(readers=settings.readers, engine=settings.engine, writers=writers, copies=settings.copies)
     same = replace(same, engine_version=settings.engine_version, aurora_defaults=settings.aurora_defaults)
     same = replace(same, dns=None if settings.dns is None else dns_address(before))
     return replace(settings, aws_fallback=None, access_key=None, allows_weak_key=False) != same

@@ -7,10 +7,11 @@ from ipaddress import ip_address
 
 import typer
 
-from control_plane.state.models.machines import ZONE_NAMES, is_full_name
+from control_plane.state.models.machines import is_full_name
 from operations.deployment.access import TypedAddress, split_address
 from operations.errors import CommandFailed
 from runtime.network.addresses import is_loopback
+from volume.ids import ZONE_NAMES
 
 
 def parse_address(text: str) -> TypedAddress:

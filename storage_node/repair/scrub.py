@@ -283,6 +283,8 @@ class Scrubber:
 
     async def _repair(self, segment: SegmentStore, error: Exception | None) -> str:
         """Wait until the segment is repaired. Return why that has failed, or "" on success."""
+        if not segment.group_slot.peers:
+            return "there is no other copy"
         if segment.failed is None:
             others = await self._count_other_copies(segment)
             if others < WRITE_QUORUM:

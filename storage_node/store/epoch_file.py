@@ -129,7 +129,7 @@ def _decode(data: bytes, node: str) -> tuple[int, dict[VolumeId, VolumeEpochs]]:
     if (fields := decode_either(data)) is None:
         raise CorruptRecord(
             f"open node {node}: the file {_EPOCHS} is missing or damaged, so the node would forget its promises;"
-            " start it with an empty directory, and its peers fill it again"
+            " start it with an empty directory, and its peers fill it again; with one copy, restore a backup instead"
         )
     if not _FIRST_FORMAT <= fields["format"] <= EPOCHS_FORMAT:
         raise UnknownFormat(f"open {_EPOCHS}: format {fields['format']}, this release knows {EPOCHS_FORMAT}")

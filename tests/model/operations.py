@@ -432,13 +432,14 @@ def kill(world: World) -> None:
     """A storage node, an instance or a zone."""
     region, name, _ = _any_cluster(world)
     world.write(region, name)
-    instances = region.spec().instances_of(name)
+    instances, copies = region.spec().instances_of(name), region.spec().copies
     target = world.rng.choice(
-        [f"s{world.rng.randint(1, 6)}", *(it for i in instances for it in (i.id, i.az))]
+        [f"s{world.rng.randint(1, copies)}", *(it for i in instances for it in (i.id, i.az))]
     )
     with world.under_load(region, name):
         region.succeed("faults", "kill", target)
-        if any(target not in (each.id, each.az) for each in instances):
+        has_storage = copies > 1 or target not in ("s1", "az1")
+        if has_storage and any(target not in (each.id, each.az) for each in instances):
             region.rows(name)  # another instance takes over
         world.command(region, "faults", "restart", target)
 

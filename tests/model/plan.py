@@ -14,7 +14,7 @@ from typing import Final, Self
 from cluster.engine import EngineName
 
 _INTERRUPTED_SHARE: Final = 0.4
-_FLAGS: Final = ("gateway", "encrypted", "reader")
+_FLAGS: Final = ("gateway", "encrypted", "reader", "single")
 _STEP: Final = re.compile(r"([a-z-]+)(?::(\d+))?(?:/([a-z-]+)@(?:(\d+(?:\.\d+)?)|([a-z]+)))?")
 
 
@@ -49,6 +49,8 @@ class Configuration:
     gateway: bool = False
     encrypted: bool = False
     reader: bool = False
+    single: bool = False
+    """It keeps one copy. Restored deployments and secondary regions have six."""
 
     def __str__(self) -> str:
         return ",".join([self.engine, *(flag for flag in _FLAGS if getattr(self, flag))])
@@ -105,7 +107,8 @@ def draw(seed: int, length: int, weights: Mapping[str, float]) -> Plan:
     """Each seed leaves out some operations, so that the others meet more often."""
     rng = Random(seed)
     engine = rng.choice([EngineName.POSTGRES, EngineName.POSTGRES, EngineName.MYSQL])
-    configuration = Configuration(engine, *(rng.random() < 0.5 for _ in _FLAGS))
+    gateway, encrypted, reader = (rng.random() < 0.5 for _ in range(3))
+    configuration = Configuration(engine, gateway, encrypted, reader, single=seed % 5 == 0)
     names = [
         name
         for name in weights

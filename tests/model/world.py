@@ -47,7 +47,9 @@ class World:
         if chosen.encrypted:
             first.key = self.folder / self.new_name("key")
             options += ["--master-key-file", str(first.key)]
-        first.succeed("up", "--detach", *options, *["--gateway"] * chosen.gateway)
+        first.succeed(
+            "up", "--detach", *options, *["--gateway"] * chosen.gateway, *["--copies=1"] * chosen.single
+        )
         first.succeed("sql", "CREATE TABLE numbers (id int PRIMARY KEY, filler text)")
         self.regions.append(first)
         self.write(first, MAIN_VOLUME)

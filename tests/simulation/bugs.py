@@ -21,11 +21,14 @@ from tests.simulation.simulation import simulate
 
 
 def quorum_of_three() -> None:
-    import volume.quorum
-    import volume_client.opening as opening
-    import volume_client.writing.durable_frontier as durable_frontier
+    """The writer treats three acknowledgements as durable. The fast path, which would refuse that, gets no grant."""
+    from volume.quorum import SIX_COPIES
+    from volume.quorum_set import QuorumSet
+    from volume_client.writing.fast_log import FastLog
 
-    volume.quorum.WRITE_QUORUM = opening.WRITE_QUORUM = durable_frontier.WRITE_QUORUM = 3  # type: ignore[misc]
+    three = SIX_COPIES._replace(write=3)
+    QuorumSet.quorum = property(lambda self: three, QuorumSet.quorum.__set__)
+    FastLog._chain = lambda self, group, clients: None
 
 
 def acknowledged_before_the_sync() -> None:
@@ -250,12 +253,13 @@ def recovery_ignores_gaps() -> None:
 
 
 def promises_of_two() -> None:
-    import volume.recovery
     import volume_client.opening as opening
+    from volume.quorum import SIX_COPIES
 
-    opening.READ_QUORUM = volume.recovery.READ_QUORUM = 2  # type: ignore[misc]
+    two, recover, round = SIX_COPIES._replace(read=2), opening.recover, opening.QuorumRound
+    opening.recover = lambda tails, groups, epoch, closed, quorum: recover(tails, groups, epoch, closed, two)
+    opening.QuorumRound = lambda groups, ask, needed, ends=None: round(groups, ask, 2, ends)
     opening._STRAGGLERS_S = 0.0  # type: ignore[misc]
-    opening.WRITE_QUORUM = 2  # type: ignore[misc]
 
 
 def no_completion_before_the_first_write() -> None:
@@ -274,8 +278,8 @@ def lsns_used_again() -> None:
 
     recover = opening.recover
 
-    def reusing(tails: Any, groups: Any, epoch: Any, closed: Any) -> Any:
-        found = recover(tails, groups, epoch, closed)
+    def reusing(tails: Any, groups: Any, epoch: Any, closed: Any, quorum: Any) -> Any:
+        found = recover(tails, groups, epoch, closed, quorum)
         old = max((tail.timeline for tail in tails), key=lambda each: each.epoch, default=EMPTY_TIMELINE)
         return replace(found, timeline=Timeline(epoch, old.annulled), next_lsn=old.skip(found.vdl) + 1)
 

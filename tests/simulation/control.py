@@ -5,6 +5,7 @@ The metadata store is the real one, in an in-memory directory: SQLite's own dura
 
 import tempfile
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -32,6 +33,7 @@ from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_transport import Host, Network
 from volume.ids import GroupId
+from volume.quorum import COPIES
 
 ADDRESS: Final = "control:1"
 _TIMEOUTS: Final = RepairTimeouts(unreachable_s=3.0, failed_s=1.0)
@@ -65,6 +67,7 @@ class Control:
         self.start_more: Callable[[Host, RpcClients, NodePoller, Volumes], None] = lambda *_: None
         """Starts the parts that only one simulation needs."""
         self.history_budget: HistoryBudget | None = None
+        self.copies = COPIES
         self.serves = False
         self._network = network
         self._rng = rng
@@ -87,6 +90,8 @@ class Control:
         clock = SimClock()
         metadata = self._metadata = _Metadata(SqliteStore(Path(self._folder.name) / "metadata.db"))
         metadata.newest_epoch = self.epoch
+        if self.copies != COPIES:
+            await metadata.change(replace, copies=self.copies)
         await metadata.change(rules.put_nodes, self._nodes, self.instances)
         if self.history_budget:
             await metadata.change(set_history_budget, self.history_budget)

@@ -22,10 +22,11 @@ from volume.redo_record import COMMIT_STAMP, FLAG_WHOLE_PAGE, RedoRecord, encode
 class DurabilityChecker:
     """The record of which LSNs are durable on which disks."""
 
-    def __init__(self, key: Key | None = None) -> None:
+    def __init__(self, key: Key | None = None, needed: int = WRITE_QUORUM) -> None:
         self.bulk_files: set[tuple[str, str]] = set()
         """The bulk files that were synced, each with its node."""
         self._key = key
+        self._needed = needed
         self._disks: dict[str, SimDisk] = {}
         self._holders: dict[Lsn, set[str]] = {}
         """The nodes on whose disk each LSN is or has been durable."""
@@ -90,7 +91,7 @@ class DurabilityChecker:
                 for lsn, nodes in self._holders.items()
                 if lsn <= up_to
             ]
-            return [(lsn, copies) for lsn, copies in known if copies < WRITE_QUORUM and counts(lsn)]
+            return [(lsn, copies) for lsn, copies in known if copies < self._needed and counts(lsn)]
 
         if found():
             for node, disk in self._disks.items():
@@ -118,7 +119,7 @@ class DurabilityChecker:
             group = self._group.get(lsn)
             if group in members:
                 holders = holders & members[group]
-            if len(holders) < WRITE_QUORUM:
+            if len(holders) < self._needed:
                 found.append((lsn, len(holders)))
         return found
 

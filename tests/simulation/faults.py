@@ -62,7 +62,7 @@ class FaultInjector:
 
     def faults(self) -> "Sequence[tuple[Fault, float]]":
         """Return the available faults with their weights."""
-        return FAULTS
+        return [each for each in FAULTS if self.world.copies == COPIES or each[0] not in _NEED_PEERS]
 
     async def repair_all(self) -> None:
         """End all faults: restart every process, and repair the disks and the network."""
@@ -83,7 +83,7 @@ class FaultInjector:
             process.resume()
         if world.control.process is None:
             await world.control.start()
-        for name in world.nodes:
+        for name in world.nodes if world.copies == COPIES else ():
             await world.control.metadata.change(rules.set_draining, NodeId(name), False)
         for name, node in world.nodes.items():
             node.disk.faults = DiskFaults()
@@ -96,6 +96,9 @@ class FaultInjector:
 
     def hosts(self) -> list[str]:
         return [*self.world.zones, "control", *(writer.name for writer in self.world.writers)]
+
+    def some_nodes(self, count: int) -> list[str]:
+        return self.rng.sample(sorted(self.world.nodes), min(count, len(self.world.nodes)))
 
     def some_node(self) -> str:
         return self.rng.choice(sorted(self.world.nodes))
@@ -202,7 +205,7 @@ async def writer_dies_without_a_quorum(m: FaultInjector) -> None:
     if not m.world.writers:
         return
     writer = m.world.writers[-1]
-    names = m.rng.sample(sorted(m.world.nodes), m.rng.choice([1, 2]))
+    names = m.some_nodes(m.rng.choice([1, 2]))
     for name in m.world.nodes:
         if name not in names:
             m.world.network.cut(writer.name, name)
@@ -229,7 +232,7 @@ async def writer_dies_during_a_large_commit(m: FaultInjector) -> None:
     if len(m.world.writers) != 1:
         return
     (writer,) = m.world.writers
-    deaf = m.rng.sample(sorted(m.world.nodes), m.rng.choice([0, 2, 3, 3]))
+    deaf = m.some_nodes(m.rng.choice([0, 2, 3, 3]))
     for name in deaf:
         m.world.network.cut(writer.name, name)
     m.world.bank.large_next = True
@@ -246,7 +249,7 @@ async def writer_dies_during_a_large_commit(m: FaultInjector) -> None:
     if not m.world.writers:
         await m.world.start_writer()
     if m.rng.random() < 0.5:
-        await m.restart(m.rng.sample(sorted(m.world.nodes), 2), power_cut=m.rng.random() < 0.5)
+        await m.restart(m.some_nodes(2), power_cut=m.rng.random() < 0.5)
 
 
 async def last_log_is_torn(m: FaultInjector) -> None:
@@ -305,7 +308,7 @@ async def nodes_die_during_recovery(m: FaultInjector) -> None:
             break
         await asyncio.sleep(0.001)
     await asyncio.sleep(m.rng.uniform(0.0, 0.02))
-    names = m.rng.sample(sorted(m.world.nodes), m.rng.randint(1, 4))
+    names = m.some_nodes(m.rng.randint(1, 4))
     for name in [name for name in names if m.world.nodes[name].process is not None]:
         await m.world.stop_node(name, power_cut=m.rng.random() < 0.7)
         await m.world.start_node(name)
@@ -332,7 +335,7 @@ async def nodes_die_between_promise_and_timeline(m: FaultInjector) -> None:
         new = await m.world.start_writer()
         waits = m.rng.random() < 0.7
         if waits:  # for unreachable nodes, before it sends the timeline to any
-            for name in m.rng.sample(sorted(m.world.nodes), m.rng.randint(1, COPIES - READ_QUORUM)):
+            for name in m.some_nodes(m.rng.randint(1, COPIES - READ_QUORUM)):
                 m.world.network.cut(new.name, name)
         for _ in range(500):
             promised = [name for name in sorted(m.world.nodes) if _has_promised_after(m.world, name, epoch)]
@@ -386,7 +389,7 @@ def _has_promised_after(world: World, name: str, epoch: int) -> bool:
 async def hosts_are_cut_off(m: FaultInjector) -> None:
     """Partition some hosts from the others, in one direction or both."""
     hosts = m.hosts()
-    apart = set(m.rng.sample(hosts, m.rng.randint(1, 3)))
+    apart = set(m.rng.sample(hosts, min(m.rng.randint(1, 3), len(hosts))))
     directions = m.rng.choice([(True, True), (True, False), (False, True)])
     for source, target in permutations(hosts, 2):
         if (source in apart) != (target in apart) and directions[source in apart]:
@@ -398,7 +401,7 @@ async def hosts_are_cut_off(m: FaultInjector) -> None:
 async def partitions_are_swizzled(m: FaultInjector) -> None:
     """A random subset is partitioned one host at a time, and reconnects in another order."""
     hosts = m.hosts()
-    apart = m.rng.sample(hosts, m.rng.randint(2, 4))
+    apart = m.rng.sample(hosts, min(m.rng.randint(2, 4), len(hosts)))
     for name in apart:
         _cut_off(m, name)
         await asyncio.sleep(m.rng.uniform(0.0, 0.5))
@@ -770,3 +773,18 @@ FAULTS: Final[list[tuple[Fault, float]]] = [
     (control_dies, 2),
     (process_is_paused, 3),
 ]
+
+_NEED_PEERS: Final = {
+    zone_and_one_more_lose_power,
+    bit_rots,
+    disk_cannot_be_read,
+    writer_misses_a_replacement,
+    node_stays_down_while_two_are_partitioned,
+    disk_is_lost,
+    fault_during_a_copy,
+    disk_loses_synced_data,
+    node_is_drained,
+    node_with_history_is_drained,
+    layer_with_history_rots,
+}
+"""The faults that destroy or move a copy, or need several nodes. A run with one copy leaves them out."""

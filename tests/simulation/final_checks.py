@@ -12,7 +12,6 @@ from tests.simulation.world import Node, World, Writer
 from volume.errors import VolumeError
 from volume.ids import GroupId, Lsn, PageNumber, VolumeId
 from volume.page import ZERO_PAGE
-from volume.quorum import COPIES
 from volume_client.volume import Volume
 
 _POLL_S: Final = 0.2
@@ -144,7 +143,7 @@ async def _scrub_one(node: Node) -> list[str]:
 
 
 def _is_whole(world: World, group: Group) -> bool:
-    if group.replacements or len(group.voters) != COPIES:
+    if group.replacements or len(group.voters) != world.copies:
         return False
     for member in group.voters:
         service = world.nodes[member.node].service

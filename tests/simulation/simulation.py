@@ -26,7 +26,7 @@ from tests.simulation.nodes import small_limits
 from tests.simulation.sqlite_files import seed_sqlite
 from tests.simulation.trace import Trace, stop_capturing
 from tests.simulation.virtual_loop import run
-from tests.simulation.world import World, has_many_groups
+from tests.simulation.world import World, has_many_groups, has_one_copy
 
 SECONDS: Final = 8.0
 """The default duration of the faults, in virtual time.
@@ -130,7 +130,13 @@ def result_line(seed: int, seconds: float, faults: Sequence[Fault], echo: bool =
 
 
 async def _run_seed(seed: int, trace: Trace, seconds: float, faults: Sequence[Fault]) -> Outcome:
-    world = World(seed, trace, has_high_pages=has_high_pages(seed), has_many_groups=has_many_groups(seed))
+    world = World(
+        seed,
+        trace,
+        has_high_pages=has_high_pages(seed),
+        has_many_groups=has_many_groups(seed),
+        has_one_copy=has_one_copy(seed),
+    )
     injector = FaultInjector(world, faults)
     await world.start()
     writer = await world.start_writer()

@@ -16,15 +16,13 @@ from typing import Final
 
 import pytest
 
-import volume.quorum
-import volume_client.opening
-import volume_client.writing.durable_frontier
 from tests.simulation import backups, failovers
+from tests.simulation.bugs import quorum_of_three
 from tests.simulation.high_pages import has_high_pages
 from tests.simulation.nodes import tiny_budget
 from tests.simulation.sim_workers import has_workers
 from tests.simulation.simulation import SECONDS, Outcome, simulate
-from tests.simulation.world import has_many_groups, is_encrypted
+from tests.simulation.world import has_many_groups, has_one_copy, is_encrypted
 
 pytestmark = pytest.mark.timeout(600)
 """The tests wait for worker processes, which have their own time limits."""
@@ -117,6 +115,14 @@ def test_guarantees_hold_with_a_tiny_history_budget(worker: ProcessPoolExecutor,
     assert all(outcome.checked_lsns for outcome in worker.map(simulate, seeds))
 
 
+@pytest.mark.parametrize("count", [1, pytest.param(8, marks=pytest.mark.long)])
+def test_guarantees_hold_with_one_copy(worker: ProcessPoolExecutor, count: int) -> None:
+    seeds = range(9_000_001, 9_000_001 + count)
+    assert all(map(has_one_copy, seeds))
+    met = sum(map(_fault_counts, worker.map(simulate, seeds)), Counter())
+    assert count == 1 or (met["reopened"] and met["fast_commits"] and met["grew"])
+
+
 @pytest.mark.long
 def test_guarantees_hold_for_pages_beyond_32_bits(worker: ProcessPoolExecutor) -> None:
     outcomes = list(worker.map(simulate, filter(has_high_pages, range(2000, 2060))))
@@ -196,14 +202,7 @@ def test_a_run_in_which_nothing_happened_counts_as_failed() -> None:
         replace(outcome, acknowledged=0).check_something_happened()
 
 
-def _accept_three_of_six() -> None:
-    """The writer treats three acknowledgements as durable. The checker still requires four."""
-    volume.quorum.WRITE_QUORUM = 3  # type: ignore[misc]
-    volume_client.writing.durable_frontier.WRITE_QUORUM = 3  # type: ignore[misc]
-    volume_client.opening.WRITE_QUORUM = 3  # type: ignore[misc]
-
-
 def test_a_quorum_of_three_is_detected() -> None:
-    with _worker(_accept_three_of_six) as broken:
+    with _worker(quorum_of_three) as broken:
         errors = (broken.submit(simulate, seed).exception() for seed in range(1, _BROKEN_SEEDS_MAX + 1))
         assert any("acknowledged lsn" in str(error) for error in errors)

@@ -147,6 +147,11 @@ def has_many_groups(seed: int) -> bool:
     return seed >= 3000 and seed % 11 in (1, 2) and not high_pages.has_high_pages(seed)
 
 
+def has_one_copy(seed: int) -> bool:
+    """A tenth of the random seeds, and none of those that are selected for their coverage."""
+    return seed // 1_000_000 % 10 == 9
+
+
 class World:
     """The state of one run: its machines, workloads, models and counters."""
 
@@ -154,7 +159,13 @@ class World:
     """The mutation test runner inspects this object during the run."""
 
     def __init__(
-        self, seed: int, trace: Trace, *, has_high_pages: bool = False, has_many_groups: bool = False
+        self,
+        seed: int,
+        trace: Trace,
+        *,
+        has_high_pages: bool = False,
+        has_many_groups: bool = False,
+        has_one_copy: bool = False,
     ) -> None:
         self.has_high_pages = has_high_pages
         self.rng = random.Random(seed)
@@ -163,7 +174,8 @@ class World:
         self._has_workers = has_workers(seed)
         self.network = Network(self.rng)
         self.key = KEY if is_encrypted(seed) else None
-        self.watch = DurabilityChecker(self.key)
+        self.copies = 1 if has_one_copy else 6
+        self.watch = DurabilityChecker(self.key, needed=1 if has_one_copy else 4)
         self.ledger = Ledger()
         self.bank = Bank(self.rng, self.ledger, padding_max=self.rng.choice([0, 3_000, 20_000]))
         self.histories = Histories(self.rng)
@@ -184,6 +196,8 @@ class World:
         }
         if has_many_groups:
             self.zones = ZONES | {"s7": "az1", "s8": "az2", "s9": "az3"}
+        if has_one_copy:
+            self.zones = {"s1": "az1"}
         self.nodes = {name: Node(name, SimDisk(self.rng)) for name in self.zones}
         for name, node in self.nodes.items():
             self.watch.attach(name, node.disk)
@@ -226,6 +240,7 @@ class World:
         if has_many_groups:
             self._pages_per_group = _SMALL_GROUP_PAGES
         self.control = Control(self.network, self.rng, list(self.zones.items()), self._pages_per_group * 4096)
+        self.control.copies = self.copies
         self.control.history_budget = tiny_budget(seed)
         World.newest = self
 

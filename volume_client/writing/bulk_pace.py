@@ -15,7 +15,7 @@ from typing import Final
 
 from runtime.clock import Clock
 from volume.limits import MIB
-from volume.quorum import COPIES, WRITE_QUORUM
+from volume.quorum import SIX_COPIES, Quorum
 from volume_client.writing.node_client import NodeClient
 
 _SLOW_QUEUE_BYTES: Final = 6 * MIB
@@ -30,8 +30,9 @@ _DELAY_S_MAX: Final = 1.0
 class BulkThrottle:
     """A token bucket of waiting time, which bulk writes earn by the byte and spend on slow nodes."""
 
-    def __init__(self, nodes: Mapping[str, NodeClient], clock: Clock) -> None:
+    def __init__(self, nodes: Mapping[str, NodeClient], clock: Clock, quorum: Quorum = SIX_COPIES) -> None:
         self._nodes = nodes
+        self._spare_copies = quorum.copies - quorum.write
         self._clock = clock
         self._credit_s = _CREDIT_S_MAX
         self._bytes_before = 0
@@ -40,12 +41,12 @@ class BulkThrottle:
     def excess_deltas(self) -> int:
         """By how many deltas compaction is behind on the worst node that a write quorum cannot do without."""
         behind = sorted((node.excess_deltas for node in self._nodes.values() if node.connected), reverse=True)
-        return next(iter(behind[COPIES - WRITE_QUORUM :]), 0)
+        return next(iter(behind[self._spare_copies :]), 0)
 
     def delays_log(self) -> bool:
         """Return whether small commits must call `throttle`, too."""
         asking = [node for node in self._nodes.values() if node.delays_log and node.connected]
-        return len(asking) > COPIES - WRITE_QUORUM
+        return len(asking) > self._spare_copies
 
     async def throttle(self, bytes_written: int) -> None:
         """Wait for slow nodes, for at most the accumulated credit. Call this between the batches of a bulk write.

@@ -12,7 +12,6 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from volume.ids import LSN_ZERO, GroupId, Lsn
-from volume.quorum import WRITE_QUORUM
 from volume.quorum_set import QuorumSet
 from volume.read_point import UNKNOWN_COMMIT, StampedCommit
 
@@ -113,7 +112,11 @@ class DurableFrontier:
     def _recount(self, group: GroupId) -> bool:
         members, seen = self.groups[group], self.scl[group]
         # `complete_lsn` is slower, and only needed while a segment is being replaced.
-        pgcl = members.complete_lsn(seen) if members.is_changing else sorted(seen.values())[-WRITE_QUORUM]
+        pgcl = (
+            members.complete_lsn(seen)
+            if members.is_changing
+            else sorted(seen.values())[-members.quorum.write]
+        )
         if pgcl <= self.pgcl[group]:
             return False
         self.pgcl[group] = pgcl

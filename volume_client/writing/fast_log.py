@@ -9,6 +9,7 @@ from runtime.rpc.transport import Stream
 from volume.commit_stamps import make_stamp, next_stamp, period_of
 from volume.errors import Internal
 from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId, page_base
+from volume.quorum import COPIES
 from volume.redo_record import STAMP_PAGES_MAX
 from volume_client.lifetime import Lifetime
 from volume_client.opening import OpenResult
@@ -41,6 +42,8 @@ class Chain(NamedTuple):
     first_page: int
     page_base: int
     """A record stores its page number minus this offset."""
+    copies: int = COPIES
+    """The number of the group's slots. C accepts fewer than four nodes in `quorum` only if it is 1."""
 
 
 class LogEnd(NamedTuple):
@@ -173,7 +176,8 @@ class FastLog:
         if not quorum or quorum & ~nodes:
             return None
         end, pages = self._log.frontier.sent_end(group), self._opened.layout.pages_per_group
-        return Chain(group, end, nodes, quorum, group * pages + 1, page_base(group, pages))
+        copies = self._log.frontier.groups[group].quorum.copies
+        return Chain(group, end, nodes, quorum, group * pages + 1, page_base(group, pages), copies)
 
     def book(self, grant: LogGrant, report: LogReport) -> None:
         if report.commit_sizes:

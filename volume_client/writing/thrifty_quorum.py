@@ -12,7 +12,6 @@ from typing import Final
 
 from volume.ids import GroupId
 from volume.limits import BATCH_S, KIB
-from volume.quorum import WRITE_QUORUM
 from volume_client.writing.log_writer import LogWriter
 from volume_client.writing.node_client import NodeClient
 from volume_client.writing.send_queue import Batch
@@ -87,9 +86,9 @@ class ThriftyQuorum:
         if not self._chosen:
             self.hedge_s = min(max(HEDGE_S, _HEDGE_FACTOR * self._log.mean_commit_s), _HEDGE_S_MAX)
         for group in self._choosing:
-            if not frontier.groups[group].is_changing:
+            if not (members := frontier.groups[group]).is_changing:
                 scls = frontier.scl[group]
-                nodes = sorted(scls, key=scls.__getitem__, reverse=True)[:WRITE_QUORUM]
+                nodes = sorted(scls, key=scls.__getitem__, reverse=True)[: members.quorum.write]
                 self._chosen[group] = [self._clients[node] for node in nodes]
         self._choosing.clear()
         if self._chosen and self._batch_timer is None:

@@ -3,7 +3,7 @@
 import * as actions from "./actions.js";
 import { byId, h, show, stateWord } from "./dom.js";
 import { ENGINES, counted, length, moment, size } from "./words.js";
-import { COPIES, zonesOf } from "./zones.js";
+import { zonesOf } from "./zones.js";
 
 const SCHEMES = { postgres: "postgresql", mysql: "mysql" };
 
@@ -33,7 +33,7 @@ function health(cluster, status) {
   const expected = cluster.paused || cluster.stopped || cluster.is_resuming ? [] : cluster.instances;
   const missing = expected.filter((each) => each.has_served && !each.serves && !each.leaving).map((each) => each.name);
   const reasons = [
-    status.copies != null && status.copies < COPIES && `${status.copies} of ${COPIES} copies`,
+    status.copies != null && status.copies < status.copies_total && `${status.copies} of ${status.copies_total} copies`,
     missing.length > 0 && `${missing.join(", ")} not serving`,
   ].filter(Boolean);
   return reasons.length > 0 && h("span", { id: "health", "data-key": "health", class: "state warn" }, `degraded: ${reasons.join("; ")}`);

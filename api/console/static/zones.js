@@ -4,17 +4,16 @@ import * as actions from "./actions.js";
 import { byId, h, show, stateWord } from "./dom.js";
 import { counted, size } from "./words.js";
 
-export const COPIES = 6;
 const TONES = { running: "good", ok: "good", starting: "warn", paused: "warn", slow: "warn", draining: "warn", drained: "warn", stopped: "warn" };
 
 export const zonesOf = (status) => [...new Set(status.processes.map((each) => each.az).filter(Boolean))].sort();
 
 export function drawZones(state) {
-  const { copies, copies_needed, changes } = state.status;
+  const { copies, copies_needed, copies_total, changes } = state.status;
   const repairs = changes ? `; ${counted(changes, "segment")} being replaced` : "";
   show(byId("copies"), copies != null && [
-    Array.from({ length: COPIES }, (_, at) => h("i", { class: at < copies && "there" })),
-    h("span", {}, `${copies} of ${COPIES} copies up; commits need ${copies_needed}${repairs}`),
+    Array.from({ length: copies_total }, (_, at) => h("i", { class: at < copies && "there" })),
+    h("span", {}, copies_total === 1 ? `the only copy is ${copies ? "up" : "down"}; nothing can repair it` : `${copies} of ${copies_total} copies up; commits need ${copies_needed}${repairs}`),
   ]);
   show(byId("zones"), zonesOf(state.status).map((az) => zone(az, state)));
 }

@@ -22,7 +22,7 @@ from control_plane.state.models.machines import LOOPBACK
 from proto import instance_pb2
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, Lsn, VolumeId
 from volume.limits import MIB, TIER_DEFAULT
-from volume.quorum import COPIES, WRITE_QUORUM
+from volume.quorum import SIX_COPIES, Quorum, quorum_of
 from volume.timeline import Timeline
 
 T = TypeVar("T")
@@ -249,6 +249,10 @@ class Group:
         object.__setattr__(self, "members", shared_members(self.members))
 
     @property
+    def quorum(self) -> Quorum:
+        return quorum_of(member.slot for member in self.members)
+
+    @property
     def voters(self) -> tuple[SlotHolder, ...]:
         return tuple(member for member in self.members if not member.filling)
 
@@ -265,7 +269,7 @@ class Group:
 
         A slot without a voter counts: its segment once existed.
         """
-        return sum(member.created for member in self.voters) + COPIES - len(self.voters)
+        return sum(member.created for member in self.voters) + self.quorum.copies - len(self.voters)
 
     def may_be_created(self, member: SlotHolder) -> bool:
         """May the node be asked to create this member's segment, which starts empty?
@@ -275,7 +279,7 @@ class Group:
         in its place would vote without the records that it has acknowledged. So a segment that is missing
         later is replaced and filled.
         """
-        return not member.created and (member.filling or self.created_count < WRITE_QUORUM)
+        return not member.created and (member.filling or self.created_count < self.quorum.write)
 
 
 class Placement(tuple[Group, ...]):
@@ -328,7 +332,7 @@ class Placement(tuple[Group, ...]):
     @property
     def is_writable(self) -> bool:
         """Does a write quorum of segments exist in every group?"""
-        return all(groups[0].created_count >= WRITE_QUORUM for groups in self.unfinished)
+        return all(groups[0].created_count >= groups[0].quorum.write for groups in self.unfinished)
 
     @cached_property
     def _results(self) -> dict[Hashable, tuple[object, object]]:
@@ -410,6 +414,11 @@ class PlacedVolume:
     @property
     def placement(self) -> Placement:
         return cast(Placement, self.groups)
+
+    @property
+    def quorum(self) -> Quorum:
+        """All groups have the same."""
+        return self.groups[0].quorum if self.groups else SIX_COPIES
 
     @property
     def is_restoring(self) -> bool:

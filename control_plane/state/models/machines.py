@@ -7,8 +7,6 @@ from typing import Final
 from cluster.engine import EngineName
 from cluster.processes import DesiredState
 
-ZONE_NAMES: Final = ("az1", "az2", "az3")
-
 LOOPBACK: Final = "own"
 """The name of the only machine of a loopback deployment. It has no record."""
 

@@ -22,7 +22,7 @@ from volume.commit_stamps import ANY_TIME as ANY_TIME
 from volume.commit_stamps import Neighbors, wall_us
 from volume.errors import InvalidRequest, QuorumLost
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn
-from volume.quorum import READ_QUORUM, WRITE_QUORUM
+from volume.quorum import SIX_COPIES, Quorum
 from volume.read_point import ReadPoint
 from volume.recovery import SegmentTail, recover
 from volume.redo_record import NO_COMMIT, Commit
@@ -107,10 +107,12 @@ def volume_at(cluster: str, time_s: float, past: Iterable[RetiredVolume]) -> str
     return min(left_since, key=lambda each: each.until_s).volume if left_since else cluster
 
 
-def end_of_log(tails: Sequence[SegmentTail], groups: Sequence[GroupId]) -> LogEnd:
+def end_of_log(
+    tails: Sequence[SegmentTail], groups: Sequence[GroupId], quorum: Quorum = SIX_COPIES
+) -> LogEnd:
     """Compute the end of the log from the segments' tails. Raises QuorumLost."""
     newest = max((tail.timeline for tail in tails), key=lambda each: each.epoch, default=EMPTY_TIMELINE)
-    found = recover(tails, groups, Epoch(newest.epoch + 1))
+    found = recover(tails, groups, Epoch(newest.epoch + 1), None, quorum)
     runs = [(tail.group, run) for tail in tails for whole in tail.runs for run in newest.kept(*whole)]
     ends = dict.fromkeys(groups, LSN_ZERO)
     for group, (first, last) in runs:
@@ -121,7 +123,9 @@ def end_of_log(tails: Sequence[SegmentTail], groups: Sequence[GroupId]) -> LogEn
     return LogEnd(found.vdl, newest, above, written)
 
 
-def durable_point(end: LogEnd, found: Mapping[GroupId, Sequence[CommitLookup]]) -> ReadPoint | None:
+def durable_point(
+    end: LogEnd, found: Mapping[GroupId, Sequence[CommitLookup]], quorum: Quorum = SIX_COPIES
+) -> ReadPoint | None:
     """Return the log's end as a read point that no writer can annul, or None if it is not durable yet.
 
     `found` holds what the segments have up to the end; they must be queried after the end is known. A group's
@@ -132,12 +136,12 @@ def durable_point(end: LogEnd, found: Mapping[GroupId, Sequence[CommitLookup]]) 
     """
     ends: dict[GroupId, Lsn] = {}
     for group, responses in found.items():
-        if len({each.slot for each in responses}) < READ_QUORUM:
+        if len({each.slot for each in responses}) < quorum.read:
             raise QuorumLost(
-                f"only {len(responses)} segments of pg{group} are responding; {READ_QUORUM} are needed"
+                f"only {len(responses)} segments of pg{group} are responding; {quorum.read} are needed"
             )
         last = ends[group] = max([end.group_ends.get(group, LSN_ZERO), *(each.end for each in responses)])
-        if last and len(complete(responses, last, end.timeline.epoch)) < WRITE_QUORUM:
+        if last and len(complete(responses, last, end.timeline.epoch)) < quorum.write:
             return None
     return ReadPoint(end.lsn, end.timeline.epoch, ends)
 
@@ -174,9 +178,9 @@ def neighbors(point: ReadPoint, found: Mapping[GroupId, Sequence[CommitLookup]])
     return Neighbors(last_commit(point, found).time_us, min(later, default=0))
 
 
-def is_retained(found: Mapping[GroupId, Sequence[CommitLookup]]) -> bool:
+def is_retained(found: Mapping[GroupId, Sequence[CommitLookup]], quorum: Quorum) -> bool:
     """Can the point in time be read at four of six segments of every group?"""
-    return all(sum(each.retained for each in responses) >= WRITE_QUORUM for responses in found.values())
+    return all(sum(each.retained for each in responses) >= quorum.write for responses in found.values())
 
 
 def origin_of(source: PlacedVolume, point: ReadPoint, end: LogEnd) -> Origin:

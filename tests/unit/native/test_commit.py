@@ -376,6 +376,16 @@ def test_a_commit_in_two_groups_waits_for_the_nodes_of_both(silent: int | None) 
     assert (protocol.answer_header(3, 0) in seen["answers"]) == (silent is None)
 
 
+@pytest.mark.parametrize(("copies", "quorum"), [(6, 0b111), (6, 0b1), (3, 0b11), (0, 0b1), (1, 0)])
+def test_only_a_group_with_one_copy_has_a_quorum_below_four(copies: int, quorum: int) -> None:
+    def commit(chain: Chain) -> list[bytes]:
+        return _observe(_one_commit(None, ZERO_PAGE, _END._replace(chains=[chain])))["answers"]
+
+    assert protocol.answer_header(3, 0) in commit(_CHAIN._replace(copies=1, quorum=0b1))
+    with pytest.raises(ValueError, match="expected a write quorum"):
+        commit(_CHAIN._replace(copies=copies, quorum=quorum))
+
+
 @pytest.mark.parametrize("quorums", [[], [0b111], [0b11110], [0b1111] * 4])
 def test_invalid_chains_are_refused(quorums: list[int]) -> None:
     end = _END._replace(chains=[_CHAIN._replace(quorum=each) for each in quorums])
