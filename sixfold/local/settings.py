@@ -36,7 +36,6 @@ class Settings:
     """The options of `sixfold up`. None keeps the saved value, or takes the default in a new deployment."""
 
     segment_size: int | None = None
-    copies: int | None = None
     base_port: int | None = None
     postgres: str | None = None
     """The directory of PostgreSQL's binaries."""
@@ -69,6 +68,7 @@ class Settings:
     listen: str | None = None
     """This machine's address, in a deployment of several machines."""
     az: str | None = None
+    copies: int | None = None
 
     def bindir(self, engine: EngineName) -> str | None:
         return self.mysql if engine is EngineName.MYSQL else self.postgres
