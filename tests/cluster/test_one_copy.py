@@ -95,7 +95,7 @@ def test_undo_the_api_and_the_console_work(single: Cluster) -> None:
         )
     )
     assert not single.unequal_readers()
-    shown = send(single, "/console/api/state", headers=sign_in(single, link_of(single)))[1]["status"]
+    shown = send(single, "/console/do/state", {}, sign_in(single, link_of(single)))[1]["status"]
     assert (shown["copies"], shown["copies_needed"], shown["copies_total"]) == (1, 1, 1)
 
 
