@@ -79,7 +79,7 @@ def _measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> No
             filled_mb, copies = megabytes, max(1, settings.tests * 20 // (20 + megabytes))
             table.add(
                 f"{size / 1e6:.0f} MB",
-                _cost(partial(nullcontext, ours), pids, 20 * settings.tests),
+                _cost(lambda: nullcontext(ours), pids, 20 * settings.tests),
                 _cost(partial(suite.clone, 0), pids, settings.tests),
                 _template_cost(ours, pids, copies),
                 _template_cost(plain, side.pids(), copies),

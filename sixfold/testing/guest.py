@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
+from itertools import pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
 from urllib.parse import quote, urlsplit
@@ -46,6 +47,9 @@ class GuestCommands(Commands):
                 f"`sixfold {' '.join(args[:2])}` could affect other users of this deployment. Name {cluster} after"
                 " a verb of `clusters`, or run this test without --sixfold-source and --sixfold-shared"
             )
+        for option, value in pairwise(part for each in args for part in each.split("=", 1)):
+            if option == "--instance" or (option == "--to" and "failover" in args[:2]):
+                self._check_instance(value, cluster)
         if has_target(args):
             self._check_instance("".join(args[2:3]), cluster)
         elif args[0] in ("faults", "instances") and "".join(args[1:2]).startswith("-"):

@@ -26,7 +26,7 @@ import pytest
 
 @pytest.fixture(scope="session")
 def sixfold_options():
-    return ["--engine", "mysql"]
+    return ["--engine", "mysql", "--copies", "1"]
 """
 
 _DJANGO_TESTS = """

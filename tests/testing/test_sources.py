@@ -58,7 +58,7 @@ def test_drills_reach_only_the_clone(sixfold_clone, request):
 
 @pytest.fixture(scope="module", params=list(_ROLE))
 def source(request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    with temporary_cluster("--engine", request.param) as cluster:
+    with temporary_cluster("--engine", request.param, "--copies", "1") as cluster:
         cluster.run("sql", stdin=f"CREATE TABLE t AS SELECT 1 AS n; {_ROLE[request.param]};")
         cluster.run("snapshots", "create", "monday")
         yield cluster
@@ -103,7 +103,7 @@ def test_a_snapshot_with_a_clone_token(source: Cluster, suite) -> None:
 
 def test_the_clones_of_a_killed_run_expire(source: Cluster, suite) -> None:
     suite.write(PLUGIN, "def test_dies(sixfold_clone):\n    os.kill(os.getpid(), 9)\n")
-    run = suite.start("--sixfold-source=main", "--sixfold-ttl=45 s", SIXFOLD_DIR=str(source.folder))
+    run = suite.start("--sixfold-source=main", "--sixfold-ttl=30 s", SIXFOLD_DIR=str(source.folder))
     output, _ = run.communicate()
     assert run.returncode == -9, output
     wait_until(lambda: not _clones(source), timeout_s=120)

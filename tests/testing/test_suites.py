@@ -15,7 +15,7 @@ pytestmark = pytest.mark.timeout(400)
 _PREPARE = """
 @pytest.fixture(scope="session")
 def sixfold_options():
-    return ["--engine", os.environ.get("ENGINE", "postgres")]
+    return ["--engine", os.environ.get("ENGINE", "postgres"), "--copies", "1"]
 
 @pytest.fixture(scope="session")
 def sixfold_prepare(pytestconfig):
@@ -32,7 +32,7 @@ from sixfold.testing.fixtures import sixfold_clone, sixfold_cluster, sixfold_dat
 
 @pytest.fixture(scope="session")
 def sixfold_options():
-    return ["--readers", "1"]
+    return ["--readers", "1", "--copies", "1"]
 """
 
 _OWN_DEPLOYMENT = """
@@ -75,7 +75,7 @@ def test_now_ignores_a_frozen_clock(sixfold_cluster, monkeypatch):
 
 def test_fixtures_that_are_imported_by_name(suite) -> None:
     suite.write(_IMPORTED_BY_NAME, _OWN_DEPLOYMENT)
-    suite.run("6 passed")
+    suite.run("6 passed", SIXFOLD_MEMORY_BYTES="")
     assert suite.programs.leftovers() == []
 
 
