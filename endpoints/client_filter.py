@@ -7,9 +7,9 @@ from typing import Final
 
 from cluster.routing.endpoint import ClusterRoute
 from cluster.routing.networks import contains
-from endpoints.sockets import host_of
 from runtime.logs import get_logger
 from runtime.network.addresses import is_loopback
+from runtime.network.engine_sockets import host_of
 
 events = get_logger("endpoints")
 

@@ -11,11 +11,11 @@ from typing import Any, Final
 from cluster.routing.endpoint import Target
 from endpoints.cancel_routing import Session, StartupParser, prefer_awaited
 from endpoints.relay_threads import RelayThreads
-from endpoints.sockets import client_of, connect_for, host_of, may_connect
 from native import core
 from runtime.logs import get_logger
 from runtime.loops import cancel_and_wait, poll_until
 from runtime.network.addresses import host_and_port, is_loopback
+from runtime.network.engine_sockets import client_of, connect_for, host_of, may_connect
 from runtime.network.keepalive import enable_fast_keepalive
 from runtime.network.other_users import RELAYED_USER_HOST
 from runtime.rpc.pipe import PipeEnd

@@ -16,11 +16,11 @@ from clients.control import endpoints_after
 from clients.service import service_of
 from cluster.routing.ports import CONTROL_PORT
 from container.settings import INNER_PORT
-from endpoints.sockets import connect_for
 from proto.clusters_pb2 import DescribeReply, DescribeRequest
 from runtime import lifecycle
 from runtime.network.addresses import host_and_port
 from runtime.network.endpoint_network import PORT_PROXY_HOST, endpoint_network, network_proxy_host, published
+from runtime.network.engine_sockets import connect_for
 from runtime.rpc.pipe import PipeEnd
 from runtime.rpc.socket_transport import SocketTransport
 from volume.errors import VolumeError

@@ -9,8 +9,8 @@ import ssl
 from collections.abc import Callable
 from typing import Final, cast
 
-from endpoints.sockets import client_of, connect_for, host_of, may_connect
 from runtime.network.addresses import host_and_port, is_loopback
+from runtime.network.engine_sockets import client_of, connect_for, host_of, may_connect
 from runtime.network.keepalive import enable_fast_keepalive
 from runtime.tls.layer import TlsLayer
 

@@ -12,7 +12,7 @@ import native
 from cluster.routing.endpoint import Endpoint, Target
 from endpoints.__main__ import Endpoints
 from endpoints.relay import RegionRelay, Relay, _ClientConnection
-from endpoints.sockets import host_of
+from runtime.network.engine_sockets import host_of
 from runtime.network.keepalive import enable_fast_keepalive
 from runtime.rpc.socket_transport import SocketTransport
 from tests.harness.waiting import wait_until_async

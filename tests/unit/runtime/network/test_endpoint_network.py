@@ -9,8 +9,8 @@ from cluster.engine import EngineName
 from cluster.routing.endpoint import Target
 from endpoints.gateway.connection import connect_to_engine
 from endpoints.relay import Relay
-from endpoints.sockets import may_connect
 from runtime.network.endpoint_network import NETWORK_VARIABLE, PORT_PROXY_HOST, published
+from runtime.network.engine_sockets import may_connect
 from sixfold.testing.temporary import reserved_ports
 
 
