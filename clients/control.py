@@ -65,6 +65,7 @@ async def endpoints_after(
                 it.address,
                 it.leaving,
                 it.unresponsive,
+                it.stale_until_s,
             )
             for it in reply.target
         ],

@@ -6,11 +6,13 @@ from typing import Final, NamedTuple, cast
 
 from clients.as_json import json_object
 from clients.capacity import capacity_from, capacity_message
+from clients.faults import fault_message, known_faults
 from clients.regions import progress_from, region_state_from, region_state_message
 from clients.service import Service
 from cluster.assignment import Assignment, UpgradeAssignment
 from cluster.engine import Database, Login, LoginRules
 from cluster.engines.software import Software
+from cluster.faults import StaleEndpoint
 from cluster.imports import Import
 from cluster.regions import Progress
 from cluster.security.clone_login import CloneLogin
@@ -137,6 +139,9 @@ def assignment_message(instance: str, assignment: Assignment) -> pb.AttendReques
         machine_hosts=assignment.machine_hosts,
         s3=s3_message(assignment.s3),
         log_bytes_max=assignment.log_bytes_max,
+        faults=map(fault_message, assignment.faults),
+        stale_until_s=assignment.stale_endpoint.until_s,
+        stale_readers=assignment.stale_endpoint.readers,
         upgrade=pb.UpgradeAssignment(**asdict(assignment.upgrade)) if assignment.upgrade else None,
         software=software_message(assignment.software),
         database=pb.Database(
@@ -176,6 +181,8 @@ def assignment_from(request: pb.AttendRequest) -> Assignment:
         upgrade=UpgradeAssignment(**json_object(request.upgrade)) if request.HasField("upgrade") else None,
         aurora_defaults=request.aurora_defaults,
         native_verifier=request.native_verifier,
+        faults=known_faults(request.faults),
+        stale_endpoint=StaleEndpoint(request.stale_until_s, tuple(request.stale_readers)),
     )
 
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from cluster.capacity import NO_CAPACITY, Capacity
 from cluster.engine import NO_DATABASE, Database
 from cluster.engines.software import DEFAULT_SOFTWARE, Software
+from cluster.faults import NOT_STALE, Fault, StaleEndpoint
 from cluster.imports import Import
 from cluster.security.clone_login import CloneLogin
 from cluster.security.s3_access import NO_S3_ACCESS, S3Access
@@ -67,3 +68,5 @@ class Assignment:
     """If the volume is empty, its database is created with Aurora's defaults."""
     native_verifier: str = field(default="", repr=False)
     """The admin's verifier for mysql_native_password, which a database with Aurora's defaults prefers."""
+    faults: tuple[Fault, ...] = ()
+    stale_endpoint: StaleEndpoint = NOT_STALE

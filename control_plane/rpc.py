@@ -10,6 +10,7 @@ from typing import Final
 
 from clients.as_json import json_object
 from clients.control import CONTROL
+from clients.faults import fault_message
 from cluster.processes import DesiredState, ProcessStatus
 from control_plane.backup.restore_rpc import restore_status
 from control_plane.backup.rpc import BackupHandlers
@@ -246,6 +247,7 @@ class ControlServer:
         status.engine, status.deployment = state.engine_of(cluster), self._deployment
         self._add_api_warnings(status, state, cluster)
         status.clock.CopyFrom(clock_status(self._poller.deployment_clock))
+        status.faults.extend(map(fault_message, state.spec(cluster).faults))
         status.history_budget.CopyFrom(budget_message(state.history_budget))
         status.accepts_plain = is_open_to_all(state, self._own.address)
         if key := self._metadata.key:

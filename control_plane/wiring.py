@@ -12,6 +12,7 @@ from prometheus_client import CollectorRegistry
 
 from backup.contents import ClusterProperties
 from clients.capacity import CAPACITIES
+from clients.faults import FAULTS
 from clients.load import LOAD
 from clients.pki import TRUST
 from clients.regions import REGIONS
@@ -42,6 +43,7 @@ from control_plane.clusters.rpc import ClusterHandlers, SoftwareHandlers
 from control_plane.config import Config
 from control_plane.election.controller import EtcdMembershipController
 from control_plane.election.leadership import Leadership
+from control_plane.faults.rpc import FaultHandlers
 from control_plane.machines.address_conflicts import AddressConflicts
 from control_plane.machines.registry import MachineRegistry
 from control_plane.machines.rpc import MachineHandlers
@@ -157,6 +159,7 @@ class Components:
         self._add_scheduler(backup.backups, self._add_operations())
         publisher = self._add_notifications()
         self._add_meter()
+        self._add_faults()
         self._add_machines(leadership)
         self._add_pki()
         self.handlers |= ControlServer(
@@ -321,6 +324,12 @@ class Components:
         self.handlers |= LOAD.handlers_of(ClusterLoadHandlers(self._metadata, self.transport))
         self.registry.register(handlers)
         self.loops.append(meter.run)
+
+    def _add_faults(self) -> None:
+        handlers = FaultHandlers(self._metadata, self._poller, self._clusters, self._clock)
+        self.handlers |= FAULTS.handlers_of(handlers)
+        self.registry.register(handlers)
+        self.loops.append(handlers.run)
 
     def _add_machines(self, leadership: Leadership) -> None:
         metadata, clock = self._metadata, self._clock

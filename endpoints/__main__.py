@@ -5,6 +5,7 @@ import asyncio
 import math
 import random
 import sys
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -17,7 +18,7 @@ from clients.control import endpoints_after
 from clients.pki import with_tls_renewal
 from cluster.engine import EngineName
 from cluster.routing.endpoint import PRIMARY_REGION, WRITER_ENDPOINT, BalancingPolicy, Endpoint, Target
-from endpoints.balancing import rank_targets
+from endpoints.balancing import is_stale, rank_targets
 from endpoints.gateway.cluster_proxy import WRITER_TIMEOUT_S
 from endpoints.gateway.gateways import STARTUP_HANDLERS, Gateway
 from endpoints.gateway.listener import GatewayListener
@@ -138,7 +139,9 @@ class Endpoints:
             writers = [each.id for each in self._targets if each.cluster == endpoint.cluster and each.writes]
             is_for_writes = endpoint.spread is BalancingPolicy.WRITER or endpoint.name == WRITER_ENDPOINT
             if is_for_writes and writers and isinstance(relay, Relay):
-                relay.keep_only(writers)
+                # Only a stale cluster endpoint leads to readers, and those sessions stay open.
+                readers = relay.connections.keys() - unresponsive
+                relay.keep_only(writers, readers if endpoint.spread is BalancingPolicy.WRITER else ())
             elif unresponsive and isinstance(relay, Relay):
                 relay.keep_only(relay.connections.keys() - unresponsive)
 
@@ -203,6 +206,8 @@ class Endpoints:
                 await proxy.writer(f"a client of the endpoint {endpoint.name.lstrip('~')} (from {host})")
 
     def _choose(self, endpoint: Endpoint, connections: Counter[str]) -> list[Target]:
+        if endpoint.name == WRITER_ENDPOINT and is_stale(endpoint.cluster, self._targets, time.time()):
+            endpoint = replace(endpoint, spread=BalancingPolicy.READERS)
         return rank_targets(endpoint, self._targets, connections)
 
 

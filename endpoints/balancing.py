@@ -42,6 +42,11 @@ def rank_targets(
     )
 
 
+def is_stale(cluster: str, targets: Iterable[Target], now_s: float) -> bool:
+    """Return whether a drill makes the cluster endpoint lead new connections to readers (cluster/faults.py)."""
+    return any(now_s < each.stale_until_s and each.serves and each.cluster == cluster for each in targets)
+
+
 def readers_or_writer(targets: Iterable[Target]) -> list[Target]:
     """The readers that serve clients; if there are none, the writer."""
     serving = [each for each in targets if each.serves]

@@ -8,6 +8,7 @@ cluster.blog.sixfold   the writer of the cluster blog, and so on
 
 import asyncio
 import random
+import time
 from collections.abc import Callable, Sequence
 from ipaddress import ip_address
 from typing import Final, cast
@@ -22,7 +23,7 @@ import dns.rdatatype
 import dns.rrset
 
 from cluster.routing.endpoint import DOMAIN, Target, domain_of, label_of
-from endpoints.balancing import readers_or_writer
+from endpoints.balancing import is_stale, readers_or_writer
 from runtime.network.addresses import host_and_port
 
 TTL_S: Final = 5
@@ -35,7 +36,9 @@ def addresses_of(name: str, targets: Sequence[Target]) -> list[str] | None:
     of_cluster = [each for each in targets if domain and domain_of(each.cluster) == domain]
     if not of_cluster and domain != DOMAIN:
         return [] if name == DOMAIN else None
-    if host == "cluster":
+    if host == "cluster" and of_cluster and is_stale(of_cluster[0].cluster, of_cluster, time.time()):
+        chosen = readers_or_writer(of_cluster)
+    elif host == "cluster":
         writers = [each for each in of_cluster if each.writes]
         chosen = [each for each in writers if each.serves] or writers
     elif host == "reader":

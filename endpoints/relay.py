@@ -222,10 +222,11 @@ class Relay:
             self._server.close()
         await cancel_and_wait(*self._tasks)
 
-    def keep_only(self, instances: Collection[str]) -> None:
-        """Abort the connections to all other instances."""
+    def keep_only(self, instances: Collection[str], readers: Collection[str] = ()) -> None:
+        """Abort the connections to all other instances, except those that were made to `readers` in that role."""
         for client in [each for clients in self._clients.values() for each in clients]:
-            if client.target is not None and client.target.id not in instances:
+            target = client.target
+            if target and target.id not in instances and (target.writes or target.id not in readers):
                 client.take_back()
                 client.transport.abort()
 

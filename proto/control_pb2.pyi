@@ -1328,6 +1328,7 @@ class Target(_message.Message):
     ADDRESS_FIELD_NUMBER: _builtins.int
     LEAVING_FIELD_NUMBER: _builtins.int
     UNRESPONSIVE_FIELD_NUMBER: _builtins.int
+    STALE_UNTIL_S_FIELD_NUMBER: _builtins.int
     instance: _builtins.str
     sql: _builtins.str
     """where its engine listens"""
@@ -1341,6 +1342,8 @@ class Target(_message.Message):
     """it is draining, and gets no new connections"""
     unresponsive: _builtins.bool
     """a reader that has not answered for as long as its lease lasts"""
+    stale_until_s: _builtins.float
+    """of the writer: until then, the cluster endpoint leads new connections to readers"""
     def __init__(
         self,
         *,
@@ -1353,10 +1356,11 @@ class Target(_message.Message):
         address: _builtins.str = ...,
         leaving: _builtins.bool = ...,
         unresponsive: _builtins.bool = ...,
+        stale_until_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster", b"cluster", "instance", b"instance", "leaving", b"leaving", "serves", b"serves", "sql", b"sql", "term", b"term", "unresponsive", b"unresponsive", "writes", b"writes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster", b"cluster", "instance", b"instance", "leaving", b"leaving", "serves", b"serves", "sql", b"sql", "stale_until_s", b"stale_until_s", "term", b"term", "unresponsive", b"unresponsive", "writes", b"writes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -8,6 +8,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from proto import archive_pb2 as _archive_pb2
+from proto import faults_pb2 as _faults_pb2
 from proto import instance_pb2 as _instance_pb2
 from proto import regions_pb2 as _regions_pb2
 from proto import upgrades_pb2 as _upgrades_pb2
@@ -67,6 +68,7 @@ class ClusterStatus(_message.Message):
     API_ENGINE_VERSION_FIELD_NUMBER: _builtins.int
     API_WITHOUT_EFFECT_FIELD_NUMBER: _builtins.int
     SUBSCRIPTION_PROBLEMS_FIELD_NUMBER: _builtins.int
+    FAULTS_FIELD_NUMBER: _builtins.int
     cluster: _builtins.str
     engine: _builtins.str
     """"postgres" or "mysql" """
@@ -176,6 +178,10 @@ class ClusterStatus(_message.Message):
     def subscription_problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___SubscriptionProblem]:
         """of the whole deployment"""
 
+    @_builtins.property
+    def faults(self) -> _containers.RepeatedCompositeFieldContainer[_faults_pb2.Fault]:
+        """those that are injected now"""
+
     def __init__(
         self,
         *,
@@ -220,10 +226,11 @@ class ClusterStatus(_message.Message):
         api_engine_version: _builtins.str = ...,
         api_without_effect: _abc.Iterable[Global___IneffectiveSetting] | None = ...,
         subscription_problems: _abc.Iterable[Global___SubscriptionProblem] | None = ...,
+        faults: _abc.Iterable[_faults_pb2.Fault] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "capacity", b"capacity", "clock", b"clock", "epoch", b"epoch", "gateway", b"gateway", "history_budget", b"history_budget", "metadata", b"metadata", "regions", b"regions", "restore", b"restore", "rotation", b"rotation", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "allowed_networks", b"allowed_networks", "api_engine_version", b"api_engine_version", "api_without_effect", b"api_without_effect", "backup", b"backup", "capacity", b"capacity", "changes", b"changes", "claimed_by", b"claimed_by", "clock", b"clock", "cluster", b"cluster", "control_plane", b"control_plane", "degraded_groups", b"degraded_groups", "deployment", b"deployment", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "foreign_hosts", b"foreign_hosts", "gateway", b"gateway", "history_budget", b"history_budget", "idle", b"idle", "instances", b"instances", "is_partial", b"is_partial", "machines", b"machines", "master_key", b"master_key", "metadata", b"metadata", "nodes", b"nodes", "paused", b"paused", "processes", b"processes", "regions", b"regions", "restore", b"restore", "rotation", b"rotation", "segments", b"segments", "subscription_problems", b"subscription_problems", "trouble", b"trouble", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "allowed_networks", b"allowed_networks", "api_engine_version", b"api_engine_version", "api_without_effect", b"api_without_effect", "backup", b"backup", "capacity", b"capacity", "changes", b"changes", "claimed_by", b"claimed_by", "clock", b"clock", "cluster", b"cluster", "control_plane", b"control_plane", "degraded_groups", b"degraded_groups", "deployment", b"deployment", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "faults", b"faults", "foreign_hosts", b"foreign_hosts", "gateway", b"gateway", "history_budget", b"history_budget", "idle", b"idle", "instances", b"instances", "is_partial", b"is_partial", "machines", b"machines", "master_key", b"master_key", "metadata", b"metadata", "nodes", b"nodes", "paused", b"paused", "processes", b"processes", "regions", b"regions", "restore", b"restore", "rotation", b"rotation", "segments", b"segments", "subscription_problems", b"subscription_problems", "trouble", b"trouble", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__epoch: _TypeAlias = _typing.Literal["epoch"]  # noqa: Y015
     _WhichOneofArgType__epoch: _TypeAlias = _typing.Literal["_epoch", b"_epoch"]  # noqa: Y015

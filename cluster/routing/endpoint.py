@@ -115,6 +115,8 @@ class Target:
     """True while the instance drains: it gets no new connections, and stops when its sessions have left."""
     unresponsive: bool = False
     """True for a reader that has not answered for as long as its lease lasts. Relays close its sessions."""
+    stale_until_s: float = 0.0
+    """For the writer, during a drill: until this time, the cluster endpoint leads new connections to readers."""
 
 
 @dataclass(frozen=True, slots=True)

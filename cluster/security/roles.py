@@ -131,6 +131,7 @@ _BY_ACTION: Final = {
         " DropEndpoint ResetCluster PutRecords FetchSoftware MakeSnapshotAt AddReader DropReader PutEndpointAt"
         " MakeSecondary RenewClone",
         "Capacities": "SetCapacity SetScaling",
+        "Faults": "InjectFault ClearFaults",
         "Operations": "ClaimOperation CancelOperation",
         "Regions": "Switchover LimitLag Promote Leave",
         "Upgrades": "StartUpgrade CancelUpgrade",

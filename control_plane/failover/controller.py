@@ -35,6 +35,7 @@ from control_plane.state import rules
 from control_plane.state.clusters import upgrades
 from control_plane.state.clusters.aurora import assignment_for
 from control_plane.state.clusters.cluster_specs import assignment_of, change_instance
+from control_plane.state.clusters.faults import stale_endpoint
 from control_plane.state.clusters.software import record_release
 from control_plane.state.event_log import with_warning
 from control_plane.state.models.core import Instance, WriterTerm
@@ -153,9 +154,10 @@ class FailoverController:
                 self.trouble = why
         if history:
             await self._send_assignments(history, instances, await self._metadata.state())
-            self._routing_table.update(
-                self._cluster, self._instance_health.targets(instances, history[0].writer, history[0].term)
-            )
+            targets = self._instance_health.targets(instances, history[0].writer, history[0].term)
+            if until_s := stale_endpoint(self._metadata.known, self._cluster, targets).until_s:
+                targets = [replace(it, stale_until_s=until_s) if it.writes else it for it in targets]
+            self._routing_table.update(self._cluster, targets)
             self._switchover_hold.note_writer(serves=self._writer_serves())
             await self._note_first_service(instances)
             await self._finish_replacement(instances)
@@ -404,6 +406,9 @@ class FailoverController:
             assignment,
             upgrade=upgrades.writer_assignment(state, self._cluster),
             log_bytes_max=binlog_bytes_max(state, self._cluster, writer, nodes),
+            stale_endpoint=stale_endpoint(
+                state, self._cluster, self._instance_health.targets(instances, newest.writer, newest.term)
+            ),
         )
         self.instance_watch.assign_each(
             {it: assignment_for(state, self._cluster, it.id, each) for it, each in assignments.items()}

@@ -53,6 +53,8 @@ _SINCE_FORMAT_11: Final[list[tuple[type, str]]] = [
     (SharedSettings, "read_zones"),
     (Instance, "replaces"),
     (Machine, "no_reader"),
+    # Format 14
+    (ClusterSpec, "faults"),
 ]
 """The class and the name of each field that format 10 lacks. A rule that sets one checks the machines' versions first."""
 

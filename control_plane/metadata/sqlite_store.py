@@ -17,8 +17,10 @@ from control_plane.metadata.store import Conflict
 from control_plane.state.state import State
 from volume.errors import UnknownFormat, VolumeBusy
 
-FORMAT: Final = 13
-"""Format 10 lacks the fields that encoding.py lists. Format 9 also has no operations, and no schedules for clones.
+FORMAT: Final = 14
+"""Format 13 always has six copies.
+
+Format 10 lacks the fields that encoding.py lists. Format 9 also has no operations, and no schedules for clones.
 
 Format 8 also keeps Sixfold's own state in API records (control_plane/state/legacy_records.py).
 

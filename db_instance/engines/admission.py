@@ -1,14 +1,15 @@
 """Checks each TCP connection that an engine accepts, before the engine reads from it.
 
 The engine loads a library (native/preload/admission.c), which sends the accepted socket here and waits for the answer.
-Without an answer it resets the connection. Afterwards the client talks to the engine directly.
+Without an answer it resets the connection. Afterwards the client talks to the engine directly, unless a drill
+has made the instance take the connection over.
 An engine that has not loaded the library cannot start (`require_library`).
 """
 
 import asyncio
 import os
 import socket
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -24,6 +25,9 @@ events = get_logger("instance")
 _SOCKET: Final = "admission"
 _IP_MINTTL: Final = 21
 """The option that marks another user's socket for the library. Its value 1 has no other effect."""
+
+_ADMITTED: Final = b"\1"
+_TAKEN_OVER: Final = b"\2"
 
 _QUESTION_S: Final = 5.0
 _RETRY_S: Final = 0.1
@@ -51,6 +55,8 @@ class ClientAdmission:
     """Decides who reaches an instance's engine, across all its runs."""
 
     def __init__(self) -> None:
+        self.take_over: Callable[[socket.socket, str], bool] | None = None
+        """If it is set, it gets each admitted connection with the client's host, and returns True to keep it."""
         self._networks: tuple[str, ...] = ()
         self._peers: frozenset[str] = frozenset()
         self._peer_addresses: frozenset[str] = frozenset()
@@ -115,7 +121,16 @@ class ClientAdmission:
                 engine.setblocking(False)
                 with await _receive_socket(engine) as connection:
                     if self.check(connection, engine_user):
-                        engine.send(b"\1")
+                        engine.send(
+                            _TAKEN_OVER if self._is_taken_over(connection, engine_user) else _ADMITTED
+                        )
+
+    def _is_taken_over(self, connection: socket.socket, engine_user: int) -> bool:
+        if self.take_over is None:
+            return False
+        return self.take_over(
+            connection, client_host(connection.getpeername(), connection.getsockname(), engine_user)
+        )
 
 
 async def _receive_socket(engine: socket.socket) -> socket.socket:

@@ -71,8 +71,10 @@ static void name_other_user(struct sockaddr *peer, socklen_t *size, socklen_t ca
     *size = sizeof other;
 }
 
-/* Send the connection to the instance, which answers with one byte if it admits the client. */
-static int is_admitted(int connection) {
+typedef enum { REFUSED = 0, ADMITTED = 1, TAKEN_OVER = 2 } Verdict;
+
+/* Send the connection to the instance, which answers with one byte unless it refuses the client. */
+static Verdict ask_instance(int connection) {
     const struct sockaddr_un address = {.sun_family = AF_UNIX, .sun_path = INSTANCE_SOCKET};
     union {
         struct cmsghdr header;
@@ -87,13 +89,22 @@ static int is_admitted(int connection) {
 
     int instance = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (instance < 0) {
-        return 0;
+        return REFUSED;
     }
-    int admitted = TEMP_FAILURE_RETRY(connect(instance, (const struct sockaddr *)&address, sizeof address)) == 0 &&
+    int answered = TEMP_FAILURE_RETRY(connect(instance, (const struct sockaddr *)&address, sizeof address)) == 0 &&
                    TEMP_FAILURE_RETRY(sendmsg(instance, &question, MSG_NOSIGNAL)) == 1 &&
                    TEMP_FAILURE_RETRY(recv(instance, &byte, 1, 0)) == 1;
     close(instance);
-    return admitted;
+    return answered && (byte == ADMITTED || byte == TAKEN_OVER) ? (Verdict)byte : REFUSED;
+}
+
+/* The instance relays this connection. The engine gets a socket without one, as after a reset. */
+static int without_connection(int connection, int flags) {
+    int family = AF_INET;
+    socklen_t size = sizeof family;
+    getsockopt(connection, SOL_SOCKET, SO_DOMAIN, &family, &size);
+    close(connection);
+    return socket(family, SOCK_STREAM | flags, 0);
 }
 
 int checked_accept4(int listener, struct sockaddr *peer, socklen_t *size, int flags) {
@@ -102,7 +113,11 @@ int checked_accept4(int listener, struct sockaddr *peer, socklen_t *size, int fl
     if (connection < 0) {
         return connection;
     }
-    if (!(is_internet(connection) ? is_admitted(connection) : is_private(connection))) {
+    Verdict verdict = is_internet(connection) ? ask_instance(connection) : is_private(connection) ? ADMITTED : REFUSED;
+    if (verdict == TAKEN_OVER) {
+        return without_connection(connection, flags);
+    }
+    if (verdict == REFUSED) {
         /* Reset the connection and discard its data. After an error of `accept`, the engine would pause for everyone.
          */
         const struct sockaddr nowhere = {.sa_family = AF_UNSPEC};

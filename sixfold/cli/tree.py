@@ -82,7 +82,11 @@ TREE: Final = {
             "TLS, audit log, and rotation of keys and passwords",
             "show audit require-tls certificate rotate-ca rotate-passwords rotate-key",
         ),
-        "faults": Entry("faults", "Fault injection", "kill freeze thaw restart"),
+        "faults": Entry(
+            "faults",
+            "Fault injection",
+            "kill freeze thaw restart lag stop-replay stale-endpoint slow-storage clear",
+        ),
     },
 }
 """The commands, by heading of `sixfold --help`."""

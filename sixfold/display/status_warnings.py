@@ -1,12 +1,15 @@
 """The warnings and progress notes of `status`, `top` and `up`."""
 
 import shlex
+import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final
 
 from rich.text import Text
 
+from clients.faults import known_faults
+from cluster.faults import Fault
 from cluster.states import ProcessState, RestorePhase
 from operations.deployment.rolling_upgrade import version_warning
 from proto import status_pb2 as pb
@@ -41,6 +44,7 @@ def warnings(status: pb.ClusterStatus) -> list[Text]:
         *(Text(line, style="yellow") for line in _missing_copies(status.segments, status.degraded_groups)),
         *([Text(_ACCEPTS_PLAIN, style="yellow")] if status.accepts_plain else []),
         *(Text(line, style="yellow") for line in clock_warnings(status.clock)),
+        *(Text(_fault_line(each), style="yellow") for each in known_faults(status.faults)),
         *capacity_notes(status.instances),
         *_saturated_disks(status),
         *machine_notes(status.machines),
@@ -57,6 +61,11 @@ def warnings(status: pb.ClusterStatus) -> list[Text]:
         *(Text(line, style="yellow") for line in _api_warnings(status)),
         *native_notes(status),
     ]
+
+
+def _fault_line(fault: Fault) -> str:
+    until = time.strftime("%H:%M:%S", time.localtime(fault.until_s))
+    return f"Injected fault, until {until} or `sixfold faults clear`: {fault}."
 
 
 def rotation_line(rotation: pb.RotationStatus) -> str:

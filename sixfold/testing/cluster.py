@@ -6,7 +6,7 @@ import secrets
 import signal
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from datetime import UTC, datetime
 from typing import Any, Final
 from urllib.parse import unquote, urlsplit
@@ -117,6 +117,42 @@ class Cluster:
             return not rows(session, self._driver.is_reader)[0][0]
         except self._driver.no_writer:
             return False
+
+    def add_reader(self) -> None:
+        """Add a reader, and wait until it serves. A clone starts without one."""
+        self.run("instances", "add")
+
+    @property
+    def reader_url(self) -> str:
+        """The reader endpoint. It leads to the writer while there is no reader."""
+        parts = urlsplit(self.url)
+        return parts._replace(netloc=f"{parts.netloc.rpartition(':')[0]}:{self.port + 1}").geturl()
+
+    def lagging_readers(self, seconds: float) -> AbstractContextManager[None]:
+        """Within this block, the readers replay each commit this much later, and stay in their endpoint."""
+        return self._fault("lag", f"{seconds:f}s")
+
+    def stopped_replay(self) -> AbstractContextManager[None]:
+        """Within this block, the readers replay no commit, and stay in their endpoint."""
+        return self._fault("stop-replay")
+
+    def stale_endpoint(self, seconds: float = 3600) -> AbstractContextManager[None]:
+        """After a failover within this block, new connections to `url` reach a reader for this long, or until the
+        block ends. They stay open. `kill_writer` waits for all of that, unless it gets `wait=False`.
+        """
+        return self._fault("stale-endpoint", f"{seconds:f}s")
+
+    def slow_storage(self, seconds: float) -> AbstractContextManager[None]:
+        """Within this block, each commit and each uncached read takes this much longer."""
+        return self._fault("slow-storage", f"{seconds:f}s")
+
+    @contextmanager
+    def _fault(self, kind: str, *arguments: str) -> Iterator[None]:
+        self.run("faults", kind, *arguments, "--for", "1h")
+        try:
+            yield
+        finally:
+            self.run("faults", "clear", kind)
 
 
 def wait_until(condition: Callable[[], bool], what: str) -> None:

@@ -133,3 +133,7 @@ class _ContainedCluster(Cluster):
 
     def _kill(self, pid: int) -> None:
         self._container.exec(["sh", "-c", f"kill -9 {pid:d}"])
+
+    @property
+    def reader_url(self) -> str:
+        raise CommandFailed("the container publishes no reader endpoint for tests: use `temporary_cluster`")

@@ -58,6 +58,7 @@ METRICS_FILES: Final = {
     "control_plane/metering/rpc.py": "control plane, by cluster",
     "control_plane/regions/report.py": "control plane, by region",
     "control_plane/capacity/rpc.py": "control plane, by cluster",
+    "control_plane/faults/rpc.py": "control plane, by cluster",
     "control_plane/schedules/scheduler.py": "control plane, by schedule",
     "control_plane/notifications/controller.py": "control plane, by event subscription",
     "control_plane/upgrades/rpc.py": "control plane, by upgraded cluster",

@@ -395,6 +395,29 @@ def failover(world: World) -> None:
     cluster.paused = False
 
 
+@operation(1, LONG_WEIGHTS)
+def drill(world: World) -> None:
+    """Inject a fault, write and fail over during it, and let it expire. The usual checks then find all rows."""
+    region, name, cluster = _any_cluster(world)
+    if len(region.spec().instances_of(name)) < 2:
+        region.succeed("instances", "add", "--cluster", name)
+    faults = [["lag", "2s"], ["stop-replay"], ["slow-storage", "20ms"]]
+    status = region.json("status", "--cluster", name)
+    if not (world.is_global(name) or (status["gateway"] or {}).get("at_endpoint")):
+        faults.append(["stale-endpoint", "2s"])
+    world.command(region, "faults", *world.rng.choice(faults), "--for", "10s", "--cluster", name)
+    world.write(region, name)
+    region.succeed("failover", "--cluster", name)
+    cluster.paused = False
+
+    def check_expired() -> None:
+        if left := region.json("status", "--cluster", name)["faults"]:
+            raise NotYet(str(left))
+
+    eventually("a fault does not expire", check_expired)
+    world.write(region, name)
+
+
 @operation(1.5, LONG_WEIGHTS)
 def rebase(world: World) -> None:
     """Write until a PostgreSQL reader has moved to a newer read snapshot. Its session must continue."""

@@ -203,4 +203,5 @@ def assignment_of(state: State, name: str, writer: Instance, term: int) -> Assig
         machine_hosts=tuple(each.host for each in state.present_machines() if spec.allowed_networks),
         s3=s3_access_of(state, name),
         software=spec.software,
+        faults=spec.faults,
     )

@@ -11,6 +11,7 @@ from cluster import volume_names
 from cluster.capacity import NO_CAPACITY, Capacity, Scaling
 from cluster.engine import EngineName
 from cluster.engines.software import DEFAULT_SOFTWARE, Software
+from cluster.faults import Fault
 from cluster.imports import Import
 from cluster.phase import Flags, Phase, phase_of
 from cluster.scheduling.schedules import Schedule
@@ -142,6 +143,7 @@ class ClusterSpec:
     """At most one for each of BACKUP_JOBS, in that order."""
     refresh: Schedule | None = None
     """The schedule on which a clone is reset."""
+    faults: tuple[Fault, ...] = ()
 
     @property
     def schedules(self) -> tuple[Schedule, ...]:

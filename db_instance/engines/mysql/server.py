@@ -1,6 +1,7 @@
 """Unmodified MySQL as the engine of an instance, with its data directory on a mounted volume."""
 
 import asyncio
+import math
 from collections.abc import Mapping
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -379,6 +380,12 @@ class Mysql:
         with suppress(SqlError):  # the next call comes within a second
             await self._replication.follow(writer.address)
 
+    async def delay_replay(self, delay_s: float) -> None:
+        assert isinstance(self._applier, ReaderApplierWatch)
+        with closing(root_session(self._sandbox.folder)) as session:
+            await self._gate.set_delay(session, math.ceil(delay_s))
+        self._applier.allow_delay(math.ceil(delay_s))
+
     async def set_passwords(self, password: str, replica_password: str) -> None:
         if self._replication is None:
             with closing(root_session(self._sandbox.folder)) as session:
@@ -483,6 +490,9 @@ class Mysql:
             # A secondary region cannot restart on a newer snapshot. It keeps serving reads, and `progress` reports
             # the error.
             return found
+        found = found._replace(
+            lag_s=max(found.lag_s, self._applier.lag_s), forbids_skipping=self._applier.allowed_s > 0
+        )
         if self._gate.hazard:
             return found._replace(needs_snapshot=f"the writer ran a statement that {self._gate.hazard.value}")
         if self._gate.error or state.receiver_has_stopped:

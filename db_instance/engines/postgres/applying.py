@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -39,6 +40,8 @@ from runtime.clock import Clock
 _POLL_S: Final = 0.02
 _STAMP: Final = "sixfold.stamp"
 """A custom setting whose value identifies the files that the server has loaded."""
+
+_REPLAY_DELAY: Final = "recovery_min_apply_delay"
 
 _ROLES: Final = f"""
 SELECT ARRAY(SELECT rolname::text FROM pg_authid WHERE rolsuper AND rolcanlogin ORDER BY oid) AS superusers,
@@ -86,6 +89,7 @@ class PostgresParameters:
         """The defaults and the parameters, without the libraries that `_without_effect` reports as missing."""
         self._without_effect: tuple[str, ...] = ()
         self._commit_delay_us = self._loaded_delay_us = 0
+        self._replay_delay_ms = 0
         self._reloading: asyncio.Task[None] | None = None
         self._access = HbaRules()
         self._login_refusal: str | None = None
@@ -158,6 +162,19 @@ class PostgresParameters:
                 await self._reload()
                 self._loaded_delay_us = self._commit_delay_us
 
+    async def delay_replay(self, delay_s: float) -> None:
+        """Return when a reader uses this delay. Raises EngineError."""
+        delay_ms = self._replay_delay_ms = math.ceil(1000 * delay_s)
+        has_delay = "SELECT 1 FROM pg_show_all_settings() WHERE name = %s AND setting = %s"
+        try:
+            async with self._lock:
+                await self._reload()
+            async with await self._sessions.connect() as session:
+                if delay_ms and not await has_rows(session, has_delay, _REPLAY_DELAY, str(delay_ms)):
+                    raise EngineError(f"ALTER SYSTEM or --set has set {_REPLAY_DELAY}; reset it first")
+        except (psycopg.Error, OSError) as error:
+            raise EngineError(str(error)) from error
+
     @property
     def _watches_roles(self) -> bool:
         return self._access.tightens or self.aurora_defaults.are_on
@@ -201,6 +218,8 @@ class PostgresParameters:
     def _files(self) -> tuple[str, Callable[[], None]]:
         """Return the stamp of the wanted files, and a function that writes them."""
         delay = {"commit_delay": str(self._commit_delay_us)} if self._commit_delay_us else {}
+        if self._replay_delay_ms:
+            delay[_REPLAY_DELAY] = str(self._replay_delay_ms)
         settings, access = {**delay, **self._settings, **topology_settings(self._desired)}, self._access
         stamp = hashlib.sha256(repr((settings, access)).encode()).hexdigest()[:16]
         folder = self._sandbox.folder

@@ -25,6 +25,7 @@ from db_instance.engines.postgres.aws_s3 import pipes
 from db_instance.engines.postgres.aws_s3.transfers import EXTENSION_FILES, SCRIPT, S3Transfers
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.configuration.settings import alters_ssl
+from db_instance.engines.postgres.fault_queries import FaultQueries
 from db_instance.engines.postgres.files.data import DataDirectory
 from db_instance.engines.postgres.monitoring.monitor import Monitor
 from db_instance.engines.postgres.replication.shipping import WalShipping
@@ -70,6 +71,7 @@ class Postmaster:
         self.parameters: Final = PostgresParameters(env, self.sandbox, self.sessions, settings, clock)
         self.ended.add_done_callback(lambda _: self.parameters.close())
         self.s3: Final = S3Transfers(env.key_file.parent if env.key_file else None, clock)
+        self.fault_queries: Final = FaultQueries(env.inject_fault, self.kill) if env.inject_fault else None
         self.restrictions: Final = ExitStack()
         """Restrictions on a starting writer, which are lifted once it has prepared the database with SQL."""
         self.refuses_clients = False
@@ -138,6 +140,8 @@ class Postmaster:
         self.shipping.server_runs = True
         self._process.ended.add_done_callback(self._on_ended)
         self._serve_s3()
+        if self.fault_queries and self.parameters.aurora_defaults.are_on:
+            self.on_exit.callback(self.fault_queries.serve(folder, env.owner).cancel)
         if env.identity is not None:
             self.run_in_background(env.identity.keep_written(folder.write, self._reload))
 

@@ -121,6 +121,18 @@ class ReaderApplierWatch(ApplierWatch):
         self.waits_for = ""
         """The implicit locks that block the applier, until it has applied what it received meanwhile."""
         self._blocked_since_s = 0.0
+        self.allowed_s = 0.0
+        """The delay that a drill has asked for. Only what exceeds it counts."""
+        self.lag_s = 0.0
+        """The last measured delay, with the allowed part."""
+
+    def allow_delay(self, delay_s: int) -> None:
+        """MySQL rounds a commit's time up to a second. The measurement restarts, because a shorter delay leaves a backlog."""
+        self.allowed_s, self._awaited = delay_s + 1 if delay_s else 0, gtids.NONE
+
+    async def _delay_s(self) -> float:
+        self.lag_s = await super()._delay_s()
+        return max(0.0, self.lag_s - self.allowed_s)
 
     async def resolve_conflicts(self) -> float:
         delay_s, now_s = await self._delay_s(), self._clock.monotonic()

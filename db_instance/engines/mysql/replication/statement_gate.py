@@ -5,6 +5,7 @@ whether or not the instance is watching. If replay reproduces the statement (sta
 transaction with all privileges. Otherwise it stays stopped, and the reader needs a new read snapshot.
 """
 
+import asyncio
 import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import closing
@@ -93,15 +94,38 @@ class StatementGate:
         """Why else the applier has stopped permanently."""
         self._session = session
         self._source = SourceTables(session, to_source)
+        self._controlling = asyncio.Lock()
+        """Held by whoever stops or starts the applier."""
+        self._delay_changes = 0
 
     async def run(self) -> None:
         """Return when the applier cannot continue."""
         with closing(self._session):
             try:
                 while not (self.hazard or self.error):
-                    await self._handle_stop(await self._until_stopped())
+                    changes = self._delay_changes
+                    status = await self._until_stopped()
+                    async with self._controlling:
+                        if changes == self._delay_changes:  # else `set_delay` may have stopped it
+                            await self._handle_stop(status)
             except SqlError as error:
                 self.error = str(error)
+
+    async def set_delay(self, session: SqlSession, delay_s: int) -> None:
+        """Make the applier wait this long after each commit. One that has stopped at a statement stops there again.
+
+        This may wait for clients' locks, so `session` must not be shared. Raises SqlError.
+        """
+        async with self._controlling:
+            if not (self.hazard or self.error):
+                try:
+                    await session.query(
+                        "STOP REPLICA SQL_THREAD; CHANGE REPLICATION SOURCE TO SOURCE_DELAY = %s;"
+                        " START REPLICA SQL_THREAD",
+                        delay_s,
+                    )
+                finally:
+                    self._delay_changes += 1
 
     async def _handle_stop(self, status: Row) -> None:
         if not status["Last_SQL_Errno"]:

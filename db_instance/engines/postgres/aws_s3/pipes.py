@@ -78,21 +78,27 @@ class Call:
             os.close(self._ends.popitem()[1])
 
 
-def listen(folder: Path, owner: Owner) -> int:
+def listen(folder: Path, owner: Owner, name: str = _NAME) -> int:
     """Create the instance's pipe in the engine's socket directory, and return its descriptor."""
-    for stale in folder.glob(f"{_NAME}*"):
+    for stale in folder.glob(f"{name}*"):
         stale.unlink()
-    os.mkfifo(folder / _NAME, 0o600)
-    os.chown(folder / _NAME, *owner, follow_symlinks=False)
-    return _open_pipe(folder / _NAME, os.O_RDWR)
+    os.mkfifo(folder / name, 0o600)
+    os.chown(folder / name, *owner, follow_symlinks=False)
+    return _open_pipe(folder / name, os.O_RDWR)
+
+
+async def lines(listener: int) -> AsyncIterator[bytes]:
+    """Yield each word that is written to the instance's pipe. One read returns whole lines, because it empties the pipe."""
+    while True:
+        for line in (await _read(listener)).split():
+            yield line
 
 
 async def callers(listener: int) -> AsyncIterator[int]:
-    """Yield the id of each script that calls. One read returns whole lines, because it empties the pipe."""
-    while True:
-        for id in (await _read(listener)).split():
-            if id.isdigit() and len(id) < 10:
-                yield int(id)
+    """Yield the id of each script that calls."""
+    async for id in lines(listener):
+        if id.isdigit() and len(id) < 10:
+            yield int(id)
 
 
 def _open_pipe(path: Path, mode: int) -> int:

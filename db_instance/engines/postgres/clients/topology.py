@@ -13,6 +13,7 @@ from psycopg.sql import SQL, Identifier
 
 from cluster.settings.parameters import Sibling
 from db_instance.engines.engine import DesiredParameters
+from db_instance.engines.postgres import fault_queries
 from db_instance.engines.postgres.clients.session_state import SESSION_FUNCTIONS
 from db_instance.engines.postgres.configuration import aurora
 from db_instance.engines.postgres.sessions import Sessions, has_rows
@@ -20,8 +21,8 @@ from runtime.network.endpoint_network import published
 
 INSTALLED: Final = "aurora-functions"
 """A file in the data directory with the edition of the objects that all databases have."""
-EDITION: Final = "2"
-"""Edition 1 lacks the functions of session_state.py."""
+EDITION: Final = "3"
+"""Edition 2 lacks the functions of fault_queries.py, and edition 1 also those of session_state.py."""
 
 _OBJECTS: Final = """
 SET allow_system_table_mods = on;
@@ -113,4 +114,4 @@ async def _install(sessions: Sessions, database: str, aurora_defaults: bool) -> 
         if await has_rows(session, "SELECT 1 FROM pg_language WHERE lanname = 'plpgsql'"):
             await session.execute(f"{_LOW_IMPACT}; SET allow_system_table_mods = on; {SESSION_FUNCTIONS}")
             if aurora_defaults:
-                await session.execute(aurora.OBJECTS)
+                await session.execute(f"{aurora.OBJECTS}; {fault_queries.FUNCTIONS}")

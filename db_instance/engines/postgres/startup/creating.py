@@ -10,6 +10,7 @@ from cluster.security.passwords import SALT_BYTES, verifier_of
 from db_instance.engines.data_directory import move_to_volume
 from db_instance.engines.engine import EngineEnvironment, EngineError
 from db_instance.engines.paths import LOCAL
+from db_instance.engines.postgres import fault_queries
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.clients.topology import EDITION, INSTALL, INSTALLED
 from db_instance.engines.postgres.configuration import aurora
@@ -22,7 +23,8 @@ async def create_database(
     """Run `initdb`, and move the result to the volume. After an interruption, call this again."""
     # `initdb` runs on local disk, because it writes most of its files several times.
     made, login = f"{LOCAL}/new", Login()
-    install = f"{INSTALL}\n{aurora.ROLES}\n{aurora.OBJECTS}" if aurora_defaults else INSTALL
+    of_aurora = (aurora.ROLES, aurora.OBJECTS, fault_queries.FUNCTIONS) if aurora_defaults else ()
+    install = "\n".join((INSTALL, *of_aurora))
     # The volume need not store the WAL of these steps. After a switch to a new WAL file, PostgreSQL deletes the old
     # one.
     statements = f"{install}\nCREATE DATABASE {login.database}\nSELECT pg_switch_wal()\n"

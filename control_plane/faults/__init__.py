@@ -1,0 +1,1 @@
+"""Fault injection for drills: stores the faults of each cluster, and removes them when they expire."""

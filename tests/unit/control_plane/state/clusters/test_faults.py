@@ -1,0 +1,103 @@
+"""The rules for a cluster's injected faults."""
+
+import math
+from dataclasses import replace
+
+import pytest
+
+from clients.instance import assignment_from, assignment_message
+from cluster.assignment import Assignment
+from cluster.capacity import Capacity
+from cluster.faults import NOT_STALE, Fault, FaultKind, StaleEndpoint
+from cluster.routing.endpoint import Target
+from cluster.security.roles import METHODS, Action
+from control_plane.metadata.encoding import decode, encode_changes
+from control_plane.state import rules
+from control_plane.state.clusters import faults
+from control_plane.state.event_log import with_events
+from control_plane.state.models.core import Instance, Origin, WriterTerm
+from control_plane.state.models.machines import Machine
+from control_plane.state.state import State
+from volume.errors import InvalidRequest, OlderRelease
+from volume.timeline import EMPTY_TIMELINE
+
+LAG = Fault(FaultKind.LAG, 60, delay_s=5, began_s=1000)
+STALE = replace(LAG, kind=FaultKind.STALE_ENDPOINT)
+SLOW = replace(LAG, kind=FaultKind.SLOW_STORAGE, delay_s=0.02)
+
+
+def promoted(state, writer):
+    term = len(state.writer_terms("dev")) + 1
+    return rules.promote(state, "dev", WriterTerm(term, writer, "test", 1000))
+
+
+DEV = rules.put_nodes(
+    rules.create_volume(State(), "dev", 1), (), [Instance("dev-db1", "az1", "w:1", "w:2", cluster="dev")]
+)
+READERS = [Instance(id, "az2", f"{id}:1", f"{id}:2", cluster="dev") for id in ("a", "b")]
+SHOP = promoted(rules.put_nodes(DEV, (), READERS), "dev-db1")
+
+
+@pytest.mark.parametrize(
+    ("state", "fault", "message"),
+    [
+        (DEV, LAG, "needs a reader"),
+        (DEV, STALE, "needs a reader"),
+        (SHOP, replace(LAG, instances=("dev-db1",)), "is the writer"),
+        (SHOP, replace(LAG, instances=("db1",)), "no instance named"),
+        (SHOP, replace(LAG, duration_s=3601), "at most an hour"),
+        (SHOP, replace(LAG, duration_s=math.nan), "at most an hour"),
+        (SHOP, replace(LAG, delay_s=61), "--for"),
+        (SHOP, replace(SLOW, delay_s=6), "at most 5 s"),
+        (SHOP, replace(SLOW, jitter_s=math.nan), "at most 5 s"),
+        (SHOP, replace(SLOW, percent=101), "percentage"),
+        (rules.change_spec(SHOP, "dev", capacity=Capacity(gateway=True)), STALE, "gateway"),
+        (rules.change_spec(SHOP, "dev", stopped=True), SLOW, "is stopped"),
+    ],
+)
+def test_a_fault_that_cannot_apply_is_refused(state, fault, message):
+    with pytest.raises(InvalidRequest, match=message):
+        faults.inject(state, "dev", fault)
+
+
+def test_a_fault_needs_an_operator():
+    assert METHODS["Faults/InjectFault"] is METHODS["Faults/ClearFaults"] is Action.OPERATE
+
+
+def test_no_fault_is_stored_while_an_older_release_runs():
+    old = Machine("m2", "az1", "10.0.0.2", 5440, arrived=True, version="0.2.0.dev5")
+    with pytest.raises(OlderRelease, match="m2"):
+        faults.inject(replace(SHOP, machines=(old,)), "dev", LAG)
+    assert not any(b"faults" in each for each in encode_changes(State(), SHOP).values())
+
+
+def test_a_fault_is_stored_and_sent_but_not_cloned():
+    state = faults.inject(SHOP, "dev", replace(LAG, instances=("a",)))
+    assert decode(encode_changes(State(), state)).spec("dev") == state.spec("dev")
+    volume = state.volume("dev")
+    forked = rules.create_fork(state, "copy", volume, Origin(volume.id, 0, 0, EMPTY_TIMELINE), [])
+    assert faults.clusters_with_faults(forked) == ["dev"]
+    assignment = Assignment(faults=(SLOW,), stale_endpoint=StaleEndpoint(5.0, ("a:2",)))
+    received = assignment_from(assignment_message("a", assignment))
+    assert (received.faults, received.stale_endpoint) == (assignment.faults, assignment.stale_endpoint)
+
+
+def test_a_fault_replaces_one_of_its_kind_and_expires_with_events():
+    state = faults.inject(faults.inject(SHOP, "dev", replace(LAG, delay_s=1)), "dev", LAG)
+    assert faults.expire(state, 1059) is state
+    for now_s in (1060, 900):  # the clock may be set back
+        events = with_events(state, faults.expire(state, now_s), now_s).events.values()
+        assert [each.message for each in events] == ["Removed the fault: a lag of 5 s on all readers"]
+
+
+def test_the_endpoint_is_stale_from_a_later_failover_until_some_time_after_it():
+    targets = [Target(id, f"{id}:2", id == "a", serves=True) for id in ("a", "b", "dev-db1")]
+    assert (
+        faults.stale_endpoint(faults.inject(promoted(SHOP, "a"), "dev", STALE), "dev", targets) is NOT_STALE
+    )
+    armed = faults.inject(SHOP, "dev", STALE)
+    assert faults.stale_endpoint(promoted(armed, "dev-db1"), "dev", targets) is NOT_STALE
+    moved = promoted(armed, "a")
+    for served_s, until_s in ((1010, 1015), (1058, 1060)):
+        found = faults.stale_endpoint(rules.record_served(moved, "dev", 2, served_s), "dev", targets)
+        assert found == StaleEndpoint(until_s, ("dev-db1:2", "b:2"))
