@@ -12,6 +12,8 @@ from volume.errors import InvalidRequest
 
 DURATION_S_MAX: Final = 3600
 LATENCY_S_MAX: Final = 5
+FAULT_CATEGORY: Final = "fault injection"
+"""The category of the events about faults."""
 
 
 class FaultKind(StrEnum):

@@ -9,7 +9,7 @@ from dataclasses import replace
 from itertools import chain
 from typing import Final
 
-from cluster.faults import FaultKind
+from cluster.faults import FAULT_CATEGORY, FaultKind
 from cluster.processes import WARNING_CATEGORY
 from cluster.states import Step
 from control_plane.state.clusters.upgrades import TERM_REASON
@@ -168,11 +168,11 @@ def _of_cluster(old: VolumeRecord, new: VolumeRecord) -> _EventText:
         )
     for fault in was.faults:
         if fault not in now.faults and fault.kind is not FaultKind.CRASH:
-            yield "notification", f"Removed the fault: {fault}"
+            yield FAULT_CATEGORY, f"Removed the fault: {fault}"
     for fault in now.faults:
         if fault not in was.faults:
             duration = "" if fault.kind is FaultKind.CRASH else f" for {fault.duration_s:g} s"
-            yield "notification", f"Injected a fault{duration}: {fault}"
+            yield FAULT_CATEGORY, f"Injected a fault{duration}: {fault}"
     if was.scaled_s != now.scaled_s:
         yield "notification", now.scaled_how
     for what, before, after in (

@@ -5,6 +5,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from cluster.faults import FAULT_CATEGORY
 from cluster.processes import WARNING_CATEGORY
 from operations.deployment.control_client import ControlClient
 from proto.clusters_pb2 import GetEventsReply, GetEventsRequest
@@ -24,6 +25,10 @@ def writer_changes(client: ControlClient, cluster: str) -> list[tuple[float, str
     for each in reversed(writers):
         took = "not yet" if each.served_at_s is None else f"{each.served_at_s - each.lost_at_s:.1f} s"
         lines.append((each.lost_at_s, f"{each.writer:6} writer  {took:>8}  {each.reason}"))
+    faults = client.ask(GetEventsRequest(category=FAULT_CATEGORY), GetEventsReply).event
+    lines += [
+        (it.time_s, it.message) for it in faults if (it.category, it.subject) == (FAULT_CATEGORY, cluster)
+    ]
     return lines + [(time_s, f"warning: {text}") for time_s, text in _warnings(client, cluster) or ()]
 
 

@@ -366,7 +366,7 @@ def events(
 ) -> None:
     """List each change of writer or primary region, with reason and downtime.
 
-    It also lists warnings, such as a shutdown that was not clean.
+    It also lists faults, and warnings such as an unclean shutdown.
 
     Example:
         sixfold clusters events --all

@@ -17,9 +17,7 @@ from sixfold.display.output import json_result, print_lines
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance
 from volume.ids import MAIN_VOLUME
 
-Target = Annotated[
-    str, typer.Argument(metavar="TARGET", help="A process such as s3, a zone such as az2, or a machine.")
-]
+Target = Annotated[str, typer.Argument(metavar="TARGET", help="A process (s3), zone (az2) or machine.")]
 Readers = Annotated[
     list[str] | None,
     typer.Option("--instance", metavar="ID", autocompletion=complete_instance, help="Only this reader."),
@@ -31,7 +29,7 @@ _FOR: Final = "5m"
 
 
 def kill(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
-    """Kill processes with SIGKILL. They stay down until `sixfold faults restart`.
+    """Kill processes with SIGKILL, until `sixfold faults restart`.
 
     Example:
         sixfold faults kill az2
@@ -40,7 +38,7 @@ def kill(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None, as_jso
 
 
 def freeze(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
-    """Freeze processes with SIGSTOP. They stay frozen until `sixfold faults thaw`.
+    """Freeze processes with SIGSTOP, until `sixfold faults thaw`.
 
     Example:
         sixfold faults freeze s3

@@ -69,9 +69,8 @@ def add(
 ) -> None:
     """Add a reader (read replica) to a cluster.
 
-    A reader shares the writer's volume, so it starts in about a second at any
-    database size. If the writer is lost, a reader is promoted. In a cluster
-    without instances, the new instance becomes the writer.
+    It shares the writer's volume, so it starts in about a second at any size, and can be promoted. In a
+    cluster without instances, it becomes the writer.
 
     Example:
         sixfold instances add --cluster dev

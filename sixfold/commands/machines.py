@@ -155,7 +155,7 @@ def join(
 ) -> None:
     """Join this machine to a deployment, and start it.
 
-    The command prompts for a join token from `sixfold machines invite`, unless
+    It prompts for a token from `sixfold machines invite`, unless
     --token-file or SIXFOLD_TOKEN provides one. If the data directory has
     already joined, it only starts the machine.
 

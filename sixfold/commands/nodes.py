@@ -82,11 +82,10 @@ def add(
 ) -> None:
     """Add a storage node.
 
-    The command starts a node with the next name, on free ports. The node
-    receives segments when the volume grows, when another node fails or is
+    It starts with the next name, on free ports, and receives segments when the volume grows, when another node fails or is
     drained, and when a node in its zone holds at least two more than it does.
 
-    If you manage the processes yourself, start the node first. Then register it
+    If you start the node yourself, register it
     with --id, --az, --address and --control.
 
     Example:
@@ -233,8 +232,7 @@ def accept_loss(
 ) -> None:
     """Rebuild a protection group that has no read quorum, with data loss.
 
-    Use this only if at least four of the group's six copies are permanently
-    lost. If one of them can be recovered, recover it instead. With a backup,
+    Use this only if at least four of the group's six copies cannot be recovered. With a backup,
     `sixfold restore --from URL` is safer.
 
     All data that is on none of the remaining copies is lost. Acknowledged

@@ -1,4 +1,4 @@
-"""List, follow and cancel long operations: imports, cut-overs, prepared clones, resets and new regions.
+"""Manage long operations: imports, cut-overs, prepared clones, resets and new regions.
 
 Example:
     sixfold operations

@@ -226,7 +226,7 @@ def token(
 ) -> None:
     """Store an access token for another region that requires TLS.
 
-    The command prompts for the token, or reads it from a pipe.
+    It prompts for the token, or reads a pipe.
 
     Example:
         sixfold regions token west < west.token

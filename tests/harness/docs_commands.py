@@ -9,7 +9,7 @@ from sixfold.cli.help import Command, spelling
 from sixfold.cli.tree import ENTRIES, TREE
 from tests.harness.command_lines import all_commands
 
-_COMMON_OPTIONS = ("--json", "--yes", "--dir", "--cluster", "--control")
+_COMMON_OPTIONS = ("--json", "--yes", "--no-wait", "--dir", "--cluster", "--control")
 """The options that many commands take. The page describes them once, at its top."""
 _IMPLIED_OPTIONS = ("--json", "--dir", "--control")
 """The options that usage lines omit. The top of the page names the commands that lack them."""
@@ -49,7 +49,7 @@ def _blocks(path: str, command: Command, described: dict[str, Command]) -> Itera
         usage.remove("[OPTIONS]")
     yield f"### sixfold {path}"
     usage += [f"[{spelling(it)}]" for it in common if it.opts[0] not in _IMPLIED_OPTIONS]
-    if usage:
+    if usage and usage != ["[OPTIONS]"]:  # that would only repeat the heading
         yield f"```text\n{' '.join(['sixfold', path, *usage])}\n```"
     yield from _paragraphs(command.help)
     yield from _parameters(own, described)
@@ -70,7 +70,7 @@ def _parameters(own: list[TyperArgument | TyperOption], described: dict[str, Com
     if len(own) == 1:
         yield ": ".join(_row(own[0]))
     elif own:
-        rows = [("Argument or option", "Description"), ("---", "---"), *map(_row, own)]
+        rows = [("Name", "Description"), ("---", "---"), *map(_row, own)]
         yield "\n".join(f"| {name} | {description} |" for name, description in rows)
     yield from links
 
