@@ -6,7 +6,7 @@ The engine cannot stop listening there without a restart. But it passes each new
 
 import asyncio
 import socket
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from typing import Final
 
@@ -56,14 +56,13 @@ class StaleEndpointRelay:
         return True
 
     async def _relay(self, connection: socket.socket, host: str) -> None:
-        with connection, suppress(OSError):
-            _, client = await asyncio.get_running_loop().connect_accepted_socket(PipeEnd, connection.dup())
-            connection.close()
-            try:
-                if await poll_until(partial(self._try_all, client, host), _RETRY_S, _READER_WAIT_S):
-                    await client.closed.wait()
-            finally:
-                client.transport.close()
+        try:
+            _, client = await asyncio.get_running_loop().connect_accepted_socket(PipeEnd, connection)
+        except OSError:  # the client is gone
+            return connection.close()
+        with closing(client.transport):
+            if await poll_until(partial(self._try_all, client, host), _RETRY_S, _READER_WAIT_S):
+                await client.closed.wait()
 
     async def _try_all(self, client: PipeEnd, host: str) -> bool:
         """Return whether the client is connected, or has left. One that waits beyond the stale time gets the writer."""

@@ -82,11 +82,12 @@ def add(
 ) -> None:
     """Add a storage node.
 
-    It starts with the next name, on free ports, and receives segments when the volume grows, when another node fails or is
-    drained, and when a node in its zone holds at least two more than it does.
+    It starts with the next name, on free ports, and receives segments when the
+    volume grows, when another node fails or is drained, and when a node in its
+    zone holds at least two more than it does.
 
-    If you start the node yourself, register it
-    with --id, --az, --address and --control.
+    If you start the node yourself, register it with --id, --az, --address and
+    --control.
 
     Example:
         sixfold nodes add --az az2
@@ -232,8 +233,8 @@ def accept_loss(
 ) -> None:
     """Rebuild a protection group that has no read quorum, with data loss.
 
-    Use this only if at least four of the group's six copies cannot be recovered. With a backup,
-    `sixfold restore --from URL` is safer.
+    Use this only if at least four of the group's six copies cannot be
+    recovered. With a backup, `sixfold restore --from URL` is safer.
 
     All data that is on none of the remaining copies is lost. Acknowledged
     commits may be missing, and tables that span other groups may be

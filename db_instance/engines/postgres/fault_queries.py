@@ -38,7 +38,7 @@ _ARGUMENTS: Final = {
 }
 
 _WRAPPERS: Final = "".join(
-    f"""CREATE OR REPLACE FUNCTION pg_catalog.aurora_inject_{name}({arguments}) RETURNS text LANGUAGE sql STRICT AS $$
+    f"""CREATE OR REPLACE FUNCTION pg_catalog.aurora_inject_{name}({arguments}) RETURNS text LANGUAGE sql AS $$
           SELECT pg_catalog.sixfold_inject_fault('{name}', pg_catalog.json_build_array(
             {", ".join(f"${number + 1}" for number in range(arguments.count(",") + 1))})) $$;"""
     for name, arguments in _ARGUMENTS.items()
@@ -104,7 +104,7 @@ def fault_of(query: str, arguments: list[Any], own: str, siblings: tuple[Sibling
                 FaultKind.SLOW_STORAGE, seconds, (), least / 1000, (most - least) / 1000, _percent(percent)
             )
         case _:
-            raise InvalidRequest("unknown fault injection query")
+            raise InvalidRequest("an argument is NULL, or the query is unknown")
     if not 0 <= seconds <= DURATION_S_MAX:
         raise InvalidRequest(f"the time interval must be from 0 to {DURATION_S_MAX} seconds")
     return fault if percent and seconds else None
@@ -145,7 +145,7 @@ class FaultQueries:
 
     async def _answer_all(self, folder: LocalDirectory, listener: int) -> None:
         async for line in pipes.lines(listener):
-            with suppress(ValueError, TypeError, OSError):  # the caller times out
+            with suppress(ValueError, TypeError, OverflowError, RecursionError, OSError):  # the caller times out
                 id, query, arguments = json.loads(bytes.fromhex(line.decode()))
                 reply = await self._answer(query, arguments)
                 self._replies = dict([*self._replies.items(), (str(id), reply)][-_REPLIES_KEPT:])
