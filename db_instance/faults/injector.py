@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from cluster.faults import DURATION_S_MAX, OF_REPLAY, OF_STORAGE, Fault, FaultKind
-from db_instance.engines.engine import DelaysReplay, Engine, EngineError
+from db_instance.engines.engine import DelaysReplay, EngineError
 from db_instance.mount.server import Mount
 from db_instance.tasks import until_first_ends
 from runtime.clock import Clock
@@ -65,9 +65,9 @@ class FaultInjector:
     def _active(self, kinds: tuple[FaultKind, ...]) -> tuple[Fault, ...]:
         return tuple(each for each in self.active if each.kind in kinds)
 
-    async def keep_applied(self, mount: Mount, reader: Engine | None) -> None:
+    async def keep_applied(self, mount: Mount, reader: DelaysReplay | None) -> None:
         """Apply each change of the faults, until cancelled. `reader` is the engine, if it is a reader's."""
-        replay = [self._keep_replay_delayed(reader)] if isinstance(reader, DelaysReplay) else []
+        replay = [self._keep_replay_delayed(reader)] if reader else []
         await until_first_ends(self._keep_storage_slow(mount), *replay)
 
     async def _keep_storage_slow(self, mount: Mount) -> None:

@@ -145,7 +145,9 @@ class FaultQueries:
 
     async def _answer_all(self, folder: LocalDirectory, listener: int) -> None:
         async for line in pipes.lines(listener):
-            with suppress(ValueError, TypeError, OverflowError, RecursionError, OSError):  # the caller times out
+            with suppress(
+                ValueError, TypeError, OverflowError, RecursionError, OSError
+            ):  # the caller times out
                 id, query, arguments = json.loads(bytes.fromhex(line.decode()))
                 reply = await self._answer(query, arguments)
                 self._replies = dict([*self._replies.items(), (str(id), reply)][-_REPLIES_KEPT:])
