@@ -14,7 +14,7 @@ from sixfold.testing.drivers import DRIVERS
 from tests.harness.dialects import ERRORS
 from tests.harness.real_cluster import Cluster
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
 
 @pytest.fixture(scope="module", params=list(EngineName))
