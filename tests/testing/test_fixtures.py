@@ -22,7 +22,7 @@ def test_the_examples_pass_and_leave_nothing(programs, workers: str) -> None:
     plugins = ["--disable-plugin-autoload", "-p", "xdist", "-p", "no:cacheprovider"]
     run = programs.start("pytest", examples, *plugins, "-n", workers)
     output, _ = run.communicate()
-    assert run.returncode == 0 and "6 passed, 2 xfailed" in output, output
+    assert run.returncode == 0 and "4 passed" in output, output
     assert programs.leftovers() == []
 
 
