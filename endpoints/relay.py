@@ -11,11 +11,11 @@ from typing import Any, Final
 from cluster.routing.endpoint import Target
 from endpoints.cancel_routing import Session, StartupParser, prefer_awaited
 from endpoints.relay_threads import RelayThreads
-from endpoints.sockets import client_of, connect_for, host_of, may_connect
 from native import core
 from runtime.logs import get_logger
 from runtime.loops import cancel_and_wait, poll_until
 from runtime.network.addresses import host_and_port, is_loopback
+from runtime.network.engine_sockets import client_of, connect_for, host_of, may_connect
 from runtime.network.keepalive import enable_fast_keepalive
 from runtime.network.other_users import RELAYED_USER_HOST
 from runtime.rpc.pipe import PipeEnd
@@ -222,10 +222,11 @@ class Relay:
             self._server.close()
         await cancel_and_wait(*self._tasks)
 
-    def keep_only(self, instances: Collection[str]) -> None:
-        """Abort the connections to all other instances."""
+    def keep_only(self, instances: Collection[str], readers: Collection[str] = ()) -> None:
+        """Abort the connections to all other instances, except those that were made to `readers` in that role."""
         for client in [each for clients in self._clients.values() for each in clients]:
-            if client.target is not None and client.target.id not in instances:
+            target = client.target
+            if target and target.id not in instances and (target.writes or target.id not in readers):
                 client.take_back()
                 client.transport.abort()
 

@@ -18,7 +18,7 @@ from control_plane.state.state import State
 from volume.errors import UnknownFormat, VolumeBusy
 
 FORMAT: Final = 14
-"""Format 13 always has six copies.
+"""Format 13 always has six copies, and no faults.
 
 Format 10 lacks the fields that encoding.py lists. Format 9 also has no operations, and no schedules for clones.
 

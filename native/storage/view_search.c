@@ -6,7 +6,7 @@
 
 enum { SMALL_READ_PAGES = 32 };
 enum { NEAR_PAGES = 1024, NEAR_BYTES = 64 * 1024 }; /* aligned ranges; the next stripe may have another home */
-enum { NEW_LAYERS = 2 }; /* their first reads miss however often the node compacts (store/cache_eviction.py) */
+enum { NEW_LAYERS = 2 }; /* their first reads miss however often the node compacts */
 enum { BASE_BYTES_MIN = 1024 }; /* a smaller blob of a delta rarely has a whole page */
 
 static void update_wanted(ViewSearch *it) {
