@@ -12,6 +12,7 @@ from tests.cluster.layers import fill_first_layer, finished_layers
 from tests.cluster.restore_loop import check, remove, restore
 from tests.harness.api_client import api_client
 from tests.harness.real_cluster import Cluster
+from volume.segment_state import SegmentState
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -40,7 +41,7 @@ def test_commits_survive_a_failover_a_clone_and_a_crash(single: Cluster) -> None
     assert (status["copies"], status["degraded_groups"]) == (1, 0)
     assert {(each["slot"], each["node"]) for each in status["segments"]} == {(0, "s1")}
     assert "Nothing can repair" in single.must("status")
-    single.up("--copies", "1")
+    single.must("up", "--detach", "--copies", "1")
     for words in ("nodes add", "nodes drain s1", "machines invite", "up --detach --copies 6"):
         refused = single.run(*words.split())
         assert refused.returncode == 1 and "sixfold restore --from" in " ".join(refused.stderr.split())
@@ -77,7 +78,8 @@ def test_undo_the_api_and_the_console_work(single: Cluster) -> None:
     with single.connect() as connection:
         (before,) = connection.execute("SELECT clock_timestamp()::text").fetchone()
         connection.execute("DELETE FROM n WHERE id = 2")
-    single.must("undo", "--at", before, "--apply")
+        (after,) = connection.execute("SELECT clock_timestamp()::text").fetchone()
+    single.must("undo", "--at", before, "--to", after, "--apply")
     assert _ids(single) == [1, 2, 3]
 
     rds = api_client(single)
@@ -109,6 +111,9 @@ def test_a_scrub_reports_corruption_that_nothing_can_repair(single: Cluster) -> 
         content[-1] ^= 1
         layer.write_bytes(content)
     single.run("faults", "restart", "s1")
+    single.until(
+        lambda: any(each["state"].startswith(SegmentState.FAILED) for each in single.status()["segments"])
+    )
     (node,) = json.loads(single.run("nodes", "scrub", "--json").stdout)["nodes"]
-    assert not node["repaired"] and "there is no other copy" in node["corrupt"][0]
-    single.until(lambda: "The only copy of" in single.run("status").stdout)
+    assert not node["repaired"] and "there is no other copy" in "".join(node["corrupt"]), node
+    assert "The only copy of" in single.run("status").stdout
