@@ -23,6 +23,7 @@ MESSAGES: Final = {
     "backup.span": "The backup began a new continuous range of log.",
     "backup.taken_over": "The cluster took over a backup location from the cluster that wrote to it before.",
     "backup.tidied": "The backup deleted unused objects, or merged old log chunks.",
+    "binlog.not_purged": "MySQL's binary logs exceed their budget, or could not be checked.",
     "binlog.purged": "MySQL's oldest binary logs were purged, to stay within the history budget.",
     "binlog.reset": "MySQL's binary log was reset. Readers restart, and secondary regions must be created again.",
     "capacity.not_limited": "The instance cannot enforce its capacity with a cgroup.",
