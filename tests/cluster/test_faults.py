@@ -4,6 +4,7 @@ import json
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
+from urllib.request import urlopen
 
 import psycopg
 import pytest
@@ -92,6 +93,8 @@ def test_a_reader_lags_by_the_given_time_also_over_a_schema_change(cluster):
         assert _is_reader(cluster, reader)
     assert "a lag of 3 s on all readers" in cluster.must("status")
     assert "Injected a fault for 300 s: a lag of 3 s" in cluster.must("clusters", "events")
+    with urlopen(f"http://{cluster.spec().control.metrics}/metrics") as page:
+        assert b'sixfold_faults{cluster="main",kind="lag"} 1.0' in page.read()
 
 
 def test_a_stopped_reader_stays_in_its_endpoint_and_catches_up(cluster):
