@@ -62,6 +62,7 @@ MESSAGES: Final = {
     "etcd.started": "This machine's etcd member was started.",
     "event_loop.blocked": "One step of the process's event loop took half a second or more, and all its other work waited.",
     "failover.round_failed": "The cluster's writer could not be reconciled, and will be checked again.",
+    "faults.not_expired": "An expired fault could not be removed from the metadata.",
     "fork.given_up": "A fork remained incomplete for too long, and is deleted.",
     "functions.not_installed": "Aurora's SQL functions could not be installed, and will be retried.",
     "gateway.not_woken": "The gateway could not resume an auto-paused cluster.",

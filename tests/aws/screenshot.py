@@ -7,7 +7,7 @@ from pathlib import Path
 import psycopg
 
 from tests.aws.browser import Browser
-from tests.aws.console_http import link_of
+from tests.harness.console_http import link_of
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until
 

@@ -10,9 +10,9 @@ from selenium.webdriver import Keys
 from api.console.actions import ACTIONS
 from tests.aws.aws_tools import url_of
 from tests.aws.browser import Browser
-from tests.aws.console_http import link_of, send, sign_in
 from tests.aws.control_port import ControlPort
 from tests.aws.load_tools import SECRET, TABLE, blocked_update, check_load, check_table_browser
+from tests.harness.console_http import link_of, send, sign_in
 
 MARKUP = "<img src=x onerror=alert(1)>"
 

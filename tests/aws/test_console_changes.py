@@ -6,7 +6,7 @@ import pytest
 from selenium.webdriver import Keys
 
 from tests.aws.browser import Browser
-from tests.aws.console_http import link_of
+from tests.harness.console_http import link_of
 
 MARKUP = "<img src=x onerror=alert(1)>"
 

@@ -9,8 +9,8 @@ import pytest
 from aws_advanced_python_wrapper import AwsWrapperConnection
 from aws_advanced_python_wrapper.errors import FailoverSuccessError
 
-from tests.aws.console_http import link_of, send, sign_in
 from tests.aws.own_cluster import ADMIN, PASSWORD, own_cluster
+from tests.harness.console_http import link_of, send, sign_in
 
 
 @pytest.fixture(scope="module")

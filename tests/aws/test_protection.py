@@ -4,8 +4,8 @@ import time
 
 from proto import clusters_pb2 as pb
 from tests.aws.aws_tools import refused
-from tests.aws.console_http import link_of, send, sign_in
 from tests.aws.control_port import ControlPort
+from tests.harness.console_http import link_of, send, sign_in
 
 NAME = "main.guarded"
 HOW = f"sixfold clusters set {NAME} --no-deletion-protection"

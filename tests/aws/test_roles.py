@@ -6,7 +6,7 @@ import pytest
 
 from tests.aws.aws_tools import refused
 from tests.aws.browser import Browser
-from tests.aws.console_http import send, sign_in
+from tests.harness.console_http import send, sign_in
 
 
 @pytest.fixture

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from cluster.engine import EngineName
-from tests.aws.console_http import link_of, send, sign_in
 from tests.cluster.layers import fill_first_layer, finished_layers
 from tests.cluster.restore_loop import check, remove, restore
 from tests.harness.api_client import api_client
+from tests.harness.console_http import link_of, send, sign_in
 from tests.harness.real_cluster import Cluster
 from volume.segment_state import SegmentState
 
