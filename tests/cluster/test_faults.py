@@ -198,7 +198,15 @@ def test_only_the_master_user_may_inject_faults_with_sql(cluster):
         for call in ("aurora_inject_crash('node')", "sixfold_inject_fault('crash', '[\"node\"]')"):
             with pytest.raises(psycopg.errors.InsufficientPrivilege):
                 session.execute(f"SELECT {call}")
-        session.execute("SET ROLE master")
+        session.execute("RESET ROLE")
+        # ANALYZE, and so autovacuum, evaluates an index's expression as the table's owner in a superuser's session.
+        session.execute(
+            "CREATE FUNCTION of_app() RETURNS text SECURITY DEFINER RETURN aurora_inject_crash('node');"
+            " ALTER FUNCTION of_app OWNER TO app"
+        )
+        with pytest.raises(psycopg.errors.InsufficientPrivilege):
+            session.execute("SELECT of_app()")
+        session.execute("DROP FUNCTION of_app; SET ROLE master")
         with pytest.raises(psycopg.Error, match="no instance named 'nobody'"):
             session.execute("SELECT aurora_inject_replica_failure(100, 60, 'nobody')")
         session.execute("SELECT aurora_inject_disk_congestion(100, 0, true, 60, 90.0, 100.0)")

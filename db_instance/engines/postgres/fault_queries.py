@@ -37,6 +37,8 @@ _ARGUMENTS: Final = {
     " minimum float8, maximum float8",
 }
 
+_INJECT: Final = "'pg_catalog.sixfold_inject_fault(text, json)'::regprocedure"
+
 _WRAPPERS: Final = "".join(
     f"""CREATE OR REPLACE FUNCTION pg_catalog.aurora_inject_{name}({arguments}) RETURNS text LANGUAGE sql AS $$
           SELECT pg_catalog.sixfold_inject_fault('{name}', pg_catalog.json_build_array(
@@ -51,14 +53,11 @@ SET allow_system_table_mods = on;
 CREATE OR REPLACE FUNCTION pg_catalog.sixfold_inject_fault(query text, arguments json) RETURNS text
   LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  caller constant name := coalesce(nullif(current_setting('role'), 'none'), session_user);
   id constant text := gen_random_uuid();
   request constant bytea := convert_to(json_build_array(id, query, arguments)::text, 'UTF8');
   reply text;
 BEGIN
-  IF pg_has_role(caller, to_regrole('{ADMIN_ROLE}'), 'USAGE') IS NOT TRUE THEN
-    RAISE insufficient_privilege USING MESSAGE = 'must be a member of {ADMIN_ROLE} to inject a fault';
-  ELSIF length(request) > 1000 THEN
+  IF length(request) > 1000 THEN
     RAISE invalid_parameter_value USING MESSAGE = 'the arguments are too long';
   END IF;
   EXECUTE format('COPY (SELECT %L) TO %L', encode(request, 'hex'), '{LOCAL}/run/{_PIPE}');
@@ -73,10 +72,18 @@ END $$;
 {_WRAPPERS}
 
 UPDATE pg_catalog.pg_proc SET proacl = NULL WHERE pronamespace = 'pg_catalog'::regnamespace
-   AND proname ~ '^(aurora|sixfold)_inject_' AND proacl IS NOT NULL
+   AND proname ~ '^aurora_inject_' AND proacl IS NOT NULL;
+
+UPDATE pg_catalog.pg_proc SET proacl = ARRAY[
+    pg_catalog.makeaclitem(proowner, proowner, 'EXECUTE', false),
+    pg_catalog.makeaclitem('{ADMIN_ROLE}'::regrole, proowner, 'EXECUTE', false)]
+ WHERE oid = {_INJECT};
+
+DELETE FROM pg_catalog.pg_init_privs WHERE classoid = 'pg_catalog.pg_proc'::regclass AND objoid = {_INJECT};
+INSERT INTO pg_catalog.pg_init_privs SELECT oid, tableoid, 0, 'i', proacl FROM pg_catalog.pg_proc WHERE oid = {_INJECT}
 """.split()
 )
-"""All statements on one line. The function checks its caller itself, because pg_dump would write a privilege."""
+"""All statements on one line. Only ADMIN_ROLE may inject, and pg_dump leaves out a privilege that is in pg_init_privs."""
 
 
 def fault_of(query: str, arguments: list[Any], own: str, siblings: tuple[Sibling, ...]) -> Fault | None:
