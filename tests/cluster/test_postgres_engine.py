@@ -158,8 +158,10 @@ async def test_the_engine_ends_before_its_lease(host: EngineHost) -> None:
 
 async def test_frozen_processes_are_killed_when_the_lease_expires(host: EngineHost) -> None:
     """This simulates a machine that is suspended and resumed later."""
+    of_other_tests = set(_descendants(os.getpid()))  # such as the command server
     await host.start()
-    processes = _descendants(os.getpid())
+    processes = set(_descendants(os.getpid())) - of_other_tests
+    assert host.engine._server.pid in processes
     host.renewing.cancel()
     for process in processes:
         os.kill(process, signal.SIGSTOP)
