@@ -26,7 +26,8 @@ class LeaderLease:
         """`sent_s` is the monotonic time before the request that granted the lease was sent."""
         self._renew = renew
         self._clock = clock
-        self._interval_s = ttl_s / _RENEWALS_PER_LEASE
+        # The event loop shows that it runs once per interval, so a longer one would look like a stall.
+        self._interval_s = min(ttl_s, STALL_S_MAX) / _RENEWALS_PER_LEASE
         self._until_s = sent_s + ttl_s
         self._loop_ran_s = clock.monotonic()
         self._lock = threading.Lock()

@@ -13,6 +13,7 @@ from bench.harness.processes import memory_bytes
 from control_plane.election.leadership import Leadership
 from control_plane.metadata.etcd_client import EtcdClient
 from control_plane.metadata.etcd_store import EtcdStore
+from control_plane.metadata.leader_lease import LeaderLease
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.store import Conflict
 from control_plane.state import rules
@@ -95,6 +96,16 @@ async def test_a_leader_whose_event_loop_hangs_loses_the_lease(etcd_member, monk
         time.sleep(0.05)  # noqa: ASYNC251 (blocks the event loop)
     await leading
     await (await leader_on(etcd_member))[0].close()
+
+
+async def test_a_lease_that_is_longer_than_a_stall_is_renewed(monkeypatch):
+    monkeypatch.setattr("control_plane.metadata.leader_lease.STALL_S_MAX", 0.5)
+    clock, renewals = RealClock(), []
+    lease = LeaderLease(renewals.append, 3600, clock.monotonic(), clock)
+    holding = asyncio.create_task(lease.hold())
+    await wait_until_async(lambda: len(renewals) > 2, interval_s=0.01)
+    holding.cancel()
+    await asyncio.wait([holding])
 
 
 async def test_all_pages_of_a_read_have_one_revision(etcd_member):
