@@ -20,6 +20,7 @@ from operations.deployment.access import check_no_conflict, connect
 from operations.deployment.cluster_status import status_of
 from operations.deployment.engines import client_bindir, login_of
 from operations.deployment.readiness import did_not_start, status_or_none
+from operations.errors import CommandFailed
 from operations.reporting import command
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import Capacity
@@ -47,6 +48,8 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
     folder = DataDirectory(dir)
     notify_socket = systemd.take_notify_socket()
     started, missing = start(folder, settings)
+    if missing and detach and not folder.load().machine:  # no other machine can supply it
+        raise CommandFailed(missing)
     if capacity is not None:
         _set_capacity(folder, capacity, started=started)
     spec = folder.load()

@@ -29,6 +29,7 @@ from sixfold.engines import CLIENTS
 from sixfold.local.machine_up import check_machine
 from sixfold.local.settings import Settings
 from volume.ids import MAIN_VOLUME
+from volume.segment_state import SegmentState
 
 READY_S_MAX: Final = 180.0
 ALONE_S_MAX: Final = 20.0
@@ -61,6 +62,8 @@ def wait_for_startup(folder: DataDirectory, process: pids.Child | None, readers:
                 return (
                     f"{did_not_start(folder, broken.id, broken.last_exit)}. The other processes keep running."
                 )
+            if status is not None and (failure := _failure_of_only_copy(status)):
+                return failure
             spinner.update(waiting := f"waiting for {', '.join(missing.values())}")
             deadline.watch(status.instances if status else ())
             is_alone = member and (
@@ -157,6 +160,17 @@ def _needed(status: pb.ClusterStatus, machine: str) -> list[pb.Process]:
 def _crash_looping(status: pb.ClusterStatus, machine: str) -> pb.Process | None:
     failing = (each for each in _needed(status, machine) if readiness_problem(each, status))
     return next((each for each in failing if each.crashes >= CRASHES_MAX), None)
+
+
+def _failure_of_only_copy(status: pb.ClusterStatus) -> str:
+    """Other clusters may be intact, so the deployment keeps running."""
+    for each in status.segments if status.copies == 1 else ():
+        if each.state.startswith(SegmentState.FAILED):
+            return (
+                f"{MAIN_VOLUME} cannot start: the only copy of pg{each.group} has {each.state}. Restore a backup, or"
+                " create a new deployment. The other processes keep running."
+            )
+    return ""
 
 
 def _add_readers(client: ControlClient, status: pb.ClusterStatus, readers: int) -> bool:

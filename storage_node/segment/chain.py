@@ -63,6 +63,11 @@ class Chain:
         return bool(self._buffered)
 
     @property
+    def lacks_durable_log(self) -> bool:
+        """True if the gap ends at or below the known VDL, so that the missing log was acknowledged."""
+        return self.has_gap and self._buffered[0].prev_lsn <= self.known_vdl
+
+    @property
     def is_settled(self) -> bool:
         """True if everything is synced, no frame is buffered, and no LSN above the SCL is annulled."""
         annulled = self.timeline.annulled

@@ -3,6 +3,7 @@
 import json
 from collections.abc import Iterator
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 
@@ -117,3 +118,16 @@ def test_a_scrub_reports_corruption_that_nothing_can_repair(single: Cluster) -> 
     (node,) = json.loads(single.run("nodes", "scrub", "--json").stdout)["nodes"]
     assert not node["repaired"] and "there is no other copy" in "".join(node["corrupt"]), node
     assert "The only copy of" in single.run("status").stdout
+
+
+@pytest.mark.long
+def test_up_reports_a_corrupt_hot_log(single: Cluster) -> None:
+    with single.connect() as connection:
+        connection.execute(f"SELECT pg_logical_emit_message(true, '', '{(mark := uuid4().hex)}')")
+        for id in range(4, 10):
+            connection.execute(f"INSERT INTO n VALUES ({id})")
+    single.kill_everything()
+    for file in single.folder.path.glob("s1/hot/*.log"):
+        file.write_bytes(file.read_bytes().replace(mark.encode(), mark[::-1].encode()))
+    done = single.run("up", "--detach")
+    assert done.returncode and "the hot log is corrupt" in " ".join(done.stderr.split())

@@ -76,6 +76,23 @@ def test_acknowledged_log_survives_a_power_cut(batches: list[tuple[list[int], bo
     with_node(work, seed)
 
 
+@pytest.mark.parametrize(
+    ("nodes", "vdl", "state"), [("n", 2, "failed"), ("n", 1, "behind"), ("n b c d e f", 2, "behind")]
+)
+def test_the_only_copy_fails_if_its_hot_log_has_lost_acknowledged_log(nodes, vdl, state, monkeypatch) -> None:
+    monkeypatch.setattr("tests.unit.storage_node.single_node.MEMBERSHIP", quorum_set(nodes))
+
+    async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
+        first, _, third = (framed([log.write(page)], EPOCH_ONE, vdl) for page in (1, 2, 3))
+        await node.host.sync_segments(
+            await node.append(VOLUME, EPOCH_ONE, [first, third], LSN_ZERO, LSN_ZERO)
+        )
+        await (again := new_node(disk.crash())).open()
+        assert again.host.segment(VOLUME, GROUP).state == state
+
+    with_node(work)
+
+
 @pytest.mark.parametrize("fault", ["full", "broken"])
 def test_a_failed_disk_acknowledges_nothing_and_says_why(fault: str) -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
