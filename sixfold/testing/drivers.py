@@ -30,7 +30,7 @@ def _connect_to_postgres(url: str) -> Any:
         autocommit=True,
         connect_timeout=_CONNECT_S_MAX,
         # These override PG* variables, which are meant for another server.
-        hostaddr=urlsplit(url).hostname,
+        hostaddr="",
         sslmode=parse_qs(urlsplit(url).query).get("sslmode", ["prefer"])[0],
         options="",
     )

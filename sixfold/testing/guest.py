@@ -47,6 +47,10 @@ class GuestCommands(Commands):
                 f"`sixfold {' '.join(args[:2])}` could affect other users of this deployment. Name {cluster} after"
                 " a verb of `clusters`, or run this test without --sixfold-source and --sixfold-shared"
             )
+        if args[0] == "sql" and (self.database or "--login" in self.clone_options):
+            raise CommandFailed(
+                "`sixfold sql` would not use the role and database of --sixfold-source: use `connect()`"
+            )
         for option, value in pairwise(part for each in args for part in each.split("=", 1)):
             if option == "--instance" or (option == "--to" and "failover" in args[:2]):
                 self._check_instance(value, cluster)

@@ -4,6 +4,7 @@ import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
+from itertools import pairwise
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -52,7 +53,9 @@ class Suite:
         commands.kept.update([name] if isinstance(what, Cluster) else [name, what.database])
         url = what.url.replace(f":{parts.password}@", "@", 1) if parts.password else what.url
         if not self.is_temporary:
-            return f"{url} is kept until it expires, or until `sixfold clusters delete {name}`"
+            login = f"`sixfold clone {name} --cluster SOURCE --login {parts.username} --reuse`"
+            password = f"; {login} prints its password" if parts.password else ""
+            return f"{url} is kept until it expires, or until `sixfold clusters delete {name}`{password}"
         (file := commands.folder / KEPT_FILE).write_text(f"{ttl_s}\n")
         return f"{url} is kept for {ttl_s} s, or until `rm {file}`"
 
@@ -80,6 +83,8 @@ def shared_deployment(preparation: Preparation, run_folder: Path) -> Iterator[Su
         guest = GuestCommands(commands.folder, commands.in_use_fd, variables=variables)
         # The other workers use the idle CPU that spare clones need.
         with guest.clone(FIRST_CLUSTER) as cluster, ClonePool(cluster, spares_max=0) as pool:
+            for _ in range(_readers_in(preparation.options)):
+                cluster.add_reader()
             yield Suite(cluster, pool.clone, pool, is_temporary=True)
 
 
@@ -100,6 +105,11 @@ def running_deployment(source: Source, preparation: Preparation, ttl_s: int) -> 
         else:
             with ClonePool(cluster) as pool:
                 yield Suite(cluster, pool.clone, pool, is_temporary=False)
+
+
+def _readers_in(options: Sequence[str]) -> int:
+    words = [part for each in options for part in each.split("=", 1)]
+    return int(dict(pairwise(words)).get("--readers", 0))
 
 
 def _small(commands: Commands, options: Sequence[str]) -> Commands:

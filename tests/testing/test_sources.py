@@ -38,6 +38,12 @@ def test_fails(sixfold_clone):
     pytest.fail()
 """
 
+_AS_ROLE = """
+def test_sql_would_use_another_role(sixfold_cluster):
+    with pytest.raises(CommandFailed, match="connect"):
+        sixfold_cluster.run("sql", "TABLE t")
+"""
+
 _DRILLS = """
 def test_drills_reach_only_the_clone(sixfold_clone, request):
     before = sixfold_clone.now()
@@ -90,15 +96,21 @@ def test_a_cluster_of_a_local_deployment(source: Cluster, suite) -> None:
 
 
 def test_a_snapshot_with_a_clone_token(source: Cluster, suite) -> None:
-    suite.write(PLUGIN + _PREPARE, _TESTS)
+    suite.write(PLUGIN + _PREPARE, _TESTS + _AS_ROLE)
     token = re.findall(r"SIXFOLD_TOKEN=(\S+)", source.run("tokens", "create", "ci", "--clones-of", "monday"))[
         0
     ]
     (control,) = (each["address"] for each in source.status()["processes"] if each["role"] == "control")
     options = ("--sixfold-source=app@monday/main", "--sixfold-keep-failed")
-    output = suite.run("1 failed, 2 passed", *options, SIXFOLD_CONTROL=control, SIXFOLD_TOKEN=token)
+    output = suite.run("1 failed, 3 passed", *options, SIXFOLD_CONTROL=control, SIXFOLD_TOKEN=token)
     assert token not in output and "://app@" in output and "://app:" not in output
     _check_that_only_the_failed_clone_is_left(source, output)
+
+
+def test_a_host_name_wins_over_the_environment(source: Cluster, monkeypatch) -> None:
+    monkeypatch.setenv("PGHOSTADDR", "127.0.0.99")
+    with DRIVERS[source.engine].connect(source.url.replace(source.host, "localhost")) as db:
+        assert rows(db, "TABLE t") == [(1,)]
 
 
 def test_the_clones_of_a_killed_run_expire(source: Cluster, suite) -> None:

@@ -125,6 +125,22 @@ def test_workers_share_a_deployment_that_is_prepared_once_for_each_key(suite, en
     assert suite.programs.leftovers() == []
 
 
+_READER = """
+@pytest.fixture(scope="session")
+def sixfold_options():
+    return ["--copies", "1", "--readers=1"]
+
+def test_the_cluster_has_its_reader(sixfold_cluster):
+    assert sorted(each["role"] for each in sixfold_cluster.status()["instances"]) == ["reader", "writer"]
+"""
+
+
+@pytest.mark.long
+def test_a_worker_of_a_shared_deployment_gets_the_readers_of_the_options(suite) -> None:
+    suite.write(PLUGIN, _READER)
+    suite.run("1 passed", "--sixfold-shared", "-n1")
+
+
 _CRASH = """
 def test_a_drill_stays_in_its_clone(sixfold_clone):
     with pytest.raises(CommandFailed, match="az1 is not an instance"):
