@@ -22,6 +22,7 @@ from volume.ids import VolumeId
 
 _GAUGES: Final = {
     "volume_epoch": ("Newest epoch granted", "volume"),
+    "volume_copies": ("Copies of each protection group: 6 or 1", "volume"),
     "volume_groups": ("Protection groups", "volume"),
     "volume_segments_uncreated": ("Segments that their node has not confirmed yet", "volume"),
     "volume_window_seconds": ("The retention window that was set", "volume"),
@@ -94,6 +95,7 @@ class Gauges:
             },
             "address_conflict": dict.fromkeys(disputed, 1),
             "volume_epoch": {each.name: each.epoch for each in volumes},
+            "volume_copies": {each.name: state.copies for each in volumes},
             "volume_groups": {each.name: len(each.groups) for each in volumes},
             "volume_segments_uncreated": {
                 each.name: sum(
