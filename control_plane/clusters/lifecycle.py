@@ -308,6 +308,10 @@ class Clusters:
 
         `finish` is applied in the transaction that replaces the volume.
         """
+        # Earlier volumes are named by the second in which the cluster left them.
+        retired = (await self._metadata.state()).retired_volumes()
+        left_s = max((each.until_s for each in retired if each.cluster == name), default=0)
+        await self._clock.sleep(min(max(left_s + 0.01 - self._clock.now(), 0), 1.01))
         controller, until_s = self.failover_of(name), math.ceil(self._clock.now())
         old_name, fork = volume_names.retired(name, until_s), volume_names.creating(name, str(until_s))
         restore_point = await self._fork(source, fork, bound)

@@ -192,11 +192,6 @@ class ClusterHandlers:
             state = await self._metadata.state()
             clone_tokens.check_may_reset(state, who, name)
             source = clones.reset_origin(state, name, request.staging)
-            # Earlier volumes are named by the second in which the cluster left them.
-            left_s = max(
-                (each.until_s for each in state.retired_volumes() if each.cluster == name), default=0
-            )
-            await self._clock.sleep(min(max(left_s + 0.01 - self._clock.now(), 0), 1.01))
             return await self._clusters.replace_volume(name, source, None, "reset", finish)
 
     async def change_cluster(self, request: pb.ChangeClusterRequest) -> None:

@@ -28,3 +28,15 @@ async def test_the_times_of_a_deleted_volume_are_refused_and_later_ones_restored
             await deployment.ask(control_pb2.BacktrackRequest(cluster="dev", time_us=time_us))
     await deployment.ask(control_pb2.BacktrackRequest(cluster="dev", time_us=times_us[2]))
     await eventually(lambda: deployment.rows("dev") == ["row 2"])
+
+
+@simulated
+async def test_a_backtrack_works_in_the_second_of_a_reset(world):
+    deployment = await world.deploy()
+    await deployment.clone("dev")
+    await deployment.insert("row", "dev")
+    await asyncio.sleep(1.05 - SimClock().now() % 1)
+    time_us = round(1e6 * SimClock().now())
+    await deployment.ask(clusters_pb2.ResetClusterRequest(name="dev"))
+    await deployment.ask(control_pb2.BacktrackRequest(cluster="dev", time_us=time_us))
+    await eventually(lambda: deployment.rows("dev") == ["row"])

@@ -391,20 +391,20 @@ def test_a_clone_that_fails_or_is_interrupted_leaves_nothing() -> None:
 
 
 def test_a_backtrack_that_fails_leaves_no_fork() -> None:
-    """Here, it is the second backtrack within one second: the name of a cluster's earlier volume contains the
-    second.
-    """
+    def refuse(state):
+        raise InvalidRequest("the transaction fails")
 
     async def scene(world: World) -> None:
         source = await world.open("w1")
         await _write(source, "something")
         await world.metadata.change(rules.promote, "main", WriterTerm(1, "w1", "the first writer", 0.0))
         async with _clusters(world) as (clusters, _):
-            time_us = int(1e6 * SimClock().now())
-            await clusters.backtrack("main", time_us)
-            before = (await world.metadata.state()).volumes()
-            with pytest.raises(InvalidRequest, match="already the name"):
-                await clusters.backtrack("main", time_us)
+            before, now = (
+                (await world.metadata.state()).volumes(),
+                Bound(ANY_LSN, int(1e6 * SimClock().now())),
+            )
+            with pytest.raises(InvalidRequest, match="the transaction fails"):
+                await clusters.replace_volume("main", "main", now, "backtrack", refuse)
             assert (await world.metadata.state()).volumes() == before
         await source.close()
 
