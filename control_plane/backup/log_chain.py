@@ -18,6 +18,7 @@ from control_plane.backup.log_positions import LogPositions
 from control_plane.backup.nodes import BackupNodes
 from control_plane.metadata.metadata import Metadata
 from control_plane.state.clock_history import ClockHistory
+from control_plane.state.event_log import with_warning
 from control_plane.state.models.core import Backup
 from control_plane.state.volumes.backups import (
     BackupSchedule,
@@ -156,7 +157,16 @@ class LogChain:
                 raise
             events.warning("backup.gap", cluster=self._backup.cluster, reason=str(error))
             await self._restart_span(span, volumes[-1])
+            await self._warn_of_gap()
         return False
+
+    async def _warn_of_gap(self) -> None:
+        cluster, context = self._backup.cluster, self._context
+        message = (
+            f"The backup of {cluster} has a gap, because the storage nodes no longer had log that was not uploaded."
+            " Check their free space, and `sixfold backups show`."
+        )
+        await context.metadata.change(with_warning, cluster, context.clock.now(), message)
 
     async def _target(self, span: Span, end: ChainEnd, exactly: bool) -> tuple[Lsn, Timeline]:
         if not exactly:

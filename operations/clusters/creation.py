@@ -73,16 +73,19 @@ def explaining_early_times(client: ControlClient, source: str) -> Iterator[None]
             for each in client.clusters()
             if source in (each.volume.name, each.past_of) and each.volume.readable_since_s
         ]
-        since_s, in_backup_s = min(earliest_times, default=math.inf), _backup_since_s(client, source)
+        since_s = min(earliest_times, default=math.inf)
         text = (
             f"the earliest restorable time of {source} is {format_time(since_s)}"
             if earliest_times
             else str(error)
         )
-        if 0 < in_backup_s < since_s:
-            text += (
-                f"; with its backup, `sixfold clone NEW --at TIME` reaches back to {format_time(in_backup_s)}"
-            )
-        elif not earliest_times:
+        if not (hint := backup_hint(client, source, since_s)) and not earliest_times:
             raise
-        raise CommandFailed(text) from error
+        raise CommandFailed(text + hint) from error
+
+
+def backup_hint(client: ControlClient, source: str, since_s: float) -> str:
+    """Return a clause that names the way to times before `since_s`, if the backup has any."""
+    if 0 < (in_backup_s := _backup_since_s(client, source)) < since_s:
+        return f"; with its backup, `sixfold clone NEW --at TIME` reaches back to {format_time(in_backup_s)}"
+    return ""

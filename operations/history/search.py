@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Final, NamedTuple
 
+from operations.clusters.creation import backup_hint
 from operations.comparison.text import printable
 from operations.errors import CommandFailed
 from operations.history.bisection import Bisection, Change
@@ -51,9 +52,10 @@ def find_change(past: Past, cluster: str, query: str, since_us: int, until_us: i
         start_us = min(since_us, until_us) or searchable_from(cluster, past.earliest_us(cluster), until_us)
         change = search.between(start_us, until_us) if since_us else search.latest(start_us, until_us)
         if change is None:
-            earlier = (
-                "" if since_us else " Earlier times were not searched, because the history begins there."
-            )
+            earlier = ""
+            if not since_us:
+                hint = backup_hint(past.client, cluster, start_us / 1e6)
+                earlier = f" Earlier times were not searched, because the history begins there{hint}."
             raise CommandFailed(
                 f"found no change: the answer is {answer_text(search.state_at(until_us)[1])} at"
                 f" {format_time_us(start_us)} and at {format_time_us(until_us)}.{earlier} If it differed in"
@@ -106,7 +108,7 @@ def searchable_from(cluster: str, earliest_us: int, until_us: int) -> int:
     if earliest_us >= until_us:
         raise CommandFailed(
             f"cannot search {cluster}: its history begins at {format_time_us(earliest_us)}, after the last commit"
-            " to search. For an earlier time, restore a snapshot or a backup"
+            " to search. For an earlier time, restore a snapshot, or clone the backup with `sixfold clone NEW --at TIME`"
         )
     return earliest_us
 

@@ -218,6 +218,7 @@ async def test_missing_log_leaves_a_gap_that_is_reported(it: BackedUpDeployment)
     await _write_and_let_nodes_collect(it)
     await it.enable()
     assert (await it.status()).gaps == 1
+    assert ["has a gap" in each.message for each in warnings_in(it.world.metadata.known)] == [True]
     with pytest.raises(NotRestorable, match="gap"):
         await it.restored(list(it.ledger)[4], [])
     it.ledger = dict(list(before.items())[:1])
