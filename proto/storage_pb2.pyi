@@ -938,11 +938,14 @@ class MeasureHistoryReply(_message.Message):
         STEP_LSN_FIELD_NUMBER: _builtins.int
         STEP_BYTES_FIELD_NUMBER: _builtins.int
         FEW_LAYERS_FROM_FIELD_NUMBER: _builtins.int
+        OWN_BYTES_FIELD_NUMBER: _builtins.int
         volume: _builtins.int
         size_bytes: _builtins.int
         """storage_node/store/history_size.py defines what counts"""
         few_layers_from: _builtins.int
         """a window from here leaves each segment `layers_max` layers, or the fewest it can"""
+        own_bytes: _builtins.int
+        """in layers that no other volume shares: what deleting the volume frees"""
         @_builtins.property
         def step_lsn(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
             """ascending"""
@@ -959,10 +962,11 @@ class MeasureHistoryReply(_message.Message):
             step_lsn: _abc.Iterable[_builtins.int] | None = ...,
             step_bytes: _abc.Iterable[_builtins.int] | None = ...,
             few_layers_from: _builtins.int = ...,
+            own_bytes: _builtins.int = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["few_layers_from", b"few_layers_from", "size_bytes", b"size_bytes", "step_bytes", b"step_bytes", "step_lsn", b"step_lsn", "volume", b"volume"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["few_layers_from", b"few_layers_from", "own_bytes", b"own_bytes", "size_bytes", b"size_bytes", "step_bytes", b"step_bytes", "step_lsn", b"step_lsn", "volume", b"volume"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -130,6 +130,7 @@ class RpcClients:
                 it.size_bytes,
                 list(map(HistoryStep, map(Lsn, it.step_lsn), it.step_bytes)),
                 Lsn(it.few_layers_from),
+                it.own_bytes,
             )
             for it in reply.volume
         }

@@ -186,14 +186,12 @@ class Forks:
 
 
 def _is_in_expired_volume(state: State, record: VolumeRecord, found: RestorePoint, time_us: int) -> bool:
-    """Is the time between the volume's origin and its first use, when clients used one that is deleted now?"""
+    """Is the time before the volume's first use, when clients used one that is deleted now?"""
     volume = record.volume
-    if record.number == volume.id or volume.origin is None or found.point.lsn != volume.origin.lsn:
+    if record.number == volume.id or volume.origin is None or found.point.lsn > volume.origin.lsn:
         return False
     earlier = (each for each in state.records.values() if each.left and each.volume.id < volume.id)
-    return found.time_us < time_us < volume.first_opened_us and all(
-        it.number != record.number for it in earlier
-    )
+    return time_us < volume.first_opened_us and all(it.number != record.number for it in earlier)
 
 
 def format_restore_point(restore_point: RestorePoint) -> str:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -11,7 +11,16 @@ from control_plane.state.models.core import NodeId
 from control_plane.state.models.history import LAYERS_MAX, DiskHistory, HistoryBudget, VolumeHistory
 from control_plane.state.models.node_reports import NodeReport
 from control_plane.state.volumes.irregular_groups import Reports
-from control_plane.volumes.history_rules import NO_CUT, Claim, Cut, lacks_space, shorten, waiting_bytes_max
+from control_plane.volumes.history_rules import (
+    FREE_BYTES_MIN,
+    NO_CUT,
+    Claim,
+    Cut,
+    lacks_space,
+    shorten,
+    waiting_bytes_max,
+    with_earlier_volumes,
+)
 from volume.errors import VolumeError
 from volume.ids import VolumeId
 
@@ -31,13 +40,22 @@ class Disks:
         self._nodes = list(by_disk.values())
         self._reported = [_combined([_reported(reports[it]) for it in nodes]) for nodes in self._nodes]
 
-    def to_measure(self, budget: HistoryBudget | None) -> list[list[NodeId]]:
-        """Return the nodes of each disk on which history may have to give way."""
+    def to_measure(self, budget: HistoryBudget | None, earlier: Collection[VolumeId]) -> list[list[NodeId]]:
+        """Return the nodes of each disk on which history may have to give way. Clusters have left the `earlier` volumes."""
         return [
             nodes
             for nodes, disk in zip(self._nodes, self._reported, strict=True)
-            if lacks_space(disk, budget) or (budget and any(map(self._is_crowded, nodes)))
+            if lacks_space(with_earlier_volumes(disk, earlier), budget)
+            or (budget and any(map(self._is_crowded, nodes)))
         ]
+
+    def nodes_with_room(self) -> set[NodeId]:
+        return {
+            node
+            for nodes, disk in zip(self._nodes, self._reported, strict=True)
+            if disk.free_bytes >= FREE_BYTES_MIN
+            for node in nodes
+        }
 
     def _is_crowded(self, node: NodeId) -> bool:
         return any(each.crowded for each in self._reports[node].volumes.values())
@@ -90,7 +108,13 @@ class HistoryCuts:
 
 
 def _reported(report: NodeReport) -> DiskHistory:
-    volumes = {id: VolumeHistory(size) for id, size in report.history_bytes.items()}
+    volumes = {
+        id: VolumeHistory(
+            report.history_bytes.get(id, 0), own_bytes=it.sizes.layer_bytes - it.sizes.shared_bytes
+        )
+        for id, it in report.volumes.items()
+        if it.sizes.layer_bytes
+    }
     return DiskHistory(report.disk_bytes, report.free_bytes, volumes)
 
 
@@ -105,6 +129,7 @@ def _combined(nodes: Sequence[DiskHistory]) -> DiskHistory:
             sum(it.size_bytes for it in each),
             sorted(step for it in each for step in it.steps),
             max(it.few_layers_from for it in each),
+            sum(it.own_bytes for it in each),
         )
         for id, each in parts.items()
     }

@@ -4,17 +4,19 @@ History gives way in this order:
 
 1. What exceeds a disk's budget, or a segment's number of layers. The caller keeps what a backup has not uploaded.
 2. On a nearly full disk, with or without a budget: whatever is uploaded, or needs no upload.
-3. If that is not enough: what is not uploaded.
+3. If that is not enough, and writes would fail: what is not uploaded.
 
-Each time, the volumes with the most history give first (max-min fairness), so one with little history keeps all of it.
+Each time, the clusters with the most history give first (max-min fairness), so one with little history keeps all of it.
+A cluster gives its oldest part, which begins with the volumes that it has left in backtracks and resets.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from control_plane.state.models.history import DiskHistory, HistoryBudget, Limit, VolumeHistory
+from control_plane.state.models.history import DiskHistory, HistoryBudget, HistoryStep, Limit, VolumeHistory
+from control_plane.state.volumes.retention import NO_HISTORY
 from volume.ids import LSN_ZERO, Lsn, VolumeId
 from volume.limits import RESERVE_BYTES
 
@@ -37,11 +39,15 @@ class Claim(NamedTuple):
     uploaded_to: Lsn | None = None
     """None if no backup needs the volume."""
     is_copy: bool = False
-    """A clone, or a volume that a cluster has left. All of them together get the share of one cluster."""
+    """It belongs to a clone. All clones together get the share of one cluster."""
+    earlier_of: VolumeId | None = None
+    """For a volume that a cluster has left: the cluster's present volume."""
+    has_room: bool = False
+    """A write quorum of its copies is on disks that are not nearly full."""
 
 
 class Cut(NamedTuple):
-    """The LSN below which a volume gives up its history."""
+    """The LSN below which a volume gives up its history. With NO_HISTORY, an earlier volume is deleted."""
 
     lsn: Lsn = LSN_ZERO
     limit: Limit | None = None
@@ -60,11 +66,24 @@ def shorten(
 ) -> dict[VolumeId, Cut]:
     """Return the cut of each volume that must give up history. It applies to all copies of the volume."""
     cuts = defaultdict[VolumeId, Cut](Cut)
+    earlier = {id for id, each in claims.items() if each.earlier_of is not None}
     for disk in disks:
-        for id, cut in _cuts_on(_without_expired(disk, claims), budget, claims):
+        for id, cut in _cuts_on(
+            _without_expired(with_earlier_volumes(disk, earlier), claims), budget, claims
+        ):
             if cut.lsn > claims[id].kept_from:
                 cuts[id] = cuts[id].merged(cut)
     return dict(cuts)
+
+
+def with_earlier_volumes(disk: DiskHistory, earlier: Collection[VolumeId]) -> DiskHistory:
+    """Count all of a volume that a cluster has left as history. The last step is its deletion."""
+    whole = {
+        id: each._replace(size_bytes=each.own_bytes, steps=[*each.steps, HistoryStep(NO_HISTORY, rest)])
+        for id, each in disk.volumes.items()
+        if id in earlier and (rest := each.own_bytes - _freed_at(each, None)) > 0
+    }
+    return disk._replace(volumes={**disk.volumes, **whole})
 
 
 def lacks_space(disk: DiskHistory, budget: HistoryBudget | None) -> bool:
@@ -86,18 +105,17 @@ def _cuts_on(
     disk: DiskHistory, budget: HistoryBudget | None, claims: Mapping[VolumeId, Claim]
 ) -> Iterable[tuple[VolumeId, Cut]]:
     held = disk.volumes
-    copies = {id for id, each in held.items() if each.size_bytes and claims[id].is_copy}
     if budget:
         yield from ((id, Cut(each.few_layers_from, Limit.LAYERS)) for id, each in held.items())
         # A volume that cannot give its part yet, because it lacks images or uploads, takes nothing from the others.
-        parts = _fair_parts({id: each.size_bytes for id, each in held.items()}, copies, _excess(disk, budget))
+        parts = _parts({id: each.size_bytes for id, each in held.items()}, claims, _excess(disk, budget))
         yield from ((id, Cut(_start_for(held[id], part), Limit.BUDGET)) for id, part in parts.items())
     lacking = FREE_BYTES_MIN - disk.free_bytes
     uploaded = {id: _freed_at(each, claims[id].uploaded_to) for id, each in held.items()}
-    for id, part in _fair_parts(uploaded, copies, lacking).items():
+    for id, part in _parts(uploaded, claims, lacking).items():
         yield id, Cut(_start_for(held[id], part), Limit.DISK)
-    rest = {id: _freed_at(each, None) - uploaded[id] for id, each in held.items()}
-    for id, part in _fair_parts(rest, copies, lacking - sum(uploaded.values())).items():
+    rest = {id: _freed_at(each, None) - uploaded[id] for id, each in held.items() if not claims[id].has_room}
+    for id, part in _parts(rest, claims, lacking - sum(uploaded.values())).items():
         lsn = _start_for(held[id], uploaded[id] + part)
         yield id, Cut(lsn, Limit.DISK, forced=lsn)
 
@@ -127,10 +145,27 @@ def _excess(disk: DiskHistory, budget: HistoryBudget | None) -> int:
     return total - int(_LOW * allowed) if total > _HIGH * allowed else 0
 
 
+def _parts(
+    sizes: Mapping[VolumeId, int], claims: Mapping[VolumeId, Claim], total: int
+) -> dict[VolumeId, int]:
+    """Take `total` bytes fairly from the clusters, and from each one's oldest volumes. Return each volume's part."""
+    clusters = {
+        id: id if (present := claims[id].earlier_of) is None else present for id in sizes if sizes[id]
+    }
+    sums, parts = Counter[VolumeId](), {}
+    for id, cluster in clusters.items():
+        sums[cluster] += sizes[id]
+    owed = _fair_parts(sums, {cluster for id, cluster in clusters.items() if claims[id].is_copy}, total)
+    for id, cluster in sorted(clusters.items()):
+        if part := min(sizes[id], owed.get(cluster, 0)):
+            parts[id], owed[cluster] = part, owed[cluster] - part
+    return parts
+
+
 def _fair_parts(
     sizes: Mapping[VolumeId, int], copies: Collection[VolumeId], total: int
 ) -> dict[VolumeId, int]:
-    """Take `total` bytes from the largest volumes, so that those end at the same size. Return each one's part."""
+    """Take `total` bytes from the largest, so that those end at the same size. Return each one's part."""
     weights = {id: 1 / len(copies) if id in copies else 1.0 for id in sizes}
     left, weight, parts = float(max(0, sum(sizes.values()) - total)), sum(weights.values()), {}
     for id in sorted(sizes, key=lambda id: sizes[id] / weights[id]) if total > 0 else ():

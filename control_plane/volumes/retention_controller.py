@@ -4,7 +4,8 @@ The window is a target. history_rules.py shortens it where history lacks space.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from contextlib import suppress
 from typing import Final
 
 from control_plane.metadata.metadata import Metadata
@@ -12,12 +13,14 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state import rules
 from control_plane.state.event_log import with_notification, with_warning
-from control_plane.state.models.core import PlacedVolume
+from control_plane.state.models.core import NodeId, PlacedVolume
 from control_plane.state.models.history import ActualWindow
 from control_plane.state.state import State
 from control_plane.state.volumes.backups import needed_by_backups
+from control_plane.state.volumes.budget import delete_earlier_volumes
 from control_plane.state.volumes.irregular_groups import Reports
 from control_plane.state.volumes.retention import (
+    NO_HISTORY,
     VdlSample,
     forkable_from,
     is_due,
@@ -30,8 +33,8 @@ from control_plane.volumes.history_budget import Disks, HistoryCuts
 from control_plane.volumes.history_rules import Claim, needed_budget
 from runtime.clock import Clock
 from runtime.logs import get_logger
-from volume.errors import VolumeError
-from volume.ids import LSN_ZERO, Lsn, VolumeId
+from volume.errors import InvalidRequest, VolumeError
+from volume.ids import LSN_ZERO, MAIN_VOLUME, Lsn, VolumeId
 
 events = get_logger("control.windows")
 
@@ -67,6 +70,7 @@ class RetentionController:
         """
         disks = Disks(reports := self._reports())
         await self._shorten(disks)
+        await self._delete_earlier_volumes()
         state = await self._metadata.state()
         addresses = {node.id: node.address for node in state.nodes}
         limits, starts = disks.waiting_limits(state.history_budget), self._starts(state)
@@ -90,11 +94,12 @@ class RetentionController:
             )
             vdl = max((each.known_vdl for _, each in own), default=LSN_ZERO)
             samples = await self._sampled(volume, vdl, min(begins, cut.lsn))
-            readable_from = max(forkable_from(volume, reports), min(begins, cut.lsn))
+            stored_from, cut_from = forkable_from(volume, reports), min(begins, cut.lsn)
             was_limited = self.actual.get(volume.id, ActualWindow()).limit
-            self._compare(volume, readable_from, samples, disks, is_held=begins < cut.lsn)
+            size_bytes = disks.most_bytes(volume.id) if stored_from >= cut_from else None
+            self._compare(volume, max(stored_from, cut_from), samples, size_bytes, is_held=begins < cut.lsn)
             if (
-                not (was_limited or starts[volume.id].is_copy)
+                not (was_limited or record.left or starts[volume.id].is_copy)
                 and self.actual.get(volume.id, ActualWindow()).limit
             ):
                 message = "The actual retention window is shorter than its target. `sixfold status` says why."
@@ -104,10 +109,11 @@ class RetentionController:
         history = self._node_poller.deployment_clock.history()
         return history.now_s - history.skipped_s(volume.window_s)
 
-    def _starts(self, state: State) -> dict[VolumeId, Claim]:
+    def _starts(self, state: State, with_room: Collection[NodeId] = ()) -> dict[VolumeId, Claim]:
         """Return where each volume's history starts, by its window, its cut, its new forks and its backup."""
         volumes, backed_up, claims = state.volumes(), needed_by_backups(state), {}
         incomplete = [each for each in volumes if is_incomplete_fork(each)]
+        present = {state.records[it.id].number: it.id for it in volumes if not state.records[it.id].left}
         for volume in volumes:
             record, cut = state.records[volume.id], self._cuts.of(volume.id)
             begins = window_from(volume, record.vdl_samples, self._trusted_s(volume), incomplete, cut.lsn)
@@ -115,20 +121,40 @@ class RetentionController:
             if uploaded_to is not None:
                 begins = min(begins, max(uploaded_to, cut.forced))
             first = state.records.get(VolumeId(record.number), record).volume
-            claims[volume.id] = Claim(begins, uploaded_to, bool(record.left or first.origin))
+            is_copy = bool(first.origin) and rules.cluster_of(record) != MAIN_VOLUME
+            earlier_of = present.get(record.number) if record.left else None
+            has_room = all(
+                sum(it.node in with_room for it in groups[0].members) >= volume.quorum.write
+                for groups in volume.placement.by_members
+            )
+            claims[volume.id] = Claim(begins, uploaded_to, is_copy, earlier_of, has_room)
         return claims
 
     async def _shorten(self, disks: Disks) -> None:
         state = await self._metadata.state()
-        if not (short := disks.to_measure(state.history_budget)):
+        earlier = {id for id, each in state.records.items() if each.left}
+        if not (short := disks.to_measure(state.history_budget, earlier)):
             return
-        addresses, claims = {node.id: node.address for node in state.nodes}, self._starts(state)
+        addresses = {node.id: node.address for node in state.nodes}
+        claims = self._starts(state, disks.nodes_with_room())
         forced = {id: self._cuts.of(id).forced for id in claims}
         asked = ([addresses[node] for node in nodes if node in addresses] for nodes in short)
         await self._cuts.update(asked, state.history_budget, claims)
         for id, before in forced.items():
             if self._cuts.of(id).forced > before:
                 await self._warn_of_loss(id, rules.cluster_of(state.records[id]))
+
+    async def _delete_earlier_volumes(self) -> None:
+        """Delete the volumes that clusters have left, where the cut takes all of one."""
+        state = await self._metadata.state()
+        needed = needed_by_backups(state)
+        for past in state.retired_volumes():
+            cut = self._cuts.of(id := state.volume(past.volume).id)
+            if (cut.forced if id in needed else cut.lsn) == NO_HISTORY:
+                with suppress(
+                    InvalidRequest
+                ):  # a copy is still being created from it, so a later round deletes it
+                    await self._metadata.change(delete_earlier_volumes, id, self._clock.now())
 
     async def _warn_of_loss(self, volume: VolumeId, cluster: str) -> None:
         now_s = self._clock.monotonic()
@@ -146,19 +172,21 @@ class RetentionController:
         volume: PlacedVolume,
         readable_from: Lsn,
         samples: Sequence[VdlSample],
-        disks: Disks,
+        size_bytes: int | None,
         *,
         is_held: bool,
     ) -> None:
-        """Note how the volume's history differs from its window."""
+        """Note how the volume's history differs from its window. Its size is None until the nodes have applied the cut."""
         now_s, before = self._clock.monotonic(), self.actual.pop(volume.id, ActualWindow())
         held_since_s = self._held_since_s.pop(volume.id, now_s)
         if is_held:
             self._held_since_s[volume.id] = held_since_s
         actual = ActualWindow(waits_for_backup=is_held and now_s - held_since_s >= _BACKUP_LAG_S)
         if is_truncated(volume, window_from(volume, samples, self._trusted_s(volume), ()), readable_from):
-            since_s = time_of(readable_from, samples) or self._clock.now()
-            needed = needed_budget(disks.most_bytes(volume.id), self._clock.now() - since_s, volume.window_s)
+            sampled_s, needed = time_of(readable_from, samples), before.needed_bytes
+            since_s = sampled_s or self._clock.now()
+            if sampled_s and size_bytes is not None:
+                needed = needed_budget(size_bytes, self._clock.now() - since_s, volume.window_s)
             actual = actual._replace(
                 since_s=since_s, limit=self._cuts.of(volume.id).limit, needed_bytes=needed
             )

@@ -28,6 +28,7 @@ class MeasuredHistory(NamedTuple):
     size_bytes: int
     steps: list[tuple[Lsn, int]]
     few_layers_from: Lsn
+    own_bytes: int
 
 
 def waiting_bytes(segment: SegmentStore) -> int:
@@ -98,13 +99,16 @@ async def measure_history(host: SegmentHost, layers_max: int) -> dict[VolumeId, 
 async def _measure(
     segments: Iterable[SegmentStore], shared_in: Callable[[GroupId], set[int]], layers_max: int
 ) -> MeasuredHistory:
-    size, few_layers_from, freed = 0, LSN_ZERO, Counter[Lsn]()
+    size, own_bytes, few_layers_from, freed = 0, 0, LSN_ZERO, Counter[Lsn]()
     for segment in segments:
         await asyncio.sleep(0)
         if segment.failed is not None:
             continue
         layers, timeline = segment.layers, segment.chain.timeline
         size, count = size + waiting_bytes(segment), len(layers.layers)
+        own_bytes += sum(
+            it.size_bytes for it in layers.layers if _is_own(segment, it, shared_in(segment.id.group))
+        )
         points = layers.kept_points | segment.retention.kept.points
         pinned = {info.name for point in points for info in layers.seen_at(point, timeline)}
         for visited, (lsn, info) in enumerate(_replaced_layers(layers.layers, timeline), 1):
@@ -115,7 +119,7 @@ async def _measure(
                     few_layers_from = max(few_layers_from, lsn)
             if visited % _LAYERS_AT_ONCE == 0:
                 await asyncio.sleep(0)
-    return MeasuredHistory(size, _few_steps(freed), few_layers_from)
+    return MeasuredHistory(size, _few_steps(freed), few_layers_from, own_bytes)
 
 
 def _few_steps(freed: Counter[Lsn]) -> list[tuple[Lsn, int]]:

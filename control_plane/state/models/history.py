@@ -40,6 +40,8 @@ class VolumeHistory(NamedTuple):
     """In ascending order. They leave out what no window can free yet, such as pinned layers and deltas without an image."""
     few_layers_from: Lsn = LSN_ZERO
     """A window that starts here leaves no segment with too many layers."""
+    own_bytes: int = 0
+    """What deleting the volume frees."""
 
 
 class DiskHistory(NamedTuple):

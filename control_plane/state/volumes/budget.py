@@ -1,4 +1,4 @@
-"""Sets the deployment's history budget, and derives the limit of MySQL's binary logs from it. Pure."""
+"""Sets the deployment's history budget, and applies it to earlier volumes and MySQL's binary logs. Pure."""
 
 import math
 from collections import Counter
@@ -7,12 +7,15 @@ from dataclasses import replace
 from typing import Final
 
 from cluster.engine import EngineName
+from control_plane.state.event_log import with_notification
 from control_plane.state.machine_versions import check_format_13
 from control_plane.state.models.core import Instance, NodeId
 from control_plane.state.models.history import HistoryBudget
 from control_plane.state.models.node_reports import NodeReport
+from control_plane.state.rules import cluster_of, delete_volume
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
+from volume.ids import VolumeId
 
 _BINLOG_SHARE: Final = 0.25
 
@@ -24,6 +27,22 @@ def set_history_budget(state: State, budget: HistoryBudget | None) -> State:
             raise InvalidRequest("a history budget is either 1 to 100 percent of each disk, or a size")
         check_format_13(state, "a history budget")
     return replace(state, history_budget=budget)
+
+
+def delete_earlier_volumes(state: State, last: VolumeId, now_s: float) -> State:
+    """Delete a volume that its cluster has left, and all before it. Raises InvalidRequest if one is being copied."""
+    if last not in state.records or not (left := (record := state.records[last]).left):
+        return state
+    names = [*state.earlier_volumes(left[0]), left[0]]
+    count = names.index(record.volume.name) + 1
+    if not state.volume(names[count]).first_opened_us:  # from then on, it refuses the deleted volumes' times
+        return state
+    for name in names[:count]:
+        state = delete_volume(state, name)
+    message = (
+        "The history from before a backtrack or reset was deleted before its window ended, to free space."
+    )
+    return with_notification(state, cluster_of(record), now_s, message)
 
 
 def binlog_bytes_max(

@@ -1,6 +1,7 @@
 """The history budget on real storage nodes and a real control plane, in virtual time."""
 
 import asyncio
+import math
 from dataclasses import replace
 
 import pytest
@@ -14,7 +15,7 @@ from control_plane.state.models.machines import Machine
 from control_plane.state.state import State
 from control_plane.state.volumes.budget import set_history_budget
 from control_plane.state.volumes.fork_points import ANY_LSN, Bound
-from control_plane.volumes import history_rules
+from control_plane.volumes import history_budget, history_rules
 from db_instance.engines.postgres.files.file_names import FILE_NAMES
 from db_instance.files import ROOT
 from db_instance.volume_io.local_pages import LocalPages
@@ -22,7 +23,7 @@ from db_instance.volume_io.volume_files import VolumeFiles
 from storage_node.compaction import compactor, space_pace
 from tests.simulation.sim_clock import SimClock
 from tests.unit.volume_client.volume_world import GROUP, ONE, VOLUME, World, in_world, soon
-from volume.errors import InvalidRequest, OlderRelease
+from volume.errors import InvalidRequest, LsnCollected, OlderRelease
 from volume.limits import PAGE_SIZE_BYTES, PIN_S
 
 _BUDGET = HistoryBudget(size_bytes=70_000)
@@ -72,6 +73,29 @@ def test_history_stays_within_the_budget_and_its_earliest_time_can_be_cloned():
     in_world(scene)
 
 
+def test_the_volume_that_a_backtrack_left_goes_first_and_its_times_are_refused():
+    async def scene(world: World) -> None:
+        volume = await world.open("w")
+        await _run(world, volume, 4)
+        times_us = [each + 1_000_000 for each in world.times_us.values()]
+        await world.forks.fork("main", "main+", Bound(ANY_LSN, times_us[1]))
+        until_s = math.ceil(SimClock().now())
+        await world.metadata.change(rules.replace_volume, "main", "main+", f"main~{until_s}", until_s)
+        await volume.close()
+        await world.metadata.change(set_history_budget, HistoryBudget(size_bytes=400_000))
+        await _run(world, volume := await world.open("w2"), 2)
+        assert world.metadata.known.earlier_volumes("main")
+        await world.metadata.change(set_history_budget, HistoryBudget(size_bytes=20_000))
+        await _run(world, volume, 2)
+        assert not world.metadata.known.earlier_volumes("main")
+        for time_us in times_us:
+            with pytest.raises(LsnCollected):
+                await world.forks.fork("main", "copy", Bound(ANY_LSN, time_us))
+        assert await volume.read([ONE]) == [world.pages[max(world.pages)]]
+
+    in_world(scene)
+
+
 def test_history_that_is_not_uploaded_goes_only_for_a_full_disk_and_with_a_warning(monkeypatch):
     async def scene(world: World) -> None:
         await world.metadata.change(set_history_budget, _BUDGET)
@@ -83,7 +107,8 @@ def test_history_that_is_not_uploaded_goes_only_for_a_full_disk_and_with_a_warni
         assert all(segment.layers.retains(1) for segment in _segments(world))
         assert world.volumes.windows.actual[VOLUME].waits_for_backup
         assert not warnings_in(world.metadata.known)
-        monkeypatch.setattr(history_rules, "FREE_BYTES_MIN", 1 << 40)
+        for module in history_rules, history_budget:
+            monkeypatch.setattr(module, "FREE_BYTES_MIN", 1 << 40)
         await _run(world, volume, 2)
         assert not any(segment.layers.retains(1) for segment in _segments(world))
         (warning,) = warnings_in(world.metadata.known)

@@ -3,7 +3,14 @@
 import pytest
 
 from control_plane.state.models.history import DiskHistory, HistoryBudget, HistoryStep, VolumeHistory
-from control_plane.volumes.history_rules import FREE_BYTES_MIN, Claim, lacks_space, shorten
+from control_plane.state.volumes.retention import NO_HISTORY
+from control_plane.volumes.history_rules import (
+    FREE_BYTES_MIN,
+    Claim,
+    lacks_space,
+    shorten,
+    with_earlier_volumes,
+)
 
 _BUDGET = HistoryBudget(size_bytes=1000)
 _CLUSTER, _CLONE = Claim(), Claim(is_copy=True)
@@ -20,7 +27,8 @@ def _disk(*volumes: VolumeHistory, lacking: int = -10_000) -> DiskHistory:
 
 def _cuts(disk: DiskHistory, budget: HistoryBudget | None, *claims: Claim) -> list[int]:
     cuts = shorten([disk], budget, dict(enumerate(claims)))
-    assert lacks_space(disk, budget) or not cuts
+    earlier = [id for id, each in enumerate(claims) if each.earlier_of is not None]
+    assert lacks_space(with_earlier_volumes(disk, earlier), budget) or not cuts
     return [cuts[id].lsn if id in cuts else 0 for id in range(len(claims))]
 
 
@@ -45,6 +53,25 @@ def test_the_budget_is_shared_fairly(why, sizes, claims, cuts):
 
 def test_a_volume_that_waits_for_an_image_gives_what_it_can_and_takes_nothing():
     assert _cuts(_disk(_history(300), _history(20, waiting=5000)), _BUDGET, _CLUSTER, _CLONE) == [0, 20]
+
+
+def _left(own_bytes: int, history: int = 0) -> VolumeHistory:
+    return _history(history)._replace(own_bytes=own_bytes)
+
+
+def test_a_clone_that_is_reset_gives_its_oldest_volumes_and_takes_nothing():
+    disk = _disk(_history(300), *[_left(200, 50)] * 4, _history(10))
+    claims = _CLUSTER, *[_CLONE._replace(earlier_of=5)] * 4, _CLONE
+    assert _cuts(disk, _BUDGET, *claims) == [0, NO_HISTORY, NO_HISTORY, 0, 0, 0]
+
+
+def test_a_backtracked_cluster_gives_its_oldest_history_first():
+    disk = _disk(_left(400, 300), _history(450)._replace(own_bytes=9000))
+    assert _cuts(disk, _BUDGET, Claim(earlier_of=1), _CLUSTER) == [100, 0]
+
+
+def test_a_full_disk_takes_nothing_from_a_backup_while_a_write_quorum_has_room():
+    assert _cuts(_disk(_history(900), lacking=450), None, Claim(uploaded_to=100, has_room=True)) == [100]
 
 
 def test_all_copies_follow_the_fullest_disk():
