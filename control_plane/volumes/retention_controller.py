@@ -96,7 +96,9 @@ class RetentionController:
             samples = await self._sampled(volume, vdl, min(begins, cut.lsn))
             stored_from, cut_from = forkable_from(volume, reports), min(begins, cut.lsn)
             was_limited = self.actual.get(volume.id, ActualWindow()).limit
-            size_bytes = disks.most_bytes(volume.id) if stored_from >= cut_from else None
+            # Each copy keeps the image below the cut, so `stored_from` may never reach it.
+            has_cut = all((each.window_from or LSN_ZERO) >= cut_from for _, each in own)
+            size_bytes = disks.most_bytes(volume.id) if has_cut else None
             self._compare(volume, max(stored_from, cut_from), samples, size_bytes, is_held=begins < cut.lsn)
             if (
                 not (was_limited or record.left or starts[volume.id].is_copy)
@@ -176,7 +178,7 @@ class RetentionController:
         *,
         is_held: bool,
     ) -> None:
-        """Note how the volume's history differs from its window. Its size is None until the nodes have applied the cut."""
+        """Note how the volume's history differs from its window. Its size is None until the nodes have the cut."""
         now_s, before = self._clock.monotonic(), self.actual.pop(volume.id, ActualWindow())
         held_since_s = self._held_since_s.pop(volume.id, now_s)
         if is_held:

@@ -38,7 +38,7 @@ class Timeline(threading.Thread):
         self._cluster, self._ledger = cluster, ledger
         self._marks = [_Mark(time.time(), ledger.begin(), [])]
         self._stopping = threading.Event()
-        self._was_shortened = False
+        self._was_shortened = self._was_estimated = False
         self.checked = 0
         self.start()
 
@@ -53,6 +53,8 @@ class Timeline(threading.Thread):
         self._stopping.set()
         self.join()
         problems = [] if self.checked else ["no clone of a shortened history was checked"]
+        if not self._was_estimated:
+            problems.append("`clusters show` never said what the full window would need")
         return Finding("earliest time", problems, f"{self.checked} clones checked")
 
     def _shown(self) -> dict:
@@ -64,6 +66,7 @@ class Timeline(threading.Thread):
         if not (shown["actual_window"] or {}).get("limit") or not (at_s := shown["readable_since_s"]):
             return None
         self._was_shortened = True
+        self._was_estimated |= shown["actual_window"]["needed_bytes"] > 0
         done = cluster.hosts[0].run(
             "clone", name, "--at", datetime.fromtimestamp(at_s, UTC).isoformat(), "--json"
         )

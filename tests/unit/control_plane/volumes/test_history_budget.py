@@ -38,14 +38,16 @@ def _segments(world: World, volume=VOLUME):
     return [world.nodes[name].host.segment(volume, GROUP) for name in "abcdef"]
 
 
-async def _run(world: World, volume, rounds: int) -> None:
-    """In each round, every copy flushes a delta, and the control plane reconciles."""
-    for _ in range(rounds):
+async def _run(world: World, volume, rounds: int, turns: int = 1) -> None:
+    """In each round, the copies whose turn it is flush a delta, and the control plane reconciles."""
+    for round in range(rounds):
         content = world.rng.randbytes(PAGE_SIZE_BYTES)  # compression would shrink the history
         await volume.durable(lsn := volume.commit({ONE: content}))
         world.pages[lsn], world.times_us[lsn] = content, int(1e6 * SimClock().now())
         await asyncio.sleep(1.0)
-        for name, segment in zip("abcdef", _segments(world, volume.id), strict=True):
+        for name, segment in [*zip("abcdef", _segments(world, volume.id), strict=True)][
+            round % turns :: turns
+        ]:
             await world.nodes[name].flusher.flush(segment)
         await asyncio.sleep(1.0)
         await world.node_poller.poll(1.0)
@@ -69,6 +71,18 @@ def test_history_stays_within_the_budget_and_its_earliest_time_can_be_cloned():
         copy = await world.open("w2", "copy")
         lsn = max(lsn for lsn, at_us in world.times_us.items() if at_us <= time_us)
         assert await copy.read([ONE]) == [world.pages[lsn]] and lsn < volume.vdl
+
+    in_world(scene)
+
+
+def test_the_needed_budget_is_reported_if_the_images_of_the_copies_end_at_different_lsns():
+    async def scene(world: World) -> None:
+        await world.metadata.change(set_history_budget, _BUDGET)
+        volume = await world.open("w")
+        await asyncio.sleep(PIN_S)
+        await _run(world, volume, 120, turns=6)
+        assert len({segment.layers.retained_from for segment in _segments(world)}) > 2
+        assert world.volumes.windows.actual[VOLUME].needed_bytes > 100 * _BUDGET.size_bytes
 
     in_world(scene)
 
