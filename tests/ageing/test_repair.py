@@ -35,7 +35,8 @@ async def _scrub(group: AgedGroup, name: str) -> None:
     assert len(scrub.report.mended) == len(scrub.report.found) == 1, scrub.report
 
 
-@pytest.mark.parametrize("rounds", _AGES)
+# Pages grow for 512 rounds, so a compressed history needs more than that to reach ten times the data.
+@pytest.mark.parametrize("rounds", [_ROUNDS, pytest.param(1000, marks=pytest.mark.long)])
 def test_history_does_not_delay_a_vote(rounds: int) -> None:
     costs = []
 
