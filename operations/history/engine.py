@@ -98,6 +98,9 @@ class HistoryEngine(Protocol):
 
     def error_text(self, error: Exception) -> str: ...
 
+    def is_disconnect(self, error: Exception) -> bool:
+        """Return whether the server has ended an open session."""
+
     def connect(self, server: Server) -> AbstractContextManager[Any]:
         """Open an autocommit connection. Closing it rolls back an open transaction."""
 

@@ -158,4 +158,15 @@ def open_past(cluster: str, dir: Path, control: str | None, database: str | None
                 f"cannot isolate that transaction: {error}. Choose a span with --at and --to instead"
             ) from error
         except past.engine.ERROR as error:
-            raise CommandFailed(past.engine.error_text(error)) from error
+            raise CommandFailed(failure_text(past.engine, error)) from error
+
+
+def failure_text(engine: HistoryEngine, error: Exception) -> str:
+    """Describe a driver's error. Of a lost connection, drivers say only "the server"."""
+    if not engine.is_disconnect(error):
+        return engine.error_text(error)
+    reason = engine.error_text(error).partition("\n")[0].rstrip(".")
+    return (
+        f"lost the connection to the writer or to a temporary clone: {reason}. Check `sixfold status`, and repeat"
+        " the command"
+    )

@@ -60,3 +60,10 @@ def program_words(name: str, server: Server) -> list[str]:
 def error_text(error: Exception) -> str:
     assert isinstance(error, psycopg.Error)
     return ". ".join(filter(None, [error.diag.message_primary or str(error), error.diag.message_detail]))
+
+
+def is_disconnect(error: Exception) -> bool:
+    """Only the error of a failed login has a `pgconn`."""
+    if isinstance(error, psycopg.errors.AdminShutdown | psycopg.errors.CrashShutdown):
+        return True
+    return type(error) is psycopg.OperationalError and not (error.sqlstate or error.pgconn)

@@ -15,6 +15,7 @@ from operations.errors import CommandFailed
 from operations.history.engine import ANSWER_ROWS_MAX, Answer, Result, Server
 from operations.postgres import connections, staging
 from operations.postgres.connections import error_text as error_text
+from operations.postgres.connections import is_disconnect as is_disconnect
 from operations.postgres.table_reader import PostgresReader
 from operations.postgres.table_restore.restore_table import restore_table as restore_table
 from operations.postgres.transactions import read_log as read_log
