@@ -351,9 +351,13 @@ class SimMount:
         if waiting_sync:
             self._resolve(waiting_sync, self._volume.last_lsn)
 
-    def _check_hedge(self, lsn: Lsn, due_s: float) -> None:
+    def _check_hedge(self, lsn: Lsn, due_s: float, is_extended: bool = False) -> None:
         """Check that a late commit was sent to every node that can accept it. A frozen writer is exempt."""
         if self._loop.time() > due_s or not self._volume.vdl < lsn <= self._volume.last_lsn:
+            return
+        if self._run is not None and lsn < self._last_lsn and not is_extended:
+            due_s += self._grant.log.blocking_s  # the hedge's timer waits for a later commit's run
+            self._loop.call_at(due_s, self._check_hedge, lsn, due_s, True)
             return
         for client in self._volume._nodes.clients.values():
             queue = client._queue
