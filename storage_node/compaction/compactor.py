@@ -1,7 +1,7 @@
 """Schedules the compaction of the node's layers, segment by segment, at a lower priority than commits and reads.
 
-Compaction sleeps after each millisecond of work, for longer when the node is busier (compaction/pace.py). It pauses while
-an instance opens a volume, because clients wait for that, and opening a volume reads thousands of pages at once.
+Compaction sleeps after each millisecond of work, for as long as policy.py says. It pauses while an instance opens a
+volume, because clients wait for that, and opening a volume reads thousands of pages at once.
 
 Volumes with a writer have priority: the others get an image only while those need none. Compression (compressor.py) has
 the lowest priority, and is throttled in the same way.
@@ -14,33 +14,25 @@ from typing import Final
 
 from runtime.clock import LONG_IDLE_TICK_S, until_tick
 from runtime.logs import get_logger
+from storage_node.compaction import policy
+from storage_node.compaction.backlogs import Backlogs, paid_part
 from storage_node.compaction.compressor import Compressor
-from storage_node.compaction.pace import (
-    OVERLOAD_DELTAS,
-    PAUSE_S,
-    SLICE_S,
-    STEADY_DELTAS,
-    URGENT_DELTAS,
-    backlog_for,
-    share_of_disk,
-    sleep_after,
-)
+from storage_node.compaction.policy import PAUSE_S, SLICE_S
 from storage_node.compaction.sharing import LayerSharing
-from storage_node.compaction.space_pace import SpacePace
-from storage_node.layers.compaction import BULK_PER_DELTA, Exemptions, Plan
+from storage_node.layers.compaction import Exemptions, Plan
 from storage_node.layers.coverage import size_of
 from storage_node.layers.image_writing import write_image
 from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, LayerWriter
 from storage_node.layers.layer_scan import LayerScan
 from storage_node.store import layer_changes
 from storage_node.store.activity import Sweep
-from storage_node.store.disk_share import REQUEST_BYTES
+from storage_node.store.disk_share import BACKGROUND_SHARE
 from storage_node.store.flusher import Flusher
 from storage_node.store.leases import Leases
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
 from volume.ids import LSN_ZERO, VolumeId
-from volume.limits import BATCH_S, MIB, PAGE_SIZE_BYTES, RESERVE_BYTES
+from volume.limits import BATCH_S, MIB, RESERVE_BYTES
 from volume.quorum import COPIES, COPIES_PER_ZONE
 
 events = get_logger("storage_node.compactor")
@@ -65,9 +57,6 @@ _BUSY_BATCHES_PER_S: Final = 0.5 / BATCH_S
 _CALM_S: Final = 30.0
 """A few deltas are compacted once no new delta was flushed for this long. Until then, CPU and disk are left to commits."""
 
-_LOOKUPS_PER_PAGE_MAX: Final = 4
-"""Compaction is no longer deferred once reads have searched this many layers for each page of the new image."""
-
 _SURVEY_S: Final = 1.0
 """The backlogs are counted at most this often, because a node may have thousands of segments."""
 
@@ -84,25 +73,10 @@ _SHORTEN_BYTES: Final = 3 * RESERVE_BYTES // 2
 """With less than this, the node does not wait for the control plane. Tables stop growing only at a lower threshold."""
 
 _STEP_BYTES: Final = 512 * MIB
-"""The approximate size of the largest image that is made from deltas."""
+"""The approximate size of the largest image that is made from deltas on a disk that lacks room."""
 
 _SYNC_BYTES: Final = 8 * MIB
 """A large layer is synced incrementally, because one sync of the whole layer would delay the syncs of the hot log."""
-
-
-_DEFERRED_S_MAX: Final = 600.0
-"""A contended disk defers a step for at most this long. A later step would need a larger share of the disk."""
-
-
-def waiting_deltas(segment: SegmentStore) -> int:
-    """Return the number of deltas that wait for an image. Those of a load count less, because they slow reads less."""
-    backlog = segment.layers.backlog
-    return backlog.deltas - len(backlog.bulk) + len(backlog.bulk) // BULK_PER_DELTA
-
-
-def backlog_of(segment: SegmentStore) -> int:
-    """Return the `waiting_deltas`, or more if they are large compared with the segment's live pages."""
-    return max(waiting_deltas(segment), backlog_for(segment.planner.filled(segment.chain.timeline)))
 
 
 def _nodes_on_disk(segment: SegmentStore) -> int:
@@ -117,19 +91,6 @@ def _frees_expired_history(segment: SegmentStore, wanted: Plan) -> bool:
     return wanted.kind != "drop" and any(inherited_end < info.lsn_to <= since for info in wanted.inputs)
 
 
-def _requests_for(segment: SegmentStore, wanted: Plan) -> int:
-    """Estimate a step's requests: it reads its inputs and the older versions of their pages, and writes the image."""
-    pages = sum(info.page_count for info in wanted.inputs)
-    inputs = sum(info.size_bytes for info in wanted.inputs)
-    seen = (
-        wanted.inputs
-        if wanted.kind == "merge"
-        else segment.layers.seen_at(wanted.lsn_to, segment.chain.timeline)
-    )
-    read = min(sum(info.size_bytes for info in seen), inputs + pages * REQUEST_BYTES)
-    return len(wanted.inputs) + (read + min(read, pages * PAGE_SIZE_BYTES)) // REQUEST_BYTES
-
-
 def _is_active(segment: SegmentStore) -> bool:
     return segment.streamed_at > -inf or segment.planner.has_step
 
@@ -142,7 +103,7 @@ class Compactor:
     """The background task that compacts, garbage-collects and compresses the layers of all segments of a node."""
 
     def __init__(self, host: SegmentHost, flusher: Flusher, leases: Leases) -> None:
-        self.space: Final = SpacePace(host)
+        self.backlogs: Final = Backlogs(host)
         self._flusher = flusher
         self._leases = leases
         self._sharing = LayerSharing(host)
@@ -165,23 +126,22 @@ class Compactor:
         """The node's count of batches at the last survey."""
         self._gives_way_to_log = False
         """True if many batches had arrived by then, unless compaction must free disk space."""
-        self._backlogs: dict[VolumeId, int] = {}
-        """While there is work: the largest backlog of each volume that still receives deltas."""
+        self._urgencies: dict[VolumeId, float] = {}
+        """While there is work: the highest urgency of each volume that still receives deltas."""
         self._surveyed_s = -inf
         self._collected_s = -inf
         self._is_overdue = False
         """True if expired history waited for a step at the last garbage collection."""
 
     def excess_deltas(self, volume: VolumeId) -> int:
-        """Return by how many deltas the volume's backlog exceeds the one at which compaction works at full speed."""
-        return max(0, self._backlogs.get(volume, 0) - OVERLOAD_DELTAS)
+        """Return by how much the volume's writer should slow down."""
+        return policy.excess_deltas(self._urgencies.get(volume, 0.0))
 
     def lacks_space(self, volume: VolumeId) -> bool:
-        """Return whether the volume has excess deltas by their size."""
-        return self.excess_deltas(volume) > 0 and self.space.backlog(volume) > OVERLOAD_DELTAS
-
-    def _backlog(self, segment: SegmentStore) -> int:
-        return max(backlog_of(segment), self.space.backlog(segment.volume))
+        """Return whether the volume has excess deltas because of the history budget."""
+        return (
+            self.excess_deltas(volume) > 0 and self.backlogs.budget_filled(volume) > policy.BUDGET.full_speed
+        )
 
     def on_opening(self) -> None:
         """Pause compaction, because an instance is opening a volume that has segments here."""
@@ -194,7 +154,7 @@ class Compactor:
             await asyncio.sleep(_TICK_S if found_work else idle_s)
             found_work = await self.compact_all() or await self.compress()
             if not found_work:
-                self._backlogs = {}  # a slower writer would not help
+                self._urgencies = {}  # a slower writer would not help
             if is_nearly_full := self._host.free_bytes < _HISTORY_BYTES:
                 self._free_space()
             self._was_nearly_full = is_nearly_full
@@ -284,9 +244,7 @@ class Compactor:
         if wanted.kind == "drop":
             await layer_changes.finish(segment, wanted, None)
         elif may_write:
-            cost = _requests_for(segment, wanted) if segment.planner.extra_reads else 0
             await self._make_image(segment, wanted)
-            segment.planner.on_step(cost, has_backlog=backlog_of(segment) >= STEADY_DELTAS)
             await self._sharing.offer_images(segment)  # before another segment writes the same image
 
     def _due(self, segment: SegmentStore) -> Plan | None:
@@ -298,9 +256,8 @@ class Compactor:
         )
         if wanted is None or wanted.kind == "drop":
             return wanted
-        if wanted.kind == "images" and self._can_wait(segment, wanted):
-            return None
-        if self._saves_requests and not self._is_worth_requests(segment, wanted):
+        is_idle = self._is_calm(segment) and not self._saves_requests
+        if not policy.is_due(wanted, self.backlogs.urgency(segment), paid_part(segment), is_idle=is_idle):
             return None
         if self._host.spare_bytes < min(size_of(wanted.inputs), segment.planner.state_size.live_bytes):
             return None  # the remaining space is reserved for the log
@@ -314,19 +271,6 @@ class Compactor:
             and self._host.free_bytes >= _HISTORY_BYTES + COPIES * _STEP_BYTES
         )
 
-    def _is_worth_requests(self, segment: SegmentStore, wanted: Plan) -> bool:
-        """Return whether the lack of the step has cost as many requests as it takes, or it may wait no longer.
-
-        A merge never waits: it is planned only in the short time after an image in which no deltas are due.
-        """
-        deferred_s = segment.planner.defer(self._clock.monotonic())
-        return (
-            wanted.kind == "merge"
-            or self._backlog(segment) >= URGENT_DELTAS
-            or deferred_s >= _DEFERRED_S_MAX
-            or segment.planner.extra_reads >= _requests_for(segment, wanted)
-        )
-
     def _exemptions(self, segment: SegmentStore) -> Exemptions:
         """Return the layers that compaction should defer.
 
@@ -335,14 +279,15 @@ class Compactor:
         """
         ends, backlog = self._sharing.shared_ends(segment), segment.layers.backlog
         needed = _HISTORY_BYTES + COPIES * min(backlog.bulk_bytes, _STEP_BYTES)
-        may_wait = backlog.bulk and self._host.free_bytes >= needed and not self.space.backlog(segment.volume)
-        bulk = backlog.bulk if may_wait else frozenset()
+        has_budget = backlog.bulk and self.backlogs.budget_filled(segment.volume) < policy.BUDGET.due
+        bulk = backlog.bulk if has_budget and self._host.free_bytes >= needed else frozenset()
         live_bytes = segment.planner.state_size.live.size_bytes
         # The nodes of a disk need an image of all pages at the same time, and that must not cost history.
         lacks_room = (
             bool(live_bytes) and self._host.free_bytes < _HISTORY_BYTES + _nodes_on_disk(segment) * live_bytes
         )
-        return Exemptions(segment.layers.inherited_end if ends else LSN_ZERO, ends, bulk, lacks_room)
+        inherited_end = segment.layers.inherited_end if ends else LSN_ZERO
+        return Exemptions(inherited_end, ends, bulk, lacks_room, self._saves_requests)
 
     async def _make_image(self, segment: SegmentStore, wanted: Plan) -> None:
         timeline = segment.chain.timeline
@@ -358,13 +303,6 @@ class Compactor:
     def _image_format(self, segment: SegmentStore) -> int:
         """Return the best format that all members can read. A member may join while an image is being written."""
         return min(BLOCKS_FORMAT, self._host.formats.readable_in(segment.group_slot))
-
-    def _can_wait(self, segment: SegmentStore, images: Plan) -> bool:
-        if segment.planner.layer_lookups >= _LOOKUPS_PER_PAGE_MAX * sum(
-            info.page_count for info in images.inputs
-        ):
-            return False
-        return images.only_if_read or not (self._is_calm(segment) or self._backlog(segment) >= STEADY_DELTAS)
 
     async def _writers_wait(self) -> bool:
         """Return whether a volume with a writer needs a step."""
@@ -447,23 +385,25 @@ class Compactor:
 
     async def _give_way(self, size: int, worked_s: float = 0.0) -> None:
         """Sleep on a contended disk after this much I/O. The slice then continues at `worked_s`."""
-        share = share_of_disk(max(self._backlogs.values(), default=0))
         if self._host.disk_share.is_contended:
-            await self._host.disk_share.give_way(
-                size, 1.0 if self._host.free_bytes < _HISTORY_BYTES else share
-            )
+            share = 1.0 if self._host.free_bytes < _HISTORY_BYTES else max(BACKGROUND_SHARE, self._share())
+            await self._host.disk_share.give_way(size, share)
             self._slice_began_s = self._clock.monotonic() - worked_s
 
+    def _share(self) -> float:
+        """Any segment's backlog raises the share, because its step waits for this one."""
+        paid = self.backlogs.paid_max() if self._host.disk_share.is_contended else 0.0
+        return policy.share_for(
+            max(self._urgencies.values(), default=-1.0), paid, is_overdue=self._is_overdue
+        )
+
     async def _sleep(self) -> None:
-        """Sleep, so that the node can serve requests. Any backlog shortens that, because its step waits for this one."""
+        """Sleep, so that the node can serve requests."""
         self._survey()
-        pages_before, self._pages_read = self._pages_read, self._host.pages_read
-        sleep_s = sleep_after(
-            self._worked_s,
-            log_came=self._gives_way_to_log,
-            pages_read=self._pages_read - pages_before,
-            backlog=max(self._backlogs.values(), default=0),
-            is_overdue=self._is_overdue,
+        pages_read = self._host.pages_read - self._pages_read
+        self._pages_read += pages_read
+        sleep_s = policy.sleep_after(
+            self._worked_s, self._share(), log_came=self._gives_way_to_log, pages_read=pages_read
         )
         await asyncio.sleep(max(sleep_s, self._opening_until_s - self._clock.monotonic()))
         self._begin_slice()
@@ -475,11 +415,11 @@ class Compactor:
             self._gives_way_to_log = (
                 batches_per_s >= _BUSY_BATCHES_PER_S and self._host.free_bytes >= _HISTORY_BYTES
             )
-            self._surveyed_s, self._backlogs = now_s, {}
+            self._surveyed_s, self._urgencies = now_s, {}
             for segment in self._flushing.select(lambda each: not self._is_calm(each)):
                 if segment.failed is None and not segment.layers.remote:
-                    known = self._backlogs.get(segment.volume, 0)
-                    self._backlogs[segment.volume] = max(known, self._backlog(segment))
+                    known = self._urgencies.get(segment.volume, -1.0)
+                    self._urgencies[segment.volume] = max(known, self.backlogs.urgency(segment))
 
     def _begin_slice(self) -> None:
         self._slice_began_s = self._clock.monotonic()

@@ -3,7 +3,7 @@
 Snapshots, base backups and repairs need the current state, and history can be shortened only up to an image. So:
 
 - Images have a part of that room. A step that would exceed it writes one image of all pages instead.
-- Deltas have the rest. The more of it they fill, the faster compaction works (compaction/pace.py).
+- Deltas have the rest. The more of it they fill, the faster compaction works (compaction/policy.py).
 - The deltas of a bulk load stay without an image only while most of their pages are live.
 """
 
@@ -18,6 +18,9 @@ from volume.limits import MIB
 
 _STATE_RATIO: Final = 3
 _IMAGES_RATIO: Final = 1.75
+_SATURATED_RATIO: Final = 1.2
+"""Each image costs a read a request. So images overlap less on a saturated disk, unless forks would lose shared files."""
+
 _LOAD_RATIO: Final = 2.5
 """A load alone comes to about 2, because the engine overwrites its log."""
 
@@ -96,7 +99,9 @@ class StateSize(NamedTuple):
         # A fork leaves the waste in shared layers to its source. Its own image would free none of it.
         shared_waste = size_of(info for info in older if info.lsn_from < exempt.inherited_end) - live_bytes
         size = size_of(older) - max(0, shared_waste) + self._size_of(live_pages(deltas, index_starts).pages)
-        if (deltas or len(images) > 1) and size > _IMAGES_RATIO * live_bytes:
+        is_for_reads = deltas and exempt.lacks_requests and not exempt.shared_ends
+        ratio = _SATURATED_RATIO if is_for_reads else _IMAGES_RATIO
+        if (deltas or len(images) > 1) and size > ratio * live_bytes:
             return image_of_range(kind, seen, LSN_ZERO, end, counted_end)
         return None
 

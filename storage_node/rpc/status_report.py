@@ -89,7 +89,7 @@ class StatusReport:
         reply.disk_is_saturated, reply.disk = (use := host.disk.use()).is_saturated, use.device
         reply.disk_bytes, reply.waiting_bytes_max = (
             host.disk.size_bytes(),
-            node.compactor.space.waiting_bytes_max,
+            node.compactor.backlogs.waiting_bytes_max,
         )
         if host.log.failed is not None:
             reply.failed = f"hot log: {host.log.failed}"

@@ -11,29 +11,39 @@ from storage_node.layers.coverage import NEWEST, LayerInfo, RetainedHistory, siz
 from storage_node.layers.layer_map import LayerMap
 from storage_node.layers.state_size import StateSize, live_pages
 from storage_node.segment.chain import Chain
+from storage_node.store.disk_share import REQUEST_BYTES
 from storage_node.store.retention import Retention
 from volume.errors import VolumeError
 from volume.ids import Lsn
+from volume.limits import PAGE_SIZE_BYTES
 from volume.timeline import Timeline
 
 _STALE_SHARE: Final = 1 / 16
 """The live pages are estimated again when the size of the current state has changed by this share."""
 
 
+def _requests_for(step: Plan, seen: Sequence[LayerInfo]) -> int:
+    """Estimate a step's requests: it reads its inputs and the older versions of their pages, and writes the image."""
+    pages = sum(info.page_count for info in step.inputs)
+    older = size_of(info for info in seen if info.lsn_to <= step.lsn_from and step.kind == "images")
+    read = size_of(step.inputs) + min(older, pages * REQUEST_BYTES)
+    return len(step.inputs) + (read + min(read, pages * PAGE_SIZE_BYTES)) // REQUEST_BYTES
+
+
 class CompactionPlanner:
-    """A segment's cached plan, and the read amplification that makes the plan urgent."""
+    """A segment's cached plan, its cost, and what reads have lost without it."""
 
     def __init__(self, layers: LayerMap, retention: Retention) -> None:
         self.layer_lookups = 0
         """The number of layers searched since the last image was written, summed over the pages read."""
         self.extra_reads = 0
-        """The reads of a saturated disk that an image would have saved, less those that have paid for a step."""
+        """The reads of a saturated disk that an image would have saved since then."""
+        self.step_requests = 0
+        """The estimated cost of the planned image, or 0 without one."""
         self.state_size = StateSize()
         """As it was last measured."""
         self._measured: Sequence[LayerInfo] = ()
         self._estimated_at_bytes = 0
-        self._deferred_since_s: float | None = None
-        """When a saturated disk first deferred the next step."""
         self._layers = layers
         self._retention = retention
         self._planned: tuple[object, Plan | None] = None, None
@@ -47,17 +57,8 @@ class CompactionPlanner:
     def count_lookups(self, count: int) -> None:
         self.layer_lookups += count
 
-    def defer(self, now_s: float) -> float:
-        """Note that the next step waits for a saturated disk, and return for how long it has."""
-        if self._deferred_since_s is None:
-            self._deferred_since_s = now_s
-        return now_s - self._deferred_since_s
-
-    def on_step(self, requests: int, *, has_backlog: bool) -> None:
-        """Subtract a step's requests from the extra reads. What remains pays for at most one more step."""
-        self.extra_reads = min(requests, max(0, self.extra_reads - requests))
-        if not has_backlog:
-            self._deferred_since_s = None
+    def on_image(self) -> None:
+        self.layer_lookups = self.extra_reads = self.step_requests = 0
 
     def filled(self, timeline: Timeline) -> float:
         """Return the share of their room that the segment's own deltas fill, or 0 if that is unknown."""
@@ -88,7 +89,10 @@ class CompactionPlanner:
         seen, counted_end = layers.seen_at(NEWEST, timeline), layers.deltas.counted_ends(timeline)
         size = self._measure(seen)
         step = plan(layers.layers, counted_end, vdl, kept, size.limit(exempt, seen), layers.page_span)
-        return size.full_image(step, seen, exempt, counted_end, layers.index_starts) or step
+        step = size.full_image(step, seen, exempt, counted_end, layers.index_starts) or step
+        if step is None or step.kind != "drop":  # a drop may interrupt an image
+            self.step_requests = _requests_for(step, seen) if step else 0
+        return step
 
     def _measure(self, seen: Sequence[LayerInfo]) -> StateSize:
         """Estimate the live pages only if the state is not small, and has changed enough. Raises CorruptPage."""

@@ -42,7 +42,7 @@ async def finish(segment: SegmentStore, done: Plan, image: LayerWriter | None) -
         gone: list[str] = []
         if image is not None:
             await segment.layers.add(image)
-            segment.planner.layer_lookups = 0
+            segment.planner.on_image()
         else:
             gone = [info.name for info in done.inputs]
             segment.layers.collect(gone, done.lsn_to, done.points)
@@ -117,7 +117,7 @@ async def link_image(
         except CorruptPage as error:
             owner.condition.fail(f"layer damaged: {error}", SegmentHealth.CORRUPT, error)
             return
-        segment.planner.layer_lookups = 0
+        segment.planner.on_image()
         await segment.save()
 
 

@@ -13,11 +13,9 @@ from math import expm1
 from typing import Final, NamedTuple
 
 from runtime.system.disk_load import DiskUse
-from storage_node.compaction.compactor import _requests_for, backlog_of
-from storage_node.compaction.pace import SLICE_S, STEADY_DELTAS, share_of_disk, sleep_after
 from storage_node.layers.coverage import LayerInfo, size_of
 from storage_node.layers.layer_file import PAGES_FORMAT
-from storage_node.store.disk_share import REQUEST_BYTES
+from storage_node.store.disk_share import BACKGROUND_SHARE, REQUEST_BYTES
 from tests.ageing.segment_model import (
     CELL_BYTES,
     CELL_PAGES,
@@ -28,6 +26,7 @@ from tests.ageing.segment_model import (
     Window,
     Workload,
     cells_of,
+    core_share,
     load,
     updates,
 )
@@ -194,6 +193,11 @@ class DiskModel(SegmentModel):
         self.segment.planner.count_lookups(round(count * self.clients.pages * len(self.seen_at()) / COPIES))
         return count / self._tps
 
+    def monotonic(self) -> float:
+        if self.samples:
+            self._node.host.batches += 1  # so that the disk counts as contended
+        return self.now_s
+
     def _parts(self) -> list[Part]:
         """A read needs each delta that has one of its pages, down to the newest whole version of the page."""
         parts, seen = [], self.seen_at()
@@ -223,10 +227,6 @@ class DiskModel(SegmentModel):
         super()._insert(info, content)
         self._born_s[info.name] = self.now_s
 
-    def _next_image(self):
-        self._node.host.batches += 1  # so that the disk counts as contended
-        return super()._next_image()
-
     def _input_bytes(self, step: Step) -> int:
         """Scattered pages make a step read all of the older layers that they span."""
         first, last = step.content.first_page, step.content.last_page
@@ -238,10 +238,10 @@ class DiskModel(SegmentModel):
 
     def _progress(self, step: Step) -> float:
         """A step has one read in flight, and sleeps for its shares of the disk and of a core."""
-        backlog, read = backlog_of(self.segment), self._input_bytes(step)
+        share, read = self._share(), self._input_bytes(step)
         moved = read + step.image.size_bytes
-        core = SLICE_S / (SLICE_S + sleep_after(SLICE_S, log_came=True, pages_read=1, backlog=backlog))
-        disk_s = (read * _LATENCY_S + moved / (share_of_disk(backlog) * REQUESTS_PER_S)) / REQUEST_BYTES
+        core = core_share(share, pages_read=1)
+        disk_s = (read * _LATENCY_S + moved / (max(BACKGROUND_SHARE, share) * REQUESTS_PER_S)) / REQUEST_BYTES
         return 1 / max(
             disk_s + moved / self.machine.bytes_per_s / core, COPIES_PER_ZONE * moved / _BYTES_PER_S
         )
@@ -249,9 +249,3 @@ class DiskModel(SegmentModel):
     def _on_progress(self, step: Step, part: float) -> None:
         self._read_bytes += (read := part * self._input_bytes(step))
         self._moved_bytes += read + part * step.image.size_bytes
-
-    def _finish(self, step: Step) -> None:
-        cost = _requests_for(self.segment, step.plan)
-        super()._finish(step)
-        self.segment.planner.layer_lookups = 0
-        self.segment.planner.on_step(cost, has_backlog=backlog_of(self.segment) >= STEADY_DELTAS)

@@ -16,8 +16,7 @@ from math import inf
 from types import SimpleNamespace
 from typing import Any, Final, cast
 
-from storage_node.compaction.compactor import backlog_of
-from storage_node.compaction.pace import OVERLOAD_DELTAS, SLICE_S, sleep_after
+from storage_node.compaction import policy
 from storage_node.layers.compaction import Plan
 from storage_node.layers.coverage import NEWEST, LayerInfo, size_of
 from storage_node.layers.layer_file import BLOCKS_FORMAT, LOG_FORMAT, PAGES_FORMAT
@@ -82,16 +81,21 @@ TPC_B: Final = updates(cells_of(450_000 * PAGE_BYTES), delta_s=10)
 """As measured at 590 transactions a second, on 1.6 GB of tables."""
 
 
+def core_share(share: float, pages_read: int) -> float:
+    """Return the share of a core that compaction uses under load, if the policy grants it at least `share`."""
+    sleep_s = policy.sleep_after(policy.SLICE_S, share, log_came=True, pages_read=pages_read)
+    return policy.SLICE_S / (policy.SLICE_S + sleep_s)
+
+
 @dataclass(frozen=True)
 class Machine:
     """With a whole core, compaction reads and writes `bytes_per_s` in sum."""
 
     bytes_per_s: float = 200 * MIB
 
-    def progress(self, step: Plan, image: LayerInfo, backlog: int) -> float:
+    def progress(self, step: Plan, image: LayerInfo, share: float) -> float:
         """Return the part of the step that one second completes."""
-        share = SLICE_S / (SLICE_S + sleep_after(SLICE_S, log_came=True, pages_read=0, backlog=backlog))
-        return share * self.bytes_per_s / size_of([*step.inputs, image])
+        return core_share(share, pages_read=0) * self.bytes_per_s / size_of([*step.inputs, image])
 
 
 BUSY_CORES: Final = Machine(20 * MIB)
@@ -233,11 +237,15 @@ class SegmentModel:
         return self.workload.delta_s
 
     def _progress(self, step: Step) -> float:
-        return self.machine.progress(step.plan, step.image, backlog_of(self.segment))
+        return self.machine.progress(step.plan, step.image, self._share())
+
+    def _share(self) -> float:
+        self._node.compactor._survey()
+        return self._node.compactor._share()
 
     def _writer_delay_s(self) -> float:
         """The writer waits before each batch of 1 MiB."""
-        excess = max(0, backlog_of(self.segment) - OVERLOAD_DELTAS)
+        excess = policy.excess_deltas(self._node.compactor.backlogs.urgency(self.segment))
         delay_s = (
             self.workload.delta_bytes
             // MIB
@@ -278,6 +286,7 @@ class SegmentModel:
     def _finish(self, step: Step) -> None:
         self._insert(step.image, step.content)
         self.totals.image_bytes += step.image.size_bytes
+        self.segment.planner.on_image()
         self._step = None
 
     def _begin_step(self) -> Step | None:

@@ -33,3 +33,22 @@ def test_the_model_reproduces_the_range_scans_after_eight_minutes_of_updates(wit
 def test_merged_deltas_lose_to_images():
     tps = {name: best_tps(design, CLIENTS["uniform updates"]) for name, design in DESIGNS.items()}
     assert tps["images of all pages"] > tps["deltas merged by size tiers"]
+
+
+@pytest.mark.parametrize(("name", "tps_min"), [("uniform updates", 570), ("range scans", 200)])
+def test_throughput_lasts(name, tps_min):
+    model = DiskModel(clients=CLIENTS[name]).run(3600)
+    early, late = (model.mean(start_s, start_s + 1200)[0] for start_s in (1200, 2400))
+    assert late >= max(tps_min, 0.95 * early)
+    assert model.totals.state_ratio_max <= 3 and model.totals.delayed_s == 0
+
+
+def test_appends_do_not_rewrite_the_table():
+    totals = DiskModel(clients=CLIENTS["appends"]).run(3600).totals
+    assert totals.image_bytes < totals.delta_bytes
+
+
+@pytest.mark.long
+def test_throughput_is_the_same_after_a_day():
+    model = DiskModel().run(24 * 3600)
+    assert model.mean(23 * 3600, model.now_s)[0] >= 0.97 * model.mean(3600, 2 * 3600)[0]

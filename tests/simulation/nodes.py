@@ -18,10 +18,11 @@ import db_instance.files.new_blocks
 import db_instance.management.space_reclamation
 import db_instance.volume_io.fast_commit
 import db_instance.volume_io.volume_files
+import storage_node.compaction.backlogs
 import storage_node.compaction.cold_chunks
 import storage_node.compaction.compactor
 import storage_node.compaction.compressor
-import storage_node.compaction.space_pace
+import storage_node.compaction.policy
 import storage_node.fast_append
 import storage_node.layers.compaction
 import storage_node.layers.compressed_file
@@ -122,6 +123,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "_COLLECT_S": 0.05,
         "_CHANGED_MAX": 4,
     },
+    storage_node.compaction.policy: {"_LOOKUPS_PER_REQUEST": 16},
     storage_node.compaction.compressor: {"_PLAN_EVERY_S": 0.3, "_LAYERS_PER_STEP": 8, "_SYNC_BYTES": 4_000},
     storage_node.compaction.cold_chunks: {"_SAMPLE_PAGES": 4, "_PAGES_PER_STEP": 8},
     storage_node.layers.compressed_file: {"_CHUNK_BYTES": 1_500},
@@ -217,7 +219,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
 _TINY_BUDGET: Final[dict[Any, dict[str, Any]]] = {
     control_plane.state.models.node_reports: {"LAYERS_MAX": 10},
     control_plane.volumes.history_budget: {"LAYERS_MAX": 10},
-    storage_node.compaction.space_pace: {"_WAITING_BYTES_MIN": 60_000, "_SURVEY_S": 0.1},
+    storage_node.compaction.backlogs: {"_WAITING_BYTES_MIN": 60_000, "_SURVEY_S": 0.1},
 }
 
 _WITHOUT_C: Final[dict[Any, dict[str, Any]]] = {

@@ -8,14 +8,14 @@ import pytest
 from proto import status_pb2
 from runtime.system.disk_load import DiskUse
 from sixfold.display.status_warnings import warnings
-from storage_node.compaction import compactor
-from storage_node.compaction.pace import share_of_disk
+from storage_node.compaction import policy
 from storage_node.layers import layer_scan
 from storage_node.layers.compaction import Plan
 from storage_node.layers.image_writing import write_image
 from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, PAGES_FORMAT
 from storage_node.metrics import registry_of
 from storage_node.rpc.status_report import StatusReport
+from storage_node.store.disk_share import REQUEST_BYTES
 from tests.simulation.sim_disk import SimFile
 from tests.unit.storage_node.images import image_of
 from tests.unit.storage_node.random_segment import RandomSegment
@@ -33,7 +33,7 @@ async def _with_four_deltas(disk, log, node):
     return segment
 
 
-@pytest.mark.parametrize("reason", ["reads", "backlog", "time", "space", "no clients", "not saturated"])
+@pytest.mark.parametrize("reason", ["reads", "backlog", "space", "no clients", "not saturated"])
 def test_an_image_waits_for_a_reason(reason, monkeypatch):
     async def work(disk, log, node):
         segment = await _with_four_deltas(disk, log, node)
@@ -45,9 +45,7 @@ def test_an_image_waits_for_a_reason(reason, monkeypatch):
         if reason == "reads":
             segment.planner.extra_reads += 1
         elif reason == "backlog":
-            monkeypatch.setattr(compactor, "URGENT_DELTAS", 4)
-        elif reason == "time":
-            monkeypatch.setattr(compactor, "_DEFERRED_S_MAX", 9.0)
+            monkeypatch.setattr(policy, "DELTAS", policy.DELTAS._replace(due=4))
         elif reason == "space":
             disk.free_bytes = lambda: 3 * GIB
         elif reason == "not saturated":
@@ -59,8 +57,17 @@ def test_an_image_waits_for_a_reason(reason, monkeypatch):
     with_node(work)
 
 
-def test_compaction_has_the_whole_disk_before_writers_slow_down():
-    assert list(map(share_of_disk, (0, 128, 160, 192, 999))) == pytest.approx([0.04, 0.04, 0.2, 1, 1])
+@pytest.mark.parametrize(("extra_reads", "share"), [(0, 0.04), (2, 0.25), (400, 0.5)])
+def test_a_step_gets_more_of_the_disk_the_more_reads_have_paid_for_it(extra_reads, share):
+    async def work(disk, log, node):
+        segment = await _with_four_deltas(disk, log, node)
+        assert not await node.compactor.compact_all()
+        await node.host.clock.sleep(2)
+        segment.planner.extra_reads = extra_reads
+        await node.compactor._give_way(500 * REQUEST_BYTES)
+        assert node.host.disk_share.waited_s == pytest.approx(1 / share)
+
+    with_node(work)
 
 
 def test_a_scrub_gives_way_and_finds_damage():

@@ -4,14 +4,13 @@ import asyncio
 
 import pytest
 
-from storage_node.compaction import compactor
-from storage_node.compaction.pace import STEADY_DELTAS
+from storage_node.compaction import policy
 from tests.unit.volume_client.volume_world import GROUP, VOLUME, World, in_world, soon
 
 
 @pytest.mark.parametrize(("behind", "is_throttled"), [("ab", False), ("abc", True)])
 def test_the_throttle_follows_the_backlog(monkeypatch, behind, is_throttled):
-    monkeypatch.setattr(compactor, "OVERLOAD_DELTAS", 8)
+    monkeypatch.setattr(policy, "DELTAS", policy.Bound(32.1, 32.2, 282))  # the 33rd delta is excess
 
     async def delay_s(volume):
         began_s = asyncio.get_running_loop().time()
@@ -21,7 +20,7 @@ def test_the_throttle_follows_the_backlog(monkeypatch, behind, is_throttled):
     async def scene(world: World):
         volume = await world.open("w")
         nodes = [world.nodes[name] for name in behind]
-        for _ in range(STEADY_DELTAS + 1):
+        for _ in range(33):
             await world.commit(volume)
             await asyncio.sleep(0.1)
             for node in nodes:

@@ -20,7 +20,7 @@ from db_instance.engines.postgres.files.file_names import FILE_NAMES
 from db_instance.files import ROOT
 from db_instance.volume_io.local_pages import LocalPages
 from db_instance.volume_io.volume_files import VolumeFiles
-from storage_node.compaction import compactor, space_pace
+from storage_node.compaction import backlogs, compactor
 from tests.simulation.sim_clock import SimClock
 from tests.unit.volume_client.volume_world import GROUP, ONE, VOLUME, World, in_world, soon
 from volume.errors import InvalidRequest, LsnCollected, OlderRelease
@@ -150,7 +150,7 @@ def test_a_stopped_cluster_gives_up_history_after_its_nodes_have_restarted():
 
 
 def test_every_commit_slows_down_while_deltas_without_an_image_lack_space(monkeypatch, tmp_path):
-    monkeypatch.setattr(space_pace, "_WAITING_BYTES_MIN", 1)
+    monkeypatch.setattr(backlogs, "_WAITING_BYTES_MIN", 1)
     monkeypatch.setattr(compactor, "_CALM_S", 30.0)
 
     async def scene(world: World) -> None:

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from proto import storage_pb2 as pb
-from storage_node.compaction.pace import sleep_after
+from storage_node.compaction import policy
 from storage_node.layers import state_size
 from storage_node.layers.coverage import NEWEST
 from storage_node.node import StorageNode
@@ -16,28 +16,6 @@ from tests.unit.storage_node.reading import read
 from tests.unit.storage_node.single_node import EPOCH_ONE, MEMBERSHIP, append_pages, check_pages, with_node
 from volume.ids import SegmentId
 from volume.limits import PIN_S
-
-
-@pytest.mark.parametrize(
-    ("why", "log_came", "pages_read", "backlog", "rest_ms"),
-    [
-        ("a tenth of a core when nobody asks for anything", False, 0, 0, 9),
-        ("longest while only log arrives", True, 0, 31, 150),
-        ("thirty milliseconds for a few reads, which its result speeds up", True, 2, 0, 30),
-        ("longer during a scan", False, 256, 0, 50),
-        ("whether log comes or not", True, 256, 0, 50),
-        ("a hundredth of a core under sustained load", True, 0, 32, 99),
-        ("more as the backlog grows", True, 0, 80, 24),
-        ("not at all when it falls behind", True, 2, 192, 0),
-        ("half the time for a scan when it falls behind", True, 256, 99_000, 1),
-    ],
-    ids=lambda value: value if isinstance(value, str) else "",
-)
-def test_compaction_sleeps_after_a_millisecond_of_work(
-    why: str, log_came: bool, pages_read: int, backlog: int, rest_ms: int
-) -> None:
-    rest_s = sleep_after(0.001, log_came=log_came, pages_read=pages_read, backlog=backlog)
-    assert rest_s == pytest.approx(rest_ms / 1000)
 
 
 @pytest.mark.parametrize(("load", "sleep_ms"), [("none", 0), ("reads", 30), ("commits", 150)])
@@ -98,7 +76,9 @@ def test_images_wait_while_deltas_still_come() -> None:
     with_node(work)
 
 
-def test_images_do_not_wait_once_they_would_have_saved_readers_much() -> None:
+def test_images_do_not_wait_once_they_would_have_saved_readers_much(monkeypatch) -> None:
+    monkeypatch.setattr(policy, "_LOOKUPS_PER_REQUEST", 4)
+
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         for page in range(1, 5):
             segment = await append_pages(node, log, [page], vdl=page)
@@ -195,11 +175,3 @@ def test_an_image_is_overdue_once_its_deltas_have_expired(window_from, is_overdu
         assert node.compactor._is_overdue == is_overdue
 
     with_node(work)
-
-
-@pytest.mark.parametrize(
-    ("pages_read", "backlog", "rest_ms"), [(0, 0, 24), (0, 32, 24), (0, 192, 0), (256, 0, 50)]
-)
-def test_an_overdue_step_gets_more_time_except_during_a_scan(pages_read, backlog, rest_ms):
-    rest_s = sleep_after(0.001, log_came=True, pages_read=pages_read, backlog=backlog, is_overdue=True)
-    assert rest_s == pytest.approx(rest_ms / 1000)

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from storage_node.compaction import compactor
+from storage_node.compaction import compactor, policy
 from storage_node.compaction.sharing import image_fits
 from storage_node.layers import compaction
 from storage_node.layers.layer_file import LAYER_FORMAT
@@ -64,7 +64,11 @@ def test_a_fork_links_an_image_that_a_crash_kept_from_it() -> None:
     with_source(work)
 
 
-def test_a_fork_of_the_past_makes_its_own_image_only_once_reads_have_paid_for_it() -> None:
+def test_a_fork_of_the_past_makes_its_own_image_only_once_reads_have_paid_for_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(policy, "_LOOKUPS_PER_REQUEST", 8)
+
     async def work(disk: SimDisk, source: Branch) -> None:
         await source.write(30)
         await compact(source.node)

@@ -1,0 +1,82 @@
+"""Measures the inputs of the compaction policy (policy.py) for the segments of a node."""
+
+from collections import Counter
+from math import inf
+from typing import Final
+
+from storage_node.compaction import policy
+from storage_node.layers.compaction import BULK_PER_DELTA, DELTAS_MAX
+from storage_node.store.history_size import waiting_bytes
+from storage_node.store.segment_host import SegmentHost
+from storage_node.store.segment_store import SegmentStore
+from volume.ids import VolumeId
+from volume.limits import HOT_BYTES_MAX, RESERVE_BYTES
+from volume.quorum import COPIES
+
+_WAITING_BYTES_MIN: Final = HOT_BYTES_MAX
+"""However little space there is, this much may wait: an image needs several deltas."""
+
+_SURVEY_S: Final = 1.0
+_WRITTEN_S: Final = 30.0
+
+
+def waiting_deltas(segment: SegmentStore) -> int:
+    """Return the number of deltas that wait for an image. Those of a load count less, because they slow reads less."""
+    backlog = segment.layers.backlog
+    return backlog.deltas - len(backlog.bulk) + len(backlog.bulk) // BULK_PER_DELTA
+
+
+def paid_part(segment: SegmentStore) -> float:
+    planner = segment.planner
+    return policy.paid_part(planner.extra_reads, planner.layer_lookups, planner.step_requests)
+
+
+def _needs_image(segment: SegmentStore) -> bool:
+    layers = segment.layers
+    if segment.failed is not None or not layers.layers or layers.remote:
+        return False
+    return segment.planner.has_step or len(layers.backlog.bulk) >= DELTAS_MAX
+
+
+class Backlogs:
+    """The deltas without an image on one node. Sums are up to a second old, because it may have thousands of segments."""
+
+    def __init__(self, host: SegmentHost) -> None:
+        self.waiting_bytes_max = 0
+        """The node's limit, as the control plane has derived it from the history budget; 0 for none."""
+        self._host = host
+        self._written = host.activity.work_list()
+        self._filled: dict[VolumeId, float] = {}
+        self._paid_max = 0.0
+        self._surveyed_s = -inf
+
+    def urgency(self, segment: SegmentStore) -> float:
+        state_filled = segment.planner.filled(segment.chain.timeline)
+        return policy.urgency_of(waiting_deltas(segment), state_filled, self.budget_filled(segment.volume))
+
+    def budget_filled(self, volume: VolumeId) -> float:
+        """The volume with the most waiting bytes answers for the whole node, and the others in proportion."""
+        self._survey()
+        return self._filled.get(volume, 0.0)
+
+    def paid_max(self) -> float:
+        """Return the largest paid part of any segment's step, because that waits for the step in progress."""
+        self._survey()
+        return self._paid_max
+
+    def _is_written(self, segment: SegmentStore) -> bool:
+        """A segment stays on the list for a while, because its step is planned only after its flush."""
+        return self._host.clock.monotonic() - segment.streamed_at < _WRITTEN_S or _needs_image(segment)
+
+    def _survey(self) -> None:
+        if (now_s := self._host.clock.monotonic()) < self._surveyed_s + _SURVEY_S:
+            return
+        self._surveyed_s, waiting = now_s, Counter[VolumeId]()
+        segments = self._written.select(self._is_written)
+        for segment in filter(_needs_image, segments):
+            waiting[segment.volume] += waiting_bytes(segment)
+        spare = (self._host.free_bytes - RESERVE_BYTES) / COPIES  # six nodes may share the disk
+        share = waiting.total() / max(_WAITING_BYTES_MIN, min(self.waiting_bytes_max or inf, spare))
+        most = max(waiting.values(), default=0)
+        self._filled = {volume: share * size / most for volume, size in waiting.items() if size}
+        self._paid_max = max(map(paid_part, segments), default=0.0)
