@@ -45,7 +45,7 @@ def _bypass_rule(config: InstanceConfig) -> BypassRule | None:
     if not config.may_bypass_local_cache:
         return None
     load = load_of(config.dir)
-    return BypassRule(lambda: load.use().is_saturated)
+    return BypassRule(lambda: load.use().state)
 
 
 async def serve(config: InstanceConfig, policy: OwnersOnly, stopping: asyncio.Event) -> int:

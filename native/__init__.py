@@ -2,6 +2,7 @@
 
     python/     the extension module `_core`, and the conversion of its arguments
     io.h        the system calls of the loops, which the simulation replaces
+    disk_probe.c times a read of the disk
     loop_steps.c times the steps of the event loop
     format/     frames, records, replies and checksums, without Python and without I/O
     sockets/    the connections that an event loop lends to a run, or gives to a thread

@@ -84,7 +84,7 @@ class Rebasing:
         disk = load_of(self._overlay.disk)
         while True:
             await clock.sleep(_RETRY_S if self._errors.reason else until_tick(_POLL_S))
-            self._memory.observe(clock.monotonic(), is_saturated=disk.use().is_saturated)
+            self._memory.observe(disk.use().state)
             self._overlay.limit_memory(self._memory.size_bytes)
             least_bytes = min(least_bytes, size_bytes := self._overlay.size_bytes)
             if self._is_due(size_bytes - least_bytes):

@@ -63,6 +63,7 @@ static PyMethodDef functions[] = {
     {"take_page_count", take_page_count, METH_O, NULL},
     {"take_extra_reads", take_extra_reads, METH_O, NULL},
     {"take_step_times", take_step_times, METH_NOARGS, NULL},
+    {"time_read", time_read, METH_VARARGS, NULL},
     {"unpack_reply", unpack_reply, METH_VARARGS, NULL},
     {"use_io", use_io, METH_O, NULL},
     {"watch_steps", watch_steps, METH_VARARGS, NULL},

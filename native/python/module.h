@@ -2,6 +2,9 @@
 #pragma once
 #include "python/api.h"
 
+/* disk_probe.c */
+PyObject *time_read(PyObject *module, PyObject *args);
+
 /* loop_steps.c */
 PyObject *watch_steps(PyObject *module, PyObject *args);
 PyObject *pause_step(PyObject *module, PyObject *idle_ms);

@@ -1,14 +1,11 @@
 """Tells instances how loaded this node's disk is. All get the same figures, so they choose the same homes for stripes."""
 
-from math import inf
 from typing import Final
 
 from proto import storage_pb2 as pb
 from runtime.clock import Clock
 from runtime.files.disk import Disk
-
-_REMEMBERED_S: Final = 300.0
-"""Spreading the reads may end the saturation. They return to their zones only this long afterwards."""
+from volume.disk_state import DiskState
 
 _LATENCY_MIN_S: Final = 0.004
 """All quicker disks have the same weight."""
@@ -26,7 +23,6 @@ class DiskReport:
         self._disk = disk
         self._clock = clock
         self._asked_s = clock.monotonic()
-        self._saturated_s = -inf
         self._weight = 1.0
 
     async def tell_disk_load(self, _request: pb.TellDiskLoadRequest) -> pb.TellDiskLoadReply:
@@ -35,12 +31,10 @@ class DiskReport:
         # A disk's misses grow faster than its share, because its machine's cache holds less of that.
         wanted = (_LATENCY_MIN_S / max(_LATENCY_MIN_S, use.latency_s)) ** 2
         self._weight *= (wanted / self._weight) ** (step_s / _SMOOTHING_S)
-        if use.is_saturated:
-            self._saturated_s = now_s
         return pb.TellDiskLoadReply(
             device=use.device,
             is_saturated=use.is_saturated,
-            was_saturated=now_s - self._saturated_s < _REMEMBERED_S,
+            was_saturated=use.state is not DiskState.CLEAR,
             requests_per_s=use.requests_per_s,
             latency_s=use.latency_s,
             weight=self._weight,

@@ -30,6 +30,7 @@ from tests.ageing.segment_model import (
     load,
     updates,
 )
+from volume.disk_state import DiskState
 from volume.limits import KIB, MIB
 from volume.quorum import COPIES, COPIES_PER_ZONE
 from volume_client.reading.homes import STRIPE_PAGES
@@ -170,7 +171,7 @@ class DiskModel(SegmentModel):
             replace(self.totals, delta_bytes=0),
         )
         self._born_s = dict.fromkeys(self._born_s, -60.0)
-        self._node.host.disk.load = DiskUse(True, REQUESTS_PER_S, _LATENCY_S)
+        self._node.host.disk.load = DiskUse(DiskState.SATURATED, REQUESTS_PER_S, _LATENCY_S)
 
     def mean(self, from_s: float, to_s: float) -> tuple[float, float]:
         """Return the transactions per second, and the disk reads for each."""

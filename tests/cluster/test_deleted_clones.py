@@ -52,7 +52,10 @@ def _descriptors(pid):
     found = []
     for each in Path(f"/proc/{pid}/fd").iterdir():
         with suppress(OSError):
-            found.append(re.sub(r"\[\d+\]|[^/]*\.(layer|log)\b", "", os.readlink(each)))
+            target = os.readlink(each)
+            # A process creates the unnamed block of its disk's probes when it first becomes busy.
+            if not ("/#" in target and each.stat().st_size == os.sysconf("SC_PAGESIZE")):
+                found.append(re.sub(r"\[\d+\]|[^/]*\.(layer|log)\b", "", target))
     return [each for each in found if not each.endswith(("/segments/1-0/", "/hot/"))]
 
 

@@ -57,7 +57,7 @@ from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_workers import SimWorkers
 from tests.simulation.trace import Trace, stop_capturing
 from tests.simulation.virtual_loop import run
-from volume import machine_memory
+from volume import disk_state, machine_memory
 from volume.errors import VolumeError
 from volume.ids import Lsn, VolumeId
 from volume.limits import MIB
@@ -460,6 +460,12 @@ _WITH_LEASES: Final = (
     volume_client.writing.lease,
 )
 
+
+def _half_saturated_disk(_: Path) -> SimpleNamespace:
+    saturation, now = disk_state.Saturation(), asyncio.get_running_loop().time
+    return SimpleNamespace(use=lambda: DiskUse(saturation.observe(now(), has_queue=now() % 4 < 2)))
+
+
 _SMALL: Final[dict[Any, dict[str, Any]]] = {
     control_plane.probes.instance_watch: {"WAIT_S": 0.2, "SILENCE_S_MAX": 0.1},
     control_plane.failover.rules: {"STEADY_S": 1.0, "PAUSE_S_MAX": 2.0},
@@ -469,14 +475,11 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "_POLL_S": 0.1,
         "_RETRY_S": 0.5,
         "evict_from_kernel": lambda *_: asyncio.sleep(0.05),
-        "load_of": lambda _: SimpleNamespace(use=lambda: DiskUse(asyncio.get_running_loop().time() % 4 < 2)),
+        "load_of": _half_saturated_disk,
     },
     machine_memory: {"_OVERLAY_BYTES_MAX": 40_000},
-    db_instance.overlay.memory_budget: {
-        "_SATURATED_S": 0.1,
-        "_HOLD_S": 0.5,
-        "_GROWTH_SHARE": 1e9,
-    },
+    db_instance.overlay.memory_budget: {"_GROWTH_SHARE": 1e9},
+    disk_state: {"_PAUSE_S": 0.01, "OVERLOAD_S": 0.1, "_RELIEF_S_MIN": 0.5, "_RELIEF_S_MAX": 0.5},
     volume_client.local.tracking: {"_STEP_LSNS": 3, "_CHUNK_PAGES": 16},
     db_instance.roles.role: {"_ACTIVITY_S": 0.3},
     db_instance.roles.writer: {"LEASE_S": _LEASE_S, "worker_threads": _sim_workers},

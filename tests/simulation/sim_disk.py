@@ -22,6 +22,7 @@ from runtime.fast_path import FileEnd
 from runtime.files.disk import QUICK_SYNC_S, File, call_when_synced
 from runtime.system.disk_load import DiskUse
 from runtime.system.kernel_io import OnSynced
+from volume.disk_state import DiskState
 
 SECTOR_BYTES: Final = 512
 KEY: Final = Key(bytes(range(32)))
@@ -239,7 +240,7 @@ class SimDisk:
         """A simulated directory exists only while it has files."""
 
     def use(self) -> DiskUse:
-        return self.load._replace(is_saturated=False) if self.has_room() else self.load
+        return self.load._replace(state=DiskState.RELIEVED) if self.has_room() else self.load
 
     def size_bytes(self) -> int:
         return self._capacity

@@ -38,6 +38,7 @@ from tests.simulation.sim_read_threads import SimReadThreads
 from tests.simulation.sim_transport import Network
 from tests.simulation.sim_workers import SimWorkers, has_workers
 from tests.simulation.trace import Trace
+from volume.disk_state import DiskState
 from volume.errors import VolumeError
 from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId
 from volume.limits import MIB
@@ -340,7 +341,9 @@ class World:
     def _saturate(self, disk: SimDisk, zone: str) -> None:
         """The nodes of a zone share a device, which is saturated for three quarters of the time."""
         period_s, now = self.rng.uniform(2.0, 20.0), asyncio.get_running_loop().time
-        disk.load = DiskUse(True, self.rng.choice([250.0, 3000.0]), self.rng.uniform(0.004, 0.04), zone)
+        disk.load = DiskUse(
+            DiskState.SATURATED, self.rng.choice([250.0, 3000.0]), self.rng.uniform(0.004, 0.04), zone
+        )
         disk.has_room = lambda: now() % period_s < period_s / 4
 
     async def start_node(self, name: str) -> None:

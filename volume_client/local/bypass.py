@@ -1,23 +1,18 @@
 """Decides when the local cache is bypassed, because its disk limits the database. Pure.
 
 With the cache, all reads of an instance go to one disk, which two storage nodes also need. Without it, they can use the
-disks and the memory of all machines.
+disks and the memory of all machines. Cache fill stops as soon as the disk is saturated, so it cannot cause an overload.
 """
 
+from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-_SATURATED_S: Final = 30.0
-"""The disk must be saturated for this long without a break. Cache fill stops at once, so it cannot be the cause."""
+from volume.disk_state import OVERLOAD_S, DiskState
 
 _PAGES_PER_S_MIN: Final = 50
 _PAGES_PER_S_MAX: Final = 50_000
 """An instance that reads less, as during a bulk load, is not slowed by its cache. Storage would not deliver more."""
-
-_QUIET_S_MIN: Final = 600.0
-_QUIET_S_MAX: Final = 6 * 3600.0
-"""The cache returns once the disk has had room for a while. The bypass itself may have made that room, so the time
-doubles with each bypass that soon follows another."""
 
 
 class BypassRule:
@@ -26,32 +21,18 @@ class BypassRule:
     sample_s = 2.0
     """The interval between calls of `sample`."""
 
-    def __init__(self, is_saturated: Callable[[], bool]) -> None:
+    def __init__(self, disk_state: Callable[[], DiskState]) -> None:
         self.is_saturated = False
         self.bypasses = False
-        self._ask_disk = is_saturated
-        self._since: tuple[float, int] | None = None
-        """The time and the number of pages read when the current period of saturation began."""
-        self._saturated_s = 0.0
-        self._returned_s = -_QUIET_S_MAX
-        self._quiet_s = _QUIET_S_MIN
+        self._disk_state = disk_state
+        self._pages_read = deque[int](maxlen=round(OVERLOAD_S / self.sample_s))
 
-    def sample(self, now_s: float, pages_read: int) -> None:
+    def sample(self, pages_read: int) -> None:
         """Update the decision. `pages_read` counts the cache's hits and misses."""
-        self.is_saturated = self._ask_disk()
-        if not self.is_saturated:
-            self._since = None
-            if self.bypasses and now_s - self._saturated_s >= self._quiet_s:
-                self.bypasses, self._returned_s = False, now_s
-            return
-        self._saturated_s = now_s
-        since_s, pages_before = self._since = self._since or (now_s, pages_read)
-        if not self.bypasses and now_s - since_s >= _SATURATED_S:
-            self._since = now_s, pages_read
-            if _PAGES_PER_S_MIN <= (pages_read - pages_before) / (now_s - since_s) <= _PAGES_PER_S_MAX:
-                self._begin(now_s)
-
-    def _begin(self, now_s: float) -> None:
-        self.bypasses = True
-        is_repeated = now_s - self._returned_s < _QUIET_S_MAX
-        self._quiet_s = min(2 * self._quiet_s, _QUIET_S_MAX) if is_repeated else _QUIET_S_MIN
+        self._pages_read.append(pages_read)
+        state, pages_per_s = self._disk_state(), (pages_read - self._pages_read[0]) / OVERLOAD_S
+        self.is_saturated = state.is_saturated
+        if state is DiskState.CLEAR:
+            self.bypasses = False
+        elif state is DiskState.OVERLOADED and _PAGES_PER_S_MIN <= pages_per_s <= _PAGES_PER_S_MAX:
+            self.bypasses = True

@@ -20,9 +20,10 @@ from tests.simulation.sim_disk import SimFile
 from tests.unit.storage_node.images import image_of
 from tests.unit.storage_node.random_segment import RandomSegment
 from tests.unit.storage_node.single_node import append_pages, check_pages, with_node
+from volume.disk_state import DiskState
 from volume.limits import GIB
 
-SATURATED = DiskUse(True, 500.0, 0.02)
+SATURATED = DiskUse(DiskState.SATURATED, 500.0, 0.02)
 
 
 async def _with_four_deltas(disk, log, node):

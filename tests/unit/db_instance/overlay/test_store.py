@@ -10,6 +10,7 @@ import pytest
 from db_instance.overlay.memory_budget import MemoryBudget
 from db_instance.overlay.store import LocalOverlay
 from tests.unit.db_instance.snapshot_in_memory import ViewInMemory, padded_page
+from volume.disk_state import DiskState
 from volume.ids import PageNumber
 from volume.limits import GIB, MIB, PAGE_SIZE_BYTES
 
@@ -100,11 +101,11 @@ async def test_only_pages_beyond_the_memory_limit_reach_the_disk(layer: LocalOve
     assert await layer.read(range(200, 701)) == [padded_page(b"%d" % page) for page in range(200, 701)]
 
 
-def test_an_overlay_gets_memory_only_from_a_lasting_saturation_until_well_after_it() -> None:
+def test_an_overlay_gets_memory_only_from_an_overload_until_the_disk_is_clear() -> None:
     budget = MemoryBudget(64 * GIB)
-    steps = [(0, 1, 0), (10, 1, 0), (11, 0, 0), (20, 1, 0), (35, 1, 256), (300, 0, 256), (340, 0, 0)]
-    for now_s, is_saturated, mib in steps:
-        budget.observe(now_s, is_saturated=bool(is_saturated))
+    steps = [("SATURATED", 0), ("RELIEVED", 0), ("OVERLOADED", 256), ("RELIEVED", 256), ("CLEAR", 0)]
+    for state, mib in steps:
+        budget.observe(DiskState[state])
         assert budget.size_bytes == mib * MIB
         assert (budget.growth_bytes_max(files=1000) < 256 * MIB) == bool(mib)
         assert budget.growth_bytes_max(files=100_000) > GIB

@@ -24,6 +24,7 @@ from tests.unit.storage_node.log_model import GROUP, VOLUME, GroupLog, framed
 from tests.unit.storage_node.reading import read
 from tests.unit.volume.quorum_model import quorum_set
 from tests.unit.volume_client.volume_world import World, in_world
+from volume.disk_state import DiskState
 from volume.errors import UnknownFormat
 from volume.ids import LSN_ZERO, SegmentId
 from volume.limits import PIN_S
@@ -205,7 +206,7 @@ def test_few_small_commits_prevent_a_bulk_file_only_on_a_saturated_disk(monkeypa
     monkeypatch.setattr(bulk_file, "_LOAD_BYTES", 5_000)
 
     async def work(loaded: LoadedNode) -> None:
-        loaded.disk.load = DiskUse(is_saturated)
+        loaded.disk.load = DiskUse(DiskState.SATURATED if is_saturated else DiskState.CLEAR)
         for first in range(2, 300, 18):
             for pages in (range(first, first + 18), [1], [1]):
                 await loaded.write(pages)

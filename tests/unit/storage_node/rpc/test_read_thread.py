@@ -26,6 +26,7 @@ from tests.unit.storage_node.log_model import GROUP, VOLUME
 from tests.unit.storage_node.random_segment import PAGES, RandomSegment, pages_in
 from tests.unit.storage_node.reading import reach_of
 from tests.unit.storage_node.single_store import copy_layers
+from volume.disk_state import DiskState
 from volume.errors import PeerUnavailable
 from volume.page import pack_page
 from volume.redo_record import FLAG_WHOLE_PAGE
@@ -262,7 +263,7 @@ async def test_stopping_the_server_stops_its_threads(node: Node) -> None:
 
 @also_secure
 async def test_misses_on_a_saturated_disk_are_answered_while_the_segment_changes(node: Node) -> None:
-    node.store.disk.use = lambda: DiskUse(is_saturated=True)
+    node.store.disk.use = lambda: DiskUse(DiskState.SATURATED)
     for change in node.flush, node.compress, node.compact, node.flush:
         requests = [node.random_request(id=id, epoch=0) for id in range(1, 80)]
         expected = list(map(node.expected, requests))

@@ -16,6 +16,7 @@ from db_instance.volume_io.volume_files import VolumeFiles
 from tests.simulation.sim_cache import SimCacheFiles, until_checked
 from tests.simulation.sim_clock import SimClock
 from tests.unit.volume_client.volume_world import World, in_world, page
+from volume.disk_state import DiskState, Saturation
 from volume.ids import PageNumber
 from volume.limits import MIB
 from volume_client.local.bypass import BypassRule
@@ -27,9 +28,10 @@ BLOCK = FILE_NAMES.block_bytes
 def _changes(is_saturated: Callable[[int, bool], bool], pages_per_s: int) -> list[int]:
     """Return the seconds of an hour at which the decision changes."""
     changes: list[int] = []
-    rule: BypassRule = BypassRule(lambda: is_saturated(now_s, rule.bypasses))
+    disk = Saturation()
+    rule: BypassRule = BypassRule(lambda: disk.observe(now_s, has_queue=is_saturated(now_s, rule.bypasses)))
     for now_s in range(0, 3600, 2):
-        rule.sample(now_s, now_s * pages_per_s)
+        rule.sample(now_s * pages_per_s)
         if rule.bypasses != len(changes) % 2:
             changes.append(now_s)
     return changes
@@ -38,7 +40,7 @@ def _changes(is_saturated: Callable[[int, bool], bool], pages_per_s: int) -> lis
 def test_only_lasting_saturation_that_slows_reads_bypasses_the_cache() -> None:
     assert _changes(lambda at, _: True, 1000) == [30]
     assert _changes(lambda at, _: at <= 100, 1000) == [30, 700]
-    assert _changes(lambda at, _: at % 30 < 26, 1000) == []
+    assert _changes(lambda at, _: at % 30 < 16, 1000) == []
     assert _changes(lambda at, _: True, 5) == []
     assert _changes(lambda at, _: True, 200_000) == []
 
@@ -51,9 +53,9 @@ def test_a_bypassed_cache_leaves_its_disk_alone_and_returns_without_old_pages() 
     pages = [PageNumber(number) for number in range(1, 41)]
 
     async def scene(world: World) -> None:
-        is_saturated = True
+        state = DiskState.OVERLOADED
         disk = SimCacheFiles(random.Random(1), fault_rate=0.0)
-        cache = LocalCache(disk, MIB, bypass=BypassRule(lambda: is_saturated))
+        cache = LocalCache(disk, MIB, bypass=BypassRule(lambda: state))
         volume = await world.open("w", cache_bytes=0)
         volume.use(cache)
         await until_checked(cache)
@@ -68,8 +70,8 @@ def test_a_bypassed_cache_leaves_its_disk_alone_and_returns_without_old_pages() 
         used = disk.writes, cache.hits
         await volume.durable(volume.commit(dict.fromkeys(pages, page("new")), pages))
         await volume.read(pages)
-        is_saturated = False
-        await asyncio.sleep(610)
+        state = DiskState.CLEAR
+        await asyncio.sleep(10)
         assert (cache.state, cache.size_bytes, disk.writes, cache.hits) == (CacheState.OK, 0, *used)
         for _ in range(3):
             assert await volume.read(pages) == [page("new")] * 40
@@ -91,7 +93,7 @@ def test_the_flush_reads_old_versions_and_no_sync_waits_for_them(tmp_path: Path,
         await files.call(files.tree.write, table, 0, bytes(content))
         await files.flush()
 
-        volume, rule = await world.open("next", alone=False), BypassRule(lambda: True)
+        volume, rule = await world.open("next", alone=False), BypassRule(lambda: DiskState.OVERLOADED)
         rule.bypasses = True
         volume.use(LocalCache(SimCacheFiles(world.rng, fault_rate=0.0), MIB, bypass=rule))
         files = VolumeFiles(volume, SimClock(), LocalPages(tmp_path), names)

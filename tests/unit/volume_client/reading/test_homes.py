@@ -7,6 +7,7 @@ import pytest
 
 from runtime.system.disk_load import DiskUse
 from tests.unit.volume_client.volume_world import ZONES, in_world
+from volume.disk_state import DiskState
 from volume.quorum_set import Member
 from volume_client.reading.homes import STRIPE_PAGES, NodeDisk, weighted_homes
 from volume_client.reading.read_plan import HedgeBudget, ReadZones
@@ -76,7 +77,9 @@ def test_commits_are_grouped_only_if_no_quorum_avoids_the_saturated_disks(satura
     async def scenario(world):
         volume = await world.open("w")
         for name, disk in world.disks.items():
-            disk.load = DiskUse(name in saturated, 500, 0.02, ZONES[name])
+            disk.load = DiskUse(
+                DiskState.SATURATED if name in saturated else DiskState.CLEAR, 500, 0.02, ZONES[name]
+            )
         volume._chooser.disks.refresh(_MEMBERS)
         await asyncio.sleep(1)
         assert volume.status.saturated_requests_per_s == rate
@@ -100,16 +103,16 @@ def test_reads_leave_a_saturated_zone_and_return():
                     await volume.read([page])
             return {ZONES[name] for name, node in world.nodes.items() if node.host.pages_read > before[name]}
 
-        def set_load(*, is_saturated):
+        def set_load(state):
             for name, disk in world.disks.items():
-                disk.load = DiskUse(is_saturated and name in "ab", 500, 0.02, ZONES[name])
+                disk.load = DiskUse(state if name in "ab" else DiskState.CLEAR, 500, 0.02, ZONES[name])
 
-        set_load(is_saturated=True)
+        set_load(DiskState.SATURATED)
         volume._chooser.on_fast_reads(["a"], [0.02], [1])
         assert len(await zones_that_serve()) > 1
-        set_load(is_saturated=False)
+        set_load(DiskState.RELIEVED)
         assert len(await zones_that_serve()) > 1
-        await asyncio.sleep(300)
+        set_load(DiskState.CLEAR)
         assert await zones_that_serve() == {"az1"}
         await volume.close()
 
