@@ -384,11 +384,11 @@ class Compactor:
             await self._sleep()
 
     async def _give_way(self, size: int, worked_s: float = 0.0) -> None:
-        """Sleep on a contended disk after this much I/O. The slice then continues at `worked_s`."""
+        """Sleep on a contended disk after this much I/O. The slice continues at `worked_s`: a wait for I/O is no work."""
         if self._host.disk_share.is_contended:
             share = 1.0 if self._host.free_bytes < _HISTORY_BYTES else max(BACKGROUND_SHARE, self._share())
             await self._host.disk_share.give_way(size, share)
-            self._slice_began_s = self._clock.monotonic() - worked_s
+        self._slice_began_s = self._clock.monotonic() - worked_s
 
     def _share(self) -> float:
         """Any segment's backlog raises the share, because its step waits for this one."""

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from proto import storage_pb2 as pb
-from storage_node.compaction import policy
+from storage_node.compaction import compactor, policy
 from storage_node.layers import state_size
 from storage_node.layers.coverage import NEWEST
 from storage_node.node import StorageNode
@@ -173,5 +173,24 @@ def test_an_image_is_overdue_once_its_deltas_have_expired(window_from, is_overdu
         await node.compactor.compact(segment)
         assert "image" in _kinds(segment)
         assert node.compactor._is_overdue == is_overdue
+
+    with_node(work)
+
+
+def test_the_wait_for_a_sync_does_not_lengthen_the_sleeps(monkeypatch):
+    monkeypatch.setattr(compactor, "_SYNC_BYTES", 0)
+
+    async def work(disk, log, node):
+        for page in range(1, 5):
+            await (segment := await append_pages(node, log, [page, 9000 * page], vdl=2 * page)).flush()
+        worked_s, sleep_after = [], policy.sleep_after
+        monkeypatch.setattr(
+            policy,
+            "sleep_after",
+            lambda *given, **load: worked_s.append(given[0]) or sleep_after(*given, **load),
+        )
+        disk.faults.sync_s = 0.2, 0.2
+        await node.compactor.compact(segment)
+        assert segment.layers.layers[0].kind == "image" and set(worked_s) == {0}
 
     with_node(work)
