@@ -41,7 +41,7 @@ class LayerScan:
         self._is_needed = is_needed
         self._windows = OrderedDict[_Window, bytes]()
         self._loads = Counter[_Window]()
-        self._missing: _Window | None = None
+        self._missing: tuple[CachedFile, range] | None = None
 
     def run(self, search: Callable[[], T]) -> Generator[None, None, T]:
         """Return the result of a repeatable search. Whenever this yields, the caller awaits `load`."""
@@ -56,31 +56,37 @@ class LayerScan:
         return search()
 
     async def load(self) -> int:
-        """Load the window for which a search waits, if there is one. Return the bytes requested from the disk."""
-        window, self._missing = self._missing, None
-        if window is None:
+        """Load the windows for which a search waits, if there are any. Return the bytes requested from the disk.
+
+        They share one wait, because the disk's queue would otherwise limit a step to one request at a time.
+        """
+        missing, self._missing = self._missing, None
+        if missing is None:
             return 0
-        file, number = window
+        file, numbers = missing
         with suppress(OSError):  # an ordinary read follows at last, and reports the error
-            self._keep(window, await file.opened().read_direct(number * _WINDOW_BYTES, _WINDOW_BYTES))
-        return _WINDOW_BYTES
+            data = await file.opened().read_direct(numbers[0] * _WINDOW_BYTES, len(numbers) * _WINDOW_BYTES)
+            for at, number in enumerate(numbers):
+                self._keep((file, number), data[at * _WINDOW_BYTES : (at + 1) * _WINDOW_BYTES])
+        return len(numbers) * _WINDOW_BYTES
 
     def _read(self, file: CachedFile, offset: int, size: int) -> bytes:
-        parts = []
-        for number in range(offset // _WINDOW_BYTES, -(-(offset + size) // _WINDOW_BYTES)):
-            if (data := self._window(file, number)) is None:
+        parts, end = [], -(-(offset + size) // _WINDOW_BYTES)
+        for number in range(offset // _WINDOW_BYTES, end):
+            if (data := self._window(file, number, end)) is None:
                 return file.opened().read(offset, size)
             start = offset - number * _WINDOW_BYTES
             parts.append(data[max(0, start) : start + size])
         return b"".join(parts)
 
-    def _window(self, file: CachedFile, number: int) -> bytes | None:
+    def _window(self, file: CachedFile, number: int, end: int) -> bytes | None:
+        """Return a window of a read that also needs the following ones, up to `end`."""
         if (window := (file, number)) not in self._windows:
             if self._loads[window] == _LOADS_MAX:
                 return None
             self._loads[window] += 1
             if not file.opened().is_cached(number * _WINDOW_BYTES, _WINDOW_BYTES):
-                self._missing = window
+                self._missing = file, range(number, min(end, number + _WINDOWS_BEHIND))
                 raise _NotLoaded
             self._keep(window, file.opened().read(number * _WINDOW_BYTES, _WINDOW_BYTES))
         self._windows.move_to_end(window)

@@ -133,3 +133,17 @@ def test_status_and_metrics_name_a_saturated_disk():
             assert registry_of(node).get_sample_value("sixfold_disk_saturated") == disk.load.is_saturated
 
     with_node(work)
+
+
+def test_the_windows_of_one_read_share_one_wait(monkeypatch):
+    monkeypatch.setattr(SimFile, "is_cached", lambda *_: False)
+    monkeypatch.setattr(layer_scan, "_WINDOW_BYTES", 1000)
+
+    async def work(disk, log, node):
+        await (segment := await append_pages(node, log, range(1, 9))).flush()
+        file = segment.layers.reader(segment.layers.layers[0].name).file
+        scan, found = layer_scan.LayerScan(segment.layers.folder.cache, lambda: True), []
+        loads = [await scan.load() for _ in scan.run(lambda: found.append(file.read(500, 3000)))]
+        assert (loads, found) == ([4000], [file.read(500, 3000)])
+
+    with_node(work)
