@@ -120,7 +120,7 @@ static Answer answer_request(Server *server, Input message, bool may_wait) {
     server->has_used_buffers = true;
     bool is_answered =
         search_view(searching, view, ask[ASK_READ_LSN], may_wait) && add_reply(server, view, ask[ASK_ID]);
-    if (!may_wait && view->is_saturated) view->extra_reads += searching->extra_reads;
+    if (!may_wait) view->extra_reads += searching->extra_reads;
     if (is_answered && searching->unfiltered) grow_filter(&searching->reader, searching->unfiltered, searching->blobs);
     release_view(view);
     return is_answered ? ANSWERED : searching->reader.would_wait ? NEEDS_DISK : NEEDS_PYTHON;

@@ -9,6 +9,7 @@ from storage_node.layers.compaction import BULK_PER_DELTA, DELTAS_MAX
 from storage_node.store.history_size import waiting_bytes
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
+from volume.disk_state import DiskState
 from volume.ids import VolumeId
 from volume.limits import HOT_BYTES_MAX, RESERVE_BYTES
 from volume.quorum import COPIES
@@ -26,9 +27,15 @@ def waiting_deltas(segment: SegmentStore) -> int:
     return backlog.deltas - len(backlog.bulk) + len(backlog.bulk) // BULK_PER_DELTA
 
 
+def _lost_reads(segment: SegmentStore) -> int:
+    """Extra reads cost little while the disk is clear. Once it is not, the earlier ones count too."""
+    return 0 if segment.disk.use().state is DiskState.CLEAR else segment.planner.extra_reads
+
+
 def paid_part(segment: SegmentStore) -> float:
-    planner = segment.planner
-    return policy.paid_part(planner.extra_reads, planner.layer_lookups, planner.step_requests)
+    return policy.paid_part(
+        _lost_reads(segment), segment.planner.layer_lookups, segment.planner.step_requests
+    )
 
 
 def _needs_image(segment: SegmentStore) -> bool:
@@ -60,7 +67,7 @@ class Backlogs:
         return self._filled.get(volume, 0.0)
 
     def paid_max(self) -> float:
-        """Return the largest paid part of any segment's step, because that waits for the step in progress."""
+        """Return the largest part of any segment's step that disk reads have paid, because it waits for the step in progress."""
         self._survey()
         return self._paid_max
 
@@ -79,4 +86,5 @@ class Backlogs:
         share = waiting.total() / max(_WAITING_BYTES_MIN, min(self.waiting_bytes_max or inf, spare))
         most = max(waiting.values(), default=0)
         self._filled = {volume: share * size / most for volume, size in waiting.items() if size}
-        self._paid_max = max(map(paid_part, segments), default=0.0)
+        paid = (policy.paid_part(_lost_reads(each), 0, each.planner.step_requests) for each in segments)
+        self._paid_max = max(paid, default=0.0)

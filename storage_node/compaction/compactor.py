@@ -266,10 +266,9 @@ class Compactor:
     @property
     def _saves_requests(self) -> bool:
         """True if the disk's requests are scarce, and its space is not."""
-        return (
-            self._host.disk_share.is_contended
-            and self._host.free_bytes >= _HISTORY_BYTES + COPIES * _STEP_BYTES
-        )
+        share = self._host.disk_share
+        are_scarce = share.is_contended or (self.backlogs.paid_max() > 0 and share.serves_clients)
+        return are_scarce and self._host.free_bytes >= _HISTORY_BYTES + COPIES * _STEP_BYTES
 
     def _exemptions(self, segment: SegmentStore) -> Exemptions:
         """Return the layers that compaction should defer.
@@ -320,7 +319,10 @@ class Compactor:
         it would take the disk space that is reserved for the log, or because a volume with a writer would have to wait for
         a large merge."""
         synced = loaded = 0
-        scan = LayerScan(segment.layers.folder.cache, lambda: self._host.disk_share.is_contended)
+        scan = LayerScan(  # where reads already miss the page cache, the inputs must not displace more of it
+            segment.layers.folder.cache,
+            lambda: segment.planner.extra_reads > 0 or self._host.disk_share.is_contended,
+        )
         known = segment.layers.layers
         self._begin_slice()
         for count, _ in enumerate(write_image(writer, segment.layers, wanted, segment.chain.timeline, scan)):
@@ -392,10 +394,8 @@ class Compactor:
 
     def _share(self) -> float:
         """Any segment's backlog raises the share, because its step waits for this one."""
-        paid = self.backlogs.paid_max() if self._host.disk_share.is_contended else 0.0
-        return policy.share_for(
-            max(self._urgencies.values(), default=-1.0), paid, is_overdue=self._is_overdue
-        )
+        urgency = max(self._urgencies.values(), default=-1.0)
+        return policy.share_for(urgency, self.backlogs.paid_max(), is_overdue=self._is_overdue)
 
     async def _sleep(self) -> None:
         """Sleep, so that the node can serve requests."""

@@ -41,8 +41,9 @@ _LOOKUPS_PER_REQUEST: Final = 1024
 
 _DUE_SHARE: Final = 0.01
 _PAID_SHARE: Final = 0.5
-"""A step costs the same requests at any pace, and saves none until it ends. It uses less than this share
-of the disk, because it also waits for each of its reads."""
+_PAID_FOR_SHARE: Final = 0.25
+"""A step costs the same requests at any pace, and saves none until it ends. So it gets its whole share once reads have
+paid this part. It uses less of the disk, because it also waits for its reads."""
 
 _OVERDUE_SHARE: Final = 0.04
 
@@ -81,10 +82,10 @@ def is_due(step: Plan, urgency: float, paid: float, *, is_idle: bool) -> bool:
 def share_for(urgency: float, paid: float = 0.0, *, is_overdue: bool = False) -> float:
     """Return the least share of a core, and of a saturated disk, that compaction gets.
 
-    `paid` counts only on a saturated disk. `is_overdue`: expired history waits for an image.
+    `paid` is the part that disk reads have paid. `is_overdue`: expired history waits for an image.
     """
     for_bounds = _DUE_SHARE ** (1 - min(urgency, 1.0)) if urgency >= 0 else 0.0
-    return max(for_bounds, _PAID_SHARE * min(paid, 1.0), _OVERDUE_SHARE * is_overdue)
+    return max(for_bounds, _PAID_SHARE * min(paid / _PAID_FOR_SHARE, 1.0), _OVERDUE_SHARE * is_overdue)
 
 
 def excess_deltas(urgency: float) -> int:

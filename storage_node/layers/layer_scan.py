@@ -1,4 +1,4 @@
-"""Reads the inputs of a compaction from a saturated disk: in large requests, and past the page cache.
+"""Reads the inputs of a compaction while the disk or the page cache is scarce: in large requests, and past the page cache.
 
 A search is synchronous, and must not block the event loop. So it is interrupted when it needs a window of a file that
 is not in memory, and is repeated once that has been loaded.

@@ -37,7 +37,7 @@ class CompactionPlanner:
         self.layer_lookups = 0
         """The number of layers searched since the last image was written, summed over the pages read."""
         self.extra_reads = 0
-        """The reads of a saturated disk that an image would have saved since then."""
+        """The disk reads that an image would have saved since then."""
         self.step_requests = 0
         """The estimated cost of the planned image, or 0 without one."""
         self.state_size = StateSize()

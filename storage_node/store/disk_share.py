@@ -36,8 +36,10 @@ class DiskShare:
     @property
     def is_contended(self) -> bool:
         """True if the disk is saturated, and clients are served."""
-        if not self._disk.use().is_saturated:
-            return False
+        return self._disk.use().is_saturated and self.serves_clients
+
+    @property
+    def serves_clients(self) -> bool:
         if (served := self._served()) != self._served_before:
             self._served_before, self._served_s = served, self._clock.monotonic()
         return self._clock.monotonic() - self._served_s < _QUIET_S

@@ -4,7 +4,8 @@ It describes one of six equal nodes on three machines, as in bench/cloud/. A nod
 pages, and compacts all of them. Its cache is an LRU, whose hit ratios follow from Che's approximation.
 
 `_CACHE_BYTES`, `_READ_SHARE_OF_DELTA` and `_WRITES` are fitted to one run of TPC-B, and the reads of the range scans to
-one run of those. `_COUNTED_SHARE` and `_LATENCY_S` are estimates.
+one run of those. `_COUNTED_SHARE` and `latency_s` are estimates. Requests queue only while the disks, and
+not the cores, limit the throughput.
 """
 
 from collections.abc import Sequence
@@ -20,6 +21,7 @@ from tests.ageing.segment_model import (
     CELL_BYTES,
     CELL_PAGES,
     DELTA_BYTES,
+    PAGE_BYTES,
     TPC_B,
     SegmentModel,
     Step,
@@ -30,8 +32,8 @@ from tests.ageing.segment_model import (
     load,
     updates,
 )
-from volume.disk_state import DiskState
-from volume.limits import KIB, MIB
+from volume.disk_state import Saturation
+from volume.limits import KIB, MIB, READ_PAGES_MAX
 from volume.quorum import COPIES, COPIES_PER_ZONE
 from volume_client.reading.homes import STRIPE_PAGES
 
@@ -39,7 +41,9 @@ REQUESTS_PER_S: Final = 500
 _BYTES_PER_S: Final = 45e6
 """What clients leave of a disk's 60 MB."""
 
-_LATENCY_S: Final = 0.02
+_LOAD_BYTES: Final = READ_PAGES_MAX * PAGE_BYTES
+"""A step waits once for this much of its inputs (storage_node/layers/layer_scan.py)."""
+
 _MISS_BYTES: Final = 64 * KIB
 _CACHE_BYTES: Final = 84 * MIB
 _READ_SHARE_OF_DELTA: Final = 0.14
@@ -132,10 +136,10 @@ class Cache:
         return [(1 - hit) * it.reads for hit, it in zip(hits, parts, strict=True)]
 
 
-def tps_with(reads: float, requests_per_s: float, core_share: float) -> float:
+def tps_with(reads: float, requests_per_s: float, core_share: float, cpu_tps: float = _CPU_TPS) -> float:
     """Return the throughput while compaction takes these requests and this share of a core on each node."""
     of_disks = COPIES * (REQUESTS_PER_S / COPIES_PER_ZONE - requests_per_s) / (reads + _WRITES)
-    return max(10.0, min(of_disks, _CPU_TPS * (1 - COPIES * core_share / _CORES)))
+    return max(10.0, min(of_disks, cpu_tps * (1 - COPIES * core_share / _CORES)))
 
 
 class Sample(NamedTuple):
@@ -155,12 +159,16 @@ class DiskModel(SegmentModel):
     workload: Workload = field(default=load(len(TABLE) * CELL_BYTES, delta_s=0.5))
     window: Window = field(default=Window(deltas=300))
     clients: Clients = CLIENTS["uniform updates"]
+    cpu_tps: float = _CPU_TPS
+    latency_s: float = 0.02
+    """Of a saturated disk, with the waits for a core."""
 
     def __post_init__(self) -> None:
         self.samples: list[Sample] = []
         self._born_s: dict[str, float] = {}
         self._cells: dict[str, list[set[int]]] = {}
-        self._cache, self._tps = Cache(), float(_CPU_TPS)
+        self._cache, self._tps = Cache(), self.cpu_tps
+        self._saturation = Saturation()
         self._read_bytes = self._moved_bytes = 0.0
         """What compaction has read during this sample, and read or written."""
         super().__post_init__()
@@ -171,7 +179,6 @@ class DiskModel(SegmentModel):
             replace(self.totals, delta_bytes=0),
         )
         self._born_s = dict.fromkeys(self._born_s, -60.0)
-        self._node.host.disk.load = DiskUse(DiskState.SATURATED, REQUESTS_PER_S, _LATENCY_S)
 
     def mean(self, from_s: float, to_s: float) -> tuple[float, float]:
         """Return the transactions per second, and the disk reads for each."""
@@ -185,7 +192,10 @@ class DiskModel(SegmentModel):
         parts, count = self._parts(), PER_DELTA
         misses = self._cache.misses(parts, self._tps)
         moved_per_s = self._moved_bytes / (count / self._tps)
-        self._tps = tps_with(sum(misses), moved_per_s / REQUEST_BYTES, moved_per_s / self.machine.bytes_per_s)
+        core = moved_per_s / self.machine.bytes_per_s
+        self._tps = tps_with(sum(misses), moved_per_s / REQUEST_BYTES, core, self.cpu_tps)
+        state = self._saturation.observe(self.now_s, has_queue=self._tps < tps_with(0, 0, core, self.cpu_tps))
+        self._node.host.disk.load = DiskUse(state, REQUESTS_PER_S, self.latency_s)
         reads = sum(misses) + COPIES * self._read_bytes / REQUEST_BYTES / count
         self.samples.append(Sample(self.now_s, count / self._tps, reads, self.layers.backlog.deltas))
         self._read_bytes = self._moved_bytes = 0.0
@@ -238,14 +248,15 @@ class DiskModel(SegmentModel):
         return size_of(step.plan.inputs) + size_of(spanned)
 
     def _progress(self, step: Step) -> float:
-        """A step has one read in flight, and sleeps for its shares of the disk and of a core."""
+        """A step waits for its reads and syncs, and sleeps for its shares of a core and of a saturated disk."""
         share, read = self._share(), self._input_bytes(step)
         moved = read + step.image.size_bytes
-        core = core_share(share, pages_read=1)
-        disk_s = (read * _LATENCY_S + moved / (max(BACKGROUND_SHARE, share) * REQUESTS_PER_S)) / REQUEST_BYTES
-        return 1 / max(
-            disk_s + moved / self.machine.bytes_per_s / core, COPIES_PER_ZONE * moved / _BYTES_PER_S
-        )
+        core_s = moved / self.machine.bytes_per_s / core_share(share, pages_read=64)
+        disk_s = moved / _BYTES_PER_S
+        if self.segment.disk.use().is_saturated:
+            disk_s += read / _LOAD_BYTES * self.latency_s
+            disk_s += moved / REQUEST_BYTES / (max(BACKGROUND_SHARE, share) * REQUESTS_PER_S)
+        return 1 / max(disk_s + core_s, COPIES_PER_ZONE * moved / _BYTES_PER_S)
 
     def _on_progress(self, step: Step, part: float) -> None:
         self._read_bytes += (read := part * self._input_bytes(step))

@@ -6,6 +6,8 @@ from storage_node.compaction.compactor import Compactor
 from tests.ageing import disk_model
 from tests.ageing.amplification import DESIGNS, best_tps
 from tests.ageing.disk_model import CLIENTS, DiskModel
+from tests.ageing.segment_model import Machine
+from volume.limits import MIB
 
 MEASURED = {0: (720, 0.9), 8: (634, 1.5), 12: (535, 1.9), 20: (348, 3.1), 28: (334, 3.4)}
 """The tps and the disk reads for each in four minutes from this one on, in a run in which no image saved a read."""
@@ -41,6 +43,11 @@ def test_throughput_lasts(name, tps_min):
     early, late = (model.mean(start_s, start_s + 1200)[0] for start_s in (1200, 2400))
     assert late >= max(tps_min, 0.95 * early)
     assert model.totals.state_ratio_max <= 3 and model.totals.delayed_s == 0
+
+
+def test_throughput_lasts_on_busy_cores_and_behind_long_queues():
+    model = DiskModel(machine=Machine(100 * MIB), cpu_tps=650, latency_s=0.04).run(3000)
+    assert model.mean(1200, 3000)[0] >= 490
 
 
 def test_appends_do_not_rewrite_the_table():

@@ -58,7 +58,7 @@ def test_an_image_waits_for_a_reason(reason, monkeypatch):
     with_node(work)
 
 
-@pytest.mark.parametrize(("extra_reads", "share"), [(0, 0.04), (2, 0.25), (400, 0.5)])
+@pytest.mark.parametrize(("extra_reads", "share"), [(0, 0.04), (0.5, 0.25), (400, 0.5)])
 def test_a_step_gets_more_of_the_disk_the_more_reads_have_paid_for_it(extra_reads, share):
     async def work(disk, log, node):
         segment = await _with_four_deltas(disk, log, node)
@@ -67,6 +67,18 @@ def test_a_step_gets_more_of_the_disk_the_more_reads_have_paid_for_it(extra_read
         segment.planner.extra_reads = extra_reads
         await node.compactor._give_way(500 * REQUEST_BYTES)
         assert node.host.disk_share.waited_s == pytest.approx(1 / share)
+
+    with_node(work)
+
+
+@pytest.mark.parametrize(("state", "share"), [(DiskState.CLEAR, 0), (DiskState.RELIEVED, 0.5)])
+def test_extra_reads_speed_a_step_up_until_the_disk_is_clear(state, share):
+    async def work(disk, log, node):
+        segment = await _with_four_deltas(disk, log, node)
+        assert not await node.compactor.compact_all()
+        disk.load, segment.planner.extra_reads, segment.planner.layer_lookups = DiskUse(state), 3, 10**6
+        await node.host.clock.sleep(2)
+        assert (node.compactor._share(), node.compactor._saves_requests) == (share, bool(share))
 
     with_node(work)
 

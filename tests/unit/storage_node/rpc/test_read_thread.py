@@ -15,6 +15,7 @@ from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Stream
 from runtime.system.disk_load import DiskUse
 from runtime.tls.directory import Policy, write_policy
+from storage_node.layers.layer_file import LayerReader
 from storage_node.metrics import registry_of
 from storage_node.native_reads import NativeReads
 from storage_node.rpc import read_stream, read_thread
@@ -271,3 +272,24 @@ async def test_misses_on_a_saturated_disk_are_answered_while_the_segment_changes
         node.evict_from_page_cache()
         replies, _ = await asyncio.gather(node.ask(requests), change())
         assert list(map(pages_in, replies, requests)) == expected
+
+
+async def _miss_large_deltas(node: Node, count: int) -> LayerReader:
+    """Flush deltas with three index blocks each, and read one page of the first from the disk. Return that delta."""
+    for first in range(1000, 1000 + count):
+        node.append([node.log.write(page) for page in range(first, first + 300 * count, count)])
+        await node.store.flush()
+    assert await node.is_served_by_thread()
+    reader = node.store.layers.reader(node.store.layers.layers[count - 1].name)
+    node.evict_from_page_cache()
+    if reader.file.opened().is_cached(0, 1):
+        pytest.skip("the directory is in memory")
+    request = node.request(page=[1000 + 150 * count])
+    assert pages_in(*await node.ask([request]), request) == node.expected(request)
+    return reader
+
+
+async def test_extra_reads_are_counted_before_the_disk_is_saturated(node: Node) -> None:
+    await _miss_large_deltas(node, 3)
+    await node.flush()  # withdraws the view
+    assert node.store.planner.extra_reads
