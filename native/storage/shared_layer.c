@@ -81,6 +81,15 @@ bool read_index(FileReader *reader, SharedLayer *layer, size_t first, size_t cou
     return true;
 }
 
+bool read_unfiltered_index(FileReader *reader, SharedLayer *layer, size_t number, u8 *to) {
+    size_t first = number - number % FILTER_STEP_BLOCKS, end = first + FILTER_STEP_BLOCKS;
+    reader->bytes_before = (number - first) * layer->block_bytes;
+    reader->bytes_after = ((end < block_count(layer) ? end : block_count(layer)) - number - 1) * layer->block_bytes;
+    bool is_read = read_index(reader, layer, number, 1, to);
+    reader->bytes_before = reader->bytes_after = 0;
+    return is_read;
+}
+
 void cache_index_block(SharedLayer *layer, size_t number, const u8 *block) {
     /* Almost every read ends in an image, so deltas may not fill the whole cache. */
     size_t budget = layer->blobs == BLOBS_RECORDS ? layer->cache_bytes / 4 * 3 : layer->cache_bytes;

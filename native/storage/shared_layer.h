@@ -33,6 +33,10 @@ static inline Input entries_of(const SharedLayer *layer, const u8 *block) {
 /* Reads and verifies adjacent index blocks. */
 bool read_index(FileReader *reader, SharedLayer *layer, size_t first, size_t count, u8 *to);
 
+/* Reads one index block of a layer whose filter is incomplete. A miss also loads the blocks that the filter adds
+ * together with it, which later searches would otherwise miss one by one. */
+bool read_unfiltered_index(FileReader *reader, SharedLayer *layer, size_t number, u8 *to);
+
 void cache_index_block(SharedLayer *layer, size_t number, const u8 *block);
 
 /* The Bloom filter covers the whole layer. A block of four pages selects one word, and two groups of four bits in it,

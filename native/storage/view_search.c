@@ -125,7 +125,8 @@ static int list_entries(ViewSearch *it, SharedLayer *layer, bool lacks_filter, E
         if (end <= at) return -1; /* the sparse index is invalid */
         if (!after) continue;
         const u8 *cached = layer->blocks[after - 1];
-        if (!cached && !read_index(&it->reader, layer, after - 1, 1, it->index_block)) {
+        if (!cached && !(lacks_filter ? read_unfiltered_index(&it->reader, layer, after - 1, it->index_block)
+                                      : read_index(&it->reader, layer, after - 1, 1, it->index_block))) {
             it->extra_reads += layer->blobs == BLOBS_RECORDS;
             if (it->reader.would_wait) continue;
             return -1;

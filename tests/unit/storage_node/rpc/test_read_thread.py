@@ -15,6 +15,7 @@ from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Stream
 from runtime.system.disk_load import DiskUse
 from runtime.tls.directory import Policy, write_policy
+from storage_node.layers import layer_file
 from storage_node.layers.layer_file import LayerReader
 from storage_node.metrics import registry_of
 from storage_node.native_reads import NativeReads
@@ -293,3 +294,10 @@ async def test_extra_reads_are_counted_before_the_disk_is_saturated(node: Node) 
     await _miss_large_deltas(node, 3)
     await node.flush()  # withdraws the view
     assert node.store.planner.extra_reads
+
+
+async def test_a_miss_loads_the_index_blocks_that_a_missing_filter_needs(node: Node) -> None:
+    node.store.disk.use = lambda: DiskUse(DiskState.SATURATED)
+    reader = await _miss_large_deltas(node, 3)
+    size = len(reader.index_starts) * layer_file._BLOCK_BYTES
+    await wait_until_async(lambda: reader.file.opened().is_cached(reader.index_offset, size))
