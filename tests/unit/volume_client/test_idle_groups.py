@@ -54,7 +54,7 @@ def test_nothing_but_the_sweep_touches_an_idle_segment(monkeypatch: pytest.Monke
 
     async def scenario(world: World) -> None:
         (volume, idle), report = await _written(world), StatusReport(world.nodes["a"])
-        await asyncio.sleep(20.0)
+        await asyncio.sleep(40.0)  # compaction watches a segment for 30 s after its last write
         cursor, idle.__class__ = report.build().cursor, Watched
         for _ in range(10):
             await _write(volume, [0])
