@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any
 
 import pymysql
-from pymysql.constants import CLIENT, ER
+from pymysql.constants import CLIENT, CR, ER
 
 from operations.history.engine import Server
 from runtime.network.addresses import host_and_port, is_loopback
@@ -24,6 +24,11 @@ def connect(server: Server) -> "pymysql.Connection[Any]":
 def connect_as_user(server: Server) -> "pymysql.Connection[Any]":
     """Open a session for the user's SQL."""
     return _log_in(partial(pymysql.connect, autocommit=True), server)
+
+
+def is_disconnect(error: Exception) -> bool:
+    """PyMySQL reports a connection that it has closed as error 0."""
+    return error.args[0] in (CR.CR_SERVER_GONE_ERROR, CR.CR_SERVER_LOST, ER.SERVER_SHUTDOWN, 0)
 
 
 def _log_in(driver: _Driver, server: Server) -> "pymysql.Connection[Any]":

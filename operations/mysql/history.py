@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 import pymysql
-from pymysql.constants import CR, ER
+from pymysql.constants import ER
 
 from cluster.engines.mysql_names import quote_name
 from operations.history.engine import ANSWER_ROWS_MAX, Answer, Result, Server, Transactions
@@ -14,6 +14,7 @@ from operations.mysql.binary_log import read_log as read_log
 from operations.mysql.connections import connect as connect
 from operations.mysql.connections import connect_as_user
 from operations.mysql.connections import execute as execute
+from operations.mysql.connections import is_disconnect as is_disconnect
 from operations.mysql.quoting import quote_text
 from operations.mysql.restore_table import restore_table as restore_table
 from operations.mysql.row_copy import float_defaults
@@ -57,11 +58,6 @@ def error_text(error: Exception) -> str:
     text = str(error.args[-1]) or "the connection was closed"
     failed_check = re.fullmatch(r"Variable 'sql_notes' can't be set to the value of '(.*)'", text, re.S)
     return failed_check[1] if failed_check else text
-
-
-def is_disconnect(error: Exception) -> bool:
-    """PyMySQL reports a connection that it has closed as error 0."""
-    return error.args[0] in (CR.CR_SERVER_GONE_ERROR, CR.CR_SERVER_LOST, ER.SERVER_SHUTDOWN, 0)
 
 
 def answer(server: Server, query: str) -> Answer:

@@ -7,7 +7,6 @@ from functools import partial
 from typing import Any, Final
 
 import pymysql
-from pymysql.constants import CR
 
 from cluster.engines.mysql_names import quote_name
 from cluster.engines.table_name import TableName
@@ -17,14 +16,13 @@ from operations.comparison.tables import Table
 from operations.errors import CommandFailed, Interrupted
 from operations.history.engine import Server
 from operations.importing.resuming import CopyTarget, report_continuation
-from operations.mysql.connections import connect, rows_of
+from operations.mysql.connections import connect, is_disconnect, rows_of
 from operations.mysql.full_text import OTHER_STOPWORDS, searches_differ
 from operations.mysql.row_copy import copy_rows, float_defaults, prepare_to_load, set_default, verify_rows
 from operations.mysql.table_reader import MysqlReader
 from operations.reporting import activity, notice
 from runtime.network.keepalive import enable_socket_keepalive
 
-_DISCONNECTED: Final = (0, CR.CR_SERVER_GONE_ERROR, CR.CR_SERVER_LOST)
 _COUNTER: Final = (
     "SELECT auto_increment FROM information_schema.tables WHERE table_schema = %s AND table_name = %s"
 )
@@ -119,7 +117,7 @@ class TableCopy:
             self._unlock()
         except (CommandFailed, pymysql.Error) as error:
             # If the writer is still there, the connection that has closed may be the snapshot's.
-            is_gone = error.args[0] in _DISCONNECTED and not self._writer.has_lost_writer()
+            is_gone = is_disconnect(error) and not self._writer.has_lost_writer()
             raise (Interrupted if is_gone else CommandFailed)(
                 f"cannot copy {table.name}: {error.args[-1]}"
             ) from error
