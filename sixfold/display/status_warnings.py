@@ -172,7 +172,7 @@ def _instance_notes(instance: pb.Instance) -> Iterator[Text]:
     if report.excess_deltas:
         yield Text(
             f"{instance.id} slows down writes, because compaction on the storage nodes is behind. Give the nodes more"
-            " CPU, faster disks or a larger history budget, or reduce the load.",
+            " CPU, faster or larger disks, or a larger history budget, or reduce the load.",
             style="yellow",
         )
     if waiting := ", ".join(report.needs_restart):

@@ -18,6 +18,7 @@ from storage_node.compaction import policy
 from storage_node.compaction.backlogs import Backlogs, paid_part
 from storage_node.compaction.compressor import Compressor
 from storage_node.compaction.policy import PAUSE_S, SLICE_S
+from storage_node.compaction.reserve import Reserve, ReserveState
 from storage_node.compaction.sharing import LayerSharing
 from storage_node.layers.compaction import Exemptions, Plan
 from storage_node.layers.coverage import size_of
@@ -104,6 +105,7 @@ class Compactor:
 
     def __init__(self, host: SegmentHost, flusher: Flusher, leases: Leases) -> None:
         self.backlogs: Final = Backlogs(host)
+        self._reserve = Reserve()
         self._flusher = flusher
         self._leases = leases
         self._sharing = LayerSharing(host)
@@ -135,13 +137,20 @@ class Compactor:
 
     def excess_deltas(self, volume: VolumeId) -> int:
         """Return by how much the volume's writer should slow down."""
+        if self._reserve.state is ReserveState.COMPACTING:
+            return policy.EXCESS_MAX
         return policy.excess_deltas(self._urgencies.get(volume, 0.0))
 
     def lacks_space(self, volume: VolumeId) -> bool:
-        """Return whether the volume has excess deltas because of the history budget."""
-        return (
+        """Return whether the volume has excess deltas because of the history budget, or the disk's reserve."""
+        return self._reserve.state is ReserveState.COMPACTING or (
             self.excess_deltas(volume) > 0 and self.backlogs.budget_filled(volume) > policy.BUDGET.full_speed
         )
+
+    def check_free_space(self) -> None:
+        """Decide whether writers must slow down for the disk's reserve, or their tables must stop growing."""
+        self._reserve.update(self._clock.monotonic(), self._host.free_bytes, self._host.log.bytes_appended)
+        self._host.lacks_room = self._reserve.state is ReserveState.FULL
 
     def on_opening(self) -> None:
         """Pause compaction, because an instance is opening a volume that has segments here."""
@@ -335,6 +344,7 @@ class Compactor:
                 await self._collect_garbage()
             if writer.file.size - synced >= _SYNC_BYTES:
                 synced, worked_s = writer.file.size, self._worked_s
+                self._reserve.on_image_written(self._clock.monotonic())
                 await writer.file.sync()
                 if (
                     loaded

@@ -33,7 +33,7 @@ STATE: Final = Bound(0.4, 0.8, 1.0)
 BUDGET: Final = Bound(0.5, 1.0, 2.3)
 """Bounds the history, which can be removed only up to an image: the share of their budget that deltas without one fill."""
 
-_EXCESS_MAX: Final = 250
+EXCESS_MAX: Final = 250
 """With this many excess deltas, writers are as slow as they get (volume_client/writing/bulk_pace.py)."""
 
 _LOOKUPS_PER_REQUEST: Final = 1024
@@ -90,7 +90,7 @@ def share_for(urgency: float, paid: float = 0.0, *, is_overdue: bool = False) ->
 
 def excess_deltas(urgency: float) -> int:
     """Return the figure by which writers slow down."""
-    return round(max(0.0, urgency - 1) * _EXCESS_MAX)
+    return round(max(0.0, urgency - 1) * EXCESS_MAX)
 
 
 def sleep_after(worked_s: float, share: float, *, log_came: bool, pages_read: int) -> float:

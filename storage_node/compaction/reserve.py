@@ -1,0 +1,44 @@
+"""Decides what a disk that is down to its reserve means for writers.
+
+An image takes its space before it frees that of its inputs, and the nodes of a disk write theirs at the same time. So
+while compaction runs, writers only slow down. Tables stop growing if the space does not return.
+"""
+
+from enum import Enum, auto
+from math import inf
+from typing import Final
+
+from volume.limits import HOT_BYTES_MAX, RESERVE_BYTES
+
+COMPACTING_S: Final = 60.0
+"""For this long after a node has written to an image, its peers on the disk may still be writing theirs."""
+
+LOG_BYTES_MAX: Final = HOT_BYTES_MAX
+"""This much log may arrive meanwhile. With six nodes on a disk, that leaves over half of the reserve."""
+
+
+class ReserveState(Enum):
+    UNUSED = auto()
+    COMPACTING = auto()
+    """Writers are as slow as they get."""
+    FULL = auto()
+    """Tables cannot grow."""
+
+
+class Reserve:
+    def __init__(self) -> None:
+        self.state = ReserveState.UNUSED
+        self._image_s = -inf
+        self._log_bytes = 0
+        """The node's count when the reserve was last unused."""
+
+    def on_image_written(self, now_s: float) -> None:
+        self._image_s = now_s
+
+    def update(self, now_s: float, free_bytes: int, log_bytes: int) -> None:
+        """`log_bytes` counts all log that the node has appended."""
+        may_return = now_s < self._image_s + COMPACTING_S and log_bytes < self._log_bytes + LOG_BYTES_MAX
+        if free_bytes >= RESERVE_BYTES:
+            self.state, self._log_bytes = ReserveState.UNUSED, log_bytes
+        elif self.state is not ReserveState.FULL:
+            self.state = ReserveState.COMPACTING if may_return else ReserveState.FULL
