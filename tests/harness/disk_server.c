@@ -5,6 +5,7 @@
  */
 #define _GNU_SOURCE
 #include <errno.h>
+#include <fcntl.h>
 #include <linux/fuse.h>
 #include <poll.h>
 #include <stdbool.h>
@@ -80,6 +81,11 @@ static void receive(void) {
             enqueue(header->unique, in->offset, in->size, false);
         else
             reply(header->unique, EIO, NULL, 0);
+    } else if (header->opcode == FUSE_FALLOCATE) { /* a discard, which is outside the budget */
+        struct fuse_fallocate_in *in = (void *)(header + 1);
+        reply(header->unique, fallocate(image, in->mode, in->offset, in->length) ? errno : 0, NULL, 0);
+    } else if (header->opcode == FUSE_STATFS) { /* a loop device offers discards only if it knows the block size */
+        reply(header->unique, 0, &(struct fuse_statfs_out){.st.bsize = PAGE_BYTES}, sizeof(struct fuse_statfs_out));
     } else if (header->opcode == FUSE_INIT) {
         struct fuse_init_out out = {FUSE_KERNEL_VERSION, FUSE_KERNEL_MINOR_VERSION, .max_write = TRANSFER_BYTES};
         out.flags = FUSE_ASYNC_READ | FUSE_ASYNC_DIO | FUSE_BIG_WRITES | FUSE_MAX_PAGES;

@@ -96,6 +96,7 @@ class Disk:
                 words, bufsize=0, stdin=subprocess.PIPE, pass_fds=files, process_group=0
             )
         self._server = undoing.enter_context(server)
+        self._image = Path(f"/proc/{server.pid}/fd/{files[1]}")
         with suppress(PermissionError):
             os.setpriority(os.PRIO_PROCESS, server.pid, -15)  # a real disk does not wait for a core
 
@@ -113,11 +114,17 @@ class Disk:
             setting = Path("/sys/block", self.device.name, "queue", name)
             undoing.callback(setting.write_text, setting.read_text())
             setting.write_text(value)
-        linux.mount("ext4", str(folder), "noinit_itable,no_prefetch_block_bitmaps", source=str(self.device))
+        options = "noinit_itable,no_prefetch_block_bitmaps,discard"  # without discards, the image only grows
+        linux.mount("ext4", str(folder), options, source=str(self.device))
         undoing.callback(linux.unmount, str(folder))
         undoing.callback(self.limit, FAST_DISK)
         undoing.callback(self.resume)
         self._at_mount = self.counters()
+
+    @property
+    def image_bytes(self) -> int:
+        """The space that this disk takes on the real one."""
+        return self._image.stat().st_blocks * _SECTOR_BYTES
 
     def counters(self) -> DiskCounters:
         stat = [int(each) for each in Path("/sys/block", self.device.name, "stat").read_text().split()]

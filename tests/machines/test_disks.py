@@ -33,6 +33,19 @@ def test_a_disk_counts_its_requests(tmp_path):
     assert not list(tmp_path.iterdir())
 
 
+def test_a_deleted_file_frees_its_part_of_the_image(tmp_path):
+    with disks([tmp_path]) as (disk,):
+
+        def used_bytes():
+            subprocess.run(["sync", "--file-system", tmp_path], check=True)
+            return disk.image_bytes
+
+        (file := tmp_path / "file").write_bytes(b"x" * 64 * MIB)
+        before = used_bytes()
+        file.unlink()
+        wait_until(lambda: used_bytes() < before - 60 * MIB, "the discard")
+
+
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_a_stalled_disk_is_private_and_goes_with_its_process(tmp_path, is_killed):
     words = [sys.executable, "-c", _STALL_AND_WAIT, tmp_path]
