@@ -204,8 +204,6 @@ class Compactor:
     async def compress(self) -> bool:
         """Run one step of compression. Return False if there was nothing to do."""
         self._is_overdue = False
-        if self._saves_requests:
-            return False
         self._begin_slice()
         if has_worked := await self._compressor.step():
             self._sharing.on_files_replaced()
