@@ -18,6 +18,8 @@ LOG_BYTES_MAX: Final = HOT_BYTES_MAX
 
 
 class ReserveState(Enum):
+    """Whether the disk has less free space than its reserve, and why."""
+
     UNUSED = auto()
     COMPACTING = auto()
     """Writers are as slow as they get."""
@@ -26,6 +28,8 @@ class ReserveState(Enum):
 
 
 class Reserve:
+    """The state of one node's disk."""
+
     def __init__(self) -> None:
         self.state = ReserveState.UNUSED
         self._image_s = -inf
