@@ -71,10 +71,11 @@ class EngineHost:
         return self.engine
 
     async def _read(self, path: str, part: range | None = None) -> bytes | None:
-        file = self.volume / path
-        if not file.exists():
+        try:
+            content = (self.volume / path).read_bytes()
+        except (FileNotFoundError, NotADirectoryError):  # the engine may remove its files at any moment
             return None
-        return file.read_bytes() if part is None else file.read_bytes()[part.start : part.stop]
+        return content if part is None else content[part.start : part.stop]
 
     async def _copy_in(self, folder: Path, name: str) -> None:
         copied = await output_of("cp", "-r", "--preserve=mode,ownership", folder, self.volume / name)
