@@ -1,17 +1,18 @@
 """Compares Sixfold with a tuned primary and two standbys, each on three machines that are limited by their disks.
 
     make bench NAME=cloud                                        TPC-B for 20 minutes, without readers and with two
-    make bench NAME=cloud ARGS="--loads usual,scans"             then short range scans with updates, on the same tables
+    make bench NAME=cloud ARGS="--loads usual,scans --readers 0 --minutes 60,10"    then short range scans with updates
     make bench NAME=cloud ARGS="--engine mysql --readers 0"      sysbench's oltp_read_write
     make bench NAME=cloud ARGS="--rate 120 --slow-disk"          the latency while the writer's disk is slow
     make bench NAME=cloud ARGS="--age 0 --only sixfold --readers 0 --minutes 30"     each minute after the load
     make bench NAME=cloud ARGS="--age 0 --scale 1 --minutes 0.2 --interval 3 --readers 0"    a smoke test
 
-It first ages the tables on unlimited disks, until the compaction backlog and the history have levelled off. --write
-refuses a run whose backlog grew.
+It first ages the tables on unlimited disks, until the compaction backlog and the history have levelled off, and
+keeps them for all runs. --loads, --readers and --minutes take one value for each run, or one for all. --write refuses a
+run whose backlog grew.
 
-The machines are network namespaces with a memory limit and a simulated disk. It needs root, and up to 70 GB for
-each side. A disk's reads (r) and writes (w), and the bytes between zones, are those of one transaction. The writer's
+The machines are network namespaces with a memory limit and a simulated disk. It needs root, and about 45 GB for
+Sixfold and 25 GB for the peer. A disk's reads (r) and writes (w), and the bytes between zones, are those of one transaction. The writer's
 disk comes first.
 """
 
@@ -34,6 +35,7 @@ from bench.cloud.clients import RANGE_SCANS, Pgbench
 from bench.cloud.report import Interval, Series, tables_of
 from bench.cloud.sides import (
     MYSQLD_MIB,
+    READERS,
     CloudSide,
     MySqlOnMachines,
     PostgresOnMachines,
@@ -138,12 +140,12 @@ def _factories(options: argparse.Namespace) -> list[SideFactory]:
     def peer(mib: int, undoing: ExitStack) -> CloudSide:
         return MySqlOnMachines(undoing, mib) if is_mysql else PostgresOnMachines(undoing, mib)
 
-    def sixfold(readers: int, undoing: ExitStack) -> CloudSide:
-        mib = options.memory or SIXFOLD_MIB + extra_mib
+    def sixfold(undoing: ExitStack) -> CloudSide:
+        mib, readers = options.memory or SIXFOLD_MIB + extra_mib, options.readers[0]
         return SixfoldOnMachines(undoing, options.engine, mib, readers, options.up, options.code.resolve())
 
     peers: list[SideFactory] = [partial(peer, mib) for mib in options.peer_memory or [PEER_MIB + extra_mib]]
-    ours: list[SideFactory] = [partial(sixfold, readers) for readers in options.readers]
+    ours: list[SideFactory] = [sixfold]
     return {"peer": peers, "sixfold": ours}.get(options.only, peers + ours)
 
 
@@ -191,6 +193,9 @@ def measure(sides: Sequence[CloudSide], options: argparse.Namespace, results: li
             found[side].append(interval)
             say(f"{number * options.interval:>4} s {side.name:<24} {side.memory_mib:>4} MiB: {interval}")
 
+    for side in sides:
+        if isinstance(side, SixfoldOnMachines):
+            side.set_readers(options.readers)
     try:
         _on_each(sides, follow)
     finally:
@@ -236,9 +241,9 @@ def _variations(options: argparse.Namespace) -> list[str]:
 
 def result_name(options: argparse.Namespace) -> str:
     only = [options.only] if options.only else []
-    if options.name:
-        return f"{options.name}{'-range-scans' * (options.load == 'scans')}"
-    return "-".join(["cloud", options.engine, *_variations(options), *only]).replace(" ", "-")
+    readers = [READERS[options.readers]] if options.readers else []
+    words = [options.name or f"cloud-{options.engine}", *_variations(options), *readers, *only]
+    return "-".join(words).replace(" ", "-")
 
 
 @contextmanager
@@ -258,9 +263,14 @@ def machines_in(folder: Path, engine: EngineName) -> Iterator[None]:
 
 
 def runs_of(options: argparse.Namespace) -> dict[str, argparse.Namespace]:
-    """Return the options of each load, by the name of its result."""
-    runs = (argparse.Namespace(**vars(options) | {"load": load}) for load in options.loads)
-    return {result_name(each): each for each in runs}
+    """Return the options of each run, by the name of its result. Raises ValueError if their lists do not match."""
+    lists = {"load": options.loads, "readers": options.readers, "minutes": options.minutes}
+    count = max(map(len, lists.values()))
+    rows = zip(*(each * count if len(each) == 1 else each for each in lists.values()), strict=True)
+    runs = [argparse.Namespace(**vars(options) | dict(zip(lists, row, strict=True))) for row in rows]
+    if len(named := {result_name(each): each for each in runs}) < count:
+        raise ValueError("two runs are equal")
+    return named
 
 
 def check_steady(results: Iterable[Series]) -> None:
@@ -289,22 +299,26 @@ def numbers(text: str) -> list[int]:
     return [int(each) for each in text.split(",")]
 
 
+def decimals(text: str) -> list[float]:
+    return [float(each) for each in text.split(",")]
+
+
 def parse_options(words: Sequence[str] | None = None) -> argparse.Namespace:
     parser = parser_of("bench.cloud", __doc__)
     add = parser.add_argument
     add("--engine", type=EngineName, choices=list(EngineName), default=EngineName.POSTGRES)
-    add("--minutes", type=float, default=20, help="of the measurement (default %(default)s)")
+    add("--minutes", type=decimals, default="20", help="of each run (default %(default)s)")
     add(
         "--age",
         type=float,
         default=120,
         help="at most this many minutes first; 0: none (default %(default)s)",
     )
-    add("--loads", type=lambda it: it.split(","), default="usual", help="usual, scans, or both in turn")
+    add("--loads", type=lambda it: it.split(","), default="usual", help="of each run: usual or scans")
     add("--interval", type=positive, default=60, help="seconds between progress lines (default %(default)s)")
     add("--scale", type=positive, default=SCALE, help="of the tables; the default of %(default)s is 1.6 GB")
     add("--requests", type=positive, default=500, help="per second of each disk (default %(default)s)")
-    add("--readers", type=numbers, default="0,2", help="one Sixfold for each number (default %(default)s)")
+    add("--readers", type=numbers, default="0,2", help="of Sixfold in each run (default %(default)s)")
     add("--only", choices=("peer", "sixfold"), help="run only these sides")
     add("--in-turn", action="store_true", help="run one side after the other, instead of all at once")
     more = f"{MYSQLD_MIB} more for MySQL"
@@ -320,18 +334,21 @@ def parse_options(words: Sequence[str] | None = None) -> argparse.Namespace:
         action="store_true",
         help="the writer's disk has a tenth of its limits in the second half",
     )
-    add("--name", help="of the file in bench/results/ (default: from the engine and the conditions)")
+    add("--name", help="begins the names of the files in bench/results/ (default: cloud-ENGINE)")
     add("--keep-logs", type=Path, metavar="DIR", help="copy the machines' logs there")
     options = parser.parse_args(words)
     if not set(options.readers) <= {0, 1, 2}:
         parser.error("--readers takes numbers from 0 to 2")
     if not set(options.loads) <= ({"usual"} if options.engine is EngineName.MYSQL else {"usual", "scans"}):
         parser.error("--loads takes usual and scans. MySQL's usual load already has range scans")
-    if options.lose_machine and len(options.loads) > 1:
-        parser.error("--lose-machine takes only one load")
+    try:
+        runs = runs_of(options)
+    except ValueError:
+        parser.error("--loads, --readers and --minutes take one value for each distinct run, or one for all")
+    if options.lose_machine and len(runs) > 1:
+        parser.error("--lose-machine takes only one run: pass one number to --readers")
     if options.age < 0 or (options.write and not options.age):
         parser.error("--age must be positive, or 0 without --write: only a steady state is recorded")
-    options.load = options.loads[0]
     if options.code.resolve() != REPOSITORY:
         options.before = options.code  # so that --write refuses it
     return options

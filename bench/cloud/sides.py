@@ -42,6 +42,8 @@ T = TypeVar("T")
 MYSQLD_MIB: Final = 384
 """The memory that mysqld needs beside its buffer pool."""
 
+READERS: Final = ("no reader", "one reader", "two readers")
+
 _PEER_PORT: Final = 6000
 _CATCH_UP_S_MAX: Final = 1800.0
 _BUFFERS: Final = {
@@ -152,8 +154,7 @@ class SixfoldOnMachines(CloudSide):
     ) -> None:
         options = ("--set", _BUFFERS[engine], *up)
         self.cluster = ThreeMachines(undoing, engine, options, disk=FAST_DISK, memory_bytes=memory_mib * MIB)
-        name = f"Sixfold, {('no reader', 'one reader', 'two readers')[readers]}"
-        super().__init__(name, self.cluster.hosts, memory_mib)
+        super().__init__("Sixfold", self.cluster.hosts, memory_mib)
         self._readers = readers
         self.use_code(code)
 
@@ -164,10 +165,20 @@ class SixfoldOnMachines(CloudSide):
 
     def create(self) -> None:
         self.cluster.start()
-        for each in self._instances()[1 + self._readers :]:
-            self.hosts[0].must("instances", "remove", each["id"])
-        wait_until(lambda: len(self._instances()) == 1 + self._readers, "the removal of the readers")
+        self.set_readers(self._readers)
         self.clients = self._sysbench() if self.cluster.engine is EngineName.MYSQL else self._pgbench()
+
+    def set_readers(self, count: int) -> None:
+        """Add or remove readers, and wait until all instances run."""
+        _writer, *readers = self._instances()
+        for each in readers[count:]:
+            self.hosts[0].must("instances", "remove", each["id"])
+        for _ in range(count - len(readers)):
+            self.hosts[0].must("instances", "add")
+        wait_until(
+            lambda: [each["state"] for each in self._instances()] == ["ok"] * (1 + count), "the readers"
+        )
+        self.name = f"Sixfold, {READERS[count]}"
 
     def start(self, *options: str) -> None:
         in_parallel(lambda host: host.must("up", "--detach", *options), self.hosts)

@@ -6,8 +6,8 @@ Backlog and history rise until a step of compaction ends, and then fall. So the 
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-PERIOD_S: Final = 600
-"""Longer than a step of compaction."""
+PERIOD_S: Final = 180
+"""Longer than a step of compaction on an unlimited disk."""
 
 _BACKLOG_GROWTH: Final = 1.25
 _BACKLOG_SLACK: Final = 8

@@ -430,30 +430,44 @@ def test_a_run_whose_backlog_grew_is_not_recorded():
 @pytest.mark.parametrize(
     ("minutes", "storage_at", "is_level"),
     [
-        (19, lambda _: Storage(), False),
-        (20, lambda _: Storage(), True),
-        (120, lambda minute: Storage(40, minute), False),
-        (30, lambda minute: Storage(4 * minute, 9), False),
-        (60, lambda minute: Storage(30 + 5 * (minute % 7), min(minute, 35 + minute % 6)), True),
+        (5, lambda _: Storage(), False),
+        (6, lambda _: Storage(), True),
+        (30, lambda minute: Storage(40, minute), False),
+        (10, lambda minute: Storage(4 * minute, 9), False),
+        (60, lambda minute: Storage(30 + 5 * (minute % 3), min(minute, 35 + minute % 2)), True),
     ],
 )
 def test_tables_are_aged_until_backlog_and_history_are_level(minutes, storage_at, is_level):
     assert has_levelled_off(list(map(storage_at, range(minutes))), 60) == is_level
 
 
-@pytest.mark.parametrize("words", ["--write --age=0", "--loads=other", "--engine=mysql --loads=scans"])
+@pytest.mark.parametrize(
+    "words",
+    [
+        "--write --age=0",
+        "--loads=other",
+        "--engine=mysql --loads=scans",
+        "--minutes=1,2,3",
+        "--readers=0,0",
+        "--lose-machine",
+    ],
+)
 def test_invalid_runs_on_cloud_disks_are_refused(words):
     with pytest.raises(SystemExit):
         cloud.parse_options(words.split())
 
 
-def test_each_load_has_its_own_result():
-    runs = cloud.runs_of(cloud.parse_options(["--loads=usual,scans"]))
-    assert list(runs) == ["cloud-postgres", "cloud-postgres-range-scans"]
+def test_each_run_has_its_own_result():
+    runs = cloud.runs_of(cloud.parse_options(["--loads=usual,usual,scans", "--readers=0,2,0", "--minutes=5"]))
+    assert {name: (run.load, run.readers, run.minutes) for name, run in runs.items()} == {
+        "cloud-postgres": ("usual", 0, 5),
+        "cloud-postgres-two-readers": ("usual", 2, 5),
+        "cloud-postgres-range-scans": ("scans", 0, 5),
+    }
 
 
 def _cloud_result(*words):
-    options = cloud.parse_options(words)
+    (options,) = cloud.runs_of(cloud.parse_options(["--readers=0", *words])).values()
     larger = _series("PostgreSQL", [150] * 4)._replace(memory_mib=1024)
     sides = [_series("PostgreSQL", [100] * 4), larger, _series("Sixfold, no reader", [200, 200, 300, 300])]
     tables = cloud.tables_for(options, sides)
