@@ -7,9 +7,9 @@
     make bench NAME=cloud ARGS="--age 0 --only sixfold --readers 0 --minutes 30"     each minute after the load
     make bench NAME=cloud ARGS="--age 0 --scale 1 --minutes 0.2 --interval 3 --readers 0"    a smoke test
 
-It first ages the tables on unlimited disks, until the compaction backlog and the history have levelled off, and
-keeps them for all runs. --loads, --readers and --minutes take one value for each run, or one for all. --write refuses a
-run whose backlog grew.
+It first ages the tables until the compaction backlog and the history have levelled off, which takes about half an hour,
+and keeps them for all runs. --loads, --readers and --minutes take one value for each run, or one for all. --write
+refuses a run whose backlog grew.
 
 The machines are network namespaces with a memory limit and a simulated disk. It needs root, and about 45 GB for
 Sixfold and 25 GB for the peer. A disk's reads (r) and writes (w), and the bytes between zones, are those of one transaction. The writer's
@@ -23,11 +23,10 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from itertools import chain, islice
-from math import ceil
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -91,10 +90,12 @@ class Counters(NamedTuple):
         return Interval(seconds, tps, p99_ms, lags_s, disks, self.sent_bytes - before.sent_bytes, busy_share)
 
 
-def intervals_of(side: CloudSide, options: argparse.Namespace) -> Iterator[Interval]:
+def intervals_of(side: CloudSide, options: argparse.Namespace) -> Generator[Interval, None, None]:
     """Run the clients on limited disks. A lost machine returns when the side is stopped and started."""
     count, servers = max(1, round(60 * options.minutes / options.interval)), side.servers()
     writer = servers[0]
+    if isinstance(side.clients, Pgbench):
+        side.clients.script = RANGE_SCANS if options.load == "scans" else None
     hosts = sorted(side.hosts, key=lambda host: host is not writer.host)
     with ExitStack() as stack:
         stack.callback(side.limit, FAST_DISK)
@@ -167,19 +168,28 @@ def prepare(sides: Sequence[CloudSide], scale: int) -> None:
     _on_each(sides, load)
 
 
-def age(side: CloudSide, options: argparse.Namespace) -> None:
-    """Run the clients at full speed until the side is in a steady state."""
-    count, samples = ceil(60 * options.age / options.interval), list[Storage]()
-    work = side.clients.work(side.servers()[0], side.scale, count * options.interval, options.interval, 0)
-    with closing(work):
-        for progress in islice(work, count):
-            samples.append(last := side.storage(side.hosts))
-            figures = f"backlog {last.backlog:.0f}, history {last.history_bytes / 1e9:.1f} GB"
-            say(f"ageing {side.name}: {progress.tps:,.0f} tps, {figures}")
-            if has_levelled_off(samples, options.interval):
-                side.wait_for_readers()
-                return
-    raise BenchFailed(f"{side.name} has not levelled off in {options.age:g} minutes. Raise --age.")
+def age(sides: Sequence[CloudSide], options: argparse.Namespace) -> None:
+    """Run the first load at full speed, and without faults, until every side is in a steady state."""
+    changes = {"minutes": options.age, "rate": 0, "lose_machine": False, "slow_disk": False}
+    ageing, level = argparse.Namespace(**vars(options) | changes), set[CloudSide]()
+
+    def follow(side: CloudSide) -> None:
+        samples = list[Storage]()
+        try:
+            with closing(intervals_of(side, ageing)) as intervals:
+                for interval in intervals:
+                    say(f"ageing {side.name}: {interval}")
+                    samples.append(interval.storage)
+                    if has_levelled_off(samples, options.interval):
+                        level.add(side)
+                    if len(level) == len(sides):
+                        return
+            if side not in level:
+                raise BenchFailed(f"it has not levelled off in {options.age:g} minutes. Raise --age.")
+        finally:
+            level.add(side)  # after a failure, the others need not wait
+
+    _on_each(sides, follow)
 
 
 def measure(sides: Sequence[CloudSide], options: argparse.Namespace, results: list[Series]) -> None:
@@ -187,8 +197,6 @@ def measure(sides: Sequence[CloudSide], options: argparse.Namespace, results: li
     found: dict[CloudSide, list[Interval]] = {side: [] for side in sides}
 
     def follow(side: CloudSide) -> None:
-        if isinstance(side.clients, Pgbench):
-            side.clients.script = RANGE_SCANS if options.load == "scans" else None
         for number, interval in enumerate(intervals_of(side, options), 1):
             found[side].append(interval)
             say(f"{number * options.interval:>4} s {side.name:<24} {side.memory_mib:>4} MiB: {interval}")
@@ -286,7 +294,7 @@ def _run(options: argparse.Namespace, sections: dict[str, list[TextTable]], fold
             with machines_in(folder, options.engine), machines(options, turn) as sides:
                 prepare(sides, options.scale)
                 if options.age:
-                    _on_each(sides, partial(age, options=options))
+                    age(sides, next(iter(runs.values())))
                 for name, run in runs.items():
                     measure(sides, run, results[name])
     finally:

@@ -82,7 +82,7 @@ def in_parallel(step: Callable[[T], object], items: Sequence[T]) -> None:
 
 
 class CloudSide(ABC):
-    """A database on three machines. Their disks are unlimited except during a measurement."""
+    """A database on three machines. Their disks are unlimited while it is created and filled."""
 
     clients: Pgbench | Sysbench
 
@@ -200,7 +200,7 @@ class SixfoldOnMachines(CloudSide):
                 found.append(metrics_at(node.metrics))
         if not found:
             raise BenchFailed("no storage node serves its metrics")
-        names = "sixfold_compaction_backlog", "sixfold_history_bytes"
+        names = "sixfold_compaction_backlog", "sixfold_history_bytes", "sixfold_layer_bytes"
         return Storage(*(max(each.get(name, 0.0) for each in found) for name in names))
 
     def _instances(self) -> list[dict[str, Any]]:

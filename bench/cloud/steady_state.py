@@ -1,24 +1,26 @@
 """Decides whether the storage nodes are in a steady state. Pure.
 
-Backlog and history rise until a step of compaction ends, and then fall. So the peaks of two periods are compared.
+Backlog and layers grow until a step of compaction ends, and then shrink. So the peaks of two periods are compared.
 """
 
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-PERIOD_S: Final = 180
-"""Longer than a step of compaction on an unlimited disk."""
+PERIOD_S: Final = 300
+"""Longer than a step of compaction."""
 
 _BACKLOG_GROWTH: Final = 1.25
 _BACKLOG_SLACK: Final = 8
-_HISTORY_GROWTH: Final = 1.05
+_LAYERS_GROWTH: Final = 1.05
 
 
 class Storage(NamedTuple):
-    """The largest compaction backlog and history of a side's storage nodes. A peer has none."""
+    """The largest compaction backlog, history and layers of a side's storage nodes. A peer has none."""
 
     backlog: float = 0.0
     history_bytes: float = 0.0
+    layer_bytes: float = 0.0
+    """Includes the deltas that wait: the history itself stays level until the next image, and is empty before the first."""
 
 
 def _peaks(values: Sequence[float]) -> tuple[float, float]:
@@ -32,9 +34,9 @@ def backlog_grew(samples: Sequence[Storage]) -> bool:
 
 
 def has_levelled_off(samples: Sequence[Storage], interval_s: float) -> bool:
-    """Return whether neither backlog nor history grew from the last period but one to the last."""
+    """Return whether neither backlog nor layers grew from the last period but one to the last."""
     count = 2 * max(1, round(PERIOD_S / interval_s))
     if len(samples) < count:
         return False
-    first, second = _peaks([each.history_bytes for each in samples[-count:]])
-    return second <= _HISTORY_GROWTH * first and not backlog_grew(samples[-count:])
+    first, second = _peaks([each.layer_bytes for each in samples[-count:]])
+    return second <= _LAYERS_GROWTH * first and not backlog_grew(samples[-count:])

@@ -430,11 +430,12 @@ def test_a_run_whose_backlog_grew_is_not_recorded():
 @pytest.mark.parametrize(
     ("minutes", "storage_at", "is_level"),
     [
-        (5, lambda _: Storage(), False),
-        (6, lambda _: Storage(), True),
-        (30, lambda minute: Storage(40, minute), False),
-        (10, lambda minute: Storage(4 * minute, 9), False),
-        (60, lambda minute: Storage(30 + 5 * (minute % 3), min(minute, 35 + minute % 2)), True),
+        (9, lambda _: Storage(), False),
+        (10, lambda _: Storage(), True),
+        (60, lambda minute: Storage(40, layer_bytes=minute), False),
+        (10, lambda minute: Storage(50 + minute, history_bytes=0, layer_bytes=20 + minute), False),
+        (15, lambda minute: Storage(4 * minute, layer_bytes=9), False),
+        (60, lambda minute: Storage(30 + 5 * (minute % 5), layer_bytes=min(minute, 35 + minute % 4)), True),
     ],
 )
 def test_tables_are_aged_until_backlog_and_history_are_level(minutes, storage_at, is_level):
