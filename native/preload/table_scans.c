@@ -1,63 +1,128 @@
-/* Replaces the kernel's read-ahead for MySQL's tables with one that begins later.
+/* Replaces the kernel's read-ahead for the engines' tables with one that begins later, and grows more slowly.
  *
- * The kernel takes any read after a cached page for a scan, so a short range of an index would fetch several pages that
- * nobody needs. These are only hints: no read returns other bytes.
+ * The kernel takes any read after a cached page for a scan, so a range of three blocks would fetch twenty, each perhaps
+ * from another layer. These are only hints: no read returns other bytes.
  */
 #include <fcntl.h>
 #include <stdarg.h>
+#include <stdlib.h>
 #include <string.h>
+#include <sys/syscall.h>
+#include <sys/uio.h>
 #include <unistd.h>
 
 #if defined(__LP64__) && defined(__GLIBC__) && !defined(__USE_FILE_OFFSET64)
-enum { TABLE_PAGE_BYTES = 16384, SCAN_READS_MIN = 6, SCAN_GAP_BYTES = 65536, AHEAD_BYTES_MAX = 4 << 20, SCANS = 8 };
-enum { STEP_BYTES = 128 * 1024 };
+enum { SMALL_READ_BYTES = 16384, SCAN_READS_MIN = 6, SCAN_GAP_BYTES = 65536, AHEAD_BYTES_MAX = 4 << 20 };
+enum { STEP_BYTES = 128 * 1024, SCANS = 32, FILES_MAX = 65536 };
+enum { FIRST_USER_RELATION = 16384 }; /* PostgreSQL's FirstNormalObjectId */
 
-int advising_open(const char *path, int flags, ...) __asm__("open64");
-ssize_t advising_pread(int file, void *to, size_t size, off_t offset) __asm__("pread64");
+int mysql_open(const char *path, int flags, ...) __asm__("open64");
+ssize_t mysql_pread(int file, void *to, size_t size, off_t offset) __asm__("pread64");
+int postgres_open(const char *path, int flags, ...) __asm__("open");
+ssize_t postgres_pread(int file, void *to, size_t size, off_t offset) __asm__("pread");
+ssize_t postgres_preadv(int file, const struct iovec *parts, int count, off_t offset) __asm__("preadv");
 
 /* One thread's ascending reads of one file. */
 typedef struct {
     int file;
-    off_t reads, last, fetched;
+    off_t reads, read_bytes, last, fetched;
 } Scan;
 
-static _Atomic int has_tables;
+/* What reads a descriptor's file ahead. */
+enum { NO_TABLE, BY_HINTS, BY_KERNEL };
+
+static _Atomic char read_ahead_of[FILES_MAX];
 static __thread Scan scans[SCANS];
 
-int advising_open(const char *path, int flags, ...) {
-    va_list more;
-    va_start(more, flags);
+static int is_table(int file) { return file >= 0 && file < FILES_MAX && read_ahead_of[file] != NO_TABLE; }
+
+static void set_read_ahead(int file, char wanted) {
+    if (read_ahead_of[file] != wanted)
+        posix_fadvise(file, 0, 0, wanted == BY_HINTS ? POSIX_FADV_RANDOM : POSIX_FADV_NORMAL);
+    read_ahead_of[file] = wanted;
+}
+
+static int open_file(const char *path, int flags, va_list more, int (*names_table)(const char *)) {
     mode_t mode = flags & O_CREAT || (flags & O_TMPFILE) == O_TMPFILE ? va_arg(more, mode_t) : 0;
-    va_end(more);
     int file = openat(AT_FDCWD, path, flags, mode);
-    const char *suffix = file < 0 ? NULL : strrchr(path, '.');
-    /* Every start reads much of the data dictionary. */
-    if (suffix && !strcmp(suffix, ".ibd") && !strstr(path, "mysql.ibd")) {
-        posix_fadvise(file, 0, 0, POSIX_FADV_RANDOM);
-        has_tables = 1;
-    }
+    if (file < 0 || file >= FILES_MAX) return file;
+    read_ahead_of[file] = NO_TABLE;
+    if (names_table(path)) set_read_ahead(file, BY_HINTS);
     return file;
 }
 
-/* Keeps up to four times as much ahead of a scan as it has read. */
-static void read_ahead(int file, off_t offset) {
+/* Keeps up to twice as much ahead of a scan as it has read. */
+static void on_small_read(int file, off_t offset, off_t size) {
     Scan *scan = &scans[file % SCANS];
-    if (scan->file != file || offset <= scan->last || offset - scan->fetched > SCAN_GAP_BYTES)
+    if (scan->file != file || offset <= scan->last || offset - scan->fetched > SCAN_GAP_BYTES) {
         *scan = (Scan){.file = file};
+        set_read_ahead(file, BY_HINTS);
+    }
     scan->last = offset;
     if (scan->fetched < offset) scan->fetched = offset;
-    off_t ahead = ++scan->reads * 4 * TABLE_PAGE_BYTES;
+    off_t ahead = 2 * (scan->read_bytes += size);
     if (ahead > AHEAD_BYTES_MAX) ahead = AHEAD_BYTES_MAX;
-    if (scan->reads < SCAN_READS_MIN || scan->fetched - offset > ahead / 2) return;
+    if (++scan->reads < SCAN_READS_MIN || scan->fetched - offset > ahead / 2) return;
     if (fcntl(file, F_GETFL) & O_DIRECT) return;
-    /* The kernel cuts a hint to its own limit, which only root has raised. So small hints cover the rest. */
-    off_t end = scan->fetched + (offset + ahead - scan->fetched) / STEP_BYTES * STEP_BYTES;
-    for (; scan->fetched < end; scan->fetched += STEP_BYTES)
-        posix_fadvise(file, scan->fetched, end - scan->fetched, POSIX_FADV_WILLNEED);
+    /* The kernel cuts a hint to its own limit, which only root has raised. So further hints cover the rest. */
+    for (off_t at = scan->fetched; at < offset + ahead; at += STEP_BYTES)
+        posix_fadvise(file, at, offset + ahead - at, POSIX_FADV_WILLNEED);
+    scan->fetched = offset + ahead;
 }
 
-ssize_t advising_pread(int file, void *to, size_t size, off_t offset) {
-    if (has_tables && file >= 0 && size <= TABLE_PAGE_BYTES) read_ahead(file, offset);
-    return pread(file, to, size, offset);
+/* MySQL. Every start reads much of the data dictionary, so that keeps the kernel's read-ahead. */
+
+static int names_mysql_table(const char *path) {
+    const char *suffix = strrchr(path, '.');
+    return suffix && !strcmp(suffix, ".ibd") && !strstr(path, "mysql.ibd");
+}
+
+int mysql_open(const char *path, int flags, ...) {
+    va_list more;
+    va_start(more, flags);
+    int file = open_file(path, flags, more, names_mysql_table);
+    va_end(more);
+    return file;
+}
+
+ssize_t mysql_pread(int file, void *to, size_t size, off_t offset) {
+    if (is_table(file) && size <= SMALL_READ_BYTES) on_small_read(file, offset, (off_t)size);
+    return syscall(SYS_pread64, file, to, size, offset);
+}
+
+/* PostgreSQL. The catalogs keep the kernel's read-ahead. So do the large reads of version 17's scans, because several
+ * processes may share one scan. */
+
+static int names_postgres_table(const char *path) {
+    return (!strncmp(path, "base/", 5) || !strncmp(path, "pg_tblspc/", 10)) &&
+           strtoul(strrchr(path, '/') + 1, NULL, 10) >= FIRST_USER_RELATION;
+}
+
+int postgres_open(const char *path, int flags, ...) {
+    va_list more;
+    va_start(more, flags);
+    int file = open_file(path, flags, more, names_postgres_table);
+    va_end(more);
+    return file;
+}
+
+static void on_postgres_read(int file, off_t offset, size_t size) {
+    if (!is_table(file)) return;
+    if (size > SMALL_READ_BYTES)
+        set_read_ahead(file, BY_KERNEL);
+    else
+        on_small_read(file, offset, (off_t)size);
+}
+
+ssize_t postgres_pread(int file, void *to, size_t size, off_t offset) {
+    on_postgres_read(file, offset, size);
+    return syscall(SYS_pread64, file, to, size, offset);
+}
+
+ssize_t postgres_preadv(int file, const struct iovec *parts, int count, off_t offset) {
+    size_t size = 0;
+    for (int i = 0; i < count; i++) size += parts[i].iov_len;
+    on_postgres_read(file, offset, size);
+    return preadv64(file, parts, count, offset);
 }
 #endif

@@ -86,30 +86,76 @@ def test_only_the_polls_of_innodbs_recovery_are_shorter(tmp_path):
 
 _PRINT_HINTS = b"""
 #include <stdio.h>
-int posix_fadvise(int file, long at, long size, int advice) { return printf("%d:%ld ", advice, at / 16384) < 0; }
+int posix_fadvise(int file, long at, long size, int advice) {
+    return printf("%d:%ld:%ld ", advice, at / 8192, (at + size) / 8192) < 0;
+}
 """
 
-_READ_PAGES = """
+_READ_BLOCKS = """
 import ctypes, os, sys
 libc, long = ctypes.CDLL(None), ctypes.c_long
-file, buffer = libc.open64(sys.argv[1].encode(), os.O_CREAT | os.O_RDWR, 0o600), ctypes.create_string_buffer(16384)
-for page in sys.argv[2:]:
-    libc.pread64(file, buffer, long(16384), long(16384 * int(page)))
+suffix, buffer = "64" * sys.argv[1].endswith(".ibd"), ctypes.create_string_buffer(1 << 20)
+file = libc["open" + suffix](sys.argv[1].encode(), os.O_CREAT | os.O_RDWR, 0o600)
+os.write(file, content := os.urandom(1 << 20))
+for first, count in eval(sys.argv[2]):
+    at, size = 8192 * first, 8192 * count
+    if count == 4:
+        part = (long * 2)(ctypes.addressof(buffer), size)
+        assert libc.preadv(file, part, 1, long(at)) == size
+    else:
+        assert libc["pread" + suffix](file, buffer, long(size), long(at)) == size
+    assert buffer[:size] == content[at : at + size]
 """
 
+_RANDOM, _NORMAL = f"{os.POSIX_FADV_RANDOM}:0:0", f"{os.POSIX_FADV_NORMAL}:0:0"
 
-@pytest.mark.skipif(lacks("cc") or platform.libc_ver()[0] != "glibc", reason="needs cc and glibc")
-def test_a_table_of_mysql_is_read_ahead_only_in_a_scan(tmp_path):
+
+def _ahead(first, end):
+    return f"{os.POSIX_FADV_WILLNEED}:{first}:{end}"
+
+
+@pytest.fixture
+def hints(tmp_path):
+    """Returns the hints that these reads of a file cause. A read is its first block of 8 KiB, and their number."""
+    if lacks("cc") or platform.libc_ver()[0] != "glibc":
+        pytest.skip("needs cc and glibc")
     printing = tmp_path / "printing.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", printing], input=_PRINT_HINTS, check=True)
 
-    def hints(name, pages):
-        return _output(
-            sys.executable, "-Sc", _READ_PAGES, tmp_path / name, *map(str, pages), preload=printing
+    def run(name, reads):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        found = _output(
+            sys.executable, "-Sc", _READ_BLOCKS, name, repr(reads), preload=printing, cwd=tmp_path
         )
+        assert (tmp_path / name).stat().st_mode & 0o777 == 0o600
+        return found
 
-    random, ahead = f"{os.POSIX_FADV_RANDOM}:0", [f"{os.POSIX_FADV_WILLNEED}:{page}" for page in (15, 23, 31)]
-    assert hints("t.ibd", [10, 11, 12, 50, 51, 52, 20, 21]) == [random]
-    assert hints("t.ibd", range(10, 18)) == [random, *ahead]
-    assert hints("16384", range(10, 18)) == []
-    assert (tmp_path / "t.ibd").stat().st_mode & 0o777 == 0o600
+    return run
+
+
+def test_a_table_of_mysql_is_read_ahead_only_in_a_scan(hints):
+    assert hints("t.ibd", [(block, 2) for block in (10, 12, 14, 50, 52, 54, 20, 22)]) == [_RANDOM]
+    assert hints("t.ibd", [(block, 2) for block in range(10, 24, 2)]) == [
+        _RANDOM,
+        _ahead(20, 44),
+        _ahead(36, 44),
+    ]
+
+
+@pytest.mark.parametrize("name", ["base/5/16384", "base/5/16384.1", "pg_tblspc/16400/PG_17/5/16401"])
+def test_a_table_of_postgres_is_read_ahead_only_in_a_scan(hints, name):
+    assert hints(name, [(block, 1) for block in (10, 11, 12, 50, 51, 52, 20, 21)]) == [_RANDOM]
+    assert hints(name, [(block, 1) for block in range(10, 19)]) == [_RANDOM, _ahead(15, 27), _ahead(27, 36)]
+
+
+@pytest.mark.parametrize("blocks", [4, 16])
+def test_the_kernel_reads_ahead_of_the_large_reads_of_postgres(hints, blocks):
+    reads = [(0, 1), (1, blocks), (1 + blocks, blocks), (90, 1)]
+    assert hints("base/5/16384", reads) == [_RANDOM, _NORMAL, _RANDOM]
+
+
+@pytest.mark.parametrize(
+    "name", ["mysql.ibd", "base/5/1259", "base/pgsql_tmp/pgsql_tmp99999.0", "pg_wal/000100000"]
+)
+def test_other_files_get_no_hints(hints, name):
+    assert hints(name, [(block, 1) for block in range(10, 20)]) == []

@@ -15,9 +15,9 @@ def test_a_file_that_is_read_in_order_misses_only_at_first() -> None:
     for offset in range(0, 64 * MIB, 128 * KIB):
         part = ahead.on_read(FILE, offset, 128 * KIB, missed=offset >= fetched)
         if part is not None:
-            assert offset == 256 * KIB or part.offset == fetched
+            assert offset == 640 * KIB or part.offset == fetched
             fetched, requests = part.offset + part.size, requests + 1
-        if offset >= 256 * KIB:
+        if offset >= 640 * KIB:
             assert fetched - offset >= min(AHEAD_BYTES_MAX, max(PART_BYTES, offset)) - PART_BYTES // 2
     assert requests <= 64 + AHEAD_BYTES_MAX // PART_BYTES
 
@@ -51,9 +51,13 @@ def test_cached_data_is_not_read_ahead() -> None:
 
 def test_a_part_is_read_ahead_however_small_the_cache_is() -> None:
     ahead = ReadAhead(0)
-    assert ahead.on_read(FILE, 0, 8 * KIB, missed=True) is None
-    assert ahead.on_read(FILE, 8 * KIB, 8 * KIB, missed=True) is None
-    assert ahead.on_read(FILE, 16 * KIB, 8 * KIB, missed=True) == (24 * KIB, PART_BYTES)
+    parts = [ahead.on_read(FILE, place, 8 * KIB, missed=True) for place in range(0, 528 * KIB, 8 * KIB)]
+    assert parts[-1] == (528 * KIB, PART_BYTES)
+
+
+def test_a_short_range_is_not_a_scan() -> None:
+    ahead = ReadAhead(CACHE_BYTES)
+    assert not any(ahead.on_read(FILE, place, 8 * KIB, missed=True) for place in range(0, 400 * KIB, 8 * KIB))
 
 
 def test_reads_by_key_in_a_small_table_are_not_a_scan() -> None:
