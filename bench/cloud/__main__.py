@@ -169,8 +169,8 @@ def prepare(sides: Sequence[CloudSide], scale: int) -> None:
 
 
 def age(sides: Sequence[CloudSide], options: argparse.Namespace) -> None:
-    """Run the first load at full speed, and without faults, until every side is in a steady state."""
-    changes = {"minutes": options.age, "rate": 0, "lose_machine": False, "slow_disk": False}
+    """Run the usual load at full speed, and without faults, until every side is in a steady state."""
+    changes = {"load": "usual", "minutes": options.age, "rate": 0, "lose_machine": False, "slow_disk": False}
     ageing, level = argparse.Namespace(**vars(options) | changes), set[CloudSide]()
 
     def follow(side: CloudSide) -> None:
