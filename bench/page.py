@@ -44,6 +44,7 @@ _ONE_MACHINE: Final = (
     Figure("MySQL write-only, small", "mysql", "write-only, 16", _MYSQL),
 )
 _CLOUD_COLUMNS: Final = ("Database", "Memory, MiB", "tps (range)", "Ratio", "p99, ms (range)", "Lag p95, s")
+_CLOUD_DETAILS: Final = ("Disk reads", "Between zones, KiB", "Cores busy")
 _NOTE: Final = re.compile(r"^- (?!Command:|Measured:|Machine:)(?:Deviation: )?(.+)$", re.MULTILINE)
 _NAMES_MAX: Final = 4
 
@@ -64,20 +65,25 @@ def one_machine(results: Results) -> tuple[str, list[Bar]]:
     return table.compact() if bars else "", bars
 
 
-def three_machines(results: Results) -> str:
-    """Return the table of the runs of bench/cloud/, PostgreSQL's first."""
-    table, notes = TextTable(("Run", *_CLOUD_COLUMNS, "Cores busy")), ""
-    for name in sorted(results, key=lambda each: ("mysql" in each, each)):
+def three_machines(results: Results) -> tuple[str, list[Bar]]:
+    """Return the table and the bars of the runs of bench/cloud/. PostgreSQL with its default readers comes first."""
+    table, notes, bars = TextTable(("Run", *_CLOUD_COLUMNS, *_CLOUD_DETAILS)), "", []
+    for name in sorted(results, key=lambda each: ("mysql" in each, "readers" not in each, each)):
         for run in rows_of(results[name], "Conditions"):
             load = run["Conditions"].replace("oltp_read_write", "MySQL read-write")
+            load = load[0].upper() + load[1:]
             sides, details = rows_of(results[name], "Database"), rows_of(results[name], "Second half")
             title = f"{load}; {run['Minutes']} min, {run['Requests per second of a disk']} requests/s"
             for side, detail in zip(sides, details, strict=True):
                 cells = (side.get(column, "") for column in _CLOUD_COLUMNS)
-                table.add(title if side is sides[0] else "", *cells, detail["Cores busy"])
+                table.add(title if side is sides[0] else "", *cells, *(detail[it] for it in _CLOUD_DETAILS))
+            label = sides[-1]["Database"].replace("Sixfold", load)
+            bars.append(
+                Bar(label, _number(sides[-1]["Ratio"]), f"against {sides[0]['Database'].partition(', ')[2]}")
+            )
             if "slow disk" in load:
                 notes += _slow_disk_note(sides)
-    return table.compact() + notes if table.rows else ""
+    return table.compact() + notes if bars else "", bars
 
 
 def _slow_disk_note(sides: list[dict[str, str]]) -> str:
@@ -108,9 +114,14 @@ def with_section(page: str, name: str, text: str) -> str:
 
 
 def generated(results: Results) -> dict[Path, str]:
-    """Return the contents of the page and of the chart. Runs on three machines are no steady state, so it omits them."""
-    cloud, (local, bars) = three_machines(results), one_machine(results)
+    """Return the contents of the page and of the chart."""
+    (cloud, cloud_bars), (local, bars) = three_machines(results), one_machine(results)
     panels = (
+        Panel(
+            "Three machines, limited by their disks",
+            "The machines and disks are simulated. The tables are aged, and exceed the memory. One run each.",
+            cloud_bars,
+        ),
         Panel(
             "One machine, limited by CPU",
             "All processes share the cores and one disk, without a memory limit. Busy tables exceed the buffers; small ones fit.",

@@ -476,9 +476,10 @@ def _cloud_result(*words):
 
 
 def test_the_page_has_each_run_on_three_machines():
-    text = page.three_machines(_cloud_result() | _cloud_result("--rate=50", "--slow-disk"))
+    text, bars = page.three_machines(_cloud_result() | _cloud_result("--rate=50", "--slow-disk"))
     assert "| Sixfold, no reader | 512 | 300 (300 to 300) | 3.00 |" in text
     assert "1.50 (Sixfold, no reader)" in text
+    assert bars[0][:2] == ("TPC-B, no reader", 3.0)
 
 
 def test_a_comparison_without_a_result_is_left_out():
