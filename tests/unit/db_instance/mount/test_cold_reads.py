@@ -57,7 +57,7 @@ def test_a_flipped_bit_in_the_local_cache_is_read_from_storage(
         os.fsync(files._pages)
         from_storage = mounted.volume.traffic()[0]
         assert _read(table, advice) == _CONTENT
-        assert local.hits >= 2 * MIB // PAGE_SIZE_BYTES
+        assert local.hits >= 0.9 * len(_CONTENT) / PAGE_SIZE_BYTES  # the last few pages are still in memory
         assert mounted.volume.traffic()[0] == from_storage
 
         at = os.fstat(files._pages).st_size - MIB
