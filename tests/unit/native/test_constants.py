@@ -119,7 +119,7 @@ _BY_FILES = {
     },
     "preload/*.c": {
         "OTHER_USER_HOST": int(ip_address(OTHER_USER_HOST)),
-        "TABLE_PAGE_BYTES": file_names._PAGE_BYTES,
+        "SMALL_READ_BYTES": file_names._PAGE_BYTES,
         f'__builtin_strcmp(VOLUME, "{paths.VOLUME}")': 0,
     },
 }
