@@ -149,7 +149,8 @@ async def test_a_mysql_writer_writes_checkpoints_on_request_and_after_much_redo(
             return int(row["Value"])
 
         async def insert() -> int:
-            await session.query("INSERT INTO main.t VALUES (repeat(random_bytes(1000), 3000))")
+            # A late flush for the last checkpoint may cover 2 MiB of this (innodb_log_recent_closed_size).
+            await session.query("INSERT INTO main.t VALUES (repeat(random_bytes(1000), 5000))")
             inserted = await lsn("current")
             assert await lsn("checkpoint") < inserted - 2_000_000
             return inserted
