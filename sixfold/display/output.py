@@ -15,6 +15,7 @@ from rich.text import Text
 
 from operations.errors import CommandFailed
 from operations.reporting import set_listener
+from sixfold.display.split_table import SplitTable
 from sixfold.display.terminal import Terminal
 
 console: Final = Console(highlight=False)
@@ -82,7 +83,7 @@ def on_interrupt(message: str) -> Iterator[None]:
 
 
 def new_table(*headings: str) -> Table:
-    return Table(*headings, box=box.SIMPLE_HEAD)
+    return SplitTable(*headings, box=box.SIMPLE_HEAD)
 
 
 def size_text(size: int) -> str:
