@@ -2,7 +2,7 @@
 
 from typing import Final
 
-VERSION: Final = "0.2.0.dev6"
+VERSION: Final = "0.2.0.dev7"
 
 OLDER: Final = "older"
 """Stands for the version of a machine whose release reports none."""
@@ -21,3 +21,5 @@ BEFORE_FORMAT_12: Final = (*BEFORE_FORMAT_11, "0.2.0.dev3")
 BEFORE_FORMAT_13: Final = (*BEFORE_FORMAT_12, "0.2.0.dev4")
 
 BEFORE_FORMAT_14: Final = (*BEFORE_FORMAT_13, "0.2.0.dev5")
+
+BEFORE_FORMAT_15: Final = (*BEFORE_FORMAT_14, "0.2.0.dev6")

@@ -12,6 +12,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from cluster.versions import BEFORE_FORMAT_13, PREVIOUS
+from control_plane.metadata.new_fields import SINCE_FORMAT_15
 from control_plane.state.access_tokens import AccessToken
 from control_plane.state.audit_entries import AuditEntry
 from control_plane.state.legacy_records import NEW_FIELDS, to_format_8
@@ -55,6 +56,7 @@ _SINCE_FORMAT_11: Final[list[tuple[type, str]]] = [
     (Machine, "no_reader"),
     # Format 14
     (ClusterSpec, "faults"),
+    *SINCE_FORMAT_15,
 ]
 """The class and the name of each field that format 10 lacks. A rule that sets one checks the machines' versions first."""
 

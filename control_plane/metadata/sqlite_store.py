@@ -17,8 +17,8 @@ from control_plane.metadata.store import Conflict
 from control_plane.state.state import State
 from volume.errors import UnknownFormat, VolumeBusy
 
-FORMAT: Final = 14
-"""Format 13 always has six copies, and no faults.
+FORMAT: Final = 15
+"""Format 14 lacks the fields that new_fields.py lists. Format 13 also always has six copies, and no faults.
 
 Format 10 lacks the fields that encoding.py lists. Format 9 also has no operations, and no schedules for clones.
 

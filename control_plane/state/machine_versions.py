@@ -7,7 +7,14 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from cluster.versions import BEFORE_FORMAT_11, BEFORE_FORMAT_12, BEFORE_FORMAT_13, BEFORE_FORMAT_14, OLDER
+from cluster.versions import (
+    BEFORE_FORMAT_11,
+    BEFORE_FORMAT_12,
+    BEFORE_FORMAT_13,
+    BEFORE_FORMAT_14,
+    BEFORE_FORMAT_15,
+    OLDER,
+)
 from control_plane.state.state import State
 from volume.errors import OlderRelease
 
@@ -34,3 +41,4 @@ check_format_11: Final = partial(_check_none_runs, BEFORE_FORMAT_11)
 check_format_12: Final = partial(_check_none_runs, BEFORE_FORMAT_12)
 check_format_13: Final = partial(_check_none_runs, BEFORE_FORMAT_13)
 check_format_14: Final = partial(_check_none_runs, BEFORE_FORMAT_14)
+check_format_15: Final = partial(_check_none_runs, BEFORE_FORMAT_15)

@@ -1,0 +1,9 @@
+"""The fields of the metadata that the previous release rejects.
+
+They are not stored while they have their defaults. A rule that sets one checks the machines' versions first.
+"""
+
+from typing import Final
+
+SINCE_FORMAT_15: Final[list[tuple[type, str]]] = []
+"""The class and the name of each field."""
