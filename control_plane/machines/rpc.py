@@ -7,7 +7,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Final
 
-from cluster.versions import BEFORE_FORMAT_12, OLDER, PREVIOUS, VERSION
+from cluster.versions import BEFORE_FORMAT_12, PREVIOUS, VERSION, check_peer
 from control_plane.machines import join_rules, rotation_rules
 from control_plane.machines.address_conflicts import AddressConflicts
 from control_plane.machines.process_rules import release
@@ -87,8 +87,7 @@ class MachineHandlers:
 
     async def join(self, request: pb.JoinRequest) -> pb.JoinReply:
         _, folder = self._registry_and_directory()
-        if not request.version:
-            raise InvalidRequest(f"this machine runs an older release of Sixfold: install {VERSION} on it")
+        check_peer("this machine", request.version)
         reply = pb.JoinReply()
 
         def admit(state: State) -> State:
@@ -134,9 +133,10 @@ class MachineHandlers:
             )
         machine = (await self._metadata.state()).machine(name)
         if not machine.removed:
+            if machine.version != request.version:  # also one that is refused, so that `status` shows it
+                await self._metadata.change(record_version, name, request.version)
+            check_peer(name, request.version)
             machine_registry.note(request)
-            if machine.version != (version := request.version or OLDER):
-                await self._metadata.change(record_version, name, version)
         if request.fresh or not machine.arrived:
             async with machine_registry.placement_lock:
                 await self._metadata.change(lambda state: release(join_rules.arrive(state, name), name))
