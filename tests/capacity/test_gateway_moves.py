@@ -261,6 +261,7 @@ def test_a_statement_that_no_longer_fits_fails_only_when_it_is_used(cluster):
     cluster.direct("CREATE TABLE grows (a int)")
     with cluster.session() as session:
         session.execute("SELECT * FROM grows", prepare=True)
+        _fail_over(cluster)  # so the gateway knows its columns
         cluster.direct("ALTER TABLE grows ADD b int")
         _fail_over(cluster)
         assert value(session, "SELECT 1") == 1
@@ -280,6 +281,18 @@ async def test_a_driver_prepares_a_stale_statement_again(cluster):
     cluster.direct("ALTER TABLE widens ADD b int DEFAULT 2")
     _fail_over(cluster)
     assert tuple(await session.fetchrow("SELECT * FROM widens")) == (1, 2)
+    await session.close()
+
+
+async def test_columns_that_have_changed_places_keep_their_values(cluster):
+    cluster.direct("CREATE TABLE accounts AS SELECT 10 AS debit, 999 AS credit")
+    session = await asyncpg.connect(
+        host="127.0.0.1", port=cluster.gateway_port, user="sixfold", database="main"
+    )
+    before = dict(await session.fetchrow("TABLE accounts"))
+    _fail_over(cluster)  # so the gateway knows its columns
+    cluster.direct("ALTER TABLE accounts DROP debit, ADD debit int DEFAULT 10")
+    assert dict(await session.fetchrow("TABLE accounts")) == before
     await session.close()
 
 

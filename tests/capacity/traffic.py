@@ -131,8 +131,11 @@ def _fetch(portal=b"", rows=0):
 POSTGRES_SCHEMA = """
 DROP SCHEMA public CASCADE; CREATE SCHEMA public;
 CREATE TABLE grows AS SELECT 1 AS a; CREATE TABLE goes AS SELECT 1 AS a; CREATE TABLE stays AS SELECT 1 AS a;
-CREATE TABLE shrinks AS SELECT 1 AS a, 2 AS b; CREATE TABLE copied (a int); CREATE SEQUENCE one; CREATE SEQUENCE two
+CREATE TABLE shrinks AS SELECT 1 AS a, 2 AS b; CREATE TABLE copied (a int); CREATE SEQUENCE one; CREATE SEQUENCE two;
+CREATE TABLE accounts AS SELECT 10 AS debit, 999 AS credit; CREATE TABLE narrow (a numeric(5, 1), b int)
 """
+
+_LITERALS = r"SELECT timestamptz '01/02/2020 00:00', 'a\tb'"
 
 POSTGRES_CASES = {
     "unnamed statement": Case([parse(b"", b"SELECT 8") + SYNC], [_use() + SYNC, _use() + SYNC]),
@@ -184,6 +187,27 @@ POSTGRES_CASES = {
         ["SELECT 1", "EXECUTE p", _use(b"s") + SYNC, "DEALLOCATE p", "PREPARE p AS TABLE grows", "EXECUTE p"],
         "ALTER TABLE grows ADD b int",
     ),
+    "columns of one type change places": Case(
+        [
+            "PREPARE p AS TABLE accounts",
+            parse(b"s", b"TABLE accounts") + parse(b"", b"TABLE accounts") + SYNC,
+        ],
+        [_use() + SYNC, _use(b"s") + SYNC, "EXECUTE p"],
+        "ALTER TABLE accounts DROP debit, ADD debit int DEFAULT 10",
+    ),
+    "a column gets another scale": Case(
+        ["PREPARE p AS SELECT a FROM narrow"], ["EXECUTE p"], "ALTER TABLE narrow ALTER a TYPE numeric(5, 2)"
+    ),
+    "settings change the meaning of literals": Case(
+        [
+            "SET TIME ZONE 'Asia/Tokyo'; SET DateStyle = DMY; SET standard_conforming_strings = off",
+            f"PREPARE p AS {_LITERALS}",
+            parse(b"s", _LITERALS.encode()) + SYNC,
+            "RESET ALL",
+            parse(b"t", _LITERALS.encode()) + SYNC,
+        ],
+        ["EXECUTE p", _use(b"s") + SYNC, _use(b"t") + SYNC],
+    ),
     "a table is dropped": Case(
         [parse(b"g", b"SELECT * FROM goes") + parse(b"s", b"SELECT * FROM stays") + SYNC],
         [_use(b"s") + SYNC, "BEGIN", _use(b"g") + SYNC, "SELECT 1", "ROLLBACK", "DEALLOCATE g"],
@@ -217,6 +241,9 @@ def _execute(id):
 
 
 _COUNTS = "SELECT ROW_COUNT(), FOUND_ROWS(), LAST_INSERT_ID()"
+_DEPENDENT = (
+    "SELECT 1 / 3, MONTHNAME('2020-03-01'), WEEK('2021-01-01'), TIMESTAMP '2020-01-01 00:00:00+00:00'"
+)
 _TRANSACTION = (
     "SELECT isolation_level, access_mode FROM performance_schema.events_transactions_current"
     " WHERE thread_id = ps_current_thread_id()"
@@ -227,6 +254,7 @@ DROP DATABASE main; CREATE DATABASE main; USE main; DROP DATABASE IF EXISTS othe
 CREATE TABLE three (a int PRIMARY KEY); INSERT INTO three VALUES (1), (2), (3);
 CREATE TABLE other.three (a int PRIMARY KEY); INSERT INTO other.three VALUES (7);
 CREATE TABLE grows AS SELECT 1 AS a; CREATE TABLE goes AS SELECT 1 AS a; CREATE TABLE returns AS SELECT 1 AS a;
+CREATE TABLE accounts AS SELECT 10 AS debit, 999 AS credit;
 CREATE TABLE one (id serial); CREATE TABLE many (id serial); CREATE TABLE more (id serial); CREATE TABLE forced (id serial)
 """
 
@@ -285,6 +313,23 @@ MYSQL_CASES = {
             _prepare("SELECT DATABASE()"),
         ],
         [_execute(1), _execute(2), _execute(3)],
+    ),
+    "variables that a prepare reads": Case(
+        [
+            "SET div_precision_increment = 9, lc_time_names = de_DE, default_week_format = 3, time_zone = '+09:00'",
+            _prepare(_DEPENDENT),
+            "SET lc_time_names = fr_FR, time_zone = DEFAULT",
+            _prepare(_DEPENDENT),
+        ],
+        [_execute(1), _execute(2)],
+    ),
+    "types of user variables": Case(
+        ["SET @big = 9007199254740993", _prepare("SELECT @big, @big + 0")], [_execute(1)]
+    ),
+    "columns of one type change places": Case(
+        [_prepare("TABLE accounts"), _execute(1)],
+        [_execute(1)],
+        "ALTER TABLE accounts MODIFY credit int FIRST",
     ),
     "a column is added": Case(
         [_prepare("SELECT * FROM grows"), _execute(1)],

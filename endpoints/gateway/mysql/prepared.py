@@ -12,6 +12,18 @@ _NULLS_AT: Final = 10
 _NAMED_MAX: Final = 100
 _KEPT_BYTES_MAX: Final = 8 << 20
 
+CONTEXT_VARIABLES: Final = (
+    b"sql_mode",
+    b"character_set_client",
+    b"collation_connection",
+    b"time_zone",
+    b"lc_time_names",
+    b"div_precision_increment",
+    b"default_week_format",
+    b"group_concat_max_len",
+)
+"""The variables that MySQL reads while it prepares a statement."""
+
 
 class TextContext(NamedTuple):
     """The settings that determine how a statement is parsed.
@@ -20,9 +32,8 @@ class TextContext(NamedTuple):
     """
 
     schema: bytes
-    sql_mode: bytes
-    character_set: bytes
-    collation: bytes
+    values: tuple[bytes, ...]
+    """The values of CONTEXT_VARIABLES."""
 
 
 @dataclass(slots=True)

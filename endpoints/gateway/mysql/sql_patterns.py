@@ -6,6 +6,8 @@ The patterns expect the output of `without_comments`.
 import re
 from typing import Final
 
+from endpoints.gateway.mysql.prepared import CONTEXT_VARIABLES
+
 _FLAGS: Final = re.IGNORECASE | re.DOTALL
 _NAME: Final = rb"""(?:'[^'\\]*'|"[^"\\]*"|`[^`]*`|[\w.$%-]+)"""
 
@@ -38,10 +40,11 @@ CREATE_TABLE: Final = re.compile(rb"\s*CREATE\s+TABLE\s", _FLAGS)
 PREPARE: Final = re.compile(rb"\s*PREPARE\s+(\w+)\s+FROM\s+(?:'[^'\\]*+')++[\s;]*\Z", _FLAGS)
 """A single PREPARE whose statement text is a literal."""
 
-_MENTIONS_CONTEXT: Final = re.compile(rb"use|execute|drop|names|sql_mode|char|collation_")
-_CHANGES_CONTEXT: Final = re.compile(rb"(?:^|;)\s*+(?:use\b|execute\b|drop\s+(?:database|schema))")
+_VARIABLES: Final = b"|".join((b"names|char|collation_", *CONTEXT_VARIABLES))
+_MENTIONS_CONTEXT: Final = re.compile(b"use|execute|call|drop|" + _VARIABLES)
+_CHANGES_CONTEXT: Final = re.compile(rb"(?:^|;)\s*+(?:use\b|execute\b|call\b|drop\s+(?:database|schema))")
 _SETS: Final = re.compile(rb"(?:^|;)\s*+set\b")
-_CONTEXT_VARIABLES: Final = re.compile(rb"names|sql_mode|char|collation_")
+_CONTEXT_VARIABLES: Final = re.compile(_VARIABLES)
 EXECUTE: Final = re.compile(rb"\s*EXECUTE\b", _FLAGS)
 
 _FIRST_STATEMENT: Final = rb"""(?!\s*(?:CREATE|ALTER)\b)(?:[^;'"`]|%b)*?""" % _QUOTED
@@ -73,10 +76,9 @@ def without_comments(text: bytes) -> bytes:
 
 
 def may_change_context(text: bytes) -> bool:
-    """Return False if the query cannot change the schema, sql_mode or the character set.
+    """Return False if the query cannot change the schema or one of CONTEXT_VARIABLES.
 
-    Stored programs restore these when they return. With a backslash, the end of a string depends on sql_mode,
-    so an apparent comment may not be one.
+    With a backslash, the end of a string depends on sql_mode, so an apparent comment may not be one.
     """
     if not _MENTIONS_CONTEXT.search(lowered := text.lower()):
         return False

@@ -16,7 +16,13 @@ from clients.mysql_gateway import inspect_session
 from cluster.engine import SessionDetails
 from endpoints.gateway.mysql.diagnostics import COUNTS, RowCounts
 from endpoints.gateway.mysql.packets import Command, Refused
-from endpoints.gateway.mysql.prepared import PreparedStatement, PreparedStatements, TextContext, id_in
+from endpoints.gateway.mysql.prepared import (
+    CONTEXT_VARIABLES,
+    PreparedStatement,
+    PreparedStatements,
+    TextContext,
+    id_in,
+)
 from endpoints.gateway.mysql.responses import Cell
 from endpoints.gateway.mysql.server_connection import ServerConnection
 from runtime.rpc.transport import Transport
@@ -53,9 +59,9 @@ class MysqlState(NamedTuple):
 
 async def context_of(server: ServerConnection) -> tuple[TextContext, RowCounts]:
     """Return the session's context, and the row counts that this query overwrites."""
-    names = b"DATABASE()", b"@@sql_mode", b"@@character_set_client", b"@@collation_connection"
-    affected, found, *context = await server.values(*COUNTS, *names)
-    return TextContext(*context), RowCounts(int(affected), int(found))
+    variables = (b"@@" + each for each in CONTEXT_VARIABLES)
+    affected, found, schema, *values = await server.values(*COUNTS, b"DATABASE()", *variables)
+    return TextContext(schema, tuple(values)), RowCounts(int(affected), int(found))
 
 
 async def inspect(
@@ -142,10 +148,10 @@ async def restore(server: ServerConnection, state: MysqlState, statements: Prepa
     await server.run(Command.QUERY, b"SET NAMES utf8mb4")
     if [role] != await server.values(b"CURRENT_ROLE()"):
         await server.run(Command.QUERY, b"SET ROLE %b" % role)
+    for assignment in state.assignments:  # first, because PREPARE reads the types of user variables
+        await server.run(Command.QUERY, b"SET " + assignment)
     await _prepare_again(server, statements)
     await _use(server, schema)
-    for assignment in state.assignments:
-        await server.run(Command.QUERY, b"SET " + assignment)
     await _set_variables(server, json.loads(state.variables))
     if tuple(await server.values(*_IDENTITY)) != state.identity:
         raise CannotMove("another account, role or schema")
@@ -170,8 +176,9 @@ async def _prepare_again(server: ServerConnection, statements: PreparedStatement
             if context != each.context:
                 context = None
                 await _use(server, each.context.schema)
-                settings = b"SET sql_mode = '%b', character_set_client = '%b', collation_connection = '%b'"
-                await server.run(Command.QUERY, settings % each.context[1:])
+                values = zip(CONTEXT_VARIABLES, each.context.values, strict=True)
+                settings = (b"%b = %b" % (it, _literal("", value.decode()).encode()) for it, value in values)
+                await server.run(Command.QUERY, b"SET " + b", ".join(settings))
                 context = each.context
             await prepare(server, each)
 

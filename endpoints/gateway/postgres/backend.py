@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from cluster.routing.endpoint import Target
@@ -15,26 +16,29 @@ from endpoints.gateway.postgres.login import (
     read_message,
     record_parameter,
 )
-from endpoints.gateway.postgres.messages import SYNC, Startup, fatal, field, first_value
+from endpoints.gateway.postgres.messages import Startup, fatal, field, first_value
+from endpoints.gateway.postgres.prepared import (
+    Prepared,
+    describe_query,
+    description_in,
+    placeholder_for,
+    prepare_query,
+    unnamed_of,
+)
 from endpoints.gateway.postgres.protocol_state import SHUTDOWNS, TOO_LARGE, ProtocolState
+from endpoints.gateway.postgres.queries import InternalQuery
 from endpoints.gateway.postgres.shared_state import SharedState
 from endpoints.gateway.postgres.sql_hints import READS_SEQUENCES
 from endpoints.gateway.postgres.state import (
-    InternalQuery,
-    Prepared,
     SessionState,
     capture_query,
-    is_placeholder,
-    placeholder_for,
-    prepare_query,
     restore_query,
     sequences_query,
-    stale_among,
     state_of,
-    statements_of,
-    statements_query,
 )
 
+_CAPTURE_LOCK_TIMEOUT: Final = b"20ms"
+"""A capture must not make the session wait for a migration."""
 _RETRY_S: Final = 0.05
 _FULL_S: Final = 5.0
 """How long a new client waits for idle sessions to release a connection slot."""
@@ -45,6 +49,8 @@ class QueryResult(NamedTuple):
 
     value: bytes
     error: bytes
+    descriptions: list[bytes]
+    """For each request, the statement that it has described; empty if it has not."""
 
 
 class Backend:
@@ -83,6 +89,8 @@ class Backend:
         """The volume that the session has used."""
         self._last_state = SessionState()
         """The last captured state. Its sequences include those of earlier servers."""
+        self._unnamed: Prepared | None = None
+        """The unnamed statement at the last capture."""
 
     async def attach(self, who: str, *, is_first: bool) -> LoginResult | None:
         """Log in at the writer, and restore the captured state. Return None if the session must be passed
@@ -142,6 +150,8 @@ class Backend:
             return None
         if (login_result := await self._login.enter(self.connection, writer)) is not None:
             self.key, self._parameters = login_result.key, login_result.parameters
+            for each in self._parameters.values():
+                self.exchange.note_parameter(each)
             if not is_first:
                 await self._restore()
             self._parameters = {}
@@ -159,24 +169,37 @@ class Backend:
         assert state is not None
         if query := restore_query(state):
             await self._query_or_close(query)
-        await self._prepare(state.statements)
-        if self.exchange.unnamed:  # if this fails, its next use fails, too
-            await self._query(InternalQuery(self.exchange.unnamed + SYNC, 1))
+        self.exchange.has_placeholders = False
+        unnamed = [self._unnamed] if self._unnamed and self.exchange.unnamed else []
+        await self._prepare([*state.statements, *unnamed])
         self._client.write(b"".join(self._parameters.values()))
         self.sequences_pending = self.exchange.lacks_sequences = bool(state.sequences)
 
     async def _prepare(self, statements: Sequence[Prepared]) -> None:
         """Prepare the statements, and placeholders for the stale ones. Raises OSError and SessionRefused."""
-        stale, errors = [], {}
-        if statements:
-            if (await self._query(prepare_query(statements))).error:
-                errors = {each.name: (await self._query(prepare_query([each]))).error for each in statements}
-            stale = stale_among(statements, statements_of(await self._query_or_close(statements_query())))
+        errors = {}
+        if statements and (await self._query(prepare_query(statements))).error:
+            errors = {each.name: (await self._query(prepare_query([each]))).error for each in statements}
+        found = await self._describe(statements, lock_timeout=b"0")
+        stale = [
+            it
+            for it in statements
+            if errors.get(it.name)
+            or (it.name in found and (not it.description or it.description != found[it.name]))
+        ]
         if stale:
             await self._query_or_close(
                 prepare_query(placeholder_for(it, errors.get(it.name, b"")) for it in stale)
             )
-        self.exchange.has_placeholders, self.retries_stale = bool(stale), False
+        self.exchange.has_placeholders |= bool(stale)
+        self.retries_stale = False
+
+    async def _describe(self, statements: Sequence[Prepared], lock_timeout: bytes) -> dict[str, bytes]:
+        """Return the description of each statement that has its own columns, by name."""
+        if not (asked := [each for each in statements if each.has_own_columns]):
+            return {}
+        answer = await self._query(describe_query(asked, lock_timeout))
+        return {each.name: found for each, found in zip(asked, answer.descriptions, strict=False)}
 
     async def _query_or_close(self, query: InternalQuery, what: str = "state") -> bytes:
         """Run one of the gateway's own queries, and close the session if it fails."""
@@ -203,11 +226,37 @@ class Backend:
             return state.pin
         hints.guesses.clear()
         self._forget_discarded()
+        state = replace(state, statements=await self._capture_statements(state.statements))
         self.known = self._last_state = state.after(self._last_state)
         if self.retries_stale:
-            names = {each.name for each in state.statements if is_placeholder(each)}
+            names = {each.name for each in state.statements if each.is_placeholder}
             await self._prepare([each for each in self.known.statements if each.name in names])
         return ""
+
+    async def _capture_statements(self, listed: Sequence[Prepared]) -> tuple[Prepared, ...]:
+        """Add each statement's settings and description, and capture the unnamed statement.
+
+        The server describes a statement as it did to the client, or fails if its columns have changed since.
+        """
+        exchange, statements = self.exchange, []
+        earlier = {(each.name, each.text): each for each in self._last_state.statements}
+        for each in listed:
+            name = each.name.encode()
+            if settings := exchange.prepared.get(name.lower() if each.is_sql else name):
+                statements.append(each._replace(settings=settings))
+            else:
+                statements.append(
+                    earlier.get((each.name, each.text), each._replace(settings=exchange.settings))
+                )
+        unnamed = []
+        if exchange.unnamed and b"" in exchange.prepared:
+            unnamed = [unnamed_of(exchange.unnamed, exchange.prepared[b""])]
+        unknown = [each for each in statements if not (each.description or each.is_placeholder)]
+        found = await self._describe(unknown + unnamed, _CAPTURE_LOCK_TIMEOUT)
+        if unnamed:
+            self._unnamed = unnamed[0]._replace(description=found.get("", b""))
+        exchange.prepared.clear()
+        return tuple(it._replace(description=found.get(it.name, it.description)) for it in statements)
 
     async def _state(self) -> SessionState:
         hints = self.exchange.hints
@@ -243,20 +292,25 @@ class Backend:
         """
         connection, value, error, left = self.connection, b"", b"", query.requests
         assert connection is not None
+        descriptions = [b""]
         connection.write(query.messages)
         while left:
             whole = await read_message(connection)
             match whole[:1]:
                 case b"Z":
                     left -= 1
+                    descriptions.append(b"")
+                case b"t" | b"T" | b"n":
+                    descriptions[-1] += description_in(whole)
                 case b"D":
                     value = first_value(whole)
                 case b"A":
                     self._client.write(whole)
                 case b"S":
                     record_parameter(self._parameters, whole)
+                    self.exchange.note_parameter(whole)
                 case b"E" if field(whole, b"V") == b"FATAL" and field(whole, b"C") not in SHUTDOWNS:
                     raise SessionRefused(whole)
                 case b"E":
-                    error = error or whole
-        return QueryResult(value, error)
+                    error, descriptions[-1] = error or whole, b""
+        return QueryResult(value, error, descriptions)

@@ -4,6 +4,7 @@ A *request* ends with Query, Sync or FunctionCall. The server ends each response
 """
 
 from collections import deque
+from collections.abc import Mapping
 from typing import Final
 
 from endpoints.gateway.postgres.messages import (
@@ -17,21 +18,23 @@ from endpoints.gateway.postgres.messages import (
     stops_at,
     whole_messages,
 )
+from endpoints.gateway.postgres.prepared import PARSE_SETTINGS, original_error
 from endpoints.gateway.postgres.sql_hints import SqlHints
-from endpoints.gateway.postgres.state import original_error
 
 _QUERY, _SYNC, _CALL, _PARSE, _BIND, _TERMINATE = b"QSFPBX"
-_READY, _ERROR, _PARSED, _COPY_IN = b"ZE1G"
+_READY, _ERROR, _PARSED, _COPY_IN, _PARAMETER = b"ZE1GS"
 IDLE, IN_TRANSACTION, FAILED = b"ITE"
 _EXTENDED: Final = b"BCDEH"
 _COPYING: Final = b"dcf"
 _KINDS: Final = b"QSFPX" + _EXTENDED + _COPYING
 
-_OF_SERVER: Final = stops_at(b"ZE1G")
+_OF_SERVER: Final = stops_at(b"ZE1GS")
 _OF_CLIENT: Final = passes(_EXTENDED)
 _WITH_BINDS: Final = passes(b"CDEH")
 _COPY_DATA: Final = passes(b"d")
 _unpack: Final = HEAD.unpack_from
+
+_PREPARED_MAX: Final = 4096
 
 SHUTDOWNS: Final = (b"57P01", b"57P02")
 TOO_LARGE: Final = b"?"
@@ -52,6 +55,10 @@ class ProtocolState:
         """The remaining bytes of a large message that is being streamed."""
         self.unnamed = b""
         """The Parse message of the server's unnamed statement."""
+        self.settings: Mapping[str, str] = {}
+        """The session's PARSE_SETTINGS."""
+        self.prepared: dict[bytes, Mapping[str, str]] = {}
+        """The `settings` of each statement that was prepared since the caller cleared this, by name."""
         self.is_finished = False
         """Whether the client or the server has deliberately terminated the session."""
         self.lacks_sequences = False
@@ -61,12 +68,16 @@ class ProtocolState:
         this server.
         """
         self.has_placeholders = False
-        """The server has placeholders for stale prepared statements (state.py)."""
+        """The server has placeholders for stale prepared statements (prepared.py)."""
         self.placeholder_error = 0
         """The size of the next message if it is a placeholder's error. The caller replaces the message, and resets this."""
         self._answered = 0
-        self._parses: deque[tuple[int, bytes | None]] = deque()
-        """Unconfirmed Parse messages, with the number of their request. None for a named statement."""
+        self._parses: deque[tuple[int, bytes, bytes | None]] = deque()
+        """Unconfirmed Parse messages: the number of the request, the name, and the message if it is the unnamed
+        statement's.
+        """
+        self._parsed: set[bytes] = set()
+        """The names that the current request has prepared."""
         self._last_request = _QUERY
         self._streams_text = self._streams_alone = False
         self._stops = _OF_CLIENT
@@ -126,9 +137,9 @@ class ProtocolState:
         elif kind == _PARSE:
             self.is_open = True
             kept = TOO_LARGE if end - at > WHOLE_BYTES_MAX + 1 else data[at:end]
-            is_named = data[at + 5 : at + 6] > b"\0"
-            self._parses.append((self._answered + self.waiting, None if is_named else kept))
-            self._read(data[at + 5 : end].partition(b"\0")[2])
+            name, _, text = data[at + 5 : end].partition(b"\0")
+            self._parses.append((self._answered + self.waiting, name[:63], None if name else kept))
+            self._read(text)
         elif kind in _COPYING:
             return skip(data, end, _COPY_DATA)
         elif kind == _TERMINATE:
@@ -147,7 +158,7 @@ class ProtocolState:
     def _forget_unnamed(self) -> None:
         self.unnamed = b""
         if self._parses:
-            self._parses = deque((request, None) for request, _ in self._parses)
+            self._parses = deque((request, name, None) for request, name, _ in self._parses)
 
     def received(self, data: bytes) -> int:
         """Return how many of the server's bytes to forward now. The caller passes the rest again, unless
@@ -169,6 +180,8 @@ class ProtocolState:
                     self.waiting -= 1
                 if self._parses:
                     self._drop_failed_parses()
+                if self._parsed or self.hints.prepared:
+                    self._note_prepared()
             elif not self._on_received(kind, data[at : at + 1 + length]):
                 break
             at += 1 + length
@@ -178,7 +191,12 @@ class ProtocolState:
     def _on_received(self, kind: int, whole: bytes) -> bool:
         """Track one server message, and return whether to forward it."""
         if kind == _PARSED and self._parses:
-            self.unnamed = self._parses.popleft()[1] or self.unnamed
+            _, name, unnamed = self._parses.popleft()
+            self.unnamed = unnamed or self.unnamed
+            if len(self._parsed) < _PREPARED_MAX or not name:
+                self._parsed.add(name)
+        elif kind == _PARAMETER:
+            self.note_parameter(whole)
         elif kind == _COPY_IN and self._last_request == _SYNC and self.waiting:
             self.waiting, self.is_open = self.waiting - 1, True  # a server ignores Sync during COPY
         elif kind == _ERROR:
@@ -193,9 +211,24 @@ class ProtocolState:
             self.is_finished |= severity == b"FATAL"
         return True
 
+    def note_parameter(self, whole: bytes) -> None:
+        """Track a ParameterStatus message."""
+        name, value, *_ = whole[HEAD.size :].decode(errors="replace").split("\0")
+        if name in PARSE_SETTINGS:
+            self.settings = {**self.settings, name: value}
+
+    def _note_prepared(self) -> None:
+        """Call this at the end of a request, because the server reports changed settings only then."""
+        for name in self._parsed | self.hints.prepared:
+            self.prepared[name] = self.settings
+            if len(self.prepared) > _PREPARED_MAX:  # the oldest named statement is most likely closed
+                del self.prepared[next(filter(None, self.prepared))]
+        self._parsed.clear()
+        self.hints.prepared.clear()
+
     def _drop_failed_parses(self) -> None:
         while self._parses and self._parses[0][0] < self._answered:
-            if self._parses.popleft()[1]:
+            if self._parses.popleft()[2]:
                 self.unnamed = b""
 
 

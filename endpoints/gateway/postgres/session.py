@@ -28,6 +28,7 @@ from endpoints.gateway.postgres.messages import (
     field,
     ready,
 )
+from endpoints.gateway.postgres.prepared import original_error
 from endpoints.gateway.postgres.protocol_state import (
     FAILED,
     IDLE,
@@ -37,7 +38,6 @@ from endpoints.gateway.postgres.protocol_state import (
     replaces_unnamed,
 )
 from endpoints.gateway.postgres.shared_state import SharedState, send_cancel
-from endpoints.gateway.postgres.state import original_error
 from runtime.logs import get_logger
 
 events = get_logger("endpoints")

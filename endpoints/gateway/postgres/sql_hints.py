@@ -15,6 +15,7 @@ _SEEDS: Final = re.compile(
 )
 _MAY_SEED_OR_LOAD: Final = re.compile(rb"\b(?:seed|load)\b")
 _DISCARDS: Final = re.compile(rb"(?:^|;)\s*discard\s+(?:all|sequences)\b")
+_PREPARES: Final = re.compile(rb'\bprepare\s+"?([^\s"(\0]{1,63})')
 READS_SEQUENCES: Final = re.compile(rb"currval|lastval", re.IGNORECASE)
 
 
@@ -35,6 +36,8 @@ class SqlHints:
         self.is_uncapturable = False
         """Whether the session has seeded its random number generator or loaded a library."""
         self.discards_sequences = False
+        self.prepared: set[bytes] = set()
+        """Names that may follow SQL's PREPARE. The caller clears them."""
 
     def read(self, text: bytes) -> None:
         text = text.lower()
@@ -45,6 +48,8 @@ class SqlHints:
             if b"." in text:
                 names = _DOTTED if _COMMENT_IN_SET.search(text) else _SET
                 _add(self.names, names.findall(text.replace(b'"', b"")))
+        if b"prepare" in text:
+            _add(self.prepared, _PREPARES.findall(text))
         if b"discard" in text and _DISCARDS.search(bare_text(text)):
             self.discards_sequences = True
 
