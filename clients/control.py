@@ -78,6 +78,7 @@ def _cluster_route_from(message: pb.ClusterRoute) -> ClusterRoute:
     fields = json_object(message)
     fields["quiet_clients"] = tuple(message.quiet_clients)
     fields["allowed_networks"] = tuple(message.allowed_networks)
+    fields["tls_hosts"] = tuple(message.tls_hosts)
     return ClusterRoute(**fields)
 
 

@@ -140,3 +140,5 @@ class ClusterRoute:
     """The id of the cluster's volume; 0 if it is not known. A backtrack, a failback and a new cluster of this name change it."""
     allowed_networks: tuple[str, ...] = ()
     """If not empty, the endpoints refuse clients from other networks (cluster/routing/networks.py)."""
+    tls_hosts: tuple[str, ...] = ()
+    """The hosts of the endpoints that refuse clients without TLS: those of proxies with RequireTLS."""

@@ -5,5 +5,9 @@ They are not stored while they have their defaults. A rule that sets one checks 
 
 from typing import Final
 
-SINCE_FORMAT_15: Final[list[tuple[type, str]]] = []
+from control_plane.state.models.core import PlacedVolume
+
+SINCE_FORMAT_15: Final[list[tuple[type, str]]] = [
+    (PlacedVolume, "encrypted"),
+]
 """The class and the name of each field."""

@@ -408,6 +408,8 @@ class PlacedVolume:
     """When a writer first opened it. Local caches use this to tell apart volumes that have the same id."""
     restored: RestoreState | None = None
     engine: EngineName = EngineName.POSTGRES
+    encrypted: bool = False
+    """It is encrypted although its deployment is not (runtime/encryption/cluster_key.py). Forks inherit this."""
 
     def __post_init__(self) -> None:
         if not isinstance(self.groups, Placement):
