@@ -7,7 +7,7 @@ from contextlib import nullcontext
 from typing import Final
 
 from cluster.phase import PAUSED_PHASES, Phase, Transition
-from control_plane.clusters.deletion_rules import is_due
+from control_plane.clusters.deletion_rules import is_due, without_outlived_ttl
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
@@ -57,7 +57,7 @@ class ClusterController:
     def _due(self, state: State) -> list[str]:
         now_s = self._clock.now()
         ended = (each.volume.name for each in state.records.values() if each.spec.is_over(now_s))
-        over = {name for name in ended if self._is_due(state, name)}
+        over = {name for name in ended if self._is_due(state, name) or not is_due(state, name, now_s)}
         shrinking = {each.cluster for each in state.instances if each.leaving}
         return [
             name for name in sorted(over | shrinking | self._dirty) if not self._clusters.lock(name).locked()
@@ -72,7 +72,8 @@ class ClusterController:
         if self._machines.is_stopping:
             return
         async with self._clusters.lock(name):
-            if self._is_due(await self._metadata.state(), name):
+            state = await self._metadata.change(without_outlived_ttl, name, self._clock.now())
+            if self._is_due(state, name):
                 await self._clusters.delete_locked(name)
             await self.settle(name)
 

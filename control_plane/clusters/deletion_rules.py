@@ -4,7 +4,7 @@ from cluster.phase import Phase, Transition
 from cluster.security.protection import check_unprotected
 from control_plane.state.clusters import operations
 from control_plane.state.clusters.imports import check_no_import
-from control_plane.state.rules import check_no_regions, transition
+from control_plane.state.rules import change_spec, check_no_regions, transition
 from control_plane.state.state import State
 
 
@@ -21,11 +21,21 @@ def begin_deletion(state: State, name: str) -> State:
 
 
 def is_due(state: State, name: str, now_s: float) -> bool:
-    """Has the deletion started, or the TTL expired? Deletion protection, an import or another region
-    suspends the TTL.
-    """
+    """Has the deletion started, or has the TTL expired while nothing keeps the cluster?"""
     if state.phase(name) is Phase.DELETING:
         return True
+    return state.spec(name).is_over(now_s) and not _is_kept(state, name)
+
+
+def without_outlived_ttl(state: State, name: str, now_s: float) -> State:
+    """Remove a TTL that has expired while the cluster is kept. Otherwise a command that only ends the protection,
+    the import or the last other region would delete the cluster.
+    """
+    if 0 < state.spec(name).expires_s <= now_s and not is_due(state, name, now_s):
+        return change_spec(state, name, expires_s=0.0)
+    return state
+
+
+def _is_kept(state: State, name: str) -> bool:
     spec = state.spec(name)
-    is_kept = spec.deletion_protection or spec.importing or state.region_state(name).others
-    return spec.is_over(now_s) and not is_kept
+    return bool(spec.deletion_protection or spec.importing or state.region_state(name).others)

@@ -11,6 +11,7 @@ from cluster.scheduling.schedules import Schedule, check_schedule
 from cluster.security.passwords import SALT_BYTES
 from cluster.settings.parameters import ClusterParameters, canonical_name, new_admin, validate_settings
 from control_plane.clusters import capacity_rules
+from control_plane.clusters.deletion_rules import without_outlived_ttl
 from control_plane.state import rules
 from control_plane.state.clusters import aurora, cluster_specs
 from control_plane.state.clusters.imports import set_import
@@ -26,6 +27,7 @@ from volume.errors import InvalidRequest
 def change_settings(state: State, request: pb.ChangeClusterRequest, now_s: float) -> State:
     """Apply the settings that the request has, and keep the others. Raises InvalidRequest or RecordChanged."""
     name = request.name
+    state = without_outlived_ttl(state, name, now_s)
     options = _changed_parameters(state.engine_of(name), state.spec(name).options, request)
     state = cluster_specs.set_parameters(state, name, options)
     state = share_admin(aurora.note_password(state, name, request.password), name)

@@ -36,4 +36,6 @@ def test_nothing_deletes_a_protected_cluster(cluster, rds):
     assert not control_port.serving(NAME, 1).deleting
 
     rds.modify_db_cluster(DBClusterIdentifier=NAME, DeletionProtection=False)
+    assert not control_port.find(NAME).expires_s
+    rds.delete_branch(DBClusterIdentifier="main", BranchName="guarded")
     cluster.until(lambda: not control_port.find(NAME))

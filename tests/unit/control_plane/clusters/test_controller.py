@@ -148,8 +148,12 @@ async def test_a_cluster_is_deleted_when_its_ttl_expires_unless_it_is_protected(
         await deployment.ask(DeleteClusterRequest(name="protected"))
     assert deployment.writer("protected")
 
+    assert not (await deployment.clusters())["protected"].expires_s
+
     await deployment.ask(ChangeClusterRequest(name="protected", deletion_protection=False))
-    await until_deleted(deployment, "protected")
+    await deployment.clone("later", ttl_s=2)
+    await until_deleted(deployment, "later")
+    assert deployment.writer("protected")
 
 
 @simulated

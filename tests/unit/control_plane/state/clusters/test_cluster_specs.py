@@ -10,6 +10,7 @@ from backup.restore_plan import RestorePlan
 from cluster.regions import GlobalTopology, PrimaryTerm, RegionState
 from cluster.settings.parameters import Admin, ClusterParameters
 from control_plane.clusters.deletion_rules import begin_deletion, is_due
+from control_plane.clusters.settings import change_settings
 from control_plane.failover.rules import Candidate, Liveness, decide
 from control_plane.machines.loopback import endpoints_at
 from control_plane.metadata.encoding import decode, encode_changes
@@ -21,6 +22,7 @@ from control_plane.state.models.core import ApiRecord, Instance, Origin, Restore
 from control_plane.state.state import State
 from control_plane.state.volumes.backups import properties_of
 from control_plane.volumes.restore_rules import assign_name, begin_restore
+from proto.clusters_pb2 import ChangeClusterRequest
 from volume.errors import InvalidRequest, Protected, RecordChanged
 from volume.timeline import EMPTY_TIMELINE
 
@@ -72,7 +74,9 @@ def test_a_protected_cluster_outlives_its_ttl_and_copies_inherit_neither():
         begin_deletion(state, "dev")
     state = cluster_specs.set_ttl(cloned(state, "dev", "copy"), "copy", 10, 2000)
     assert [is_due(state, *each) for each in (("dev", 2000), ("copy", 2000), ("copy", 2010))] == [0, 0, 1]
-    assert is_due(protect(state, deletion_protection=False), "dev", 2000)
+    unprotect = ChangeClusterRequest(name="dev", deletion_protection=False)
+    assert is_due(change_settings(state, unprotect, 1009), "dev", 1010)
+    assert not is_due(change_settings(state, unprotect, 1010), "dev", 2000)
     assert is_due(protect(begin_deletion(DEV, "dev")), "dev", 0)
 
 
