@@ -37,7 +37,7 @@ def select_tables(
     if typed:
         where = "on either side; for a partition, name its partitioned table"
         named = {find_table(readers[1].stored_name(each), chosen, where) for each in typed}
-        before, after = (_with_children(named, each) for each in (old, new))
+        before, after = (with_children(named, each) for each in (old, new))
         chosen = before & after
         if moved := before ^ after:
             notices.append(
@@ -56,7 +56,7 @@ def select_tables(
     return chosen - unlogged, notices
 
 
-def _with_children(names: set[TableName], tables: Mapping[TableName, Table]) -> set[TableName]:
+def with_children(names: set[TableName], tables: Mapping[TableName, Table]) -> set[TableName]:
     """Add the tables that inherit from these, because a statement on a parent changes their rows too."""
     while children := {name for name, each in tables.items() if names.intersection(each.parents)} - names:
         names = names | children

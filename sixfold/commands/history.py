@@ -157,8 +157,16 @@ def undo(
     ] = False,
     max_transactions: Annotated[
         int | None,
-        typer.Option(metavar="N", min=1, help="Refuse if more transactions have committed in the span."),
+        typer.Option(
+            metavar="N",
+            min=1,
+            help="Refuse if more transactions have committed in the span. Default with --apply: 1.",
+        ),
     ] = None,
+    all_transactions: Annotated[
+        bool,
+        typer.Option("--all-transactions", help="Reverse the span, however many transactions it has."),
+    ] = False,
     database: Database = None,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
@@ -187,7 +195,8 @@ def undo(
             apply=apply,
             merge=merge,
             skip_changed=skip_changed,
-            max_transactions=max_transactions,
+            max_transactions=None if all_transactions else max_transactions,
+            all_transactions=all_transactions,
             as_json=as_json,
         )
 
@@ -201,6 +210,10 @@ def restore_table(
             "--as", metavar="NAME", help="Restore a copy with this name, without foreign keys and triggers."
         ),
     ] = None,
+    allow_empty: Annotated[
+        bool,
+        typer.Option("--allow-empty", help="Accept that unlogged tables and partitions return without rows."),
+    ] = False,
     database: Database = None,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
@@ -217,4 +230,4 @@ def restore_table(
     """
     state = State(cluster, parse_time_us(at))
     with json_result(as_json, cluster=cluster) as result, open_past(cluster, dir, control, database) as past:
-        result |= restore_table_from(past, state, table, new_name)
+        result |= restore_table_from(past, state, table, new_name, allow_empty=allow_empty)

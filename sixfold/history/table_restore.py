@@ -9,14 +9,16 @@ from operations.comparison.tables import Table
 from operations.comparison.text import printable
 from operations.errors import CommandFailed
 from operations.history.past import Past, State
-from operations.history.selection import find_table
+from operations.history.selection import find_table, with_children
 from operations.reporting import notice
 from operations.text import some_of
 from operations.times import format_time_us
 from sixfold.display.output import console
 
 
-def restore_table_from(past: Past, state: State, table: str, new_name: str | None) -> dict[str, object]:
+def restore_table_from(
+    past: Past, state: State, table: str, new_name: str | None, *, allow_empty: bool
+) -> dict[str, object]:
     """Restore the table, print the result, and return it as the fields of --json."""
     writer = past.writer_of(state.source)
     with past.opened(state) as (clone,):
@@ -29,7 +31,7 @@ def restore_table_from(past: Past, state: State, table: str, new_name: str | Non
             if dropped := [str(each.name) for each in found.partitions if each.name not in taken]:
                 advice = f"restore its dropped partitions by their names: {some_of(dropped)}"
             raise CommandFailed(f"{name} exists: choose another name with --as, or {advice}")
-        notices = [f"{found.name} is unlogged, so its rows have no history"] if found.unlogged else []
+        notices = _unlogged_notices(found, tables, allow_empty=allow_empty)
         try:
             compared = past.engine.restore_table(clone, writer, found, name, notices.append)
         finally:
@@ -45,6 +47,18 @@ def restore_table_from(past: Past, state: State, table: str, new_name: str | Non
         "compared": asdict(compared),
         "notices": notices,
     }
+
+
+def _unlogged_notices(table: Table, tables: Mapping[TableName, Table], *, allow_empty: bool) -> list[str]:
+    """Raises CommandFailed if the table or a descendant would return empty, unless the user accepts that."""
+    restored = with_children({each.name for each in table.tree}, tables)
+    unlogged = sorted(str(name) for name in restored if tables[name].unlogged)
+    if unlogged and not allow_empty:
+        raise CommandFailed(
+            f"nothing was restored, because unlogged tables have no history: {printable(some_of(unlogged))}."
+            " Add --allow-empty to restore them without their rows"
+        )
+    return [f"{name} is unlogged, so its rows have no history" for name in unlogged]
 
 
 def _with_partitions(tables: Mapping[TableName, Table]) -> dict[TableName, Table]:

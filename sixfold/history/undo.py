@@ -37,6 +37,7 @@ def undo_span(
     merge: bool,
     skip_changed: bool,
     max_transactions: int | None,
+    all_transactions: bool,
     as_json: bool,
 ) -> None:
     cluster = chosen.cluster
@@ -50,7 +51,10 @@ def undo_span(
                 console.out("No rows changed in that span.")
             _report_conflicts(script, merge=merge, skip=skip_changed)
             print_lines([printable(f"The undo also restores {each}.") for each in script.related])
-            snapshot = _apply(past, cluster, script) if apply and not script.is_empty else ""
+            applies = apply and not script.is_empty
+            if applies and not (chosen.named or max_transactions or all_transactions):
+                _check_limit(transactions, 1)
+            snapshot = _apply(past, cluster, script) if applies else ""
             if snapshot:
                 console.out(
                     f"Reversed the changes of {counted(script.rows, 'row')}. Later commits were kept."
@@ -96,12 +100,8 @@ def _prepare(
         if len({each.login.database for each in (*sides, writer)}) > 1:
             raise CommandFailed("the default database was dropped or renamed: choose one with --database")
         transactions = chosen.transactions(past, sides)
-        if max_transactions and transactions.exceeds(max_transactions):
-            raise CommandFailed(
-                f"nothing was undone, because that span has {transactions}, and an undo reverses all of them."
-                " Check it with `sixfold diff --rows`. If the mistake made every change, or every change of the"
-                " tables that you choose with --table, repeat the undo without --max-transactions"
-            )
+        if max_transactions:
+            _check_limit(transactions, max_transactions)
         script = stack.enter_context(
             closing(UndoScript(engine.undo_dialect(before, after, live), live, merge=merge))
         )
@@ -126,6 +126,16 @@ def _prepare(
         notice(printable(each))
     script.notices += left_out
     return script, differences, transactions
+
+
+def _check_limit(transactions: Transactions, limit: int) -> None:
+    if transactions.exceeds(limit):
+        raise CommandFailed(
+            f"nothing was undone, because that span has {transactions}, and an undo reverses those of other"
+            " clients too. Check it with `sixfold diff --rows`. If the mistake made every change, or every change"
+            " of the tables that you choose with --table, repeat the undo with --all-transactions. Otherwise"
+            " `sixfold when` finds the IDs for --transaction"
+        )
 
 
 def _report_conflicts(script: UndoScript, *, merge: bool, skip: bool) -> None:

@@ -80,7 +80,7 @@ def test_undo_the_api_and_the_console_work(single: Cluster) -> None:
         (before,) = connection.execute("SELECT clock_timestamp()::text").fetchone()
         connection.execute("DELETE FROM n WHERE id = 2")
         (after,) = connection.execute("SELECT clock_timestamp()::text").fetchone()
-    single.must("undo", "--at", before, "--to", after, "--apply")
+    single.must("undo", "--at", before, "--to", after, "--apply", "--all-transactions")
     assert _ids(single) == [1, 2, 3]
 
     rds = api_client(single)

@@ -26,6 +26,8 @@ pytestmark = pytest.mark.long
 
 SEEDS = (0,)
 
+_APPLY = ("--apply", "--all-transactions")
+
 _SETTINGS = {
     EngineName.POSTGRES: ("--set", "max_prepared_transactions=10"),
     EngineName.MYSQL: ("--set", "binlog_group_commit_sync_delay=50000"),  # so that commits share a flush
@@ -133,7 +135,7 @@ def test_when_finds_the_bad_transaction_and_undo_removes_only_that(
     found = json.loads(deployment.must("when", history.question, "--since", since, "--json"))
     assert began_s < found["new"]["time_s"] < ended_s
     assert found["old"]["rows"] == [["0"]]
-    deployment.must("undo", "--at", found["old"]["time"], "--to", found["new"]["time"], "--apply")
+    deployment.must("undo", "--at", found["old"]["time"], "--to", found["new"]["time"], *_APPLY)
     assert history.contents(session) == without.contents(session)
 
 
@@ -194,6 +196,39 @@ def test_undo_refuses_more_transactions_than_its_limit(deployment: Cluster, sess
     assert rows(session, "SELECT count(*) FROM orders") == [(3,)]
 
 
+def test_undo_keeps_another_clients_commit_until_the_user_accepts_the_span(
+    deployment: Cluster, session
+) -> None:
+    before = _now()
+    run_transactions(session, ["DELETE FROM orders"], ["INSERT INTO orders (customer) VALUES (2)"])
+    undo = ("undo", "--at", before, "--to", _now(), "--apply")
+    for words in (undo, (*undo, "--table", "orders")):
+        assert "with --all-transactions" in deployment.run(*words).stderr
+    assert rows(session, "SELECT id FROM orders") == [(4,)]
+    deployment.must(*undo, "--all-transactions")
+    assert rows(session, "SELECT id FROM orders ORDER BY id") == [(1,), (2,), (3,)]
+
+
+def test_unlogged_tables_return_empty_only_on_request(deployment: Cluster, session) -> None:
+    if deployment.engine is EngineName.MYSQL:
+        pytest.skip("MySQL's tables without a log cannot be created")
+    tables = [
+        "CREATE UNLOGGED TABLE carts AS SELECT 1 AS n",
+        "CREATE TABLE visits (n int) PARTITION BY LIST (n)",
+        "CREATE UNLOGGED TABLE recent PARTITION OF visits DEFAULT",
+        "CREATE TABLE base (n int); CREATE UNLOGGED TABLE derived () INHERITS (base)",
+    ]
+    run_transactions(session, tables)
+    intact = _now()
+    run_transactions(session, ["DROP TABLE carts, visits, base CASCADE"])
+    for table, unlogged in (("carts", "carts"), ("visits", "recent"), ("base", "derived")):
+        refusal = _refusal(deployment, "restore-table", table, "--at", intact)
+        assert f"public.{unlogged}. Add --allow-empty" in refusal
+    done = json.loads(deployment.must("restore-table", "visits", "--at", intact, "--allow-empty", "--json"))
+    assert done["notices"] == ["public.recent is unlogged, so its rows have no history"]
+    run_transactions(session, ["DROP TABLE visits"])
+
+
 def test_the_printed_undo_keeps_the_commits_that_share_the_flush(deployment: Cluster, session) -> None:
     others = ["INSERT INTO orders (customer) VALUES (2)"] * 11
     since, statements = _now(), [*others[:5], "DELETE FROM orders WHERE id = 1", *others[5:]]
@@ -228,7 +263,7 @@ def test_diff_and_undo_of_a_cascade(deployment: Cluster, session) -> None:
 
     snapshots = _names(deployment, "before-undo")
     assert "customers (id = '2')" in deployment.run("undo", *span, "--apply").stderr
-    assert "foreign key buyer" in deployment.run("undo", *span, "--table", "orders", "--apply").stderr
+    assert "foreign key buyer" in deployment.run("undo", *span, "--table", "orders", *_APPLY).stderr
     assert _names(deployment, "before-undo") == snapshots
     deployment.must("sql", stdin=deployment.must("undo", *span, "--skip-changed"))
     assert rows(session, "SELECT * FROM customers ORDER BY id") == [(1, "Ann"), (2, "y")]
@@ -266,7 +301,7 @@ def test_a_failed_restore_leaves_no_table(deployment: Cluster, session) -> None:
 def test_truncate_is_undone_with_its_sequence(deployment: Cluster, session) -> None:
     before = _now()
     run_transactions(session, ["TRUNCATE orders" + " RESTART IDENTITY" * (deployment.engine == "postgres")])
-    done = json.loads(deployment.must("undo", "--at", before, "--to", _now(), "--apply", "--json"))
+    done = json.loads(deployment.must("undo", "--at", before, "--to", _now(), *_APPLY, "--json"))
     assert (done["rows"], _names(deployment, done["snapshot"])) == (3, [done["snapshot"]])
     run_transactions(session, ["INSERT INTO orders (customer) VALUES (1)"])
     assert rows(session, "SELECT count(*) FROM orders") == [(4,)]
@@ -281,7 +316,7 @@ def test_rows_that_came_with_a_partition_are_not_deleted(deployment: Cluster, se
     try:
         before = _now()
         run_transactions(session, [f"ALTER TABLE parts {move}"], ["DELETE FROM orders"])
-        undo = ("undo", "--at", before, "--to", _now(), "--apply", "--table")
+        undo = ("undo", "--at", before, "--to", _now(), *_APPLY, "--table")
         assert "loaded became rows of" in _refusal(deployment, *undo, "parts")
         assert json.loads(deployment.must(*undo, "orders", "--json"))["compared"] == {"tables": 1, "rows": 3}
         if deployment.engine is EngineName.POSTGRES:

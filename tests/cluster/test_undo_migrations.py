@@ -55,7 +55,7 @@ def test_a_migration_is_undone_with_one_command(deployment: Cluster, session) ->
         session, "ALTER TABLE users DROP email", "ALTER TABLE orders DROP CONSTRAINT paid", "DROP TABLE plans"
     )
     run_transactions(session, ["INSERT INTO users (id) VALUES (3)", "UPDATE users SET logins = 1"])
-    done = json.loads(deployment.must("undo", *span, "--apply", "--json"))
+    done = json.loads(deployment.must("undo", *span, "--apply", "--all-transactions", "--json"))
     assert any("no value in the column email for 1 later row" in each for each in done["notices"])
     assert rows(session, "SELECT email, logins FROM users ORDER BY id") == [("a", 1), ("b", 1), (None, 1)]
     assert "paid" in deployment.run("sql", "DELETE FROM plans").stderr
@@ -64,7 +64,7 @@ def test_a_migration_is_undone_with_one_command(deployment: Cluster, session) ->
 def test_merge_keeps_later_changes_of_other_columns(deployment: Cluster, session) -> None:
     span = _span(session, "UPDATE users SET name = 'x'")
     run_transactions(session, ["UPDATE users SET logins = id"], ["ALTER TABLE users ADD level int DEFAULT 7"])
-    assert "--merge" in deployment.run("undo", *span, "--apply").stderr
+    assert "--merge" in deployment.run("undo", *span, "--apply", "--all-transactions").stderr
     deployment.must("sql", stdin=deployment.must("undo", *span, "--merge"))
     assert rows(session, "SELECT name, logins, level FROM users ORDER BY id") == [
         ("Ann", 1, 7),

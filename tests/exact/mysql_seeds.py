@@ -166,7 +166,7 @@ def commands(cluster, source, seed):
 def _repair(cluster, name, session, database):
     expected, at = judge.describe(session), _now()
     run(session, SESSION, *database.mistake)
-    cluster.must("undo", "--cluster", name, "--at", at, "--to", _now(), "--apply")
+    cluster.must("undo", "--cluster", name, "--at", at, "--to", _now(), "--apply", "--all-transactions")
     judge.assert_same(_without_counters(expected), _without_counters(judge.describe(session)), "undo")
     for table in (database.tables[0].name, "late_orders"):
         run(session, f"DROP TABLE {quoted(table)}")

@@ -51,7 +51,18 @@ def _observe(cluster: Cluster, workload: Workload, version: str = "") -> State:
 def undo(cluster: Cluster, workload: Workload) -> None:
     before, at = _observe(cluster, workload), _now()
     workload.run(cluster.dsn, workload.mistake())
-    output = _run(cluster, "undo", "--database", workload.database, "--at", at, "--to", _now(), "--apply")
+    output = _run(
+        cluster,
+        "undo",
+        "--database",
+        workload.database,
+        "--at",
+        at,
+        "--to",
+        _now(),
+        "--apply",
+        "--all-transactions",
+    )
     found = differences(before, _observe(cluster, workload))
     if "large objects" in output:  # those that the mistake has created stay
         found = [each for each in found if each.item.kind != LARGE_OBJECT or each.old]

@@ -38,7 +38,15 @@ def _schemas(folder, dialect):
 
 
 def _undo(cluster, name, since_s):
-    cluster.must("undo", "--cluster", name, f"--at=@{since_s:.6f}", f"--to=@{time.time():.6f}", "--apply")
+    cluster.must(
+        "undo",
+        "--cluster",
+        name,
+        f"--at=@{since_s:.6f}",
+        f"--to=@{time.time():.6f}",
+        "--apply",
+        "--all-transactions",
+    )
 
 
 @pytest.fixture(scope="module")

@@ -79,7 +79,7 @@ def _repair_a_mistake_and_fail_over(cluster, connect, table):
     with closing(connect(endpoint)) as session:
         run(session, f"DELETE FROM {table} WHERE id > 10")
     after = datetime.now(UTC).isoformat()
-    cluster.must("undo", "--at", before, "--to", after, "--apply")
+    cluster.must("undo", "--at", before, "--to", after, "--apply", "--all-transactions")
     cluster.must("restore-table", "orders", "--as", "orders_old", "--at", before)
     assert contents(endpoint) == contents(endpoint, f"{table}_old") == expected
     until_replicated()

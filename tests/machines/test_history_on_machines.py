@@ -38,7 +38,7 @@ def test_a_mistake_is_found_and_undone(deployment) -> None:
     found = json.loads(host.must("when", "SELECT count(*) FROM t WHERE id < 3", "--since", since, "--json"))
     span = ("--at", found["old"]["time"], "--to", found["new"]["time"])
     assert [each["deleted"] for each in json.loads(host.must("diff", *span, "--json"))["tables"]] == [2]
-    host.must("undo", *span, "--apply")
+    host.must("undo", *span, "--apply", "--all-transactions")
     host.must("restore-table", "t", "--at", since, "--as", "earlier")
     assert (_count(host, "t"), _count(host, "earlier")) == (3, 2)
 

@@ -74,7 +74,7 @@ def undo(world: World) -> None:
     to, after = datetime.now(UTC).isoformat(), cluster.rows
     world.write(region, name)
     expected = before | (cluster.rows - after)
-    words = ("undo", "--cluster", name, "--at", at, "--to", to, "--apply")
+    words = ("undo", "--cluster", name, "--at", at, "--to", to, "--apply", "--all-transactions")
     _apply_undo(world, region, name, words, expected)
 
 

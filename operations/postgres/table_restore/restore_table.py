@@ -45,7 +45,7 @@ WHERE relkind = 'r' AND relpersistence <> 't'
 
 # These queries follow `with_descendants`.
 _TABLES: Final = """
-SELECT nspname, relname, relkind, relpersistence = 'u' FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+SELECT nspname, relname, relkind FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 WHERE c.oid IN (TABLE tree) ORDER BY 1, 2
 """
 _OWN_SEQUENCES: Final = """
@@ -164,11 +164,8 @@ class _Restore:
         self.notices: list[str] = []
         self.compared = Compared()
         found = self._about(old, _TABLES)
-        self._kinds = {TableName(schema, table): kind for schema, table, kind, _ in found}
+        self._kinds = {TableName(schema, table): kind for schema, table, kind in found}
         self._tables = [restore_rows.describe(old, each) for each, kind in self._kinds.items() if kind == "r"]
-        for schema, table, _, is_unlogged in found:
-            if is_unlogged and (schema, table) != name:
-                self.notices.append(f"{schema}.{table} is unlogged, so its rows have no history")
 
     def _about(self, reader: PostgresReader, query: str) -> list[Any]:
         return reader.query(with_descendants(self._name, query))
