@@ -30,7 +30,7 @@ pytestmark = [
 ]
 
 
-@pytest.fixture(scope="module", params=["e43732c", "20b907d", "9c14e26", "8da9920"])
+@pytest.fixture(scope="module", params=["e43732c", "20b907d", "9c14e26", "8da9920", "e2f391ba"])
 def commit(request: pytest.FixtureRequest) -> str:
     return request.param
 
