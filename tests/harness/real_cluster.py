@@ -50,6 +50,9 @@ _servers: Final[list[CommandServer]] = []
 class Cluster:
     """A deployment in its own data directory and port range, driven through the command line."""
 
+    ALWAYS_FORKS = False
+    """Its commands are forks of the command server outside pytest too."""
+
     def __init__(
         self,
         folder: Path,
@@ -75,7 +78,7 @@ class Cluster:
         environment = {**os.environ, "PYTHONPATH": str(_ROOT), "SIXFOLD_CONTROL": ""}
         if installed := os.environ.get("SIXFOLD_TEST_COMMAND"):  # from a wheel (.ci/test-wheel)
             command, environment["PYTHONPATH"] = [installed, *arguments], ""
-        elif environment.pop("PYTEST_CURRENT_TEST", "") and stdin is None:
+        elif (environment.pop("PYTEST_CURRENT_TEST", "") or self.ALWAYS_FORKS) and stdin is None:
             if not _servers:
                 _servers.append(CommandServer(environment))
             if _servers[0].environment == environment:

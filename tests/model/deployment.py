@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar
 from cluster.engine import EngineName
 from cluster.operations import UNFINISHED
 from launcher import pids
+from launcher.data_directory import DataDirectory
 from operations.errors import REPORTED_ERRORS
 from proto.operations_pb2 import Operation
 from tests.harness.dialects import ERRORS, Connect
@@ -74,6 +75,8 @@ def _wait_for_first_socket(command: subprocess.Popen[str]) -> None:
 class Deployment(Cluster):
     """A data directory with its processes, and the ledger of what it must contain."""
 
+    ALWAYS_FORKS = True
+
     def __init__(self, folder: Path, engine: EngineName, log: Callable[[str], None]) -> None:
         folder.mkdir()
         super().__init__(folder, engine=engine)
@@ -87,6 +90,17 @@ class Deployment(Cluster):
         """For the command that creates the deployment."""
         return ["--base-port", str(self.port), "--set", self.dialect.LITTLE_MEMORY]
 
+    @property
+    def folders(self) -> list[DataDirectory]:
+        """The data directory of each machine."""
+        return [self.folder]
+
+    def create(self, *options: str) -> None:
+        self.succeed("up", "--detach", *options)
+
+    def command_line(self, arguments: Sequence[str]) -> list[str]:
+        return [sys.executable, "-m", "sixfold", *arguments]
+
     def execute(
         self,
         *arguments: str,
@@ -97,32 +111,33 @@ class Deployment(Cluster):
         """Run a command. A command that finishes before its interrupt is not interrupted.
 
         With `at`, the interrupt waits until a stored operation is at one of these steps.
+        The result's `stdout` has all output, and its `stderr` has the errors again.
         """
         self._log(f"  {self.name}$ sixfold {shlex.join(arguments)}")
         try:
             if interrupt:
-                status, printed = self._run_interrupted(arguments, interrupt, after_s, at)
+                done = self._run_interrupted(arguments, interrupt, after_s, at)
             else:
                 done = self.run(*arguments, timeout_s=_COMMAND_S)
-                status, printed = done.returncode, done.stdout + done.stderr
         except subprocess.TimeoutExpired:
             raise Violation(f"{arguments[0]} hangs", f"for {_COMMAND_S:g} s") from None
+        status, printed = done.returncode, done.stdout + done.stderr
         if status:
             self._log(f"    exit status {status}: {printed.strip()[-600:]}")
         if "Traceback" in printed and "KeyboardInterrupt" not in printed:
             raise Violation(f"{arguments[0]} crashes", printed)
-        return subprocess.CompletedProcess(arguments, status, printed)
+        return subprocess.CompletedProcess(arguments, status, printed, done.stderr)
 
     def _run_interrupted(
         self, arguments: Sequence[str], interrupt: Interrupt, after_s: float, at: Sequence[str]
-    ) -> tuple[int, str]:
+    ) -> subprocess.CompletedProcess[str]:
         with subprocess.Popen(
-            [sys.executable, "-m", "sixfold", *arguments],
+            self.command_line(arguments),
             cwd=self.folder.path.parent,
             env=os.environ | {"PYTHONPATH": str(Path(__file__).parents[2]), "SIXFOLD_CONTROL": ""},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
+            stderr=subprocess.PIPE,
             text=True,
             start_new_session=True,
             preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # background jobs ignore it
@@ -136,10 +151,10 @@ class Deployment(Cluster):
                     command.communicate(timeout=after_s)
                 if command.poll() is None:
                     self._interrupt(command, interrupt)
-                printed, _ = command.communicate(timeout=_COMMAND_S)
+                output, errors = command.communicate(timeout=_COMMAND_S)
             finally:
                 command.kill()
-        return command.returncode, printed
+        return subprocess.CompletedProcess(arguments, command.returncode, output, errors)
 
     def running_operations(self) -> list[Operation]:
         try:
@@ -180,7 +195,7 @@ class Deployment(Cluster):
             names = [
                 name for name in names if interrupt is Interrupt.KILL_CONTROL_PLANE and name == "control"
             ]
-        victims = [each.pid for each in pids.search_all(self.folder, names).values()]
+        victims = [each.pid for folder in self.folders for each in pids.search_all(folder, names).values()]
         for pid in victims:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)

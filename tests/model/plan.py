@@ -14,7 +14,8 @@ from typing import Final, Self
 from cluster.engine import EngineName
 
 _INTERRUPTED_SHARE: Final = 0.4
-_FLAGS: Final = ("gateway", "encrypted", "reader", "single")
+_SEEDS_PER_DEPLOYMENT: Final = 5
+_FLAGS: Final = ("gateway", "encrypted", "reader", "single", "history", "machines")
 _STEP: Final = re.compile(r"([a-z-]+)(?::(\d+))?(?:/([a-z-]+)@(?:(\d+(?:\.\d+)?)|([a-z]+)))?")
 
 
@@ -51,6 +52,10 @@ class Configuration:
     reader: bool = False
     single: bool = False
     """It keeps one copy. Restored deployments and secondary regions have six."""
+    history: bool = False
+    """The history profile: the steps are those of timed_operations.py."""
+    machines: bool = False
+    """It runs on three machines. Only the history profile can."""
 
     def __str__(self) -> str:
         return ",".join([self.engine, *(flag for flag in _FLAGS if getattr(self, flag))])
@@ -125,5 +130,25 @@ def draw(seed: int, length: int, weights: Mapping[str, float]) -> Plan:
             if name in STORED_STEPS and step.seed % 3:
                 own = Random(f"{seed} {step}")
                 step = Step(name, step.seed, own.choice(list(Interrupt)), at=own.choice(STORED_STEPS[name]))
+        steps.append(step)
+    return Plan(configuration, tuple(steps))
+
+
+def draw_history(seed: int, length: int, weights: Mapping[str, float], engine: EngineName | None) -> Plan:
+    """Neighbouring seeds have the same configuration, so that they can use one deployment."""
+    group, rng = seed // _SEEDS_PER_DEPLOYMENT, Random(seed)
+    configuration = Configuration(
+        engine or list(EngineName)[group % 2],
+        gateway=group % 3 == 1,
+        encrypted=group % 4 == 2,
+        reader=group % 6 in (1, 2),
+        single=group % 6 in (3, 5),
+        history=True,
+    )
+    steps = []
+    for name in rng.choices(list(weights), list(weights.values()), k=length):
+        step = Step(name, rng.randrange(100))
+        if rng.random() < _INTERRUPTED_SHARE / 2:
+            step = Step(name, step.seed, Interrupt.KILL_CONTROL_PLANE, round(10 ** rng.uniform(-2, 0), 2))
         steps.append(step)
     return Plan(configuration, tuple(steps))

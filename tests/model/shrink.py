@@ -26,6 +26,7 @@ def shrink(plan: Plan, fails: Callable[[Plan], bool]) -> Iterator[Plan]:
         )
         if step.interrupt and fails(simpler := replace(plan, steps=steps)):
             yield (plan := simpler)
-    plain = replace(plan, configuration=Configuration(plan.configuration.engine))
+    chosen = plan.configuration
+    plain = replace(plan, configuration=Configuration(chosen.engine, history=chosen.history))
     if plain != plan and fails(plain):
         yield plain

@@ -14,7 +14,9 @@ from typing import Final
 from tests.harness.workers import operations_of
 from tests.model.deployment import Deployment, NotYet, eventually
 from tests.model.ledger import Rows, compare
+from tests.model.machines import MachinesDeployment
 from tests.model.plan import STORED_STEPS, Configuration, Interrupt, Step
+from tests.model.timed_states import TimedStates
 from volume.ids import MAIN_VOLUME
 
 _BETWEEN_WRITES_S: Final = 0.05
@@ -30,6 +32,8 @@ class World:
         self.log = log
         self.regions: list[Deployment] = []
         """The primary comes first."""
+        self.timed: TimedStates | None = None
+        """Only the history profile has it."""
         self.step = Step("up")
         self.rng = Random(0)
         self._numbers = itertools.count(1)
@@ -47,14 +51,15 @@ class World:
         if chosen.encrypted:
             first.key = self.folder / self.new_name("key")
             options += ["--master-key-file", str(first.key)]
-        first.succeed(
-            "up", "--detach", *options, *["--gateway"] * chosen.gateway, *["--copies=1"] * chosen.single
-        )
-        first.succeed("sql", "CREATE TABLE numbers (id int PRIMARY KEY, filler text)")
+        first.create(*options, *["--gateway"] * chosen.gateway, *["--copies=1"] * chosen.single)
         self.regions.append(first)
-        self.write(first, MAIN_VOLUME)
+        if not chosen.history:
+            first.succeed("sql", "CREATE TABLE numbers (id int PRIMARY KEY, filler text)")
+            self.write(first, MAIN_VOLUME)
 
     def close(self) -> None:
+        for cluster in self.timed.clusters.values() if self.timed else ():
+            cluster.clients.abandon()
         for deployment in self._created:
             deployment.down()
 
@@ -62,9 +67,8 @@ class World:
         return f"{prefix}{next(self._names)}"
 
     def new_deployment(self, prefix: str) -> Deployment:
-        self._created.append(
-            Deployment(self.folder / self.new_name(prefix), self.configuration.engine, self.log)
-        )
+        kind = MachinesDeployment if self.configuration.machines else Deployment
+        self._created.append(kind(self.folder / self.new_name(prefix), self.configuration.engine, self.log))
         return self._created[-1]
 
     def erase(self, deployment: Deployment) -> None:
