@@ -57,6 +57,8 @@ class Assignment:
     importing: Import | None = None
     is_staging: bool = False
     """A script prepares a clone in this cluster, so its engine admits only administrators."""
+    is_isolated: bool = False
+    """The engine connects only to its own cluster, and starts no scheduler. A change applies from its next start."""
     clone_login: CloneLogin | None = None
     allowed_networks: tuple[str, ...] = ()
     """If there are any, the engine admits only these networks and `machine_hosts`."""

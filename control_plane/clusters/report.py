@@ -80,6 +80,7 @@ def _cluster(state: State, record: VolumeRecord, nodes: Reports, actual: ActualW
         capacity=capacity_message(spec.capacity),
         scaling=scaling_message(spec.scaling) if spec.scaling else None,
         deletion_protection=spec.deletion_protection,
+        isolated=spec.is_isolated,
         refresh=spec.refresh.expression if spec.refresh else "",
         next_refresh_s=spec.refresh.next_s if spec.refresh else 0,
         backup_schedule=[

@@ -15,6 +15,7 @@ from control_plane.clusters.deletion_rules import without_outlived_ttl
 from control_plane.state import rules
 from control_plane.state.clusters import aurora, cluster_specs
 from control_plane.state.clusters.imports import set_import
+from control_plane.state.clusters.isolation import set_isolated
 from control_plane.state.clusters.local_regions import share_admin
 from control_plane.state.clusters.s3_access import set_s3_access
 from control_plane.state.clusters.software import request_software
@@ -45,6 +46,8 @@ def change_settings(state: State, request: pb.ChangeClusterRequest, now_s: float
         state = rules.set_window(state, name, request.window_s)
     if request.HasField("deletion_protection"):
         state = rules.change_spec(state, name, deletion_protection=request.deletion_protection)
+    if request.HasField("isolated"):
+        state = set_isolated(state, name, request.isolated)
     if request.HasField("software"):
         state = request_software(state, name, software_from(request.software))
     return _with_administrators_settings(state, request)

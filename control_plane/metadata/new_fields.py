@@ -5,9 +5,10 @@ They are not stored while they have their defaults. A rule that sets one checks 
 
 from typing import Final
 
-from control_plane.state.models.core import PlacedVolume
+from control_plane.state.models.core import ClusterSpec, PlacedVolume
 
 SINCE_FORMAT_15: Final[list[tuple[type, str]]] = [
+    (ClusterSpec, "is_isolated"),
     (PlacedVolume, "encrypted"),
 ]
 """The class and the name of each field."""

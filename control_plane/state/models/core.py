@@ -129,6 +129,8 @@ class ClusterSpec:
     """An admin's `mark`, and the verifier of that admin's password for mysql_native_password."""
     is_staging: bool = False
     """It is the temporary clone in which a script runs, and admits only administrators."""
+    is_isolated: bool = False
+    """Its engines connect to no other server, and start no scheduler. Every new copy begins so."""
     prepare_script: str | None = field(default=None, repr=False)
     """The script of a prepared clone. Every reset must run it again."""
     source_number: int = 0
