@@ -10,6 +10,7 @@ from control_plane.probes.health import RepairTimeouts
 from control_plane.state.models.core import Instance, Node, NodeId
 from launcher.data_directory import AURORA_DEFAULTS, AWAITS_RESTORE, ENGINE_VERSION, ProcessSpec
 from runtime.deployment import add_deployment_option
+from runtime.encryption.cluster_key import ClusterKey, add_cluster_key_option
 from runtime.encryption.master_key import add_encryption_option
 from runtime.network.addresses import address_argument
 from runtime.tls.directory import Tls, add_tls_option
@@ -39,6 +40,7 @@ class Config:
     """The version of `main`, when its volume is created; empty for the default."""
     aurora_defaults: bool = False
     encryption: Path | None = None
+    cluster_key: ClusterKey | None = None
     tls: Tls | None = None
     machine: Path | None = None
     """The data directory of this control plane's machine, in a deployment that listens beyond loopback."""
@@ -83,6 +85,7 @@ def parse(words: Sequence[str] | None = None) -> Config:
     add_tls_option(parser)
     add_deployment_option(parser)
     add_encryption_option(parser)
+    add_cluster_key_option(parser)
     config = Config(**vars(parser.parse_args(words)))
     if config.machine and (config.local_cluster or not config.tls):
         parser.error("--machine needs --tls, and excludes --local-cluster")

@@ -102,13 +102,15 @@ class FastAppend:
             self._busy = {each: at_s for each, at_s in self._busy.items() if now_s - at_s < _BUSY_S}
         if not (first := self._granted(writer)) or not self._flusher.admits(0):
             return False
-        if (file := self._host.log.synced_file()) is None:
+        series = self._host.log.series_of(writer.volume)
+        if (file := self._host.log.synced_file(series)) is None:
             return False
         granted = {writer: first}
         for other in self._busy:
             # Two streams of one writer may be open briefly, and a chain must have only one source.
             is_new = all(other.volume != each.volume for each in granted)
-            if is_new and len(granted) < WRITERS_MAX and (grant := self._granted(other)):
+            fits = len(granted) < WRITERS_MAX and self._host.log.series_of(other.volume) == series
+            if is_new and fits and (grant := self._granted(other)):
                 granted[other] = grant
         grant_of_run = AppendGrant(
             message, list(granted.values()), file, _RUN_BYTES_MAX, BULK_FRAME_BYTES - 1
@@ -147,5 +149,5 @@ class FastAppend:
             self._busy[writer] = now_s
         self.batches += len(report.sync_times)
         self._flusher.admits(size)
-        host.log.on_appended(last_lsns, size, report.sync_times)
+        host.log.on_appended(host.log.series_of(writers[0].volume), last_lsns, size, report.sync_times)
         host.on_batches(len(report.sync_times))

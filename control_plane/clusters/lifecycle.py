@@ -183,14 +183,19 @@ class Clusters:
         return await self.forks.fork(source, name, bound)
 
     async def create_empty(
-        self, name: str, engine: EngineName, start: ClusterStartOptions = WITH_WRITER
+        self,
+        name: str,
+        engine: EngineName,
+        start: ClusterStartOptions = WITH_WRITER,
+        *,
+        encrypted: bool = False,
     ) -> str:
         """Create a cluster whose first writer initializes a new database.
 
         Returns the name of its instance.
         """
         async with self.creating(name, "cannot create a cluster") as fork:
-            await self.forks.create_empty(fork, engine)
+            await self.forks.create_empty(fork, engine, encrypted=encrypted)
             return await start_cluster(self._metadata, self._machines, name, fork, start)
 
     async def snapshot(

@@ -273,6 +273,7 @@ def _segment_request(
         membership_epoch=group.membership_epoch,
         member=member_messages(group, nodes),
         origin=None if member.filling else origin_message(volume, group),
+        encrypted=volume.encrypted,
     )
 
 

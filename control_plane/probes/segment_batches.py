@@ -139,6 +139,7 @@ class SegmentBatches:
             origin=origin_message(volume, groups[0]),
             group=[each.id for each in groups],
             end=[each.inherited_end or 0 for each in groups],
+            encrypted=volume.encrypted,
         )
         indexes: dict[object, int] = {}
         for group in groups:

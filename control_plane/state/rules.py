@@ -136,13 +136,26 @@ def check_name(name: str, action: str) -> None:
 
 
 def create_volume(
-    state: State, name: str, segment_size: int, engine: EngineName = EngineName.POSTGRES
+    state: State,
+    name: str,
+    segment_size: int,
+    engine: EngineName = EngineName.POSTGRES,
+    encrypted: bool = False,
 ) -> State:
     """Add a volume without groups, in epoch 0. An existing volume is left unchanged."""
     if segment_size <= 0:
         raise InvalidRequest(f"cannot create volume {name}: the segment size must be above 0")
     volume = PlacedVolume(
-        _next_id(state), name, segment_size, Epoch(0), "", (), None, WINDOW_S, engine=engine
+        _next_id(state),
+        name,
+        segment_size,
+        Epoch(0),
+        "",
+        (),
+        None,
+        WINDOW_S,
+        engine=engine,
+        encrypted=encrypted,
     )
     return state if state.has_volume(name) else _with(state, VolumeRecord(volume))
 
@@ -170,6 +183,7 @@ def create_fork(
         origin,
         source.window_s,
         engine=source.engine,
+        encrypted=source.encrypted,
     )
     inherited = state.spec(cluster_of(state.live_record(source.id))).options
     return _with(state, VolumeRecord(fork, owner=id, spec=ClusterSpec(moment_s=moment_s, options=inherited)))

@@ -86,11 +86,13 @@ class Forks:
         await self._create(forked)
         return restore_point
 
-    async def create_empty(self, name: str, engine: EngineName) -> None:
+    async def create_empty(self, name: str, engine: EngineName, *, encrypted: bool = False) -> None:
         """Create an empty volume, with the segment size of the oldest volume. Raises QuorumLost."""
         state = await self._metadata.state()
         size = next((each.segment_size for each in state.volumes()), SEGMENT_SIZE_BYTES)
-        volume = (await self._metadata.change(rules.create_volume, name, size, engine)).volume(name)
+        volume = (await self._metadata.change(rules.create_volume, name, size, engine, encrypted)).volume(
+            name
+        )
         try:
             await self._volumes.add_group(name, GroupId(0), volume.epoch)
         except VolumeError:

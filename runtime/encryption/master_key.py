@@ -8,6 +8,7 @@ error is an InvalidRequest that says what to do, and none contains a key.
 import argparse
 import json
 import os
+import secrets
 import select
 import signal
 import subprocess
@@ -217,6 +218,14 @@ class DataKey(Key):
                 f"{self.file} belongs to another deployment: put this deployment's file back"
             )
         return found
+
+
+def create_master_key(file: Path) -> bool:
+    """Write a random master key, and return True, unless the file exists."""
+    if os.path.lexists(file):
+        return False
+    write_privately(file, f"{secrets.token_hex(KEY_BYTES)}\n".encode(), replace=False)
+    return True
 
 
 def master_id_in(path: Path) -> str:

@@ -49,6 +49,11 @@ def print_status(status: pb.ClusterStatus) -> None:
         console.print(backup_line(status.backup), soft_wrap=True)
     if status.allowed_networks:
         console.out(f"The endpoints admit clients from {', '.join(status.allowed_networks)}.")
+    if status.generated_key_file:
+        console.out(
+            f"The master key of the encrypted clusters is {status.generated_key_file}. Keep a copy in a safe"
+            " place: without it, the deployment does not start, and their data and backups cannot be read."
+        )
     print_lines(pause_lines(status))
     for warning in warnings(status):
         console.print(warning, soft_wrap=True)

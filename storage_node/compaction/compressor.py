@@ -25,6 +25,7 @@ from storage_node.compaction.cold_chunks import (
 from storage_node.layers.compressed_file import COMPRESSED_FORMAT, CompressedWriter, chunks_of, original_of
 from storage_node.layers.coverage import Identity, LayerInfo
 from storage_node.layers.layer_file import LOG_FORMAT
+from storage_node.mixed_disk import disk_of
 from storage_node.segment.condition import SegmentHealth
 from storage_node.store import layer_changes
 from storage_node.store.activity import Sweep
@@ -171,7 +172,7 @@ class Compressor:
         try:
             with (
                 closing(segment.layers.folder.open_file(info.name)) as stored,
-                closing(self._host.disk.open(_UNFINISHED, create=True)) as file,
+                closing(disk_of(self._host.disk, segment.volume).open(_UNFINISHED, create=True)) as file,
             ):
                 writer, synced = CompressedWriter(file), 0
                 for _ in writer.write(original_of(stored, info.name), cold):

@@ -19,6 +19,8 @@ too. A file is removed once all its frames are in layers.
 During a bulk load, all frames of a segment go to a separate file, hot/<n>.bulk.log (bulk_file.py). Its frames end where
 a layer's header begins. It is never truncated, because it may also be a layer. A segment never returns to a file with a
 lower number, so its frames are replayed in the order of their arrival.
+
+The encrypted volumes of a node that also has others (mixed_disk.py) have a series of files of their own.
 """
 
 import asyncio
@@ -34,6 +36,7 @@ from runtime.files.disk import TOO_MANY_FILES, Disk, File, UncachedFile, call_wh
 from runtime.logs import get_logger
 from storage_node.layers.layer_file import HOT_LOG_MAGIC, LAYER_MAGIC
 from storage_node.log.bulk_file import BulkFile
+from storage_node.mixed_disk import ENCRYPTED_LOG, is_encrypted_apart
 from volume.errors import CorruptRecord, UnknownFormat
 from volume.frame import HEADER_SIZE, MAGIC_BYTES, FrameHeader, check_against, check_frame, read_header
 from volume.ids import GroupId, Lsn, VolumeId
@@ -80,7 +83,8 @@ class HotLog:
         self._node_crc = checksum(node.encode())
         self.files: list[LogFile] = []
         """Oldest first."""
-        self._writing: LogFile | None = None
+        self._writing: dict[str, LogFile] = {}
+        """By series: the shared file that receives frames."""
         self._bulk: dict[SegmentKey, LogFile] = {}
         """The bulk files that still receive frames."""
         self._new_names = False
@@ -105,9 +109,9 @@ class HotLog:
     def replay(self) -> Iterator[tuple[FrameHeader, bytes]]:
         """Yield all valid frames, starting with the oldest file."""
         names = [name for name in self._disk.list("hot") if name.endswith(".log")]
-        shared = [name for name in names if not name.endswith(_BULK)]
+        last = {name.partition(".")[2]: name for name in names if not name.endswith(_BULK)}
         for name in names:
-            yield from self._replay_file(name, is_last=name in shared[-1:])
+            yield from self._replay_file(name, is_last=name in last.values())
         if names:
             self._next_number = int(names[-1].partition(".")[0]) + 1
 
@@ -176,7 +180,7 @@ class HotLog:
         try:
             log = self._file_for((header.volume, header.group), bulk)
             log.file.append(frame)
-            if log is self._writing and len(frame) <= _SMALL_FRAME_BYTES:
+            if log.bulk is None and len(frame) <= _SMALL_FRAME_BYTES:
                 log.file.preallocate()
         except OSError as error:
             self.failed = error
@@ -189,24 +193,29 @@ class HotLog:
             self._dirty.append(log.file)
 
     def _file_for(self, key: SegmentKey, bulk: bool) -> LogFile:
-        log = self._bulk.get(key, self._writing)
+        series = self.series_of(key[0])
+        log = self._bulk.get(key, self._writing.get(series))
         try:
             if log is not None and log.bulk is not None:
                 if not bulk:
-                    log = self._writing = self._create(bulk=False)
+                    log = self._writing[series] = self._create(series, bulk=False)
                     del self._bulk[key]
             elif bulk:
-                log = self._bulk[key] = self._create(bulk=True)
+                log = self._bulk[key] = self._create(series, bulk=True)
             elif log is None or log.file.size >= _FILE_BYTES:
-                log = self._writing = self._create(bulk=False)
+                log = self._writing[series] = self._create(series, bulk=False)
         except OSError as error:
             # The current file keeps growing until the process can open files again.
             if log is None or error.errno not in TOO_MANY_FILES:
                 raise
         return log
 
-    def _create(self, *, bulk: bool) -> LogFile:
-        name = f"{self._next_number:08d}{_BULK if bulk else '.log'}"
+    def series_of(self, volume: VolumeId) -> str:
+        """Return what follows the number in the names of the volume's files."""
+        return ENCRYPTED_LOG if is_encrypted_apart(self._disk, volume) else ""
+
+    def _create(self, series: str, *, bulk: bool) -> LogFile:
+        name = f"{self._next_number:08d}{series}{_BULK if bulk else '.log'}"
         log, head = LogFile(name, self._disk.open(f"hot/{name}", create=True)), self._head_of(name)
         self._next_number += 1
         log.file.append(head)
@@ -219,9 +228,9 @@ class HotLog:
     def has_bulk_file(self, key: SegmentKey) -> bool:
         return key in self._bulk
 
-    def synced_file(self) -> File | None:
+    def synced_file(self, series: str) -> File | None:
         """Return the file for small frames to the fast path, or None unless it has space and the whole log is synced."""
-        log = self._writing
+        log = self._writing.get(series)
         if log is None or log.file.size >= _FILE_BYTES or self.failed is not None:
             return None
         if self._dirty or self._in_sync or self._new_names:
@@ -230,12 +239,12 @@ class HotLog:
         return log.file
 
     def on_appended(
-        self, last_lsns: Mapping[SegmentKey, Lsn], size: int, sync_times: Sequence[float]
+        self, series: str, last_lsns: Mapping[SegmentKey, Lsn], size: int, sync_times: Sequence[float]
     ) -> None:
         """Record that the fast path has appended this many bytes to `synced_file`, and synced them."""
-        assert self._writing is not None
+        log = self._writing[series]
         for key, lsn in last_lsns.items():
-            self._writing.last_lsn[key] = max(lsn, self._writing.last_lsn.get(key, lsn))
+            log.last_lsn[key] = max(lsn, log.last_lsn.get(key, lsn))
         self.bytes_appended += size
         for took_s in sync_times:
             self._note_sync(took_s, self.bytes_appended)
@@ -244,7 +253,7 @@ class HotLog:
         """Stop appending to the segment's bulk file, and return it, or None if there is none."""
         if (log := self._bulk.pop(key, None)) is None:
             return None
-        self._writing = None  # the segment's next frames must be in a later file
+        self._writing.pop(self.series_of(key[0]), None)  # the segment's next frames must be in a later file
         return log.bulk if self.failed is None else None
 
     def sync_inline(self) -> bool:
@@ -359,14 +368,14 @@ class HotLog:
     def begin_file(self) -> None:
         """Rotate to a new file, so that the older files can be removed. None of them becomes a layer."""
         self._bulk.clear()
-        self._writing = None
+        self._writing.clear()
 
     def release(self, flushed: Callable[[SegmentKey], Lsn]) -> None:
         """Remove the files whose frames are all in layers.
         `flushed` returns the LSN up to which a segment's log is in layers."""
         kept = []
         for log in self.files:
-            in_use = log is self._writing or log.file in self._dirty or log.file in self._in_sync
+            in_use = log in self._writing.values() or log.file in self._dirty or log.file in self._in_sync
             if not in_use and all(lsn <= flushed(key) for key, lsn in log.last_lsn.items()):
                 for key in log.last_lsn:
                     if self._bulk.get(key) is log:

@@ -17,6 +17,7 @@ from runtime.logs import get_logger
 from runtime.loops import Signal
 from storage_node.layers.coverage import LayerInfo
 from storage_node.layers.remote import RemoteLayer
+from storage_node.mixed_disk import disk_of
 from storage_node.repair.copying import Copier
 from storage_node.restore.backup_reads import BackupReads
 from storage_node.restore.restoring import Restorer
@@ -128,7 +129,7 @@ class LayerFetcher:
 
     async def _write(self, segment: SegmentStore, fill: Callable[[File], Awaitable[None]]) -> None:
         self._host.disk.remove(_INCOMING)
-        with closing(self._host.disk.open(_INCOMING, create=True)) as file:
+        with closing(disk_of(self._host.disk, segment.volume).open(_INCOMING, create=True)) as file:
             self._incoming[segment] = file
             try:
                 await fill(file)
