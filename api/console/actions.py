@@ -2,6 +2,7 @@
 fields.
 """
 
+import hmac
 import inspect
 import time
 from collections.abc import Awaitable, Callable, Mapping
@@ -10,6 +11,7 @@ from typing import Any, Final, NamedTuple
 from api.client_networks import check_network
 from api.console.changes import diff, when
 from api.console.history import history
+from api.console.identity import find_cluster
 from api.console.load import load
 from api.console.sql import run_sql
 from api.console.state import state
@@ -22,6 +24,8 @@ from cluster.security.roles import CHANGES, Action
 from proto import clusters_pb2
 from proto import control_pb2 as pb
 from runtime import logs
+from runtime.aws.signature import KEY_FILE, read_access_key
+from volume.errors import DeadlineExceeded, PeerUnavailable
 
 log = logs.get_logger("console")
 
@@ -98,6 +102,13 @@ async def _set_desired_state(control: ControlClient, target: str, wanted: Desire
     return {"processes": list(done.process)}
 
 
+async def _draft_key(control: ControlClient) -> Answer:
+    """Return the key with which the page encrypts this user's SQL in the browser's storage."""
+    secret = read_access_key(control.folder / KEY_FILE).secret
+    purpose = f"console drafts of {control.who.key_id}"
+    return {"key": list(hmac.digest(secret.encode(), purpose.encode(), "sha256"))}
+
+
 class ConsoleAction(NamedTuple):
     """A console action's handler, and the permission that it requires."""
 
@@ -109,6 +120,7 @@ ACTIONS: Final = {
     "state": ConsoleAction(state, Action.LOOK),
     "history": ConsoleAction(history, Action.LOOK),
     "find-moment": ConsoleAction(_find_moment, Action.LOOK),
+    "draft-key": ConsoleAction(_draft_key, Action.LOOK),
     "load": ConsoleAction(load, Action.USE),
     "add-reader": ConsoleAction(_add_reader, Action.OPERATE),
     "remove-reader": ConsoleAction(_remove_reader, Action.OPERATE),
@@ -130,18 +142,38 @@ ACTIONS: Final = {
 
 
 async def perform(control: ControlClient, name: str, fields: Mapping[str, Any]) -> Answer:
-    """Authorize, validate and run an action. Raises ApiError and VolumeError."""
+    """Authorize, validate and run an action. Raises ApiError and VolumeError.
+
+    Every request may have the `number` of the page's cluster. It is refused if that cluster is gone, unless the action
+    itself takes the number.
+    """
     if name not in ACTIONS:
         raise ApiError("NotFound", f"The console has no action {name!a}.", 404)
     action = ACTIONS[name]
     control = await control.admit(action.needs, name)
-    _check(name, inspect.signature(action.run), fields)
+    signature, fields = inspect.signature(action.run), dict(fields)
+    number = 0 if "number" in signature.parameters else fields.pop("number", 0)
+    _check_number("number", number)
+    _check(name, signature, fields)
     if control.caller and "cluster" in fields:
         await check_network(control, control.caller.address, fields["cluster"])
+    if number:
+        find_cluster(await control.describe(), fields.get("cluster", ""), number)
     if action.needs in CHANGES:
         about = {key: value for key, value in fields.items() if key != "sql"}  # a statement may hold secrets
         log.info("console.action", action=name, about=about)
-    return await action.run(control, **fields) or {}
+    try:
+        return await action.run(control, **fields) or {}
+    except (PeerUnavailable, DeadlineExceeded) as error:
+        if action.needs is not Action.OPERATE:
+            raise
+        message = "The control plane did not answer. The outcome is unknown: check it before you try again."
+        raise ApiError("OutcomeUnknown", message, 503) from error
+
+
+def _check_number(key: str, value: object) -> None:
+    if type(value) is not int or not 0 <= value < _NUMBER_MAX:
+        raise invalid(f"{key} must be a whole number from 0 to {_NUMBER_MAX - 1}.")
 
 
 def _check(name: str, signature: inspect.Signature, fields: Mapping[str, Any]) -> None:
@@ -158,7 +190,6 @@ def _check(name: str, signature: inspect.Signature, fields: Mapping[str, Any]) -
             if type(value) not in (int, float) or not 0 <= fields[key] < _TIME_S_MAX:
                 raise invalid("Choose a time within the retention window.")
         elif parameter.annotation is int:
-            if type(value) is not int or not 0 <= value < _NUMBER_MAX:
-                raise invalid(f"{key} must be a whole number from 0 to {_NUMBER_MAX - 1}.")
+            _check_number(key, value)
         elif not isinstance(value, str) or "\0" in value or value.encode(errors="ignore").decode() != value:
             raise invalid(f"{key} must be text, without the character NUL.")

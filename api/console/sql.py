@@ -5,13 +5,13 @@ import time
 from dataclasses import asdict
 from typing import Any, Final
 
+from api.console.identity import find_cluster
 from api.console.sql_output import RUN_S_MAX, SqlOutput
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid
 from api.resume import resume
 from cluster.engine import EngineName, Login
 from launcher.data_directory import DataDirectory
-from proto import clusters_pb2
 from proto import control_pb2 as pb
 from proto.status_pb2 import ClusterStatus, Instance
 from runtime.password_file import read_password
@@ -25,14 +25,21 @@ _runs: Final = asyncio.Semaphore(RUNS_MAX)
 
 
 async def run_sql(
-    control: ControlClient, *, cluster: str, sql: str, instance: str = "", database: str = ""
+    control: ControlClient, *, cluster: str, sql: str, instance: str = "", database: str = "", number: int = 0
 ) -> dict[str, Any]:
     """Run the user's script, with the user's settings."""
-    return await run_script(control, cluster, sql, instance, database, is_own=False)
+    return await run_script(control, cluster, sql, instance, database, is_own=False, number=number)
 
 
 async def run_script(
-    control: ControlClient, cluster: str, sql: str, instance: str, database: str, *, is_own: bool
+    control: ControlClient,
+    cluster: str,
+    sql: str,
+    instance: str,
+    database: str,
+    *,
+    is_own: bool,
+    number: int = 0,
 ) -> dict[str, Any]:
     """Run a script. With `is_own`, it runs in one of Sixfold's own sessions.
 
@@ -42,7 +49,7 @@ async def run_script(
         message = f"The console is already running {RUNS_MAX} scripts: try again when one has finished."
         raise ApiError("Busy", message, 429)
     async with _runs:
-        await _until_resumed(control, cluster, instance)
+        await _until_resumed(control, cluster, number, instance)
         status = (await control.ask(pb.StatusRequest(cluster=cluster, brief=True), pb.StatusReply)).status
         chosen = _instance(status, instance)
         login = Login(chosen.report.login.user, database or chosen.report.login.database)
@@ -54,22 +61,22 @@ async def run_script(
             async with asyncio.timeout(RUN_S_MAX):
                 await run(chosen.report.sql_address, login, _password(control), sql, output, is_own=is_own)
         except TimeoutError:
-            output.error = f"Cancelled after {RUN_S_MAX} s. `sixfold sql` has no such limit."
+            output.break_off(f"No answer within {RUN_S_MAX} s. `sixfold sql` has no such limit.")
     return {
         "results": [asdict(each) for each in output.results],
         "notes": output.notes,
         "error": output.error,
+        "outcome": output.outcome,
         "instance": chosen.id,
         "took_s": time.monotonic() - began_s,
     }
 
 
-async def _until_resumed(control: ControlClient, cluster: str, instance: str) -> None:
-    async def described() -> clusters_pb2.Cluster:
-        found = await control.describe()
-        return next((each for each in found if each.name == cluster), clusters_pb2.Cluster())
-
-    found = await described()
+async def _until_resumed(control: ControlClient, cluster: str, number: int, instance: str) -> None:
+    """Raises ApiError if the cluster or the instance is gone."""
+    found = find_cluster(await control.describe(), cluster, number)
+    if instance and all(each.name != instance for each in found.instance):
+        raise invalid(f"{instance} no longer exists in {cluster}. Choose another instance.")
     if found.stopped or not found.capacity.HasField("min_acu") or found.capacity.min_acu:
         return
     await resume(control, cluster, "the console")  # this also resets the idle timer
@@ -78,7 +85,7 @@ async def _until_resumed(control: ControlClient, cluster: str, instance: str) ->
         if any(it.serves and (it.name == instance if instance else it.writes) for it in found.instance):
             return
         await asyncio.sleep(_POLL_S)
-        found = await described()
+        found = find_cluster(await control.describe(), cluster, found.number)
 
 
 def _password(control: ControlClient) -> str:

@@ -15,6 +15,7 @@ from runtime.sql.mysql import connect_async
 
 _CANCEL_S_MAX: Final = 2.0
 _ROWS_PER_TURN: Final = 200
+_DEADLOCK: Final = 1213
 
 
 async def run_on_mysql(
@@ -30,7 +31,11 @@ async def run_on_mysql(
         finally:
             connection.close()
     except (aiomysql.MySQLError, OSError) as error:
-        output.error = "ERROR " + ": ".join(map(str, error.args))
+        output.break_off(_error_text(error))
+
+
+def _error_text(error: Exception) -> str:
+    return "ERROR " + ": ".join(map(str, error.args))
 
 
 async def _connect(address: str, login: Login, password: str, *, is_own: bool) -> Any:
@@ -58,13 +63,33 @@ async def _connect_with(
 
 
 async def _run(connection: Any, script: str, output: SqlOutput) -> None:
+    output.is_sent = True
+    try:
+        await _read_all(connection, script, output)
+    except aiomysql.MySQLError as error:
+        output.error = _error_text(error)
+        # An error does not tell the transaction's state, and even DDL that fails commits. This also proves that the
+        # error is the engine's answer, and not the loss of the connection.
+        connection._result = None
+        await connection.query("DO 0")
+        if output.results:
+            is_undone = connection.get_transaction_status() or error.args[0] == _DEADLOCK
+            but = ", except those of the open transaction, which was rolled back" if is_undone else ""
+            output.outcome = f"The statements before the error were saved{but}."
+    else:
+        if connection.get_transaction_status():
+            output.note(ROLLED_BACK)
+
+
+async def _read_all(connection: Any, script: str, output: SqlOutput) -> None:
     await connection.query(script.encode(), unbuffered=True)
-    await _read(connection._result, output)
-    while connection._result.has_next:
-        await connection._read_query_result(unbuffered=True)
+    while True:
         await _read(connection._result, output)
-    if connection.get_transaction_status():
-        output.note(ROLLED_BACK)
+        if not connection.get_transaction_status():
+            output.commit()
+        if not connection._result.has_next:
+            return
+        await connection._read_query_result(unbuffered=True)
 
 
 async def _read(answer: Any, output: SqlOutput) -> None:

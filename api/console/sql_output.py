@@ -19,6 +19,8 @@ ROLLED_BACK: Final = (
     "The open transaction was rolled back: each run has its own connection. End it with COMMIT."
 )
 
+OUTCOME_UNKNOWN: Final = "The outcome is unknown: the script may have committed, or may still commit. Check the data before you run it again."
+
 _CELL_CHARACTERS: Final = 10
 """A fixed cost for each value, so that empty values are bounded too."""
 
@@ -32,6 +34,8 @@ class StatementResult:
     tag: str = ""
     rows: list[list[str | None]] = field(default_factory=list)
     count: int = 0
+    fate: str = ""
+    """"rolled back" or "outcome unknown", if the statement has succeeded in a transaction that has not."""
 
 
 class SqlOutput:
@@ -41,7 +45,29 @@ class SqlOutput:
         self.results: list[StatementResult] = []
         self.notes: list[str] = []
         self.error = ""
+        self.outcome = ""
+        """What a script that has failed leaves in the database."""
+        self.is_sent = False
         self._characters = 0
+        self._committed = 0
+        """The number of results up to the last commit."""
+
+    def commit(self) -> None:
+        self._committed = len(self.results)
+
+    def mark_uncommitted(self, fate: str) -> None:
+        for each in self.results[self._committed :]:
+            each.fate = fate
+
+    def break_off(self, error: str) -> None:
+        """End the script without the engine's last word. A cancellation does not stop a commit that has begun."""
+        self.error = self.error or error
+        self.outcome = OUTCOME_UNKNOWN if self.is_sent else "Nothing was run."
+        self.mark_uncommitted("outcome unknown")
+
+    @property
+    def has_committed(self) -> bool:
+        return self._committed > 0
 
     def begin(self, columns: list[str] | None, tag: str = "") -> StatementResult:
         result = StatementResult(columns, tag)

@@ -18,6 +18,8 @@ from runtime.sql.postgres import FOR_REQUEST, SessionKind, connect_async
 
 _CANCEL_S_MAX: Final = 2.0
 _ROWS_PER_TURN: Final = 200
+_COMMITS: Final = ("COMMIT", "PREPARE TRANSACTION")
+_NO_COPY: Final = "COPY with STDIN or STDOUT needs `sixfold sql`."
 _TIMEOUT: Final = {"statement_timeout": f"{RUN_S_MAX + 5}s"}  # in case this process dies
 _OWN: Final = SessionKind({**FOR_REQUEST.startup, **_TIMEOUT})
 
@@ -41,7 +43,7 @@ async def run_on_postgres(
         finally:
             await _close(connection)
     except psycopg.Error as error:
-        output.error = output.error or str(error)
+        output.break_off(str(error))
 
 
 async def _connect_as_user(**parameters: Any) -> psycopg.AsyncConnection[Any]:
@@ -52,6 +54,7 @@ async def _connect_as_user(**parameters: Any) -> psycopg.AsyncConnection[Any]:
 
 async def _run(connection: psycopg.AsyncConnection[Any], script: str, output: SqlOutput) -> None:
     connection.add_notice_handler(lambda notice: output.note(f"{notice.severity}: {notice.message_primary}"))
+    output.is_sent = True
     connection.pgconn.send_query(script.encode())
     connection.pgconn.set_single_row_mode()
     await connection.wait(generators.send(connection.pgconn))
@@ -68,13 +71,28 @@ async def _run(connection: psycopg.AsyncConnection[Any], script: str, output: Sq
                     output.begin(_columns(part))
                 result = None
             case ExecStatus.COMMAND_OK:
-                output.begin(None, _text(part.command_status) or "")
+                if output.begin(None, _text(part.command_status) or "").tag in _COMMITS:
+                    output.commit()
             case ExecStatus.FATAL_ERROR:
-                output.error = part.get_error_message()
-            case ExecStatus.COPY_IN | ExecStatus.COPY_OUT | ExecStatus.COPY_BOTH:
-                output.error = "COPY with STDIN or STDOUT needs `sixfold sql`."
-                return
-    if connection.pgconn.transaction_status == TransactionStatus.INTRANS:
+                output.error = output.error or part.get_error_message()
+            case ExecStatus.COPY_IN:
+                output.error = _NO_COPY
+                break
+            case ExecStatus.COPY_OUT | ExecStatus.COPY_BOTH:  # the server continues with the script
+                return output.break_off(_NO_COPY)
+    _describe_end(TransactionStatus(connection.pgconn.transaction_status), output)
+
+
+def _describe_end(status: TransactionStatus, output: SqlOutput) -> None:
+    """The statements of a script share a transaction. Only a lone statement, such as CALL, can commit inside itself."""
+    if status == TransactionStatus.UNKNOWN:
+        output.break_off("The connection was lost.")
+    elif output.error and output.results:
+        output.mark_uncommitted("rolled back")
+        saved = "Nothing after the last COMMIT was saved" if output.has_committed else "Nothing was saved"
+        output.outcome = f"{saved}: the error rolled back the transaction."
+    elif status == TransactionStatus.INTRANS:
+        output.mark_uncommitted("rolled back")
         output.note(ROLLED_BACK)
 
 

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
+from api.console.identity import ClusterGone, find_cluster
 from api.control_client import ControlClient
 from api.errors import ApiError
 from api.resume import is_resuming
@@ -24,31 +25,33 @@ QUERY_S_MAX: Final = 3.0
 FAILOVERS_MAX: Final = 5
 
 
-async def state(control: ControlClient, *, cluster: str = "") -> dict[str, Any]:
-    """Return all clusters and snapshots, and the details of `cluster`, or of `main` if that does
-    not exist.
-    """
+async def state(control: ControlClient, *, cluster: str = MAIN_VOLUME, number: int = 0) -> dict[str, Any]:
+    """Return all clusters and snapshots, and the details of one. If that does not exist, `gone` says so."""
     described, volumes = await asyncio.gather(
         control.describe(QUERY_S_MAX),
         control.ask(pb.GetClustersRequest(), pb.GetClustersReply, QUERY_S_MAX),
     )
     clusters = {each.name: _cluster(each, volumes.cluster) for each in described}
-    chosen = clusters.get(cluster) or clusters.get(MAIN_VOLUME)
-    if chosen is None:
+    if not clusters:
         raise ApiError("NoCluster", "There is no cluster yet: see `sixfold status`.", 503)
-    found: dict[str, Any] = {"clusters": list(clusters.values()), "cluster": chosen}
+    found = {"clusters": list(clusters.values()), "now_s": time.time(), "you": _current_user(control.who)}
+    try:
+        chosen = clusters[find_cluster(described, cluster or MAIN_VOLUME, number).name]
+    except ClusterGone as error:
+        return found | {"gone": error.message}
     if chosen["ready"] and not chosen["is_snapshot"]:
         status, writers = await asyncio.gather(
             control.ask(pb.StatusRequest(cluster=chosen["name"], brief=True), pb.StatusReply, QUERY_S_MAX),
             control.ask(pb.GetWritersRequest(cluster=chosen["name"]), pb.GetWritersReply, QUERY_S_MAX),
         )
         found |= {"status": _status(status.status), "failovers": _failovers(writers.writer)}
-    return found | {"now_s": time.time(), "you": _current_user(control.who)}
+    return found | {"cluster": chosen}
 
 
 def _current_user(who: Principal) -> dict[str, Any]:
     allowed = [each for each in (Action.OPERATE, Action.ADMINISTER) if is_allowed(who, each)]
-    return {"name": who.name if who.key_id else "", "may": [each.name.lower() for each in allowed]}
+    name = who.name if who.key_id else ""
+    return {"id": who.key_id, "name": name, "may": [each.name.lower() for each in allowed]}
 
 
 def _fields(message: Message, *names: str) -> dict[str, Any]:
@@ -63,7 +66,7 @@ def _cluster(cluster: clusters_pb2.Cluster, volumes: Sequence[pb.ClusterFacts]) 
             cluster, "name", "engine", "is_snapshot", "ready", "stopped", "endpoint", "reader_endpoint"
         ),
         **_fields(cluster, "source", "created_s", "moment_s", "expires_s", "window_s", "deleting"),
-        **_fields(cluster, "paused", "paused_s", "woken_s", "woken_by"),
+        **_fields(cluster, "number", "paused", "paused_s", "woken_s", "woken_by"),
         "is_resuming": is_resuming(cluster),
         "capacity": _fields(cluster.capacity, "min_acu", "max_acu", "pause_after_s"),
         "is_first": cluster.name == MAIN_VOLUME,

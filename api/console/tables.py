@@ -4,13 +4,14 @@ The statements run as a superuser. So the browser leaves out views and foreign t
 their owner's functions.
 """
 
+import time
 from typing import Any, Final, NamedTuple
 
+from api.console.identity import find_cluster
 from api.console.sql import run_script
 from api.control_client import ControlClient
 from api.errors import invalid
 from cluster.engine import EngineName
-from proto import clusters_pb2
 
 PAGE_ROWS: Final = 50
 
@@ -106,12 +107,12 @@ async def read_table(
         "columns": [{"name": name, "type": type, "is_key": name in key} for name, type, _ in columns],
         "rows": rows,
         "has_more": page["count"] > len(rows),
+        "read_s": time.time(),
     }
 
 
 async def _dialect_of(control: ControlClient, cluster: str) -> _Dialect:
-    found = (await control.ask(clusters_pb2.DescribeRequest(), clusters_pb2.DescribeReply)).cluster
-    return _MYSQL if any((it.name, it.engine) == (cluster, EngineName.MYSQL) for it in found) else _POSTGRES
+    return _MYSQL if find_cluster(await control.describe(), cluster).engine == EngineName.MYSQL else _POSTGRES
 
 
 async def _results(control: ControlClient, cluster: str, database: str, script: str) -> list[dict[str, Any]]:

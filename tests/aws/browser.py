@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from selenium import webdriver
 from selenium.common.exceptions import ElementClickInterceptedException, StaleElementReferenceException
+from selenium.webdriver import Keys
 from selenium.webdriver.common.by import By
 from selenium.webdriver.support.wait import WebDriverWait
 
@@ -89,6 +90,19 @@ class Browser:
     def type(self, css, *keys):
         self.one(css).clear()
         self.one(css).send_keys(*keys)
+
+    def run_sql(self, statement, expected):
+        self.type("#statement", statement, Keys.CONTROL, Keys.ENTER)
+        self.sees("#results", expected)
+
+    def choose(self, name):
+        self.one(f'#tree [data-key="{name}"] > a').send_keys(Keys.ENTER)
+        self.sees("#summary h1", name)
+
+    def open_page(self, title):
+        tab = self.until(lambda: next((each for each in self.all("#tabs a") if each.text == title), None))
+        tab.send_keys(Keys.ENTER)
+        self.sees("#tabs [aria-current]", title)
 
     def screenshot(self, name):
         """Into the folder that SIXFOLD_SCREENSHOTS names, if it is set."""

@@ -110,31 +110,25 @@ def test_sql_on_postgres(do):
     assert "sixfold sql" in do("sql", cluster="main", sql="COPY (SELECT 1) TO STDOUT")["error"]
 
 
+def check_outcomes_on_mysql(run):
+    run("CREATE TABLE saved (id int PRIMARY KEY)")
+    insert, saved = "INSERT INTO saved VALUES ({});".format, "The statements before the error were saved"
+    assert run(f"{insert(1)} SELECT nothing")["outcome"] == f"{saved}."
+    assert "which was rolled back" in run(f"BEGIN; {insert(2)} SELECT nothing")["outcome"]
+    assert run(f"BEGIN; {insert(3)} CREATE TABLE saved (id int)")["outcome"] == f"{saved}."
+    assert "outcome is unknown" in run(f"BEGIN; {insert(4)} KILL connection_id()")["outcome"]
+    assert run("TABLE saved")["results"][0]["rows"] == [["1"], ["3"]]
+
+
 def test_sql_on_mysql(cluster, do):
     cluster.must("clusters", "create", "console-my", "--engine", "mysql")
     numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1000) SELECT * FROM n"
     check_sql(do, "console-my", f"{numbers} UNION ALL SELECT 0")
+    check_outcomes_on_mysql(lambda sql: do("sql", cluster="console-my", sql=sql))
     with blocked_update(cluster, "console-my", "mysql") as statement:
         check_table_browser(do, "console-my", "main")
         check_load(cluster, "console-my", statement, "Lock:row")
     assert do("delete", cluster="console-my") == {}
-
-
-def run_sql(page, statement, expected):
-    page.type("#statement", statement, Keys.CONTROL, Keys.ENTER)
-    page.sees("#results", expected)
-
-
-def choose(page, name):
-    page.one(f'#tree [data-key="{name}"] > a').send_keys(Keys.ENTER)
-    page.sees("#summary h1", name)
-
-
-def open_page(page, title):
-    page.until(lambda: next((each for each in page.all("#tabs a") if each.text == title), None)).send_keys(
-        Keys.ENTER
-    )
-    page.sees("#tabs [aria-current]", title)
 
 
 def test_the_cookie_is_kept_from_scripts(cluster, page):
@@ -168,7 +162,7 @@ def test_focus_stays_and_a_hidden_page_asks_nothing(page):
 
 
 def test_text_stays_text(page):
-    run_sql(page, f"""SELECT '{MARKUP}' AS "{MARKUP}"; SELECT '{MARKUP}'::int""", "invalid input")
+    page.run_sql(f"""SELECT '{MARKUP}' AS "{MARKUP}"; SELECT '{MARKUP}'::int""", "invalid input")
     assert page.one("#results").text.count(MARKUP) >= 3
     page.press("Snapshot")
     assert "name" in page.confirm(MARKUP)
@@ -192,7 +186,7 @@ def test_load_and_tables_of_postgres(cluster, aws, do, page):
     with blocked_update(cluster, "main", "postgres") as statement:
         check_table_browser(do, "main", "public")
         check_load(cluster, "main", statement, "Lock:transactionid")
-        open_page(page, "Load")
+        page.open_page("Load")
         try:
             page.sees("#statements", statement)
             page.sees("#load-caption", "Lock:transactionid")
@@ -200,14 +194,14 @@ def test_load_and_tables_of_postgres(cluster, aws, do, page):
             page.sees("#sessions", statement)
             assert SECRET not in page.driver.page_source
             page.screenshot("load")
-            open_page(page, "Tables")
+            page.open_page("Tables")
             page.type("#tables-filter", TABLE)
             page.one("#table-list button").click()
             page.sees("#table-content h2", TABLE)
             page.press("Next")
             page.sees("#table-content", "Rows 51 to 60")
         finally:
-            open_page(page, "Overview")
+            page.open_page("Overview")
         cluster.until(db_load)
     page.sees("#connection-string", f"postgresql://sixfold@{cluster.spec().endpoint}/main")
 
@@ -215,9 +209,9 @@ def test_load_and_tables_of_postgres(cluster, aws, do, page):
 def test_clone_snapshot_backtrack_and_delete(cluster, page):
     page.press("Clone")
     assert not page.confirm("console-dev")
-    choose(page, "console-dev")
+    page.choose("console-dev")
     page.sees("#summary .state", "writer ")
-    run_sql(page, "CREATE TABLE orders AS SELECT 4711 AS id", "SELECT 1")
+    page.run_sql("CREATE TABLE orders AS SELECT 4711 AS id", "SELECT 1")
     page.press("Snapshot")
     assert not page.confirm("console-kept")
     page.sees('#tree [data-key="main"] [data-key="console-dev"] [data-key="console-kept"]', "as of")
@@ -225,7 +219,7 @@ def test_clone_snapshot_backtrack_and_delete(cluster, page):
     before_s = math.ceil(time.time())
     slider = page.one("#slider")
     page.until(lambda: int(slider.get_attribute("max")) > before_s)
-    run_sql(page, "DROP TABLE orders", "DROP TABLE")
+    page.run_sql("DROP TABLE orders", "DROP TABLE")
     page.until(lambda: slider.send_keys(Keys.LEFT) or int(slider.get_attribute("value")) <= before_s)
     page.sees("#lands", "Restore point")
     page.one("#backtrack").click()
@@ -234,10 +228,10 @@ def test_clone_snapshot_backtrack_and_delete(cluster, page):
     # For a moment the page may still show the writer of before the backtrack.
     assert ControlPort(cluster).value(cluster.spec().endpoint_of("console-dev"), "TABLE orders") == 4711
     page.sees("#summary .state", "writer ")
-    run_sql(page, "TABLE orders", "4711")
+    page.run_sql("TABLE orders", "4711")
 
     for name in ("console-kept", "console-dev"):
-        choose(page, name)
+        page.choose(name)
         page.press("Delete")
         assert "Type" in page.confirm("main")
         assert not page.confirm(name)

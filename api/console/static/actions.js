@@ -98,7 +98,9 @@ export function remove(cluster) {
   const fields = [nameField(`Type ${cluster} to confirm`)];
   ask({ title: `Delete ${cluster}?`, text, fields, verb: "Delete", destroys: true }, async ({ name }) => {
     if (name.trim() !== cluster) throw new Error(`Type ${cluster} to delete it.`);
+    const address = location.hash;
     await act("delete", { cluster });
+    if (location.hash === address) location.hash = "";
     return `Deleted ${cluster}.`;
   });
 }

@@ -1,7 +1,8 @@
 // Finds the transaction that changed a query's answer, and shows what changed between two times.
 
 import { byId, h, table } from "./dom.js";
-import { act } from "./server.js";
+import { read } from "./server.js";
+import { inLocalTime } from "./words.js";
 
 const output = byId("changes");
 let newest = 0; // only the newest request may show its result
@@ -14,8 +15,8 @@ export function clearChanges() {
 async function request(name, fields, waiting, draw) {
   const own = (newest += 1);
   output.replaceChildren(h("p", { class: "muted small" }, waiting));
-  const shown = await act(name, fields).then(
-    (found) => h("div", {}, draw(found), found.notes.map((each) => h("p", { class: "muted small" }, each))),
+  const shown = await read(name, fields).then(
+    (found) => h("div", {}, draw(found), found.notes.map((each) => h("p", { class: "muted small" }, inLocalTime(each)))),
     (error) => h("p", { class: "notice bad", role: "alert" }, error.message),
   );
   if (own === newest) output.replaceChildren(shown);
@@ -27,7 +28,7 @@ const answerText = ({ rows, error }) =>
 /** `time_s`: a time before the change, or 0 to search back from now. */
 export function findChange(cluster, sql, time_s) {
   request("when", { cluster, sql, time_s }, "Searching the history with temporary clones…", (found) => {
-    const line = (label, side) => h("tr", {}, h("td", {}, `${label} ${side.time}`), h("td", {}, answerText(side)));
+    const line = (label, side) => h("tr", {}, h("td", {}, `${label} ${inLocalTime(side.time)}`), h("td", {}, answerText(side)));
     const answers = table("The change", ["Time", "Answer"], [line("Until", found.old), line("From", found.new)]);
     return [answers, ...(found.transaction ? ofTransaction(cluster, found) : ofSpan(cluster, found))];
   });
@@ -39,7 +40,7 @@ function ofTransaction(cluster, { transaction, before, after }) {
   const undo = ({ id }) => undoCommand(cluster, `--transaction ${id}`);
   const show = (each) => () => showDiff({ cluster, transaction: each.id }, undo(each));
   const row = (label) => (each) =>
-    h("tr", {}, [label, each.time, each.id, h("button", { onclick: show(each) }, "Show")].map((cell) => h("td", {}, cell)));
+    h("tr", {}, [label, inLocalTime(each.time), each.id, h("button", { onclick: show(each) }, "Show")].map((cell) => h("td", {}, cell)));
   const rows = [...before.map(row("Before")), row("The change")(transaction), ...after.map(row("After"))];
   return [
     table("Transactions in commit order", ["Transaction", "Time", "ID", "Changes"], rows),

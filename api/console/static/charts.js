@@ -23,7 +23,7 @@ const CHARTS = [
   { field: "bytes", title: "Space", text: size, least: 1024, total: most, incrs: POWERS_OF_TWO },
 ].map(withElements);
 
-let asked = { cluster: "", at_s: 0, failovers: [] };
+let asked = { number: 0, at_s: 0, failovers: [] };
 let samples = { time_s: [] };
 
 function withElements(chart) {
@@ -35,19 +35,19 @@ function withElements(chart) {
   return made;
 }
 
-export async function refreshCharts({ cluster: { name, capacity }, now_s, failovers }) {
+export async function refreshCharts({ cluster: { name, number, capacity }, now_s, failovers }) {
   byId("chart-acus").hidden = !capacity.max_acu;
-  const isOther = asked.cluster !== name;
+  const isOther = asked.number !== number;
   if (!isOther && Math.abs(now_s - asked.at_s) < EVERY_S) return;
-  asked = { cluster: name, at_s: now_s, failovers };
+  asked = { number, at_s: now_s, failovers };
   if (isOther) drawCharts({ time_s: [] });
   const found = await look("history", { cluster: name }).catch(() => null); // main.js reports what is away
-  if (found && asked.cluster === name) drawCharts(found);
+  if (found && asked.number === number) drawCharts(found);
 }
 
 export function drawCharts(newest = samples) {
   samples = newest;
-  if (!asked.cluster) return;
+  if (!asked.number) return;
   for (const chart of CHARTS) {
     const lines = samples[chart.field] ?? {};
     const names = Object.keys(lines);

@@ -50,5 +50,13 @@ export const table = (label, headings, rows) =>
 
 export const valueCell = (value) => (value === null ? h("td", { class: "null" }, "NULL") : h("td", {}, value));
 
+/** Lists a cluster's instances. A chosen one that was removed stays chosen, so that no other one takes its place. */
+export function showInstances(select, anyOne, { instances }, chosen = select.value) {
+  const option = (value, text) => h("option", { value, "data-key": value }, text);
+  show(select, option("", anyOne), instances.map(({ name, writes }) => option(name, `${name} (${writes ? "writer" : "reader"})`)),
+    chosen && !instances.some(({ name }) => name === chosen) && option(chosen, `${chosen} (removed)`));
+  if (select.value !== chosen) select.value = chosen;
+}
+
 /** A word with a dot. `tone`: "good", "warn" or "bad". */
 export const stateWord = (tone, text) => h("span", { class: `state ${tone}` }, text);

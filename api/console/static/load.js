@@ -1,7 +1,7 @@
 // The load page: the load by wait event over time, the top statements, the locks and the current sessions.
 
 import * as actions from "./actions.js";
-import { byId, h, show, table } from "./dom.js";
+import { byId, h, show, showInstances, table } from "./dom.js";
 import { colour, failoverMarks, sizeOf } from "./plots.js";
 import { look } from "./server.js";
 import uPlot from "./uplot/uPlot.esm.js";
@@ -20,16 +20,15 @@ let plot = null;
 let style = "";
 let slots = ["CPU"]; // a wait keeps its colour while it is shown
 
-const figure = (sessions) => sessions.toFixed(2);
+const figure = (sessions) => (sessions > 0 && sessions < 0.005 ? "<0.01" : sessions.toFixed(2));
 const slotOf = (wait) => (slots.includes(wait) ? slots.indexOf(wait) : WAIT_COLOURS);
 const waitKey = (wait, ...more) => h("span", { class: `wait wait-${slotOf(wait)}` }, wait, more);
 const timeAt = (step) => load.since_s + ((step + 0.5) * (load.until_s - load.since_s)) / load.steps;
 
 export async function refreshLoad(newest = state) {
+  showInstances(instance, "all instances", newest.cluster, newest.cluster.number === state?.cluster.number ? instance.value : "");
   state = newest;
-  const option = (value, text) => h("option", { value, "data-key": value }, text);
-  show(instance, option("", "all instances"), state.cluster.instances.map((each) => option(each.name, each.name)));
-  const fields = { cluster: state.cluster.name, instance: instance.value, span_s: Number(span.value) };
+  const fields = { cluster: state.cluster.name, number: state.cluster.number, instance: instance.value, span_s: Number(span.value) };
   const key = JSON.stringify(fields);
   // A long range is read from the instances' disks, and changes slowly.
   if (key === asked.key && (asked.waits || Math.abs(state.now_s - asked.at_s) < Math.max(2, fields.span_s / 3600))) return;
@@ -106,7 +105,7 @@ function describe({ cursor }) {
   const valueOf = ({ series }) => (isPointed ? series[cursor.idx] ?? 0 : series.reduce((a, b) => a + b, 0) / series.length);
   show(byId("load-caption"),
     h("div", {}, h("span", { class: "value" }, figure(bands.map(valueOf).reduce((a, b) => a + b, 0))),
-      h("span", { class: "muted" }, ` active sessions ${isPointed ? `at ${moment(timeAt(cursor.idx))}` : "on average"}`)),
+      h("span", { class: "muted" }, ` active sessions ${isPointed ? `at ${moment(timeAt(cursor.idx))}` : `on average since ${moment(load.since_s)}`}`)),
     h("div", { class: "small" }, bands.map((each) => waitKey(each.name, h("span", { class: "muted" }, ` ${figure(valueOf(each))}`)))));
 }
 

@@ -5,11 +5,11 @@ import { drawCharts, refreshCharts } from "./charts.js";
 import { byId, h, show } from "./dom.js";
 import { drawLoadPlot, refreshLoad } from "./load.js";
 import { drawPast } from "./past.js";
-import { Refused, look, signIn, signOut } from "./server.js";
+import { Refused, bindTo, look, signIn, signOut } from "./server.js";
 import { drawSql } from "./sql.js";
 import { drawFailovers, drawSummary, troubles } from "./summary.js";
 import { drawTables } from "./tables.js";
-import { drawTree } from "./tree.js";
+import { addressOf, drawTree } from "./tree.js";
 import { moment } from "./words.js";
 import { drawZones } from "./zones.js";
 
@@ -18,33 +18,39 @@ const systemIsDark = matchMedia("(prefers-color-scheme: dark)");
 
 /** The pages of a cluster. `name` is in the address, and `needs` is the right that their requests need. */
 const PAGES = [
-  { name: "", title: "Overview", id: "of-cluster", parts: [drawZones, refreshCharts, drawPast, drawFailovers, drawSql] },
+  { name: "", title: "Overview", id: "of-cluster", parts: [drawZones, refreshCharts, drawPast, drawFailovers] },
   { name: "load", title: "Load", id: "page-load", needs: "operate", parts: [refreshLoad] },
   { name: "tables", title: "Tables", id: "page-tables", needs: "administer", parts: [drawTables] },
 ];
 
 let timer = 0;
 let round = 0; // only the newest request may draw
-let seen_s = 0;
+let seen = null; // the state that was drawn last
+let openPage = null; // null while the page is hidden
 
 const inAddress = (name) => new URLSearchParams(location.hash.slice(1)).get(name) ?? "";
 
 async function refresh(whyLocked = "") {
   clearTimeout(timer);
   const own = ++round;
-  if (document.hidden) return;
-  const answer = await look("state", { cluster: inAddress("cluster") }).catch((error) => error);
+  if (document.hidden) return void (openPage = null);
+  const wanted = { name: inAddress("cluster") || "main", number: Number(inAddress("number")) || 0 };
+  const answer = await look("state", { cluster: wanted.name, number: wanted.number }).catch((error) => error);
   if (own !== round) return;
   if (answer.status === 401) return lock(whyLocked || answer.message);
+  if (seen && answer.you && answer.you.id !== seen.you.id) return location.reload(); // another user has signed in
   timer = setTimeout(refresh, EVERY_MS);
   byId("locked").hidden = true;
   byId("console").hidden = byId("sign-out").hidden = false;
   if (answer instanceof Refused) drawAway(answer);
-  else draw(answer);
+  else draw({ cluster: { ...wanted, instances: [] }, ...answer });
 }
 
 function draw(state) {
-  seen_s = state.now_s;
+  if (state.cluster.number !== seen?.cluster.number) byId("dialog").close();
+  if (!state.gone && !inAddress("number")) history.replaceState(null, "", addressOf(state.cluster, inAddress("page")));
+  bindTo(state.cluster);
+  seen = state;
   document.title = `${state.cluster.name} · Sixfold`;
   drawLink("good", "live", troubles(state));
   drawYou(state.you);
@@ -56,11 +62,14 @@ function draw(state) {
 function drawPage(state) {
   const pages = PAGES.filter(({ needs }) => !needs || state.you.may.includes(needs));
   const chosen = pages.find((each) => each.name === inAddress("page")) ?? PAGES[0];
-  const address = ({ name }) => `#${new URLSearchParams({ cluster: state.cluster.name, ...(name && { page: name }) })}`;
-  show(byId("tabs"), pages.map((each) => h("a", { href: address(each), "aria-current": each === chosen && "page" }, each.title)));
+  show(byId("tabs"), pages.map((each) => h("a", { href: addressOf(state.cluster, each.name), "aria-current": each === chosen && "page" }, each.title)));
   byId("tabs").hidden = !state.status || pages.length < 2;
   for (const each of PAGES) byId(each.id).hidden = !state.status || each !== chosen;
-  if (state.status) chosen.parts.forEach((part) => part(state));
+  // The SQL of a cluster that is gone stays, so that the user can copy it.
+  byId("sql-card").hidden = byId("to-sql").hidden = !(state.status || state.gone) || chosen !== PAGES[0];
+  drawSql(state);
+  if (state.status) chosen.parts.forEach((part) => part(state, chosen !== openPage));
+  openPage = chosen;
 }
 
 /** base.css hides each element whose `data-needs` names a right that is not in `data-may`. */
@@ -70,8 +79,8 @@ function drawYou({ name, may }) {
 }
 
 function drawAway(error) {
-  const shown = seen_s ? ` Showing the state as of ${moment(seen_s)}.` : "";
-  byId("of-cluster").hidden ||= !seen_s;
+  const shown = seen ? ` Showing ${seen.cluster.name} as of ${moment(seen.now_s)}.` : "";
+  byId("of-cluster").hidden ||= !seen;
   drawLink("bad", "not live", [`${error.message}${shown} Retrying.`]);
 }
 
@@ -85,7 +94,7 @@ function drawLink(tone, word, notices) {
 }
 
 function lock(why) {
-  if (seen_s) return location.reload(); // so nothing of the cluster stays in the page
+  if (seen) return location.reload(); // so nothing of the cluster stays in the page
   byId("console").hidden = byId("sign-out").hidden = true;
   byId("locked").hidden = false;
   byId("locked-why").textContent = why;
@@ -117,6 +126,8 @@ byId("theme").onclick = () => {
   applyTheme();
 };
 byId("sign-out").onclick = () => signOut().then(() => location.reload(), (error) => toast(error.message, { bad: true }));
+byId("to-sql").onclick = () => byId("statement").focus();
+byId("zone").textContent = `Times: ${Intl.DateTimeFormat().resolvedOptions().timeZone}`;
 systemIsDark.onchange = applyTheme;
 document.onvisibilitychange = () => refresh();
 window.onhashchange = enter;

@@ -11,10 +11,11 @@ const [slider, field, lands] = ["slider", "moment", "lands"].map(byId);
 
 let state = null;
 let chosen_s = 0; // 0: now
+let isRestorable = false;
 let timer = 0;
 
 export function drawPast(newest) {
-  const isOther = state?.cluster.name !== newest.cluster.name;
+  const isOther = state?.cluster.number !== newest.cluster.number;
   state = newest;
   if (isOther) {
     choose(0);
@@ -34,11 +35,11 @@ function draw() {
   if (document.activeElement !== field) field.value = localTime(chosen_s || now_s);
   byId("earliest").textContent = moment(first_s);
   byId("window").textContent = window_s ? `retention window: ${length(window_s)}` : "no history is retained";
-  for (const id of ["backtrack", "clone-then", "snapshot-then", "diff-then"]) byId(id).disabled = !chosen_s;
+  for (const id of ["backtrack", "clone-then", "snapshot-then", "diff-then"]) byId(id).disabled = !isRestorable;
 }
 
 function choose(time_s) {
-  chosen_s = time_s;
+  [chosen_s, isRestorable] = [time_s, false];
   lands.textContent = time_s ? "Looking for the last commit…" : "Choose a time with the slider, or type one.";
   clearTimeout(timer);
   if (time_s) timer = setTimeout(findCommit, SETTLE_MS, time_s);
@@ -46,11 +47,11 @@ function choose(time_s) {
 }
 
 async function findCommit(time_s) {
-  const text = await look("find-moment", { cluster: state.cluster.name, time_s }).then(
-    ({ landed_s }) => (landed_s ? `Restore point: the commit at ${moment(landed_s)}.` : "There is no commit before this time."),
-    (error) => error.message,
-  );
-  if (chosen_s === time_s) lands.textContent = text;
+  const { landed_s, message } = await look("find-moment", { cluster: state.cluster.name, time_s }).catch((error) => error);
+  if (chosen_s !== time_s) return;
+  lands.textContent = message ?? (landed_s ? `Restore point: the commit at ${moment(landed_s)}.` : "There is no commit before this time.");
+  isRestorable = !message;
+  draw();
 }
 
 slider.oninput = () => choose(slider.value === slider.max ? 0 : slider.valueAsNumber);

@@ -3,6 +3,11 @@
 const LOOK_MS_MAX = 8_000;
 const ACT_MS_MAX = 120_000;
 
+let number = 0;
+
+/** Names the page's cluster in all later requests, so that none reaches another cluster that has taken its name. */
+export const bindTo = (cluster) => (number = cluster.number);
+
 export class Refused extends Error {
   /** `status`: that of HTTP, or 0 without an answer. */
   constructor(status, message) {
@@ -28,9 +33,16 @@ async function post(path, fields, waitMs) {
   return answer;
 }
 
-export const look = (name, fields) => post(`do/${name}`, fields, LOOK_MS_MAX);
+export const look = (name, fields) => post(`do/${name}`, { number, ...fields }, LOOK_MS_MAX);
 
-export const act = (name, fields) => post(`do/${name}`, fields, ACT_MS_MAX);
+/** Like `look`, for a request that may take long. */
+export const read = (name, fields) => post(`do/${name}`, { number, ...fields }, ACT_MS_MAX);
+
+/** A request that changes something. */
+export const act = (name, fields) => read(name, fields).catch((error) => {
+  if (!error.status) error.message += " The outcome is unknown: check it before you try again.";
+  throw error;
+});
 
 export async function signIn(code) {
   localStorage.setItem("proof", (await post("sign-in", { code }, LOOK_MS_MAX)).proof);

@@ -2,12 +2,13 @@
 
 import * as actions from "./actions.js";
 import { byId, h, show, stateWord } from "./dom.js";
-import { ENGINES, counted, length, moment, size } from "./words.js";
+import { ENGINES, counted, inLocalTime, length, moment, size } from "./words.js";
 import { zonesOf } from "./zones.js";
 
 const SCHEMES = { postgres: "postgresql", mysql: "mysql" };
 
-export function drawSummary({ cluster, status }) {
+export function drawSummary({ cluster, status, gone }) {
+  if (gone) return show(byId("summary"), h("div", { class: "row" }, h("h1", {}, cluster.name), stateWord("bad", "no longer exists")));
   const title = h("div", { class: "row" }, h("h1", {}, cluster.name), h("span", { class: "tag" }, ENGINES[cluster.engine]),
     status ? whoWrites(cluster, status) : h("span", { class: "tag" }, cluster.ready ? "snapshot" : "creating"),
     status && health(cluster, status));
@@ -104,7 +105,8 @@ function backupState(backup) {
 }
 
 /** What is wrong with the cluster, in sentences. */
-export function troubles({ status }) {
+export function troubles({ status, gone }) {
+  if (gone) return [gone];
   if (!status) return [];
   const lost = status.without_read_quorum.length;
   return [
@@ -122,7 +124,7 @@ export function drawFailovers({ failovers, status: { writer_group } }) {
   const longest = Math.max(2, ...failovers.map(gap));
   const row = (each) =>
     h("li", { class: "failover" },
-      h("div", {}, h("b", {}, writer_group ? each.instance : `${each.before} → ${each.instance}`), h("span", { class: "muted small" }, ` ${moment(each.lost_at_s)} · ${each.reason}`)),
+      h("div", {}, h("b", {}, writer_group ? each.instance : `${each.before} → ${each.instance}`), h("span", { class: "muted small" }, ` ${moment(each.lost_at_s)} · ${inLocalTime(each.reason)}`)),
       h("progress", { max: longest, value: gap(each), "aria-hidden": "true" }),
       h("span", {}, each.served_at_s ? `${gap(each).toFixed(1)} s` : "–"));
   show(byId("failovers"), failovers.length ? failovers.map(row) : h("li", { class: "muted" }, "None so far. Kill the writer's zone to see one."));

@@ -25,6 +25,11 @@ export function localTime(seconds) {
   return new Date((seconds - offset) * 1000).toISOString().slice(0, 19);
 }
 
+/** Converts each time with an offset in the server's text, as in "2026-03-01 13:05:09.5+00:00". */
+export const inLocalTime = (text) =>
+  text.replace(/(\d{4}-\d\d-\d\d) (\d\d:\d\d:\d\d)(\.\d+)?([+-]\d\d:\d\d)/g, (_, day, time, fraction = "", offset) =>
+    moment(Date.parse(`${day}T${time}${offset}`) / 1000) + fraction);
+
 /** The time of day, and the date unless it is today. */
 export function moment(seconds) {
   const [day, time] = localTime(seconds).split("T");
