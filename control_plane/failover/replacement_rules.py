@@ -6,7 +6,6 @@ This applies only to main. A machine that joins adds a reader to it by default, 
 from collections.abc import Collection
 from dataclasses import replace
 
-from cluster.versions import BEFORE_FORMAT_12
 from control_plane.state.clusters.cluster_specs import change_instance
 from control_plane.state.models.core import Instance
 from control_plane.state.state import State
@@ -15,7 +14,7 @@ from volume.ids import MAIN_VOLUME
 
 def replaceable(state: State, cluster: str) -> Instance | None:
     """Return the cluster's only instance, not counting those that are already replaced."""
-    if cluster != MAIN_VOLUME or not state.machines or state.machines_running(BEFORE_FORMAT_12):
+    if cluster != MAIN_VOLUME or not state.machines:
         return None
     instances = [each for each in state.instances_of(cluster) if not each.leaving]
     replaced = {each.replaces for each in instances}

@@ -14,7 +14,6 @@ from cluster.instance_names import RESERVED_NAMES
 from cluster.routing.endpoint import BUILT_IN_ENDPOINTS, WRITER_ENDPOINT
 from control_plane.machines import placement_rules
 from control_plane.machines.rebalance_rules import rebalance
-from control_plane.state.machine_versions import check_format_12
 from control_plane.state.models.core import Instance
 from control_plane.state.models.machines import (
     LOOPBACK,
@@ -112,8 +111,6 @@ def join(state: State, token: JoinToken, name: str, az: str, host: str, *, no_re
     if earlier:
         state = _forget(state, earlier, name or earlier.name)
         name = name or earlier.name
-    if no_reader:
-        check_format_12(state, "joining without a reader")
     if len(state.machines) >= MACHINES_MAX:
         raise InvalidRequest(
             f"this deployment has reached the limit of {MACHINES_MAX} machines, including removed ones."

@@ -9,7 +9,6 @@ from dataclasses import replace
 
 from cluster.security.passwords import check_chosen
 from control_plane.pki.certificate_authority import pki_of, trusted_cas
-from control_plane.state.machine_versions import older_machines
 from control_plane.state.models.pki import Rotation, RotationStep
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
@@ -38,10 +37,6 @@ def start(state: State, new: Rotation, reporting: Collection[str]) -> State:
     for name in (each.name for each in state.present_machines()):
         if name not in reporting:
             raise InvalidRequest(f"nothing was changed, because {_unreachable(name)}")
-        if name in older_machines(state):
-            raise InvalidRequest(
-                f"nothing was changed, because {name} runs an older release: upgrade it first"
-            )
     if state.writer_group:
         raise InvalidRequest(
             "nothing was changed, because the members of a multi-writer cluster cannot change their CA or passwords while they run"

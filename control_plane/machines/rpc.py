@@ -7,14 +7,14 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Final
 
-from cluster.versions import BEFORE_FORMAT_12, PREVIOUS, VERSION, check_peer
+from cluster.versions import VERSION, check_peer
 from control_plane.machines import join_rules, rotation_rules
 from control_plane.machines.address_conflicts import AddressConflicts
 from control_plane.machines.process_rules import release
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.pki.certificate_authority import certify, policy_of, trusted_cas, trusted_etcd_cas
-from control_plane.state.machine_versions import older_machines, record_version
+from control_plane.state.machine_versions import record_version
 from control_plane.state.models.core import segments_by_node
 from control_plane.state.models.machines import JoinToken
 from control_plane.state.models.pki import Rotation, RotationStep
@@ -68,10 +68,7 @@ class MachineHandlers:
         self._conflicts.note_claim()
 
     async def get_older_machines(self, request: pb.GetOlderMachinesRequest) -> pb.GetOlderMachinesReply:
-        state = await self._metadata.state()
-        return pb.GetOlderMachinesReply(
-            machine=older_machines(state), previous_machine=state.machines_running(PREVIOUS), version=VERSION
-        )
+        return pb.GetOlderMachinesReply(version=VERSION)
 
     async def make_join_token(self, request: pb.MakeJoinTokenRequest) -> pb.MakeJoinTokenReply:
         self._registry_and_directory()
@@ -204,11 +201,11 @@ class MachineHandlers:
 
         def rule(state: State) -> State:
             shared = replace(
-                state.shared, engine_settings=tuple(given.engine_settings), local_cache_mib=cache_mib
+                state.shared,
+                engine_settings=tuple(given.engine_settings),
+                local_cache_mib=cache_mib,
+                read_zones=given.read_zones,
             )
-            # An older release could not read this setting, and a refusal would block the machine's reports.
-            if not state.machines_running(BEFORE_FORMAT_12):
-                shared = replace(shared, read_zones=given.read_zones)
             return replace(state, shared=shared)
 
         await self._metadata.change(rule)

@@ -139,7 +139,6 @@ class OperationHandlers:
             check_cluster(state, name)
             if not expression:
                 return change_spec(state, name, refresh=None)
-            operations.check_readable_everywhere(state)
             check_resettable(state, name)
             if not self._controller.workers.data_dir:
                 raise InvalidRequest(f"cannot refresh {name} on a schedule: {_NO_WORKER}")

@@ -4,17 +4,8 @@ The versions are stored, so that a new leader also knows those of unreachable ma
 """
 
 from dataclasses import replace
-from functools import partial
-from typing import Final
 
-from cluster.versions import (
-    BEFORE_FORMAT_11,
-    BEFORE_FORMAT_12,
-    BEFORE_FORMAT_13,
-    BEFORE_FORMAT_14,
-    BEFORE_FORMAT_15,
-    OLDER,
-)
+from cluster.versions import BEFORE_FORMAT_15
 from control_plane.state.state import State
 from volume.errors import OlderRelease
 
@@ -24,21 +15,9 @@ def record_version(state: State, machine: str, version: str) -> State:
     return replace(state, machines=tuple(machines))
 
 
-def older_machines(state: State) -> list[str]:
-    """Return the machines whose release reports no version, or may do so because their version is unknown."""
-    return state.machines_running([OLDER])
-
-
-def _check_none_runs(releases: tuple[str, ...], state: State, feature: str) -> None:
+def check_format_15(state: State, feature: str) -> None:
     """Raise OlderRelease unless every machine can read what this feature stores."""
-    if older := state.machines_running(releases):
+    if older := state.machines_running(BEFORE_FORMAT_15):
         raise OlderRelease(
             f"{feature} needs this release of Sixfold on every machine: upgrade {', '.join(older)} first"
         )
-
-
-check_format_11: Final = partial(_check_none_runs, BEFORE_FORMAT_11)
-check_format_12: Final = partial(_check_none_runs, BEFORE_FORMAT_12)
-check_format_13: Final = partial(_check_none_runs, BEFORE_FORMAT_13)
-check_format_14: Final = partial(_check_none_runs, BEFORE_FORMAT_14)
-check_format_15: Final = partial(_check_none_runs, BEFORE_FORMAT_15)

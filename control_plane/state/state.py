@@ -8,7 +8,7 @@ from cluster.phase import PAUSED_PHASES, STOPPED_PHASES, Phase, phase_of
 from cluster.regions import NO_REGION_STATE, Region, RegionState
 from cluster.routing.endpoint import Endpoint
 from cluster.routing.ports import CONTROL_PORT
-from cluster.versions import OLDER
+from cluster.versions import OLDEST_PEER, is_supported
 from cluster.volume_names import USER_NAME, without_member
 from control_plane.state.access_tokens import AccessToken
 from control_plane.state.audit_entries import AuditEntry
@@ -139,8 +139,15 @@ class State:
         return [each for each in self.machines if not each.removed]
 
     def machines_running(self, versions: Collection[str]) -> list[str]:
-        """Return the machines that run one of these releases. An unknown version counts as OLDER."""
-        return [it.name for it in self.present_machines() if it.arrived and (it.version or OLDER) in versions]
+        """Return the machines that run one of these releases.
+
+        One whose stored version is unknown or unsupported may return with any supported one, so it counts as the oldest.
+        """
+        return [
+            it.name
+            for it in self.present_machines()
+            if it.arrived and (it.version if is_supported(it.version) else OLDEST_PEER) in versions
+        ]
 
     def control_planes(self) -> list[str]:
         return [each.at(CONTROL_PORT) for each in self.present_machines() if each.runs_control]

@@ -8,7 +8,6 @@ from typing import Any, Final, NamedTuple
 from cluster.event_subscriptions import POSITION, SOURCES, SUBSCRIPTION
 from cluster.regional_names import HOME_REGION, REGIONAL_NAME, in_regions_of, scope_of
 from cluster.security.protection import cluster_key
-from cluster.versions import BEFORE_FORMAT_11
 from control_plane.state.api_records import fields_of, put_api_records
 from control_plane.state.models.core import Event
 from control_plane.state.state import State
@@ -53,8 +52,8 @@ def _filter(values: object) -> frozenset[str]:
 
 
 def start_subscriptions(state: State) -> State:
-    """Let the subscriptions without a position begin after the newest event, once events can store their region."""
-    for each in () if state.machines_running(BEFORE_FORMAT_11) else subscriptions_in(state):
+    """Let the subscriptions without a position begin after the newest event."""
+    for each in subscriptions_in(state):
         if each.position is None:
             state = _with_position(state, each.name, max(state.events, default=0))
     return state
@@ -77,7 +76,7 @@ def _with_position(state: State, name: str, position: int) -> State:
 
 def with_event_regions(old: State, new: State) -> State:
     """Give new events the region of their subject, whose record may be gone when they are published."""
-    if new.events is old.events or new.machines_running(BEFORE_FORMAT_11) or not any(subscriptions_in(new)):
+    if new.events is old.events or not any(subscriptions_in(new)):
         return new
     events = dict(new.events)
     for number in events.keys() - old.events.keys():

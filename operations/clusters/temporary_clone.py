@@ -20,11 +20,9 @@ from proto.clusters_pb2 import MakeClusterRequest
 from proto.control_pb2 import DeleteClusterRequest, Moment
 from proto.operations_pb2 import ReportOperationRequest
 from proto.status_pb2 import ClusterStatus
-from volume.errors import OlderRelease, VolumeError
+from volume.errors import VolumeError
 
 _RENEW_S: Final = 30.0
-_TTL_S: Final = 24 * 3600
-"""During a rolling upgrade, no operation can be stored, so the clone of a killed command expires instead."""
 
 _SOURCE_LENGTH_MAX: Final = 16
 """How much of the source's name begins the clone's name, whose length is limited."""
@@ -76,13 +74,7 @@ def temporary_clone(
 @contextmanager
 def _owning(client: ControlClient, request: MakeClusterRequest) -> Iterator[None]:
     """Limit the life of the requested clone to the block."""
-    claim = None
-    with suppress(OlderRelease):
-        claim = claim_new(client, Kind.TEMPORARY_CLONE, request.name)
-    if claim is None:
-        request.ttl_s = _TTL_S
-        yield
-        return
+    claim = claim_new(client, Kind.TEMPORARY_CLONE, request.name)
     request.claim.CopyFrom(claim.message)
     try:
         with claim.renewed(every_s=_RENEW_S):

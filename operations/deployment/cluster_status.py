@@ -9,7 +9,7 @@ from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import DataDirectory, ProcessSpec
 from operations.deployment.access import connect
 from operations.deployment.names import suggestion
-from operations.deployment.rolling_upgrade import complete_machines
+from operations.deployment.rolling_upgrade import mark_safe_to_stop
 from operations.errors import CommandFailed
 from proto import status_pb2 as pb
 from proto.instance_pb2 import ImportStatus
@@ -32,13 +32,13 @@ def status_of(
                 raise CommandFailed(
                     f"a clone token may not use this command: see `sixfold clusters show {cluster}`"
                 )
-            return complete_machines(control, status)
+            return mark_safe_to_stop(status)
     spec = data_dir.load()
     foreign_hosts = ConflictFiles(data_dir).foreign_hosts() if spec.machine else []
     if spec.machine or _is_running(data_dir, spec.control):
         try:
             with connect(data_dir.path) as control:
-                return complete_machines(control, control.status(cluster, brief=brief))
+                return mark_safe_to_stop(control.status(cluster, brief=brief))
         except (NotTrusted, NotAllowed):
             if not foreign_hosts:
                 raise

@@ -12,10 +12,8 @@ from google.protobuf.message import Message
 
 from clients.control import Routes, endpoints_after
 from clients.instance import INSTANCE
-from clients.older_methods import ask_any_release
 from clients.regions import region_state_from
 from clients.service import Reply, service_of
-from clients.versions import check_supported
 from cluster.processes import DesiredState
 from cluster.regions import RegionState
 from control_plane.state.models.core import InstanceReport, WriterTerm
@@ -104,15 +102,9 @@ class ControlClient:
         self, request: Message, reply: type[Reply], timeout_s: float = CHANGE_S_MAX, *, address: str = ""
     ) -> Reply:
         """Call the method that takes this request. `address` selects another process of the deployment."""
-
-        async def ask(transport: Transport) -> Reply:
-            await check_supported(transport, self._address, request, timeout_s)
-            return await ask_any_release(
-                lambda it: service_of(it).ask(transport, address or self._address, it, reply, timeout_s),
-                request,
-            )
-
-        return self._run(ask)
+        return self._run(
+            lambda it: service_of(request).ask(it, address or self._address, request, reply, timeout_s)
+        )
 
     def change(self, request: Message) -> None:
         """Request a change that may take long, and whose reply is not needed."""
@@ -136,10 +128,7 @@ class ControlClient:
             return bool(found.shutdowns) or may_be_remote
 
         async def ask(transport: Transport) -> Reply:
-            await check_supported(transport, self._address, request, timeout_s)
-            asking = ask_any_release(
-                lambda it: service_of(it).ask(transport, self._address, it, reply, NO_DEADLINE_S), request
-            )
+            asking = service_of(request).ask(transport, self._address, request, reply, NO_DEADLINE_S)
             try:
                 return await wait_while(asking, lambda: shuts_down(transport), timeout_s, QUICK_S_MAX)
             except TimeoutError:

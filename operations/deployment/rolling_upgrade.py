@@ -1,34 +1,18 @@
-"""The part of `status` for a rolling upgrade: each machine's version, and whether it is safe to stop.
-
-The command line derives both, because the leading control plane may still run the older release.
-"""
+"""The part of `status` for a rolling upgrade: whether each machine is safe to stop, and the next step."""
 
 from collections.abc import Iterator
-from contextlib import suppress
-from typing import Final
 
 from cluster.instance_state import InstanceState
 from cluster.states import LossCost, MachineState
-from cluster.versions import OLDER
-from operations.deployment.control_client import ControlClient
 from proto import status_pb2 as pb
-from proto.storage_pb2 import NodeStatusReply, NodeStatusRequest
-from volume.errors import VolumeError
 from volume.segment_state import SegmentState
 
-_NODE_S_MAX: Final = 1.0
 
-
-def complete_machines(client: ControlClient, status: pb.ClusterStatus) -> pb.ClusterStatus:
-    """Add `safe_to_stop` to each machine, and the version if the leader has not recorded it."""
+def mark_safe_to_stop(status: pb.ClusterStatus) -> pb.ClusterStatus:
+    """Add `safe_to_stop` to each machine."""
     is_healthy = not any(obstacles(status))
-    nodes = {it.machine: it.address for it in status.processes if it.role == "storage" and it.pid}
     for machine in status.machines:
         machine.safe_to_stop = is_healthy and machine.loss_costs == LossCost.NOTHING
-        if not machine.HasField("version") and (address := nodes.get(machine.name)):
-            with suppress(VolumeError):  # for example, an access token is not valid at storage nodes
-                reply = client.ask(NodeStatusRequest(), NodeStatusReply, _NODE_S_MAX, address=address)
-                machine.version = reply.version or OLDER
     return status
 
 
@@ -47,7 +31,7 @@ def obstacles(status: pb.ClusterStatus) -> Iterator[str]:
 def version_warning(status: pb.ClusterStatus) -> str:
     """Describe an unfinished rolling upgrade and its next step; empty if there is none."""
     versions = {each.version for each in status.machines if each.version}
-    if len(versions) < 2 and OLDER not in versions:
+    if len(versions) < 2:
         return ""
     found = ", ".join(f"{each.name}: {each.version or 'unknown'}" for each in status.machines)
     if safe := [each.name for each in status.machines if each.safe_to_stop]:

@@ -17,7 +17,7 @@ from clients.as_json import json_object
 from launcher.data_directory import DataDirectory, MachineSpec
 from operations.deployment.access import connect
 from operations.deployment.cluster_status import status_of
-from operations.deployment.rolling_upgrade import complete_machines
+from operations.deployment.rolling_upgrade import mark_safe_to_stop
 from operations.errors import CommandFailed
 from proto import machines_pb2 as pb
 from sixfold.deployment.join import ensure_joined
@@ -108,7 +108,7 @@ def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = Fal
         sixfold machines list
     """
     with connect(dir, control) as client:
-        status = complete_machines(client, client.status())
+        status = mark_safe_to_stop(client.status())
     if as_json:
         print_json([json_object(each) for each in status.machines])
     elif status.machines:

@@ -11,7 +11,6 @@ from cluster import volume_names
 from cluster.security.roles import CloneScope, Principal
 from control_plane.state.access_tokens import LIFETIME_S_MAX
 from control_plane.state.clusters.operations import running_on
-from control_plane.state.machine_versions import check_format_11
 from control_plane.state.rules import change_spec, cluster_of
 from control_plane.state.state import State
 from volume.errors import InvalidRequest, NotAllowed, no_such_cluster
@@ -22,8 +21,7 @@ RESETS_MAX: Final = 50
 
 
 def new_scope(state: State, source: str, max_clones: int, max_ttl_s: int) -> CloneScope:
-    """Raises InvalidRequest or OlderRelease."""
-    check_format_11(state, "a clone token")
+    """Raises InvalidRequest."""
     if source not in state.named():
         raise InvalidRequest(no_such_cluster(source))
     if state.spec(source).is_staging:

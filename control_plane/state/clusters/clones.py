@@ -13,7 +13,6 @@ from cluster.security.clone_login import CloneLogin, check_login
 from cluster.security.roles import Principal
 from control_plane.state.clusters import clone_tokens
 from control_plane.state.clusters.cluster_specs import check_not_idle, check_ttl, set_ttl
-from control_plane.state.machine_versions import check_format_11
 from control_plane.state.rules import (
     HISTORIES_UNREPORTED,
     change_record,
@@ -79,7 +78,6 @@ def set_login(state: State, name: str, login: CloneLogin | None) -> State:
     """Store the login, if there is one. A new version of the parameters makes the instances apply and confirm it."""
     if login is None:
         return state
-    check_format_11(state, "a clone's own password")
     if not (state.volume(name).origin or state.spec(name).source_number) or state.spec(name).is_staging:
         raise InvalidRequest(f"cannot set a login for {name}: it is not a clone that admits users")
     check_login(state.engine_of(name), login)

@@ -7,7 +7,6 @@ from typing import Final
 from cluster.faults import NOT_STALE, OF_REPLAY, Fault, FaultKind, StaleEndpoint, check_fault
 from cluster.routing.endpoint import Target
 from control_plane.state.clusters.cluster_specs import check_cluster, check_not_idle
-from control_plane.state.machine_versions import check_format_14
 from control_plane.state.rules import change_spec
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
@@ -20,11 +19,10 @@ _CLOCK_STEP_S: Final = 10.0
 
 
 def inject(state: State, cluster: str, fault: Fault) -> State:
-    """Add the fault, in place of one of its kind on the same instances. Raises InvalidRequest or OlderRelease."""
+    """Add the fault, in place of one of its kind on the same instances. Raises InvalidRequest."""
     check_cluster(state, cluster)
     check_not_idle(state, cluster)
     check_fault(fault)
-    check_format_14(state, "this fault")
     _check_applies(state, cluster, fault)
     others = [
         it for it in state.spec(cluster).faults if (it.kind, it.instances) != (fault.kind, fault.instances)

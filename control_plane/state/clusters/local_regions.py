@@ -13,7 +13,6 @@ from cluster.routing.endpoint import WRITER_ENDPOINT
 from control_plane.state import rules
 from control_plane.state.clusters import regions
 from control_plane.state.clusters.cluster_specs import set_parameters
-from control_plane.state.machine_versions import check_format_11
 from control_plane.state.state import State
 from control_plane.state.volumes.backups import backup_of
 from runtime.network.addresses import address_at, host_and_port
@@ -92,7 +91,6 @@ def address_of(state: State, cluster: str) -> str:
 
 def add_secondary(state: State, cluster: str, region: str, primary: str, first: RegionState) -> State:
     """Make a new fork a headless secondary. `first` is the primary's state if it has never had another region."""
-    check_format_11(state, "a secondary cluster")
     check_same_place(state, primary, is_local=True)
     assert first.topology is not None
     state, own = _agreed(state, primary), first.topology.primary

@@ -8,11 +8,10 @@ from hmac import compare_digest
 from typing import Any, Final
 
 from cluster.operations import QUERIES, Kind, OperationState, OperationStep
-from cluster.versions import BEFORE_FORMAT_10
 from control_plane.state.models.operations import Operation
 from control_plane.state.rules import check_name, check_name_unused
 from control_plane.state.state import State
-from volume.errors import InvalidRequest, OlderRelease, VolumeBusy
+from volume.errors import InvalidRequest, VolumeBusy
 
 WORKERS_MAX: Final = 8
 IN_COMMANDS_MAX: Final = 256
@@ -49,16 +48,8 @@ def check_none_runs(state: State, cluster: str) -> None:
         )
 
 
-def check_readable_everywhere(state: State) -> None:
-    if older := state.machines_running(BEFORE_FORMAT_10):
-        raise OlderRelease(
-            f"a stored operation needs this release of Sixfold on every machine: upgrade {', '.join(older)} first"
-        )
-
-
 def begin(state: State, new: Operation) -> State:
     """Also raises VolumeBusy."""
-    check_readable_everywhere(state)
     check_name(new.cluster, f"cannot start the {new.kind}")
     if new.kind not in QUERIES:
         check_none_runs(state, new.cluster)

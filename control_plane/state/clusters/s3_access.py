@@ -6,7 +6,6 @@ from dataclasses import replace
 from cluster.engine import EngineName
 from cluster.security.protection import cluster_in_key, cluster_key, cluster_record
 from cluster.security.s3_access import AT_FALLBACK, NO_S3_ACCESS, Direction, S3Access, validated
-from control_plane.state.machine_versions import check_format_11
 from control_plane.state.rules import change_spec
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
@@ -15,7 +14,6 @@ from volume.errors import InvalidRequest
 def set_s3_access(state: State, cluster: str, given: S3Access) -> State:
     if state.engine_of(cluster) is not EngineName.POSTGRES:
         raise InvalidRequest(f"aws_s3 is an extension of PostgreSQL, and {cluster} runs MySQL")
-    check_format_11(state, "access to S3")
     return _with_next_version(change_spec(state, cluster, s3=validated(given)), cluster)
 
 

@@ -8,7 +8,6 @@ from typing import Final
 
 from cluster.engine import EngineName
 from control_plane.state.event_log import with_notification
-from control_plane.state.machine_versions import check_format_13
 from control_plane.state.models.core import Instance, NodeId
 from control_plane.state.models.history import HistoryBudget
 from control_plane.state.models.node_reports import NodeReport
@@ -25,7 +24,6 @@ def set_history_budget(state: State, budget: HistoryBudget | None) -> State:
     if budget is not None:
         if budget.percent > 100 or bool(budget.percent) == bool(budget.size_bytes):
             raise InvalidRequest("a history budget is either 1 to 100 percent of each disk, or a size")
-        check_format_13(state, "a history budget")
     return replace(state, history_budget=budget)
 
 

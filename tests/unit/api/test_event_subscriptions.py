@@ -11,7 +11,6 @@ from urllib.parse import parse_qsl
 import pytest
 
 from api.arns import arn
-from cluster.versions import VERSION
 from proto import clusters_pb2 as pb
 from proto.control_pb2 import DeleteClusterRequest, FailoverRequest
 from runtime.aws.fallback import FALLBACK_FILE
@@ -216,10 +215,7 @@ async def test_events_wait_for_the_topic_and_status_says_why(world, sns):
 async def test_status_names_what_a_subscription_cannot_get(world, sns):
     deployment, rds = await world.deploy(), Api(world)
     sns.become_fallback_of(deployment)
-    await deployment.report_version("m1", "0.2.0.dev2")
     await subscribe(rds, "early")
-    assert "every machine" in (await problems(deployment))["early"]
-    await deployment.report_version("m1", VERSION)
     await subscribe(rds, "disks", SourceType="db-instance", EventCategories=["low storage", "creation"])
     await subscribe(rds, "groups", SourceType="db-parameter-group")
     corrupt = {"key": arn("es", "corrupt"), "json": '{"Enabled": true, "SourceIdsList": 1, "lastEvent": []}'}

@@ -227,9 +227,6 @@ async def test_a_refused_secondary_changes_nothing(world):
     far = {"name": "far", "sql": "far:5440", "control": "10.2.0.1:5450"}
     with pytest.raises(InvalidRequest, match="its own deployment"):
         await deployment.ask(JoinRequest(region=far, primary=far, cluster=one.name))
-    await two.leave()
-    await deployment.report_version("m1", "0.2.0.dev2")
-    assert await two.join(DBClusterIdentifier="other") == STATE
 
 
 @simulated

@@ -17,7 +17,7 @@ from control_plane.state.clusters import clone_tokens
 from proto import clusters_pb2 as pb
 from proto import control_pb2, operations_pb2, rights_pb2
 from tests.unit.control_plane.simulated_deployment import eventually, simulated
-from volume.errors import InvalidRequest, NotAllowed, OlderRelease
+from volume.errors import InvalidRequest, NotAllowed
 
 _LOGIN = clone_login_message(new_login(EngineName.POSTGRES, "app", "secret"))
 _LISTS = {"Clusters/Describe", "Control/GetClusters", "Control/GetEndpoints", "Machines/GetOlderMachines"}
@@ -218,20 +218,12 @@ async def test_no_process_gets_its_key_or_acts_for_it(world):
 
 
 @simulated
-async def test_an_older_release_never_finds_a_scope_or_a_login(world):
+async def test_a_scope_goes_with_the_role_clone(world):
     deployment = await world.deploy()
     scope = {"source": "main", "max_clones": 1, "max_ttl_s": 1}
     for fields in ({"right": "operate", "clones": scope}, {"right": "clone"}):
         request = rights_pb2.MakeTokenRequest(name="ci", lifetime_s=60, **fields)
         await _refused(deployment, "", request, "if and only if", InvalidRequest)
-    await deployment.report_version("m1", "0.2.0.dev2")
-    with pytest.raises(OlderRelease, match="upgrade m1"):
-        await _token(deployment, source="main")
-    await _refused(deployment, "", _clone("pr", source="main", login=_LOGIN), "upgrade m1", OlderRelease)
-    await deployment.ask(rights_pb2.MakeTokenRequest(name="jane", right="look", lifetime_s=60))
-    await deployment.clone("dev")
-    stored = b"".join((await deployment.stored_values()).values())
-    assert [each for each in (b'"scope"', b'"creator"', b'"login"') if each in stored] == []
 
 
 def test_a_password_depends_on_the_secret_and_the_clone_but_not_on_the_ca():

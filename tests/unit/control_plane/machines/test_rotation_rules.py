@@ -1,15 +1,12 @@
 """The steps of a rotation, and what keeps it from starting or continuing."""
 
 from dataclasses import replace
-from functools import reduce
 
 import pytest
 
-from cluster.versions import VERSION
 from control_plane.machines import rotation_rules as rules
 from control_plane.metadata.encoding import encode_changes
 from control_plane.pki.certificate_authority import trusted_cas, trusted_etcd_cas
-from control_plane.state.machine_versions import record_version
 from control_plane.state.models.etcd import EtcdCluster
 from control_plane.state.models.machines import Machine
 from control_plane.state.models.pki import Pki, Rotation, RotationStep
@@ -17,12 +14,11 @@ from control_plane.state.state import State
 from volume.errors import InvalidRequest
 
 _ALL = ["m1", "m2", "m3"]
-_OLDER = State(
+_STATE = State(
     machines=tuple(Machine(name, "az1", name, 0) for name in _ALL),
     pki=Pki("old ", "old key"),
     etcd=EtcdCluster(authority="OLD ", authority_key="OLD KEY"),
 )
-_STATE = reduce(lambda state, name: record_version(state, name, VERSION), _ALL, _OLDER)
 _CAS = Rotation(
     RotationStep.TRUST, authority="new ", key="new key", etcd_authority="NEW ", etcd_key="NEW KEY"
 )
@@ -70,7 +66,6 @@ def test_removing_a_lost_machine_completes_the_step():
     ("state", "reporting", "reason"),
     [
         (_STATE, _ALL[:2], "m3 is unreachable"),
-        (_OLDER, _ALL, "m1 runs an older release"),
         (replace(_STATE, rotation=_PASSWORDS), _ALL, "sixfold security rotate-passwords"),
     ],
 )

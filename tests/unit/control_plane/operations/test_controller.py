@@ -5,7 +5,6 @@ import os
 
 import pytest
 
-from clients.older_methods import ask_any_release
 from clients.services import OPERATIONS
 from cluster.operations import LEASE_S, TAKEOVER_S, Channel, Kind
 from cluster.security.roles import Action
@@ -15,7 +14,7 @@ from proto.clusters_pb2 import ResetClusterRequest
 from proto.control_pb2 import DeleteClusterRequest
 from runtime.system.process_identity import identity_of
 from tests.unit.control_plane.simulated_deployment import SimWorkers, eventually, simulated
-from volume.errors import InvalidRequest, OlderRelease
+from volume.errors import InvalidRequest
 
 
 async def next_claim():
@@ -97,17 +96,6 @@ async def test_a_schedule_runs_only_the_script_that_an_administrator_has_seen(wo
     await deployment.clone("staging", is_staging=True)
     with pytest.raises(InvalidRequest, match="while it has a schedule"):
         await deployment.ask(ResetClusterRequest(name="dev", staging="staging", prepare_script="other"))
-
-
-@simulated
-async def test_no_operation_is_stored_while_an_older_release_could_lead(world):
-    deployment, start = await world.deploy(), pb.StartOperationRequest(kind=Kind.IMPORT, cluster="shop")
-    await deployment.report_version(machine := next(iter(deployment.agents)), "0.2.0.dev1")
-    with pytest.raises(OlderRelease, match=f"upgrade {machine} first"):
-        await deployment.ask(start)
-    deployment.remove_method(OPERATIONS.method(type(start)))
-    with pytest.raises(OlderRelease, match="upgrade the control plane first"):
-        await ask_any_release(deployment.ask, start)
 
 
 @pytest.mark.parametrize(

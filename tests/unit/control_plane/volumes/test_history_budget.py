@@ -6,12 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from control_plane.metadata.encoding import as_stored
 from control_plane.state import rules
 from control_plane.state.event_log import warnings_in
 from control_plane.state.models.core import Backup
-from control_plane.state.models.history import DEFAULT_BUDGET, HistoryBudget
-from control_plane.state.models.machines import Machine
+from control_plane.state.models.history import HistoryBudget
 from control_plane.state.state import State
 from control_plane.state.volumes.budget import set_history_budget
 from control_plane.state.volumes.fork_points import ANY_LSN, Bound
@@ -23,7 +21,7 @@ from db_instance.volume_io.volume_files import VolumeFiles
 from storage_node.compaction import backlogs, compactor
 from tests.simulation.sim_clock import SimClock
 from tests.unit.volume_client.volume_world import GROUP, ONE, VOLUME, World, in_world, soon
-from volume.errors import InvalidRequest, LsnCollected, OlderRelease
+from volume.errors import InvalidRequest, LsnCollected
 from volume.limits import PAGE_SIZE_BYTES, PIN_S
 
 _BUDGET = HistoryBudget(size_bytes=70_000)
@@ -179,10 +177,3 @@ def test_every_commit_slows_down_while_deltas_without_an_image_lack_space(monkey
 def test_an_invalid_budget_is_refused(budget):
     with pytest.raises(InvalidRequest, match="1 to 100 percent"):
         set_history_budget(State(), budget)
-
-
-def test_no_budget_is_stored_while_a_machine_could_not_read_it():
-    state = State(machines=(Machine("m1", "az1", "10.0.0.1", 5432, version="0.2.0.dev4"),))
-    with pytest.raises(OlderRelease, match="upgrade m1 first"):
-        set_history_budget(state, DEFAULT_BUDGET)
-    assert as_stored(replace(state, history_budget=DEFAULT_BUDGET)).history_budget is None

@@ -16,9 +16,8 @@ from control_plane.state import rules
 from control_plane.state.clusters import faults
 from control_plane.state.event_log import with_events
 from control_plane.state.models.core import Instance, Origin, WriterTerm
-from control_plane.state.models.machines import Machine
 from control_plane.state.state import State
-from volume.errors import InvalidRequest, OlderRelease
+from volume.errors import InvalidRequest
 from volume.timeline import EMPTY_TIMELINE
 
 LAG = Fault(FaultKind.LAG, 60, delay_s=5, began_s=1000)
@@ -62,13 +61,6 @@ def test_a_fault_that_cannot_apply_is_refused(state, fault, message):
 
 def test_a_fault_needs_an_operator():
     assert METHODS["Faults/InjectFault"] is METHODS["Faults/ClearFaults"] is Action.OPERATE
-
-
-def test_no_fault_is_stored_while_an_older_release_runs():
-    old = Machine("m2", "az1", "10.0.0.2", 5440, arrived=True, version="0.2.0.dev5")
-    with pytest.raises(OlderRelease, match="m2"):
-        faults.inject(replace(SHOP, machines=(old,)), "dev", LAG)
-    assert not any(b"faults" in each for each in encode_changes(State(), SHOP).values())
 
 
 def test_a_fault_is_stored_and_sent_but_not_cloned():
