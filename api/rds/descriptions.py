@@ -148,7 +148,7 @@ def cluster_fields(inventory: Inventory, cluster: pb.Cluster) -> Fields:
         "LatestRestorableTime": time.time() if earliest_restorable_s(cluster) else None,
         "DBClusterMembers": [_member(inventory, cluster, each) for each in cluster.instance],
         SCALING: scaling_of(cluster.capacity, kept),
-        PROTECTION: is_protected(cluster, kept),
+        PROTECTION: cluster.deletion_protection,
         "Domain": _domain(kept),
         "Capacity": 0 if cluster.paused else None,
     }
@@ -158,11 +158,6 @@ def cluster_fields(inventory: Inventory, cluster: pb.Cluster) -> Fields:
 def _domain(record: Fields) -> str:
     """Return the value for the filter `domain`. Responses have no such field."""
     return "".join(each["Domain"] for each in record.get("DomainMemberships", []))
-
-
-def is_protected(cluster: pb.Cluster, record: Fields) -> bool:
-    """The control plane of a previous release reports deletion protection only in the cluster's record."""
-    return cluster.deletion_protection or bool(record.get(PROTECTION))
 
 
 def with_encryption(fields: Fields, cluster: pb.Cluster) -> Fields:

@@ -1,4 +1,4 @@
-"""Deletion protection, and the cluster's API record, in which previous releases keep it. Pure."""
+"""Deletion protection, and the key and content of a cluster's API record. Pure."""
 
 import json
 import re

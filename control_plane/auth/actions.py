@@ -8,13 +8,12 @@ from google.protobuf.message_factory import GetMessageClass
 
 from cluster.operations import OF_CLONES
 from cluster.security.roles import METHODS, TOKEN, Action
-from control_plane.state.legacy_records import IMPORT_PREFIXES, OF_ADMINISTRATORS, SECRET_PREFIXES
 from proto.clusters_pb2 import DESCRIPTOR, GetRecordsRequest
 from proto.control_pb2 import ScrubRequest
 from proto.operations_pb2 import ClaimOperationRequest
 
-_SECRETS: Final = ("arn:aws:secretsmanager:", *SECRET_PREFIXES)
-"""The key prefixes of the API records that may contain secrets, such as passwords, their verifiers and masking scripts."""
+_SECRETS: Final = "arn:aws:secretsmanager:"
+"""The key prefix of the API records that contain secrets."""
 
 _WITH_RECORDS: Final[dict[str, Any]] = {
     f"Clusters/{each.name}": GetMessageClass(each.input_type)
@@ -70,8 +69,7 @@ def action_of(method: str, request: bytes) -> Action:
         return _action_to_read(GetRecordsRequest.FromString(request).prefix)
     if name in _WITH_RECORDS:
         message = _WITH_RECORDS[name].FromString(request)
-        has_field = any(field.name in _FIELDS_OF_ADMINISTRATORS for field, _ in message.ListFields())
-        if has_field or any(each.key.startswith(OF_ADMINISTRATORS) for each in message.record):
+        if any(field.name in _FIELDS_OF_ADMINISTRATORS for field, _ in message.ListFields()):
             return Action.ADMINISTER
     if (
         name == "Operations/ClaimOperation"
@@ -84,12 +82,7 @@ def action_of(method: str, request: bytes) -> Action:
 
 
 def _action_to_read(prefix: str) -> Action:
-    def overlaps(other: str) -> bool:
-        return prefix.startswith(other) or other.startswith(prefix)
-
-    if any(map(overlaps, IMPORT_PREFIXES)):  # an import has the password of a server outside the deployment
-        return Action.ADMINISTER
-    return Action.USE if any(map(overlaps, _SECRETS)) else Action.LOOK
+    return Action.USE if prefix.startswith(_SECRETS) or _SECRETS.startswith(prefix) else Action.LOOK
 
 
 def describe_request(method: str, request: bytes) -> str:

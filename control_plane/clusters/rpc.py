@@ -38,13 +38,13 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.custom_endpoints import check_custom, check_not_cluster_endpoint, put_custom
 from control_plane.state import rules
+from control_plane.state.api_records import put_api_records
 from control_plane.state.clusters import aurora, clone_tokens, clones, cluster_specs, operations
 from control_plane.state.clusters.global_clusters import assign_global_hosts, global_endpoints
 from control_plane.state.clusters.imports import set_import
 from control_plane.state.clusters.s3_access import note_roles
 from control_plane.state.clusters.software import request_software
 from control_plane.state.clusters.upgrades import is_upgrading
-from control_plane.state.legacy_records import put_client_records, records_for_clients
 from control_plane.state.models.core import ApiRecord, Instance, WriterTerm
 from control_plane.state.models.history import ActualWindow
 from control_plane.state.state import Rule, State
@@ -330,7 +330,7 @@ class ClusterHandlers:
         return pb.ImportVersion(job=import_message(spec.importing), version=spec.import_version)
 
     async def get_records(self, request: pb.GetRecordsRequest) -> pb.GetRecordsReply:
-        api_records = records_for_clients(await self._shown_state())
+        api_records = (await self._shown_state()).api_records
         keys = sorted(key for key in api_records if key.startswith(request.prefix))
         return pb.GetRecordsReply(record=[pb.Record(**asdict(api_records[key])) for key in keys])
 
@@ -378,7 +378,9 @@ class SoftwareHandlers:
 
 
 def with_records(state: State, records: Sequence[pb.Record]) -> State:
-    changed = put_client_records(
+    if not records:
+        return state
+    changed = put_api_records(
         state, (ApiRecord(it.key, it.json, it.version, it.cluster, it.instance) for it in records)
     )
     return note_roles(state, changed, (each.key for each in records))

@@ -11,23 +11,17 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import Any, Final
 
-from cluster.versions import BEFORE_FORMAT_13, PREVIOUS
 from control_plane.metadata.new_fields import SINCE_FORMAT_15
-from control_plane.state.access_tokens import AccessToken
 from control_plane.state.audit_entries import AuditEntry
-from control_plane.state.legacy_records import NEW_FIELDS, to_format_8
 from control_plane.state.models.core import (
     ApiRecord,
-    ClusterSpec,
     Event,
     Group,
-    Instance,
     Members,
     Placement,
     SlotHolder,
     shared_members,
 )
-from control_plane.state.models.machines import Machine, SharedSettings
 from control_plane.state.models.operations import Operation
 from control_plane.state.state import State, VolumeRecord
 from volume.errors import UnknownFormat
@@ -43,35 +37,9 @@ _ONE_KEY_EACH: Final = {
 }
 """The mappings of a State: the prefix of their keys, the type of the rest of a key, and that of a value."""
 
-_SINCE_FORMAT_11: Final[list[tuple[type, str]]] = [
-    (AccessToken, "scope"),
-    (ClusterSpec, "creator"),
-    (ClusterSpec, "login"),
-    (ClusterSpec, "s3"),
-    (Event, "region"),
-    (Event, "regional_name"),
-    # Format 12
-    (SharedSettings, "read_zones"),
-    (Instance, "replaces"),
-    (Machine, "no_reader"),
-    # Format 14
-    (ClusterSpec, "faults"),
-    *SINCE_FORMAT_15,
-]
-"""The class and the name of each field that format 10 lacks. A rule that sets one checks the machines' versions first."""
-
 _OPTIONAL: Final = {
-    kind: (*NEW_FIELDS.get(kind, ()), *(name for owner, name in _SINCE_FORMAT_11 if owner is kind))
-    for kind in (*NEW_FIELDS, *dict(_SINCE_FORMAT_11))
+    kind: tuple(name for owner, name in SINCE_FORMAT_15 if owner is kind) for kind in dict(SINCE_FORMAT_15)
 }
-"""The fields that are not stored while they have their defaults, because older releases reject them."""
-
-
-def as_stored(state: State) -> State:
-    """Return the state in the newest format that every machine can read."""
-    if state.history_budget and state.machines_running(BEFORE_FORMAT_13):  # one has joined a new deployment
-        state = replace(state, history_budget=None)
-    return to_format_8(state) if state.machines_running(PREVIOUS) else state
 
 
 def encode_changes(old: State, new: State) -> dict[str, bytes | None]:

@@ -8,10 +8,10 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any, Concatenate, Final, ParamSpec
 
-from control_plane.metadata.encoding import as_stored, decode_values, encode_changes, state_of
+from control_plane.metadata.encoding import decode_values, encode_changes, state_of
 from control_plane.metadata.encryption import ValueEncryption
+from control_plane.metadata.migrations.format_8 import from_format_8
 from control_plane.metadata.store import Conflict, Store
-from control_plane.state.legacy_records import from_format_8
 from control_plane.state.state import Rule, State, unchanged
 from runtime.encryption.master_key import DataKey
 from volume.errors import PeerUnavailable, VolumeBusy
@@ -40,7 +40,7 @@ class Metadata:
         self._store = store
         self._state: State | None = None
         self._stored = State()
-        """The state in the format that the store has it in."""
+        """The state as the store has it, which is not yet migrated after it was read."""
         self.known = State()
         """The last state that was read or stored, for code that cannot wait."""
         self._revision = 0
@@ -78,9 +78,8 @@ class Metadata:
                 self._stored = await self._decode(values)
                 self._state = from_format_8(self._stored)
             state = self._annotate(self._state, rule(self._state))
-            stored = as_stored(state)
             try:
-                if (changed := encode_changes(self._stored, stored)) or always_write:
+                if (changed := encode_changes(self._stored, state)) or always_write:
                     self._revision = await self._store.write(self._encryption.seal(changed), self._revision)
             except BaseException as error:
                 self._state = None  # only the store knows what it holds now
@@ -89,8 +88,7 @@ class Metadata:
                         "cannot write the metadata: it was changed concurrently; try again"
                     ) from error
                 raise
-            self._state = self.known = state
-            self._stored = stored
+            self._state = self.known = self._stored = state
             return state
 
     async def _decode(self, stored: Mapping[str, bytes]) -> State:
@@ -115,11 +113,11 @@ class Metadata:
         async with self._lock:
             (stored, _), (leftover, revision) = await self._store.read(), await store.read()
             state = rule(from_format_8(before := await self._decode(stored)))
-            changed = self._encryption.seal(encode_changes(before, after := as_stored(state)))
+            changed = self._encryption.seal(encode_changes(before, state))
             revision = await store.write({**dict.fromkeys(leftover), **stored, **changed}, revision)
             commit()
             old, self._store, self._state, self._revision = self._store, store, state, revision
-            self.known, self._stored = state, after
+            self.known = self._stored = state
             await old.close()
 
     async def close(self) -> None:

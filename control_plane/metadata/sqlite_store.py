@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from control_plane.metadata.encoding import encode_changes
-from control_plane.metadata.old_tables import migrate_old_tables
+from control_plane.metadata.migrations.old_tables import migrate_old_tables
 from control_plane.metadata.store import Conflict
 from control_plane.state.state import State
 from volume.errors import UnknownFormat, VolumeBusy
@@ -20,9 +20,9 @@ from volume.errors import UnknownFormat, VolumeBusy
 FORMAT: Final = 15
 """Format 14 lacks the fields that new_fields.py lists. Format 13 also always has six copies, and no faults.
 
-Format 10 lacks the fields that encoding.py lists. Format 9 also has no operations, and no schedules for clones.
+Format 10 also has no clone tokens, logins of clones, or access to S3. Format 9 also has no operations, and no schedules for clones.
 
-Format 8 also keeps Sixfold's own state in API records (control_plane/state/legacy_records.py).
+Format 8 also keeps Sixfold's own state in API records (migrations/format_8.py).
 
 Format 7 also keeps the record of every deleted volume, and its table is STRICT.
 Format 6 also has no machines, CA, tokens or audit log. Format 5 also has no cluster specs, API records or

@@ -90,8 +90,6 @@ class EventPublisher:
     def problems(self, state: State) -> Iterator[tuple[str, str]]:
         """Yield the name of each subscription that misses events, with the reason."""
         for each in subscriptions_in(state):
-            if each.position is None:
-                yield each.name, "it starts once every machine runs this release of Sixfold"
             if each in self._failures:
                 yield each.name, self._failures[each].reason
             if missing := never_published(each):

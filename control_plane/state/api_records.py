@@ -9,6 +9,8 @@ from control_plane.state.models.core import ApiRecord
 from control_plane.state.state import State
 from volume.errors import InvalidRequest, RecordChanged
 
+RESERVED_PREFIX: Final = "sixfold:"
+"""The migration of format 8 would turn a record with such a key into settings, so no client may store one."""
 API_RECORDS_MAX: Final = 10_000
 KEY_LENGTH_MAX: Final = 1024
 JSON_LENGTH_MAX: Final = 256 * 1024
@@ -66,6 +68,10 @@ def _check(state: State, api_record: ApiRecord) -> None:
     if not 0 < len(api_record.key) <= KEY_LENGTH_MAX or len(api_record.json) > JSON_LENGTH_MAX:
         raise InvalidRequest(
             f"a record has a key of 1 to {KEY_LENGTH_MAX} characters, and at most {JSON_LENGTH_MAX} of JSON"
+        )
+    if api_record.key.startswith(RESERVED_PREFIX):
+        raise InvalidRequest(
+            f"cannot store {api_record.key[:80]!r}: keys that begin with {RESERVED_PREFIX} are reserved"
         )
     if (name := api_record.cluster) and not (state.is_cluster(name) or state.has_volume(name)):
         raise InvalidRequest(f"cannot store {api_record.key}: no cluster or snapshot is named {name!r}")

@@ -5,7 +5,6 @@ from typing import Final
 
 from clients.instance import software_message
 from cluster.engines.software import Software
-from cluster.security.protection import PROTECTION, cluster_key, cluster_record
 from operations.deployment.control_client import SLOW_S_MAX, ControlClient
 from operations.deployment.readiness import POLL_S, READY_S_MAX, StartDeadline, status_with_retry
 from operations.errors import CommandFailed
@@ -22,17 +21,8 @@ def described(client: ControlClient, cluster: str) -> pb.Cluster:
     """Return the cluster's spec and state. Raises CommandFailed."""
     for each in client.describe():
         if each.name == cluster:
-            if not each.HasField("deletion_protection"):
-                each.deletion_protection = _is_protected_by_record(client, cluster)
             return each
     raise CommandFailed(no_such_cluster(cluster))
-
-
-def _is_protected_by_record(client: ControlClient, cluster: str) -> bool:
-    """Ask the control plane of a previous release, which may lead during a rolling upgrade."""
-    key = cluster_key(cluster)
-    records = client.ask(pb.GetRecordsRequest(prefix=key), pb.GetRecordsReply).record
-    return any(cluster_record(each.json).get(PROTECTION) for each in records if each.key == key)
 
 
 def fetch_everywhere(client: ControlClient, cluster: str, software: Software) -> str:

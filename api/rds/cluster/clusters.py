@@ -15,7 +15,7 @@ from api.rds.cluster.regions import HAS_PRIMARYS_PASSWORDS, is_secondary
 from api.rds.cluster.renaming import rename_cluster, renamed_cluster
 from api.rds.cluster.secondaries import check_sets_password, create_secondary, joining
 from api.rds.cluster.snapshots import make_final_snapshot, snapshot_record
-from api.rds.descriptions import cluster_answer, cluster_fields, is_protected, window_s_of
+from api.rds.descriptions import cluster_answer, cluster_fields, window_s_of
 from api.rds.engine.engines import ENGINES, check_takes_tokens, engine_named, version_for_new_cluster
 from api.rds.engine.parameter_groups import CLUSTER_GROUPS, INSTANCE_GROUPS
 from api.rds.engine.upgrades import start_upgrade, upgrade_target
@@ -209,7 +209,7 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
         record=records,
         capacity=capacity_change(given[SCALING]) if given.get(SCALING) else None,
     )
-    if given.get(PROTECTION) == (not is_protected(cluster, record.fields)):
+    if given.get(PROTECTION) == (not cluster.deletion_protection):
         request.deletion_protection = given[PROTECTION]
     if given.keys() & {"BackupRetentionPeriod", "BacktrackWindow"}:
         days = given.get("BackupRetentionPeriod", cluster_fields(inventory, cluster)["BackupRetentionPeriod"])

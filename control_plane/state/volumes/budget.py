@@ -21,9 +21,8 @@ _BINLOG_SHARE: Final = 0.25
 
 def set_history_budget(state: State, budget: HistoryBudget | None) -> State:
     """None lets history grow until a disk is nearly full."""
-    if budget is not None:
-        if budget.percent > 100 or bool(budget.percent) == bool(budget.size_bytes):
-            raise InvalidRequest("a history budget is either 1 to 100 percent of each disk, or a size")
+    if budget is not None and (budget.percent > 100 or bool(budget.percent) == bool(budget.size_bytes)):
+        raise InvalidRequest("a history budget is either 1 to 100 percent of each disk, or a size")
     return replace(state, history_budget=budget)
 
 

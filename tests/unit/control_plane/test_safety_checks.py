@@ -11,11 +11,11 @@ import pytest
 from control_plane.auth.authentication import authenticate
 from control_plane.clusters.deletion_rules import begin_deletion, is_due
 from control_plane.metadata.metadata import Metadata
+from control_plane.metadata.migrations.format_8 import from_format_8
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state import api_records, rules
 from control_plane.state.api_records import put_api_records
 from control_plane.state.clusters import cluster_specs
-from control_plane.state.legacy_records import put_client_records
 from control_plane.state.models.core import ApiRecord, Node
 from control_plane.state.models.pki import Pki
 from control_plane.state.state import State
@@ -43,7 +43,7 @@ PROTECTED = ApiRecord(ARN, '{"DeletionProtection": true}', cluster="dev")
     ],
 )
 def test_a_cluster_that_may_be_protected_is_not_deleted(records):
-    state = put_client_records(DEV, records)
+    state = from_format_8(put_api_records(DEV, records))
     with pytest.raises(Protected):
         begin_deletion(state, "dev")
     assert is_due(DEV, "dev", 10) and not is_due(state, "dev", 10)
@@ -51,7 +51,7 @@ def test_a_cluster_that_may_be_protected_is_not_deleted(records):
 
 def test_only_the_clusters_own_record_protects_it():
     others = [replace(PROTECTED, key=key) for key in ("a note:cluster:dev", ARN + "2")]
-    assert begin_deletion(put_client_records(DEV, others), "dev").spec("dev").deleting
+    assert begin_deletion(from_format_8(put_api_records(DEV, others)), "dev").spec("dev").deleting
 
 
 def test_api_records_have_a_total_size_limit_and_can_always_shrink(monkeypatch):

@@ -99,7 +99,7 @@ async def test_a_refusal_changes_nothing_and_has_one_line(tmp_path):
             (old, _STATUS, "of old has expired"),
             (gone, _STATUS, "of gone was revoked"),
             (looker, _FAILOVER, "requires the role operator, but lea has the role viewer"),
-            (looker, clusters_pb2.GetRecordsRequest(), "role admin"),
+            (looker, clusters_pb2.GetRecordsRequest(), "role operator"),
             (looker, clusters_pb2.GetRecordsRequest(prefix="arn:aws:secretsmanager:x"), "role operator"),
             (looker, pb.MakeTokenRequest(name="me", right="administer", lifetime_s=9), "role admin"),
             (looker, pb.ActForRequest(method=CONTROL.method(type(_FAILOVER))), "own processes"),

@@ -186,9 +186,8 @@ async def test_no_client_writes_the_records_of_the_control_plane(world):
         PutRecordsRequest(record=[settings]),
         ChangeClusterRequest(name="main", record=[settings]),
     ):
-        with pytest.raises(InvalidRequest, match="only the control plane writes it"):
+        with pytest.raises(InvalidRequest, match="reserved"):
             await deployment.ask(request)
-    await deployment.ask(PutRecordsRequest(record=[Record(key="sixfold:prepare/main", json='"SELECT 1"')]))
 
 
 @simulated

@@ -1,6 +1,5 @@
 """The metadata and the backups that earlier releases have stored decode without loss."""
 
-import json
 import re
 import tarfile
 from pathlib import Path
@@ -10,11 +9,10 @@ import pytest
 
 from backup.contents import BackupIndex
 from backup.envelope import INDEX_FORMAT, unwrap, wrap
-from control_plane.metadata.encoding import decode, encode_changes
+from control_plane.metadata.encoding import decode
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state.clusters.software import known_version
-from control_plane.state.legacy_records import to_format_8
 from control_plane.state.state import State
 from control_plane.state.volumes.history_starts import history_start
 from tests.harness.stored import sample_of
@@ -52,26 +50,11 @@ async def test_format_2_keeps_its_deletion_protection_and_its_tag(tmp_path):
     assert any("billing" in each.json for each in state.api_records.values())
 
 
-async def test_format_3_becomes_typed_and_is_written_again_as_it_was(tmp_path):
-    def with_defaults(found):
-        """Groups and their members are written without these values, which e43732c has as its defaults."""
-        if "membership_epoch" in found:
-            return {"loss_accepted": False, "inherited_end": None} | found
-        return {"created": False, "reason": None} | found if "slot" in found else found
-
-    def parsed(values):
-        """Without the versions of records, which only their writers compare."""
-        found = {key: json.loads(value, object_hook=with_defaults) for key, value in values.items()}
-        return {
-            key: it | {"json": json.loads(it["json"]), "version": 0} if key.startswith("memo/") else it
-            for key, it in found.items()
-        }
-
-    before, state = await _migrated(sample_of("e43732c").archive, tmp_path)
+async def test_format_3_becomes_typed(tmp_path):
+    _, state = await _migrated(sample_of("e43732c").archive, tmp_path)
     assert "masked" in state.spec("masked").prepare_script and state.source_of("masked") == "main"
     assert history_start(state, state.volume("masked").id) and state.clock.now_s
     assert [known_version(state, name)[:2] for name in ("old", "before-upgrade")] == ["17", "16"]
-    assert parsed(encode_changes(State(), to_format_8(state))) == parsed(before)
 
 
 @pytest.mark.parametrize("commit", ["03c5d28", "e43732c", "20b907d", "9c14e26", "8da9920"])

@@ -1,0 +1,1 @@
+"""Converts the metadata that earlier releases have stored."""
