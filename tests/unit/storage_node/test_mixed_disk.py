@@ -17,7 +17,7 @@ from tests.unit.storage_node.single_node import EPOCH_ONE, MEMBERSHIP, NoTranspo
 from volume.errors import InvalidRequest
 from volume.frame import encode_frame, read_header
 from volume.ids import LSN_ZERO, SegmentId
-from volume.page import PAGE_SIZE, pack_page
+from volume.page import ZERO_PAGE, pack_page
 from volume.redo_record import FLAG_WHOLE_PAGE, RedoRecord, encode_record
 from volume.timeline import Timeline
 
@@ -26,7 +26,7 @@ PLAIN, ENCRYPTED = 1, 2
 
 def page_of(volume, lsn):
     """Return a page that does not compress, so that a file has its bytes."""
-    return random.Random(1000 * volume + lsn).randbytes(PAGE_SIZE)
+    return random.Random(1000 * volume + lsn).randbytes(len(ZERO_PAGE))
 
 
 def files_with(folder, volume, lsn):
