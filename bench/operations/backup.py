@@ -52,7 +52,7 @@ def has_base_backup(backup: BackupStatus) -> bool:
 
 
 def turn(side: SixfoldSide, location: str, seconds: int) -> Turn:
-    side.command("backup", location, "--wait")
+    side.command("backups", "enable", "--yes", location, "--wait")
     until(side, has_base_backup)
     until_idle(side.pids(), sample_s=POLL_S)
     nodes = [each.pid for each in status_of(side.folder).processes if each.role == "storage"]
@@ -82,7 +82,7 @@ def measure_load(side: SixfoldSide, location: str, settings: argparse.Namespace,
 
 def measure_copy(side: SixfoldSide, location: str, size: str, table: TextTable) -> None:
     say(f"COPY of {size}")
-    side.command("backup", location, "--wait")
+    side.command("backups", "enable", "--yes", location, "--wait")
     with side.connect() as connection:
         connection.execute(SETUP)
         copy_rows(connection, parse_size(size))

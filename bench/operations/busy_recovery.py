@@ -143,15 +143,15 @@ class BusyRecovery:
         if checks:
             self._database.check(self._clone_endpoint() if is_clone else self._endpoint)
         if is_clone:
-            self._side.command("delete", _CLONE)
+            self._side.command("clusters", "delete", "--yes", _CLONE)
 
     def _set_readers(self, count: int) -> None:
         until(self._cluster.all_serve)
         readers = [each["id"] for each in self._cluster.instances() if each["role"] == "reader"]
         for reader in readers[count:]:
-            self._side.command("remove-reader", reader)
+            self._side.command("instances", "remove", reader)
         for _ in range(len(readers), count):
-            self._side.command("add-reader")
+            self._side.command("instances", "add")
 
     def _mark(self) -> int:
         """Commit the next number, and return it."""

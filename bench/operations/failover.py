@@ -180,7 +180,7 @@ def measure_readers(side: SixfoldSide, table: TextTable) -> None:
     cluster = Cluster(side)
     for readers in READERS:
         while len(cluster.instances()) <= readers:
-            side.command("add-reader")
+            side.command("instances", "add")
         until(cluster.all_serve)
         say(f"{readers} readers")
         with load(side) as running:
@@ -229,10 +229,10 @@ def measure_new_readers(side: SixfoldSide, table: TextTable, sizes: Sequence[int
         for _ in range(3):
             before = {each["id"] for each in cluster.instances()}
             began_s = time.monotonic()
-            side.command("add-reader")
+            side.command("instances", "add")
             took.append(time.monotonic() - began_s)
             (added,) = {each["id"] for each in cluster.instances()} - before
-            side.command("remove-reader", added)
+            side.command("instances", "remove", added)
         add(table, f"start of a new reader, {size / 1e6:,.0f} MB", took)
 
 

@@ -103,7 +103,7 @@ class Forks:
             until_idle([*self._ours.pids(), *self._plain.pids()], SETTLE_S_MAX)
             ours = sorted(self._took(partial(self._clone, name)) for name in ("c1", "c2", "c3"))[1]
             for name in ("c1", "c2", "c3"):
-                self._ours.command("delete", name)
+                self._ours.command("clusters", "delete", "--yes", name)
             template_s, copied_s = self._template(), self._copied()
             self._add(
                 f"clone of {size / 1e6:,.0f} MB",

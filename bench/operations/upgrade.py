@@ -103,7 +103,7 @@ def measure_case(case: str, folder: Path, port: int) -> list[str]:
         else:
             fill_postgres(side, case)
             side.command("sql", "CHECKPOINT")
-        side.command("add-reader")
+        side.command("instances", "add")
         say(f"{case}: upgrading")
         started_s = time.monotonic()
         with committing(connect) as observed:

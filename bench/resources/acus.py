@@ -50,7 +50,7 @@ def measure(port: int, picture: Path, table: TextTable, folder: Path) -> None:
     with sixfold_side(folder / "sixfold", port, "128MB") as side, ThreadPoolExecutor(1) as thread:
         side.up()
         run([PROGRAMS / "pgbench", "-i", "-q", side.dsn])
-        side.command("capacity", "--max", str(MAX_ACU))
+        side.command("clusters", "set", "--max-acu", str(MAX_ACU))
         samples, began_s = [], time.monotonic()
         load = thread.submit(_make_load, side, began_s)
         with ControlClient(control_address(side.folder.path)) as client:

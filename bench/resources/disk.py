@@ -83,10 +83,10 @@ def clone_megabytes(ours: SixfoldSide) -> float:
     ours.command("clone", "copy")
     time.sleep(CLONE_S)
     ours.command("clone", "second", "--cluster", "copy")  # this writes the log of the first one to layers
-    ours.command("delete", "second")
+    ours.command("clusters", "delete", "--yes", "second")
     time.sleep(REPORT_S)
     (copy,) = (each for each in json.loads(ours.command("clusters", "--json")) if each["name"] == "copy")
-    ours.command("delete", "copy")
+    ours.command("clusters", "delete", "--yes", "copy")
     return float(copy["own_bytes"]) / 1e6
 
 
@@ -105,7 +105,7 @@ def measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> Non
         say(f"the clone had {own_mb:.1f} MB of its own")
         files.settle(settings.wait)
         add_row("with its history")
-        ours.command("window", "0 s")
+        ours.command("clusters", "set", "--yes", "--retention", "0 s")
         files.settle(settings.wait)
         add_row("after the history has expired")
         table.add("own layers of an unwritten clone", f"{own_mb:,.0f}", "", "", "", "")

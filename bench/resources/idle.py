@@ -90,7 +90,7 @@ def measure_clones(
     cpu.add(f"writer and {len(names)} clones", *cpu_cells(side, settings))
     memory.add(f"with {len(names)} clones", *memory_cells(side))
     for name in names:
-        side.command("delete", name)
+        side.command("clusters", "delete", "--yes", name)
     time.sleep(RELEASE_S)
     memory.add("after deleting them", *memory_cells(side))
 

@@ -212,7 +212,9 @@ def layers(ours: SixfoldSide, kind: str) -> int:
 
 def compact(ours: SixfoldSide, longest_s: float) -> None:
     say(f"{ours.name}: waiting for compaction")
-    ours.command("window", "0 s")  # within the retention window, a bulk load gets no images
+    ours.command(
+        "clusters", "set", "--yes", "--retention", "0 s"
+    )  # within the retention window, a bulk load gets no images
     deadline = time.monotonic() + longest_s
     while not layers(ours, "image") and time.monotonic() < deadline:
         time.sleep(0.5)

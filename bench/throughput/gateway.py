@@ -153,7 +153,7 @@ def _turns(names: list[str], rounds: int) -> list[str]:
 
 
 def gaps(bench: Bench) -> None:
-    bench.side.command("add-reader")
+    bench.side.command("instances", "add")
     with bench.side.connect() as connection:
         connection.execute("CREATE TABLE gaps (n int)")
     for name in ("planned failover", "writer killed"):
@@ -169,7 +169,7 @@ def gaps(bench: Bench) -> None:
         bench.add(f"downtime: {name} ({errors} errors in {len(found)} runs)", found, "s")
     for each in bench.described().instance:
         if not each.writes:
-            bench.side.command("remove-reader", each.name)
+            bench.side.command("instances", "remove", each.name)
 
 
 class _Inserter(threading.Thread):
@@ -218,7 +218,7 @@ def _one_failover(bench: Bench, *, kill: bool) -> tuple[float, int]:
 
 
 def pauses(bench: Bench) -> None:
-    bench.side.command("capacity", "--min", "0", "--pause-after", "1s")
+    bench.side.command("clusters", "set", "--min-acu", "0", "--pause-after", "1s")
     found = []
     for _ in range(bench.settings.rounds + 2):
         _until_paused(bench)
@@ -236,7 +236,7 @@ def pauses(bench: Bench) -> None:
         time.sleep(seconds)
         found.append(1000 * (cpu_seconds(processes) - before_s) / seconds)
     bench.add("CPU of all processes while paused", found, "ms/s", digits=1)
-    bench.side.command("capacity", "--min", "0.5")
+    bench.side.command("clusters", "set", "--min-acu", "0.5")
     bench.side.connect().close()
 
 

@@ -79,7 +79,7 @@ def clone_s(side: SixfoldMySql) -> float:
     took_s = time.monotonic() - began_s
     if found != expected:
         raise BenchFailed("the clone differs from its source")
-    side.command("delete", "timed")
+    side.command("clusters", "delete", "--yes", "timed")
     return took_s
 
 

@@ -29,7 +29,9 @@ def invite(addresses: Sequence[str]) -> None:
     """Issue and store a join token for each address. Raises OSError, or CalledProcessError with the message of
     `sixfold machines invite`."""
     tokens = {
-        each: subprocess.run(["sixfold", "invite"], capture_output=True, text=True, check=True).stdout
+        each: subprocess.run(
+            ["sixfold", "machines", "invite"], capture_output=True, text=True, check=True
+        ).stdout
         for each in addresses
     }
     if secret := os.environ.get("SIXFOLD_INVITATIONS_SECRET"):

@@ -114,7 +114,7 @@ class ClonePool:
             raise
 
     def _delete_failed(self, name: str) -> None:
-        self._start("delete", name).result()  # this fails if the clone does not exist
+        self._start("clusters", "delete", "--yes", name).result()  # this fails if the clone does not exist
 
     def _take_spare(self) -> Cluster | None:
         """Return the oldest spare clone, unless it has failed."""
@@ -137,8 +137,8 @@ class ClonePool:
                 self._start_deletion(self._finish(self._spares.popleft()).name)
 
     def _start_deletion(self, name: str) -> None:
-        self._deletions.append(self._start("delete", name))
+        self._deletions.append(self._start("clusters", "delete", "--yes", name))
 
     def _finish_deletions(self, *, leaving: int) -> None:
         while len(self._deletions) > leaving:
-            output_of("delete", self._deletions.popleft().result())
+            output_of("clusters delete", self._deletions.popleft().result())

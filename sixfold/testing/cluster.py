@@ -69,7 +69,7 @@ class Cluster:
             yield Cluster(self.commands, name, url)
         finally:
             if name not in self.commands.kept:
-                self.run("delete", name)
+                self.run("clusters", "delete", "--yes", name)
 
     def now(self) -> datetime:
         """Return a point in time for `backtrack`. It includes every commit that has returned."""

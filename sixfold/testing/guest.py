@@ -69,7 +69,7 @@ class GuestCommands(Commands):
             yield GuestCluster(self, name, url_in(output))
         finally:
             if name not in self.kept:
-                unchecked.run("delete", name)
+                unchecked.run("clusters", "delete", "--yes", name)
 
 
 class GuestCluster(Cluster):

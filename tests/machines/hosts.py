@@ -2,7 +2,7 @@
 
     with hosts(3) as (a, b, c):
         a.must("up", "--detach", "--listen", a.address, "--az", "az1")
-        b.must("join", a.address, "--az", "az2", env={"SIXFOLD_TOKEN": token})
+        b.must("machines", "join", a.address, "--az", "az2", env={"SIXFOLD_TOKEN": token})
         ledger = Ledger(partial(connect, [a, b, c], password))
 
 The test runs outside the namespaces, and reaches every host that is not cut off. All hosts use the usual ports.

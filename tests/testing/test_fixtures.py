@@ -122,7 +122,9 @@ def test_a_spare_clone_is_used_unless_it_has_failed_or_a_command_has_run() -> No
         wait_until(gets_a_spare, timeout_s=240)  # a new writer makes changes of its own
         failed = pool._spares[0]
         failed.command.wait()
-        dataclasses.replace(cluster.commands).run("delete", failed.name)  # the pool does not observe this
+        dataclasses.replace(cluster.commands).run(
+            "clusters", "delete", "--yes", failed.name
+        )  # the pool does not observe this
         with pool.clone(following=1) as clone:
             assert clone.name != failed.name and pool._spares
             assert set(re.findall(r"test-\w+", clone.run("clusters", "--json"))) == {clone.name}

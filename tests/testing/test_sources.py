@@ -82,7 +82,7 @@ def _check_that_only_the_failed_clone_is_left(source: Cluster, output: str) -> N
         source.url.replace(f"{source.host}:{source.port}", kept["endpoint"])
     ) as db:
         assert rows(db, "TABLE t") == [(99,)]
-    source.run("delete", kept["name"])
+    source.run("clusters", "delete", "--yes", kept["name"])
     with source.connect() as db:
         assert rows(db, "TABLE t") == [(1,)]
 

@@ -59,7 +59,7 @@ def test_the_databases_are_dropped(sixfold_cluster):
 def test_a_clone_is_small_has_no_reader_and_spares_its_source(sixfold_clone):
     assert sql(sixfold_clone, "SHOW shared_buffers") == "128MB"
     assert len(sixfold_clone.status()["instances"]) == 1
-    for words in (["faults", "kill", "db1"], ["kill", "db1"], ["instances", "remove", "db2"]):
+    for words in (["faults", "kill", "db1"], ["instances", "remove", "db2"]):
         with pytest.raises(CommandFailed, match="not an instance of test-"):
             sixfold_clone.run(*words)
 
