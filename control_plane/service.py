@@ -41,6 +41,7 @@ log = logs.get_logger("control")
 async def serve(config: Config, fork_server: ForkServer | None, stop: asyncio.Event) -> int:
     clock = RealClock()
     key = load_data_key(config.encryption)  # now, so that becoming the leader does not wait for a key service
+    logs.encrypt_with(key)
     leadership = Leadership(config.dir, config.machine, config.listen, clock, tls=config.tls)
     if (store := await leadership.open(stop)) is None:
         return 0

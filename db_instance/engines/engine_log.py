@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from runtime.encryption.log_text import OWN_LOGS
 from runtime.files.log_file import LogFile
 from runtime.loops import until_readable
 from volume.limits import MIB
@@ -62,6 +63,6 @@ class EngineLog:
         with suppress(BlockingIOError):
             if not (data := os.read(pipe, _PIPE_BYTES)):
                 return False
-            self._file.append(data)
+            self._file.append(OWN_LOGS.encrypt(data))
             self._tail = (self._tail + data[-_TAIL_BYTES:])[-_TAIL_BYTES:]
         return True

@@ -4,6 +4,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from runtime.encryption.log_text import OWN_LOGS
 from volume.errors import InvalidRequest
 from volume.limits import MIB
 
@@ -62,7 +63,7 @@ def _last_lines(path: Path, lines_max: int) -> LogPortion:
     start = max(0, path.stat().st_size - _PORTION_BYTES_MAX)
     data, _ = _read(path, start)
     lines = data.splitlines(keepends=True)[1 if start else 0 :]
-    return LogPortion(b"".join(lines[-lines_max:]).decode(errors="replace"), start + len(data), False)
+    return LogPortion(_text(b"".join(lines[-lines_max:])), start + len(data), False)
 
 
 def _lines_at(path: Path, offset: int, lines_max: int) -> LogPortion:
@@ -72,7 +73,11 @@ def _lines_at(path: Path, offset: int, lines_max: int) -> LogPortion:
     if start + len(data) < size and len(lines) > 1:
         lines.pop()  # it may be incomplete
     data = b"".join(lines[: lines_max or None])
-    return LogPortion(data.decode(errors="replace"), start + len(data), start + len(data) < size)
+    return LogPortion(_text(data), start + len(data), start + len(data) < size)
+
+
+def _text(stored: bytes) -> str:
+    return OWN_LOGS.decrypt(stored).decode(errors="replace")
 
 
 def _read(path: Path, start: int) -> tuple[bytes, int]:

@@ -3,7 +3,6 @@
 import asyncio
 import hashlib
 import ssl
-import tempfile
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache, lru_cache
@@ -13,6 +12,7 @@ from clients.sql_certificate import SqlCertificate
 from cluster.engine import EngineName, LoginRules
 from cluster.routing.endpoint import wildcard_of
 from runtime.clock import RealClock
+from runtime.files.temporary import memory_file, path_of
 from runtime.rpc.transport import Transport
 from runtime.tls.directory import CERTIFICATE_FILE, KEY_FILE, Tls
 
@@ -138,9 +138,8 @@ def _context(
         context.set_alpn_protocols(["postgresql"])
         with suppress(ssl.SSLError, ValueError):
             context.set_ecdh_curve(curve or "prime256v1")
-    with tempfile.NamedTemporaryFile("w") as file:  # Python loads these only from a file
-        file.write(key + certificate + _FFDHE2048)
-        file.flush()
-        context.load_cert_chain(file.name)
-        context.load_dh_params(file.name)
+    with memory_file() as file:  # Python loads these only from a file
+        file.write((key + certificate + _FFDHE2048).encode())
+        context.load_cert_chain(path_of(file))
+        context.load_dh_params(path_of(file))
     return context

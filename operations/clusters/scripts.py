@@ -5,7 +5,7 @@ mysql runs with those commands disabled. That is the protection: `check_needs_no
 """
 
 import re
-import tempfile
+import subprocess
 from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
@@ -24,6 +24,8 @@ from operations.mysql.dumps import adapted
 from operations.postgres.dumps import DumpAdapter
 from operations.postgres.script_parts import Part, PartKind, Script
 from operations.reporting import listener, notice
+from runtime.files.temporary import memory_file
+from runtime.files.user_files import chunks_of
 from runtime.network.addresses import host_and_port
 
 if TYPE_CHECKING:
@@ -173,13 +175,16 @@ def _in_mysql(server: Server, script: str, output: deque[str]) -> bool:
     end = [";", *re.findall(r"""^\s*delimiter\s+['"`]?([^\s'"`]+)""", script, re.I | re.M)][-1]
     # The last statement proves that the COMMIT has run, and was not part of a comment that is still open.
     whole = f"{script}\n{end}\nCOMMIT{end}\nSELECT 'COMMIT' AS `` LIMIT 1{end}\n"
-    with tempfile.TemporaryFile() as text, tempfile.TemporaryFile() as printed:
+    with memory_file() as text:
         text.writelines(adapted([whole.encode()], notice))
         text.seek(0)
-        with started(client, stdin=text, stdout=printed.fileno()) as running:
-            status = running.process.wait()
-            printed.seek(max(0, printed.seek(0, 2) - _OUTPUT_LENGTH_MAX))
-            results = printed.read().decode(errors="replace")
+        with started(client, stdin=text, stdout=subprocess.PIPE) as running:
+            assert running.process.stdout is not None
+            printed = b""
+            with running.process.stdout as pipe:
+                for chunk in chunks_of(pipe):
+                    printed = (printed + chunk)[-_OUTPUT_LENGTH_MAX:]
+            status, results = running.process.wait(), printed.decode(errors="replace")
             output += (results, running.messages())
     return status == 0 and results.endswith("\nCOMMIT\n")
 

@@ -1,7 +1,7 @@
 """Waits until a new process or writer is ready, and shows the reason if it fails."""
 
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -10,6 +10,7 @@ from cluster.processes import DesiredState
 from cluster.states import ProcessState
 from launcher.data_directory import DataDirectory
 from operations.deployment.control_client import ControlClient
+from operations.deployment.log_reading import log_decrypter
 from operations.errors import CommandFailed, Interrupted
 from operations.reporting import activity, command, remark, say
 from proto import status_pb2 as pb
@@ -242,18 +243,19 @@ def did_not_start(folder: DataDirectory, id: str, why: str) -> CommandFailed:
 
 def last_lines(folder: DataDirectory, id: str) -> list[str]:
     """The last lines of a process's log, then of its stderr."""
-    lines = []
+    lines: list[str] = []
+    decrypt = log_decrypter(folder, lines.append)
     for path in (folder.log_file(id), folder.stderr_file(id)):
-        found = _tail(path)
+        found = _tail(path, decrypt)
         lines += [f"{path}:", *(f"  {line}" for line in found)] if found else []
     return lines
 
 
-def _tail(path: Path) -> list[str]:
+def _tail(path: Path, decrypt: Callable[[bytes], bytes]) -> list[str]:
     try:
         with path.open("rb") as file:
             file.seek(max(0, path.stat().st_size - 64 * 1024))
-            return file.read().decode("utf-8", "replace").splitlines()[-LOG_LINES_SHOWN:]
+            return decrypt(file.read()).decode("utf-8", "replace").splitlines()[-LOG_LINES_SHOWN:]
     except OSError:
         return []
 

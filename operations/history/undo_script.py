@@ -10,7 +10,6 @@ import json
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
-from tempfile import SpooledTemporaryFile
 from typing import Final
 
 from cluster.engines.table_name import TableName
@@ -27,6 +26,7 @@ from operations.history.undo_dialect import RestoresRelated, TableRules, UndoDia
 from operations.history.undo_merge import Merge, ResultCheck, Target
 from operations.history.undo_schema import ColumnName, Dropped, SchemaRestore, SchemaScript
 from operations.text import counted
+from runtime.files.temporary import Spool
 
 _BATCH_ROWS_WITHOUT_KEY: Final = 20_000
 """Without a key, each batch scans the whole table."""
@@ -68,12 +68,12 @@ class UndoScript:
         self._dialect, self._live, self._merge = dialect, live, merge
         self._live_tables = live.tables()
         self._foreign_keys = dialect.foreign_keys()
-        self._sections = {each: SpooledTemporaryFile(_SECTION_BYTES_IN_MEMORY) for each in Section}  # noqa: SIM115
+        self._sections = {each: Spool(_SECTION_BYTES_IN_MEMORY) for each in Section}
         self._targets: list[Target] = []
         self._batch: list[RowChange] = []
         self._batch_characters = 0
         # These two kinds of checks query the old state, which is busy until the comparison ends.
-        self._result_checks = SpooledTemporaryFile(_SECTION_BYTES_IN_MEMORY)  # noqa: SIM115
+        self._result_checks = Spool(_SECTION_BYTES_IN_MEMORY)
         self._unvalidated: list[Iterator[str]] = []
         self._resumes = False
         """Whether something that the span dropped exists again, so that an earlier run may have committed."""
@@ -165,7 +165,6 @@ class UndoScript:
     def statements(self) -> Iterator[str]:
         """Yield the script up to its COMMIT. An item may hold several statements."""
         for section in self._sections.values():
-            section.seek(0)
             yield from map(json.loads, section)
 
     def text(self) -> Iterator[str]:
@@ -177,7 +176,7 @@ class UndoScript:
             yield from map(_delimited, self.schema.after_commit)
 
     def _write(self, section: Section, *statements: str) -> None:
-        self._sections[section].writelines(json.dumps(each).encode() + b"\n" for each in statements)
+        self._sections[section].extend(json.dumps(each).encode() for each in statements)
 
     def _begin(
         self,
@@ -284,7 +283,6 @@ class UndoScript:
     def _finish(self, chosen: Collection[TableName]) -> None:
         for statement in chain.from_iterable(self._unvalidated):
             self._write(Section.FOREIGN_KEY_CHECKS, statement)
-        self._result_checks.seek(0)
         for line in self._result_checks:
             self._write(Section.RESULT_CHECKS, ResultCheck(*json.loads(line)).statement(self._dialect))
         self.notices += [
@@ -352,7 +350,7 @@ class UndoScript:
             self.changed_again.add(table, change.row, change.copies)
         for section, statement in statements:
             if isinstance(statement, ResultCheck):
-                self._result_checks.write(json.dumps(statement).encode() + b"\n")
+                self._result_checks.extend([json.dumps(statement).encode()])
             else:
                 self._write_change(section, statement)
         if isinstance(self._dialect, RestoresRelated):

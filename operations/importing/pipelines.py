@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import IO, Final, NamedTuple
 
 from operations.errors import CommandFailed
+from runtime.files.temporary import memory_file, path_of
 from runtime.sql.environment import program_environment
 from runtime.system.linux import exit_with_parent
 
@@ -27,7 +28,7 @@ class Program(NamedTuple):
 
 
 class Running:
-    """A started program. Its standard error goes to a temporary file, so it never blocks."""
+    """A started program. Its standard error goes to a file in memory, so it never blocks."""
 
     def __init__(self, process: subprocess.Popen[bytes], errors: IO[bytes], name: str) -> None:
         self.process: Final = process
@@ -35,7 +36,7 @@ class Running:
         self._name = name
 
     def messages(self) -> str:
-        return Path(self._errors.name).read_text(errors="replace")
+        return Path(path_of(self._errors)).read_text(errors="replace")
 
     def check(self) -> None:
         """Wait until the program exits. Raises CommandFailed with its last messages, unless it has succeeded."""
@@ -50,7 +51,7 @@ def started(
     program: Program, stdin: IO[bytes] | int | None = subprocess.DEVNULL, stdout: int = subprocess.DEVNULL
 ) -> Iterator[Running]:
     """Start a program, and kill it if it still runs when the block exits."""
-    with tempfile.NamedTemporaryFile() as errors:
+    with memory_file() as errors:
         process = subprocess.Popen(
             program.args,
             env={**program_environment(), **program.variables},
@@ -74,11 +75,11 @@ def run(program: Program) -> None:
 def outputs_of(programs: Sequence[Program]) -> list[bytes]:
     """Run the programs at the same time, and return what each has printed."""
     with ExitStack() as stack:
-        files = [stack.enter_context(tempfile.NamedTemporaryFile()) for _ in programs]
+        files = [stack.enter_context(memory_file()) for _ in programs]
         pairs = zip(programs, files, strict=True)
         for running in [stack.enter_context(started(each, stdout=file.fileno())) for each, file in pairs]:
             running.check()
-        return [Path(each.name).read_bytes() for each in files]
+        return [Path(path_of(each)).read_bytes() for each in files]
 
 
 def run_pipelines(

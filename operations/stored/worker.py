@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from types import TracebackType
 from typing import Final
 
 from cluster.operations import HEARTBEAT_S, LEASE_S, Channel, unpack
@@ -81,6 +82,13 @@ class _Watchdog:
             return True
 
 
+def _print_without_message(
+    kind: type[BaseException], error: BaseException, trace: TracebackType | None
+) -> None:
+    """The message of an unexpected error may quote a row, and stderr is a file that is not encrypted."""
+    sys.__excepthook__(kind, RuntimeError(f"{kind.__name__} in a worker").with_traceback(trace), trace)
+
+
 def main() -> None:
     try:
         work = json.load(sys.stdin)
@@ -89,6 +97,8 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job inherits SIG_IGN
     operation: Operation = typed(Operation, work["operation"])
     dir, control = Path(work["dir"]), work["control"]
+    if DataDirectory(dir).encryption_file.exists():
+        sys.excepthook = _print_without_message
     arguments = json.loads(operation.arguments) | json.loads(work["secrets"] or "{}")
     with connect(dir, control) as client:
         claim = HeldClaim(client, Claim(id=operation.id, secret=operation.secret))

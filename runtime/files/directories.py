@@ -1,7 +1,9 @@
-"""Creates directories durably, and syncs their entries."""
+"""Creates directories durably, makes them private, and syncs their entries."""
 
 import os
+import stat
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -15,6 +17,17 @@ def make_folder(folder: Path) -> None:
     make_folder(folder.parent)
     folder.mkdir(exist_ok=True)
     sync_folder(folder.parent)
+
+
+def make_private(folder: Path) -> None:
+    """Create the directory if it is missing, and let only its owner enter it.
+
+    A directory that belongs to another user, or to all users like /tmp, keeps its mode.
+    """
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if (mode := folder.stat().st_mode) & 0o077 and not mode & stat.S_ISVTX:
+        with suppress(PermissionError):
+            folder.chmod(stat.S_IMODE(mode) & ~0o077)
 
 
 def sync_folder(folder: Path) -> None:

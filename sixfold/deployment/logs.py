@@ -5,7 +5,7 @@ import json
 import os
 import re
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime, tzinfo
 from functools import cache
@@ -13,7 +13,9 @@ from operator import attrgetter
 from typing import Any, BinaryIO, Final, NamedTuple
 
 from launcher.data_directory import DataDirectory
+from operations.deployment.log_reading import log_decrypter
 from operations.time_zones import zones_named
+from sixfold.display.output import print_progress
 
 _POLL_S: Final = 0.25
 _ENGINES: Final = ("postgresql", "mysql")
@@ -47,7 +49,7 @@ class _LogFile:
         self.file, self._process, self._source = file, process, source
         self._time_s = 0.0
 
-    def new_lines(self) -> Iterator[LogLine]:
+    def new_lines(self, decrypt: Callable[[bytes], bytes]) -> Iterator[LogLine]:
         """Yield the complete lines since the last call.
 
         A line without a time, such as the rest of a statement, has that of the line before it. In a file without
@@ -57,7 +59,7 @@ class _LogFile:
         if status.st_size < self.file.tell():  # older releases rotate an engine's log by truncation
             self.file.seek(0)
         while (data := self.file.readline()).endswith(b"\n"):
-            text = data.decode(errors="replace").rstrip()
+            text = decrypt(data).decode(errors="replace").rstrip()
             if self._source != "stderr":
                 self._time_s, text = self._split_time(text)
             yield LogLine(self._time_s or status.st_mtime, self._process, self._source, text)
@@ -87,12 +89,14 @@ def read_logs(
 ) -> Iterator[LogLine]:
     """Yield the lines of these processes, or of all if there are none. With `follow`, wait for more."""
     files: dict[int, _LogFile] = {}
-    with_rotated = True
+    decrypt, with_rotated = log_decrypter(folder, print_progress), True
     try:
         while True:
             for process in processes or logged_processes(folder):
                 _open_new(files, folder, process, since_s, with_rotated=with_rotated)
-            recent = ((it for it in each.new_lines() if it.time_s >= since_s) for each in files.values())
+            recent = (
+                (it for it in each.new_lines(decrypt) if it.time_s >= since_s) for each in files.values()
+            )
             yield from heapq.merge(*recent, key=attrgetter("time_s"))
             if not follow:
                 return

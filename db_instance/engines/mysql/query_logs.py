@@ -12,9 +12,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from db_instance.engines.engine import EngineError
 from db_instance.engines.owner import Owner
 from db_instance.engines.paths import LOCAL
 from runtime.clock import until_tick
+from runtime.encryption.log_text import OWN_LOGS
 from runtime.files.log_file import LogFile
 from runtime.system.linux import punch_hole
 
@@ -40,7 +42,7 @@ class _QueryLog:
         """Return whether the server has written anything."""
         if (size := os.fstat(self.fd).st_size) <= self._moved:
             return False
-        self._file.append(os.pread(self.fd, size - self._moved, self._moved))
+        self._file.append(OWN_LOGS.encrypt(os.pread(self.fd, size - self._moved, self._moved)))
         self._moved = size
         with suppress(OSError):
             punch_hole(self.fd, 0, size - size % mmap.PAGESIZE)
@@ -54,10 +56,13 @@ class QueryLogs:
         self._logs: dict[str, _QueryLog] = {}
 
     def open(self, folder: Path, owner: Owner) -> dict[str, Path]:
-        """Return the files to mount, by the path at which the server sees them."""
+        """Return the files to mount, by the path at which the server sees them. Raises EngineError."""
         for name in _NAMES:
-            with suppress(OSError):  # the server then writes to the disk itself
+            try:
                 self._logs[name] = _QueryLog(folder / name, owner)
+            except OSError as error:  # the server would write to the disk itself
+                if OWN_LOGS.is_on:
+                    raise EngineError(f"cannot encrypt MySQL's {name}: {error}") from None
         return {f"{LOCAL}/{name}": log.in_memory for name, log in self._logs.items()}
 
     def unlink(self) -> None:
