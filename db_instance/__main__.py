@@ -28,6 +28,7 @@ from runtime.network.socket_owner import keep_user_namespace
 from runtime.rpc.local_users import OwnersOnly
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.sql.environment import drop_libpq_variables
+from runtime.system.command_line import hide_secret_arguments
 from runtime.system.disk_load import load_of
 from runtime.system.processor_time import process_tree_cpu_s
 from volume.errors import VolumeError
@@ -65,6 +66,7 @@ async def serve(config: InstanceConfig, policy: OwnersOnly, stopping: asyncio.Ev
             config.pages_dir / "cache", creates_parent=bool(config.cache_dir)
         )
         if key := load_data_key(config.encryption):
+            logs.encrypt_with(key)
             cache_files = EncryptedCacheFiles(cache_files, key)
         instance = DbInstance(
             config,
@@ -96,6 +98,7 @@ async def serve(config: InstanceConfig, policy: OwnersOnly, stopping: asyncio.Ev
 
 
 def main() -> int:
+    hide_secret_arguments()
     config = parse_arguments()
     drop_libpq_variables()
     logs.configure(config.dir / "log" / f"{config.id}.log")

@@ -1,6 +1,7 @@
 """The command line of a db instance."""
 
 import argparse
+import json
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -17,6 +18,7 @@ from runtime.tls.directory import Tls, add_tls_option
 from volume.errors import InvalidRequest
 from volume.limits import LOCAL_CACHE_BYTES, LOCAL_CACHE_BYTES_MAX, MIB
 from volume.machine_memory import divide_memory
+from volume.typed_json import MALFORMED
 from volume_client.local.size import default_bytes_in
 from volume_client.reading.read_plan import ReadZones
 
@@ -92,7 +94,7 @@ def parse_arguments(arguments: list[str] | None = None) -> InstanceConfig:
         "local_cache_bytes": local_cache_bytes,
         "has_default_local_cache": local_mib is None,
         "dir": found["dir"].resolve(),
-        "settings": dict(found["settings"]),
+        "settings": dict([*found.pop("settings_from"), *found["settings"]]),
         "cache_bytes": cache_mib * MIB,
     }
     return InstanceConfig(**found)
@@ -166,6 +168,13 @@ def _add_engine_options(parser: argparse.ArgumentParser) -> None:
         metavar="NAME=VALUE",
         help="a setting of the engine; may be repeated",
     )
+    parser.add_argument(
+        "--settings-from",
+        type=_settings_in,
+        default=[],
+        metavar="FILE",
+        help="a JSON file whose list `settings` has more of them, such as cluster.json",
+    )
     parser.add_argument("--locale", default="", help="collation of a new database: an ICU locale, or C")
 
 
@@ -232,6 +241,13 @@ def _password(file: Path | None) -> str:
     if not password:
         raise argparse.ArgumentTypeError(f"{file}: a password is one line of text")
     return password
+
+
+def _settings_in(file: str) -> list[tuple[str, str]]:
+    try:
+        return [setting_of(each) for each in json.loads(Path(file).read_bytes())["settings"]]
+    except (OSError, *MALFORMED) as error:
+        raise argparse.ArgumentTypeError(f"cannot read the settings in {file}: {error}") from None
 
 
 def setting_of(text: str) -> tuple[str, str]:

@@ -21,6 +21,7 @@ from runtime import lifecycle, logs
 from runtime.network.addresses import host_and_port
 from runtime.rpc.leader_discovery import control_argument
 from runtime.rpc.socket_transport import SocketTransport
+from runtime.system.command_line import hide_secret_arguments
 from runtime.tls.directory import add_tls_option
 
 
@@ -82,6 +83,7 @@ async def _serve(args: argparse.Namespace, stopping: asyncio.Event) -> int:
 
 
 def main() -> int:
+    hide_secret_arguments()
     parser = argparse.ArgumentParser(prog="python -m launcher", description=__doc__)
     parser.add_argument("--id", required=True, help="name of this machine")
     parser.add_argument("--az", required=True, help="its availability zone")

@@ -81,15 +81,15 @@ def _instance_words(folder: DataDirectory, spec: DeploymentSpec, process: Proces
         words += ["--cache-dir", str(cache_dir)]
     if spec.read_zones:
         words += ["--read-zones", spec.read_zones]
-    return [*words, *_engine_words(spec, process.engine)]
+    return [*words, *_engine_words(folder, spec, process.engine)]
 
 
-def _engine_words(spec: DeploymentSpec, engine: EngineName) -> list[str]:
+def _engine_words(folder: DataDirectory, spec: DeploymentSpec, engine: EngineName) -> list[str]:
     if engine is EngineName.MYSQL:
         words = ["--engine", str(engine), *(["--mysql", spec.mysql] if spec.mysql else [])]
     else:
         words = ["--postgres", spec.postgres] if spec.postgres else []
     if engine is spec.engine:
         words += ["--locale", spec.locale] if spec.locale else []
-        words += [word for setting in spec.settings for word in ("--set", setting)]
+        words += ["--settings-from", str(folder.spec_file)] if spec.settings else []
     return words

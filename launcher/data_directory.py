@@ -25,9 +25,10 @@ import os
 import re
 import secrets
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, cast
 
@@ -38,6 +39,7 @@ from cluster.routing.ports import GROUP_PORTS
 from runtime.deployment import ID_LENGTH
 from runtime.encryption.encrypted_disk import is_encrypted_file
 from runtime.encryption.master_key import ENCRYPTION_FILE
+from runtime.files.directories import make_private
 from runtime.network.addresses import address_at
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME, ZONE_NAMES
@@ -396,7 +398,9 @@ class DataDirectory:
         return self.path / "run" / f"{id}.pid"
 
     def make(self) -> None:
-        (self.path / "run").mkdir(parents=True, exist_ok=True)
+        """Create the data directory, or close one of an earlier release to other users."""
+        make_private(self.path)
+        (self.path / "run").mkdir(exist_ok=True)
 
     def last_software(self, instance: str) -> Software | None:
         """Return the binaries with which an instance on this machine ran last; None if it has not recorded any."""
@@ -446,8 +450,12 @@ class DataDirectory:
 
 
 def _replace(path: Path, text: str) -> None:
+    """Only the directory's owner may read the file, also if root has written it."""
     temporary = path.with_suffix(".new")
-    with temporary.open("w") as file:
+    with open(temporary, "w", opener=partial(os.open, mode=0o600)) as file:
+        if os.geteuid() == 0:
+            with suppress(PermissionError):  # a file server may squash root
+                os.fchown(file.fileno(), path.parent.stat().st_uid, -1)
         file.write(text)
         file.flush()
         os.fsync(file.fileno())

@@ -18,8 +18,10 @@ from typing import Final, Protocol
 
 from cluster.processes import Action
 from launcher.data_directory import DataDirectory
+from runtime.files.directories import make_private
 from runtime.files.shutdown_files import AFTER_CRASH, ShutdownFiles
 from runtime.installation import IMPORT_ROOT
+from runtime.system.core_dumps import disable_core_dumps
 
 SIGNALS: Final = {Action.PAUSE: signal.SIGSTOP, Action.RESUME: signal.SIGCONT, Action.KILL: signal.SIGKILL}
 
@@ -184,12 +186,15 @@ def start(folder: DataDirectory, id: str, words: list[str], run: Run = run) -> C
         raise FileNotFoundError(f"{folder.path} was moved or deleted")
     folder.make()
     path = folder.stderr_file(id)
-    folder.data_dir(id).mkdir(mode=0o700, exist_ok=True)  # other users must not read its data
+    make_private(folder.data_dir(id))
     path.parent.mkdir(exist_ok=True)
     with path.open("wb" if path.exists() and path.stat().st_size > STDERR_BYTES_MAX else "ab") as stderr:
         process = run(words, folder.path, stderr.fileno())
     try:
         write_pid(folder, id, process.pid)
+        if folder.encryption_file.exists():
+            with suppress(ProcessLookupError):
+                disable_core_dumps(process.pid)
     except BaseException:
         send(process.pid, signal.SIGKILL)  # without a pid file, it would be hard to find
         process.wait()

@@ -33,7 +33,7 @@ class EngineProcess:
             with os.fdopen(log.new_pipe(), "wb") as output:
                 watchdog = subprocess.Popen(  # noqa: ASYNC220 (see children.py)
                     launch.arguments(),
-                    env={"PYTHONPATH": str(IMPORT_ROOT)},
+                    env={"PYTHONPATH": str(IMPORT_ROOT), **launch.variables()},
                     stdin=subprocess.DEVNULL,
                     stdout=output,
                     stderr=output,

@@ -44,6 +44,7 @@ _FORWARDED: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTER
 _HANDLED: Final = (*_FORWARDED, signal.SIGCHLD)
 _IGNORED_BY_PYTHON: Final = (signal.SIGPIPE, signal.SIGXFSZ)
 _PRELOAD: Final = "/preload.so"
+_LAUNCH: Final = "LAUNCH"
 
 
 class Launch(NamedTuple):
@@ -80,11 +81,15 @@ class Launch(NamedTuple):
         return MergedDirectory(self.root, *self.added_files) if self.added_files else None
 
     def arguments(self) -> list[str]:
-        return [sys.executable, "-P", "-S", "-m", __name__, json.dumps(self._asdict())]
+        return [sys.executable, "-P", "-S", "-m", __name__]
+
+    def variables(self) -> dict[str, str]:
+        """The watchdog's environment. Other users could read the engine's settings on its command line."""
+        return {_LAUNCH: json.dumps(self._asdict())}
 
 
 def main() -> NoReturn:
-    launch = Launch(**json.loads(sys.argv[1]))
+    launch = Launch(**json.loads(os.environ[_LAUNCH]))
     signal.pthread_sigmask(signal.SIG_BLOCK, _HANDLED)
     lease, deadline = LeaseFile(fd=launch.lease), linux.Deadline()
 

@@ -24,6 +24,7 @@ from db_instance.engines.programs import package_of
 from launcher.data_directory import DataDirectory, DataDirectoryError
 from runtime.network.endpoint_network import FIXED_PORTS_VARIABLE, NETWORK_VARIABLE
 from runtime.system import linux
+from runtime.system.command_line import hide_secret_arguments
 from volume.ids import MAIN_VOLUME
 
 _DATA: Final = Path("/data")
@@ -39,6 +40,7 @@ class _Stopped(Exception):
 
 
 def main(arguments: list[str]) -> int:
+    hide_secret_arguments()
     if arguments[:1] in (["postgres"], ["mysqld"]):
         arguments = arguments[1:]
     if arguments and not arguments[0].startswith("-"):

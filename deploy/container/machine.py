@@ -19,6 +19,7 @@ from container import invitations, pod_addresses, reporting
 from launcher.data_directory import DataDirectory
 from runtime.loops import poll_until_blocking
 from runtime.objects.opening import write_privately
+from runtime.system.command_line import hide_secret_arguments
 
 _PASSWORD_FILE: Final = Path(os.environ.get("SIXFOLD_PASSWORD_SECRET", "/run/secrets/password"))
 _WAIT_S_MAX: Final = 600.0
@@ -30,6 +31,7 @@ _RETRY_S: Final = 1.0
 
 
 def main() -> NoReturn:
+    hide_secret_arguments()
     given, up_options = _parser().parse_known_args()
     machines = os.environ.get("SIXFOLD_MACHINES", "").replace(",", " ").split()
     if not machines:

@@ -7,11 +7,13 @@ import os
 import sys
 
 from operations.errors import REPORTED_ERRORS
+from runtime.system.command_line import hide_secret_arguments
 from sixfold.cli.aliases import UnknownSpelling, respelled
 from sixfold.cli.tree import root_command
 
 
 def main() -> None:
+    hide_secret_arguments()
     if "_SIXFOLD_COMPLETE" in os.environ:  # the script of `sixfold completion` asks
         from typer._completion_classes import completion_init
 

@@ -1,5 +1,6 @@
 """The settings of `sixfold up`: checks them, and writes them to cluster.json."""
 
+import json
 import shutil
 import subprocess
 import sys
@@ -189,7 +190,7 @@ def _refuse_ignored(given: Iterable[str], saved: Collection[str]) -> None:
 def _check_programs(engine: EngineName, bindir: str, values: Iterable[str]) -> str:
     """Check the binaries and the settings. Returns the version if the engine is MySQL."""
     words = [sys.executable, "-P", "-m", module_name(f"db_instance.engines.{engine}.binaries"), bindir]
-    check = subprocess.run([*words, *values], capture_output=True, text=True)
+    check = subprocess.run(words, input=json.dumps(list(values)), capture_output=True, text=True)
     if check.returncode != 0:
         raise CommandFailed(check.stderr.strip())
     return check.stdout.strip()

@@ -96,14 +96,11 @@ def test_only_root_and_the_owner_get_in_without_a_password(engine):
             _check_ports(cluster)
             cluster.must("sql", "CREATE TABLE t AS SELECT 4711 AS n")
             assert cluster.unequal_readers() == []
-            find = ["find", folder, "-type", "f", "-readable", "-not", "-path", "*/run/*", "-printf", "%f\n"]
+            find = ["find", folder, "-type", "f", "-readable"]
             found = subprocess.run(
                 find, user=_OTHER, group=_OTHER, extra_groups=[], capture_output=True, cwd="/"
             )
-            names = {
-                each for each in found.stdout.decode().split() if not each.startswith(("api.", "control."))
-            }
-            assert names == {"cluster.json", "deployment.id"}
+            assert not found.stdout
             _check_sql(cluster, Path(folder, "chosen"))
         finally:
             cluster.down()

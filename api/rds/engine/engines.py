@@ -1,6 +1,7 @@
 """The engines' RDS names, and their binaries on this machine."""
 
 import asyncio
+import json
 import sys
 from pathlib import Path
 from typing import Final
@@ -121,7 +122,9 @@ async def _refusal(engine: EngineName, bindir: str, settings: list[str]) -> str:
     module = module_name(f"db_instance.engines.{engine}.binaries")
     try:
         async with asyncio.timeout(_WAIT_S), _subprocess_slots:
-            return await _stderr_on_failure(sys.executable, "-P", "-m", module, bindir, *settings)
+            return await _stderr_on_failure(
+                [sys.executable, "-P", "-m", module, bindir], json.dumps(settings)
+            )
     except TimeoutError:
         raise ApiError(
             "ServiceUnavailable", "checking the parameters took too long: try again", 503
@@ -147,11 +150,13 @@ def _bindir(control: ControlClient, engine: EngineName) -> str:
     return folder.load().bindir(engine) if folder.exists() else ""
 
 
-async def _stderr_on_failure(*command: str) -> str:
+async def _stderr_on_failure(command: list[str], input: str) -> str:
     """Run a program. Return its stderr if it fails, and otherwise an empty string."""
-    process = await asyncio.create_subprocess_exec(*command, stderr=asyncio.subprocess.PIPE)
+    process = await asyncio.create_subprocess_exec(
+        *command, stdin=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE
+    )
     try:
-        _, printed = await process.communicate()
+        _, printed = await process.communicate(input.encode())
     finally:
         if process.returncode is None:
             process.kill()

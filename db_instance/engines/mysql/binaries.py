@@ -1,15 +1,16 @@
 """Finds and checks MySQL's programs: those that Sixfold has downloaded, or those that the user names.
 
-    python -m db_instance.engines.mysql.binaries BINDIR NAME=VALUE ...
+    python -m db_instance.engines.mysql.binaries BINDIR
 
 checks programs and settings before a deployment stores them, and prints the version. An empty BINDIR means the
-downloaded programs.
+downloaded programs. The settings are a JSON list of NAME=VALUE on standard input.
 """
 
+import json
 import re
 import subprocess
 import sys
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -18,7 +19,8 @@ from cluster.settings.mysql_settings import normal, refused, without_ignored
 from db_instance.config import setting_of
 from db_instance.engines.engine import EngineError
 from db_instance.engines.mysql.configuration.accounts import PASSWORD_FILE
-from db_instance.engines.mysql.configuration.settings import options, with_defaults
+from db_instance.engines.mysql.configuration.settings import arguments_of, options, with_defaults
+from db_instance.engines.private_arguments import run_check
 from db_instance.engines.programs import MYSQL
 
 
@@ -123,16 +125,14 @@ def check_settings(binaries: MysqlBinaries, settings: Mapping[str, str]) -> None
         "--log_error_verbosity=2",
         "--validate-config",
     ]
-    answer = subprocess.run(
-        [binaries.folder / "mysqld", *words], capture_output=True, text=True, timeout=_TIMEOUT_S
-    )
+    answer = run_check([str(binaries.folder / "mysqld"), *words], arguments_of(chosen), _TIMEOUT_S)
     if found := _PROBLEM.search(answer.stderr):
         raise EngineError(f"--set: {found[1] or found[2]}")
     if answer.returncode != 0:
         raise EngineError(f"--set: {answer.stderr.strip()}")
 
 
-def main(folder: str, *settings: str) -> None:
+def main(folder: str, settings: Iterable[str]) -> None:
     try:
         binaries = find_binaries(Path(folder) if folder else None)
         check_settings(binaries, dict(map(setting_of, settings)))
@@ -142,4 +142,4 @@ def main(folder: str, *settings: str) -> None:
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main(sys.argv[1], json.load(sys.stdin))

@@ -1,10 +1,12 @@
 """Finds and checks PostgreSQL's programs: those installed with Sixfold, or those that the user names.
 
-    python -m db_instance.engines.postgres.binaries BINDIR NAME=VALUE ...
+    python -m db_instance.engines.postgres.binaries BINDIR
 
 checks programs and settings before a deployment stores them. An empty BINDIR means the installed programs.
+The settings are a JSON list of NAME=VALUE on standard input.
 """
 
+import json
 import mmap
 import re
 import subprocess
@@ -17,6 +19,7 @@ from typing import Final
 from cluster.settings.postgres_settings import refused
 from db_instance.config import setting_of
 from db_instance.engines.engine import EngineError
+from db_instance.engines.private_arguments import run_check
 from db_instance.engines.programs import POSTGRES
 
 _OLDEST_MAJOR: Final = 15
@@ -105,15 +108,13 @@ def check_settings(binaries: Binaries, settings: Mapping[str, str]) -> None:
             raise EngineError(f"--set {name}: {reason}")
     # `postgres -C` reads all settings, prints one of them and exits. It needs a directory, but no database in it.
     command = [str(binaries.folder / "postgres"), "-C", "port", "-D", "/", "-c", "config_file=/dev/null"]
-    command += ["-c", "log_line_prefix="]
-    for name, value in settings.items():
-        command += ["-c", f"{name}={value}"]
-    answer = subprocess.run(command, capture_output=True, text=True, timeout=_TIMEOUT_S)
+    private = [f"-c{name}={value}" for name, value in settings.items()]
+    answer = run_check([*command, "-c", "log_line_prefix=", *private], private, _TIMEOUT_S)
     if answer.returncode != 0:
         raise EngineError(f"--set: {answer.stderr.strip().removeprefix('FATAL:').strip()}")
 
 
-def main(folder: str, *settings: str) -> None:
+def main(folder: str, settings: Iterable[str]) -> None:
     try:
         check_settings(find_binaries(Path(folder) if folder else None), dict(map(setting_of, settings)))
     except EngineError as error:
@@ -121,4 +122,4 @@ def main(folder: str, *settings: str) -> None:
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main(sys.argv[1], json.load(sys.stdin))

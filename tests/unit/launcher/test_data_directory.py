@@ -76,13 +76,13 @@ def test_command_lines(tmp_path: Path) -> None:
         f"-P -m storage_node --id s3 --dir {tmp_path}/s3 --listen 127.0.0.1:7013"
         " --metrics 127.0.0.1:7033 --az az2"
     ).split(" ")
-    assert lines["db1"][:-4] == (
+    assert lines["db1"][:-2] == (
         f"-P -m db_instance --id db1 --dir {tmp_path}/db1 --listen 127.0.0.11:7020 --metrics 127.0.0.11:7040"
         f" --az az1 --control 127.0.0.1:7010 --key-file {tmp_path}/api/credentials --sql 127.0.0.11:7000"
         f" --endpoint 127.0.0.1:7000 --rotated-password-file {tmp_path}/password --volume main"
         " --postgres /opt/pg/bin"
     ).split(" ")
-    assert lines["db1"][-4:] == ["--set", "work_mem=8MB", "--set", "a.b=x y"]
+    assert lines["db1"][-2:] == ["--settings-from", f"{tmp_path}/cluster.json"]
     assert lines["control"] == (
         f"-P -m control_plane --id control --dir {tmp_path}/control --listen 127.0.0.1:7010"
         f" --metrics 127.0.0.1:7030 --local-cluster {tmp_path}"
@@ -105,5 +105,8 @@ def test_settings_go_only_to_instances_of_their_engine(tmp_path: Path) -> None:
         spec = spec.with_process(next_instance(spec, "az2", cluster=cluster))
     assert DeploymentSpec.from_json(spec.to_json()) == spec
     lines = [" ".join(command_line(DataDirectory(tmp_path), spec, each)) for each in spec.instances]
-    mysql, postgres = "main --engine mysql --mysql /my --set a=1", "other --postgres /pg"
+    mysql, postgres = (
+        f"main --engine mysql --mysql /my --settings-from {tmp_path}/cluster.json",
+        "other --postgres /pg",
+    )
     assert [line.partition("--volume ")[2] for line in lines] == [mysql, postgres, mysql, postgres]

@@ -1,6 +1,6 @@
 """MySQL's settings on a Sixfold volume. Pure.
 
-All of them are on the server's command line. From the lowest precedence to the highest, they come from DEFAULTS,
+All of them are arguments of the server. From the lowest precedence to the highest, they come from DEFAULTS,
 the cluster's parameters, --set, and FIXED with those of the role. The server reads no option file, so nothing on
 the volume can change them.
 """
@@ -132,5 +132,9 @@ def rollback_segments(max_connections: str) -> int:
 
 
 def options(settings: Mapping[str, str]) -> list[str]:
-    """Format settings as arguments for the server's command line."""
-    return ["--no-defaults", *(f"--{name}={value}" for name, value in settings.items())]
+    """Format settings as all arguments of the server."""
+    return ["--no-defaults", *arguments_of(settings)]
+
+
+def arguments_of(settings: Mapping[str, str]) -> list[str]:
+    return [f"--{name}={value}" for name, value in settings.items()]
