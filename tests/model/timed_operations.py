@@ -23,6 +23,7 @@ from tests.model.commits import Bounds, check_rows
 from tests.model.deployment import NotYet, eventually
 from tests.model.ledger import Rows, Violation
 from tests.model.operations import operation
+from tests.model.plan import Step
 from tests.model.printed import NamedTime, named_time, times_in, way_back_in
 from tests.model.timed_states import BusyCluster, Request, Result, TimedStates, WayBack
 from tests.model.world import World
@@ -74,7 +75,7 @@ def finish(world: World) -> None:
             _take_way_back(world, cluster)
             cluster.way_back = None
     if len(timed.clusters) > 1:
-        delete_busy(world)
+        _delete(world, _own_clone(world))
     while timed.snapshots:
         name, allowed = timed.snapshots.popitem()
         world.primary.succeed("restore", name, new := world.new_name("copy"))
@@ -130,7 +131,7 @@ def _run(world: World, *arguments: str, done: Callable[[], bool] = lambda: False
         return result
     world.recover(region)
     region.wait_for_operations()
-    world.step = type(step)(step.operation, step.seed)
+    world.step = Step(step.operation, step.seed)
 
     def repeat() -> Result:
         if done():
@@ -377,9 +378,13 @@ def tiny_budget(world: World) -> None:
     _churn(world, cluster)
     with world.uninterrupted():
         _backtrack(world, cluster)
+
+    def volumes() -> int:
+        return len(eventually("no list of clusters", lambda: world.primary.json("clusters")))
+
+    before = volumes()
     _set_tiny_budget(world)
-    before = len(world.primary.json("clusters"))
-    becomes_true(lambda: len(world.primary.json("clusters")) < before, _BUDGET_ROUNDS_S, 1.0)
+    becomes_true(lambda: volumes() < before, _BUDGET_ROUNDS_S, 1.0)
 
 
 @operation(0.7, HISTORY_WEIGHTS)
@@ -414,13 +419,15 @@ def cut(world: World) -> None:
 
 def _back_up(world: World) -> BusyCluster:
     """Start the clone's backup unless it has one, and wait until it has all commits."""
-    cluster, verb = _own_clone(world), ["show"]
+    cluster = _own_clone(world)
     if cluster.backup is None:
         cluster.backup = world.folder / world.new_name("backup")
-        verb = ["enable", str(cluster.backup)]
+        world.primary.succeed("backups", "enable", str(cluster.backup), "--wait", "--cluster", cluster.name)
+    since_s = min(cluster.backed_up_s[0], time.time())
     until_s = cluster.clients.wait_for_commit().began_s
-    world.primary.succeed("backups", *verb, "--wait", "--cluster", cluster.name)
-    cluster.backed_up_s = (min(cluster.backed_up_s[0], time.time()), until_s)
+    if (result := _run(world, "backups", "show", "--wait", "--cluster", cluster.name)).returncode:
+        raise Violation("backups fails", result.stdout)
+    cluster.backed_up_s = (since_s, until_s)
     return cluster
 
 
@@ -444,7 +451,8 @@ def restore_at(world: World) -> None:
     """The time may be later than the last upload."""
     cluster = _own_clone(world)
     if cluster.backup is None or world.rng.random() < 0.5:
-        _back_up(world)
+        with world.uninterrupted():
+            _back_up(world)
     cluster.clients.wait_for_commit()
     _restore(world, cluster, cluster.any_time(world.rng, cluster.backed_up_s[0]))
 
@@ -452,7 +460,12 @@ def restore_at(world: World) -> None:
 @operation(0.7, HISTORY_WEIGHTS)
 def delete_busy(world: World) -> None:
     """The backup of a deleted cluster has every acknowledged commit."""
-    cluster = _own_clone(world) if world.step.operation != "delete-busy" else _back_up(world)
+    with world.uninterrupted():
+        cluster = _back_up(world)
+    _delete(world, cluster)
+
+
+def _delete(world: World, cluster: BusyCluster) -> None:
     cluster.clients.wait_for_commit()
     words = ("clusters", "delete", cluster.name, "--yes")
     if (result := _run(world, *words, done=lambda: cluster.name not in world.primary.listed())).returncode:
