@@ -1,8 +1,8 @@
 """All code that needs the gRPC library. The library costs time, threads and memory, so it is imported on demand.
 
 A gRPC request may state its version of the protocol in proto/. The server rejects any version but its own. If a handler
-raises a VolumeError, the call fails with the status UNKNOWN and the details "ClassName: message", and the client raises
-the same class. Any other exception becomes Internal, and the server logs it.
+raises a VolumeError, the call fails with the status UNKNOWN and the details "ClassName: message".
+Any other exception becomes Internal, and the server logs it.
 """
 
 import asyncio
@@ -24,8 +24,8 @@ from runtime.rpc.calls import error_to_send
 from runtime.rpc.pending_connections import PENDING_BYTES_MAX, TOO_MUCH_DATA
 from runtime.rpc.pipe import PipeEnd
 from runtime.rpc.transport import Unary
-from volume.errors import InvalidRequest, NotTrusted, PeerUnavailable, UnknownFormat, error_by_name
-from volume.limits import CONNECT_TIMEOUT_S, MESSAGE_BYTES_MAX
+from volume.errors import InvalidRequest, NotTrusted, UnknownFormat
+from volume.limits import MESSAGE_BYTES_MAX
 
 events = get_logger("runtime.grpc")
 
@@ -38,27 +38,11 @@ _SERVER_OPTIONS: Final = (
     ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
 )
-_CLIENT_OPTIONS: Final = (("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1))
 
 
 async def _library() -> Any:
     """Import gRPC in a thread, so that the process continues to serve requests."""
     return await asyncio.to_thread(import_module, "grpc")
-
-
-async def call_once(address: str, method: str, request: bytes, protocol: int) -> bytes:
-    """Make one gRPC call on a new channel. Raises the peer's VolumeError, or PeerUnavailable if gRPC itself has failed."""
-    grpc, metadata = await _library(), ((_PROTOCOL_KEY, str(protocol)),)
-    async with grpc.aio.insecure_channel(address, options=_CLIENT_OPTIONS) as channel:
-        try:
-            return bytes(
-                await channel.unary_unary(method)(request, timeout=CONNECT_TIMEOUT_S, metadata=metadata)
-            )
-        except grpc.aio.AioRpcError as error:
-            details = error.details() or error.code().name.lower()
-    name, _, message = details.partition(": ")
-    raised = error_by_name(name)
-    raise PeerUnavailable(f"{method} at {address}: {details}") if raised is None else raised(message)
 
 
 class _Client(PipeEnd):

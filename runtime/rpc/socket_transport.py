@@ -2,20 +2,15 @@
 
 Our own processes use streams (socket_stream.py), also for unary calls (calls.py). In Python, a message over gRPC costs
 about four times as much CPU, and gRPC's threads wake up even when idle. Other programs use gRPC (grpc_bridge.py).
-
-Release 0.1.0 serves its streams on a second port, which the gRPC method Locate returns. We both serve and call that
-method.
 """
 
-from functools import partial
 from typing import Final
 
-from proto import runtime_pb2
 from runtime.deployment import ID_METHOD
 from runtime.network.addresses import host_and_port
 from runtime.rpc.admission import Admission, AdmissionPolicy
 from runtime.rpc.calls import Calls, calls_handler
-from runtime.rpc.grpc_bridge import GrpcBridge, call_once
+from runtime.rpc.grpc_bridge import GrpcBridge
 from runtime.rpc.leader_discovery import ADDRESS_METHOD, LeaderClient, names_several
 from runtime.rpc.stream_client import connect
 from runtime.rpc.stream_server import StreamServer
@@ -23,7 +18,6 @@ from runtime.rpc.tls_by_token import AUTHORITY_METHOD, TlsByToken, check_token
 from runtime.rpc.transport import Handlers, Stream
 from runtime.tls.directory import ClientTls, Tls, cas_in
 
-_LOCATE: Final = "/sixfold.runtime.Streams/Locate"
 _CALLS: Final = "/sixfold.runtime.Streams/Calls"
 
 PROTOCOL: Final = 3
@@ -35,7 +29,7 @@ class GrpcServer:
 
     def __init__(self, handlers: Handlers, admission: Admission) -> None:
         self.address = ""
-        self._bridge = GrpcBridge({**handlers.unary, _LOCATE: self._locate}, PROTOCOL, admission)
+        self._bridge = GrpcBridge(handlers.unary, PROTOCOL, admission)
         calls = calls_handler(
             {**handlers.unary, ADDRESS_METHOD: self._get_address, ID_METHOD: self._get_deployment_id}
         )
@@ -48,11 +42,6 @@ class GrpcServer:
         except OSError as error:
             raise OSError(f"listen at {address}: {error.strerror or error}") from None
         self.address = f"{address.rpartition(':')[0]}:{self._streams.port}"
-
-    async def _locate(self, _request: bytes) -> bytes:
-        return runtime_pb2.LocateReply(
-            port=self._streams.port, process=self._streams.process
-        ).SerializeToString()
 
     async def _get_address(self, _request: bytes) -> bytes:
         return self.address.encode()
@@ -67,11 +56,6 @@ class GrpcServer:
     async def stop(self) -> None:
         await self._streams.stop()
         await self._bridge.stop()
-
-
-async def _locate(address: str) -> tuple[int, str]:
-    found = runtime_pb2.LocateReply.FromString(await call_once(address, _LOCATE, b"", PROTOCOL))
-    return found.port, found.process
 
 
 class SocketTransport:
@@ -112,8 +96,7 @@ class SocketTransport:
         return await calls.call(method, request, timeout_s)
 
     def open_stream(self, address: str, method: str) -> Stream:
-        locate = partial(_locate, address)
-        return connect(address, method, locate, self._client_tls, self._token, self._deployment)
+        return connect(address, method, self._client_tls, self._token, self._deployment)
 
     async def serve(
         self, address: str, handlers: Handlers, policy: AdmissionPolicy | None = None

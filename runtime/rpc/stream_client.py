@@ -1,13 +1,12 @@
-"""Opens streams: with TLS if the deployment uses it, and on the second port of a process of release 0.1.0."""
+"""Opens streams, with TLS if the deployment uses it."""
 
 import asyncio
 import ssl
-from collections.abc import Awaitable, Callable
 from typing import Final, cast
 
 from runtime.network.addresses import host_and_port
 from runtime.rpc.socket_stream import SocketStream
-from runtime.rpc.stream_format import ERROR, GRPC_SERVER, HEAD, RELAY_METHOD, WELCOME, hello_for
+from runtime.rpc.stream_format import ERROR, HEAD, RELAY_METHOD, WELCOME, hello_for
 from runtime.tls.directory import ClientTls
 from runtime.tls.layer import TlsLayer, explain_tls_error
 from volume.errors import NotTrusted, PeerUnavailable, VolumeError, error_from_text
@@ -92,15 +91,11 @@ async def open_relay(address: str, caller: str, tls: ClientTls, end: asyncio.Bas
 def connect(
     address: str,
     method: str,
-    locate: Callable[[], Awaitable[tuple[int, str]]] | None = None,
     tls: ClientTls | None = None,
     token: str = "",
     deployment: str = "",
 ) -> SocketStream:
-    """Open a stream. It is usable immediately: `send` and `receive` wait for the connection.
-
-    `locate` is called if the address speaks only gRPC. It returns the port of the streams, and the ID of their process.
-    """
+    """Open a stream. It is usable immediately: `send` and `receive` wait for the connection."""
     doing = f"{method} at {address}"
     stream = SocketStream(doing)
     hello = hello_for(f"{method} {token}" if token else method, deployment)
@@ -119,17 +114,8 @@ def connect(
     async def reach(host: str, port: int) -> None:
         if tls is not None and await reach_with_tls(tls, host, port):
             return
-        # A gRPC server may close the connection on our hello without a response. To a silent client it speaks first.
-        answer = await _Handshake(stream, hello, tls).ask(host, port) or await _Handshake(stream, b"").ask(
-            host, port
-        )
-        if answer == WELCOME:
-            return
-        if locate is None or answer[3:] != GRPC_SERVER:
+        if await _Handshake(stream, hello, tls).ask(host, port) != WELCOME:
             raise PeerUnavailable(f"{doing}: the peer does not accept streams")
-        port, process = await locate()
-        stream.greeting = hello_for(f"{process}@{method}")
-        await asyncio.get_running_loop().create_connection(lambda: stream, host, port)
 
     async def establish() -> None:
         try:

@@ -1,8 +1,8 @@
 """The wire format of a stream.
 
-    hello, client to server   8 bytes "SXSTREAM", u16 STREAM_FORMAT, u16 size of the name, the name: "METHOD", or
-                              "PROCESS@METHOD" if the client knows which process it expects; then " TOKEN" if it has one
-    welcome, server to client a ping, or an error if the client is refused. Release 0.1.0 sends none
+    hello, client to server   8 bytes "SXSTREAM", u16 STREAM_FORMAT, u16 size of the name, the name: "METHOD",
+                              then " TOKEN" if the client has one
+    welcome, server to client a ping, or an error if the client is refused
     then, both ways           u32 size of the payload, u8 kind, payload
 
     kind      payload
@@ -10,7 +10,7 @@
     1 end     empty; this end sends no more messages
     2 error   "ClassName: message", the VolumeError that the server's handler has raised
     3 ping    empty; an end sends it when it has sent no other packet for a while. Directly after its hello, a client
-              may send one with its deployment ID (runtime/deployment.py). Older releases ignore that payload
+              may send one with its deployment ID (runtime/deployment.py)
 
 Integers are little-endian. A hello with the name "RELAY_METHOD HOST:PORT" opens no stream: after the welcome, the
 connection carries the bytes of the caller at that address (relayed.py).
@@ -31,8 +31,6 @@ RELAY_METHOD: Final = "/sixfold.runtime.Streams/Relay"
 
 GRPC_CLIENT: Final = b"PRI * HT"
 """The first bytes of a gRPC client."""
-GRPC_SERVER: Final = b"\4\0"
-"""The fourth and fifth byte from a gRPC server: the type and flags of HTTP/2's SETTINGS frame."""
 
 _MAGIC: Final = b"SXSTREAM"
 _HELLO: Final = struct.Struct("<8sHH")

@@ -6,7 +6,6 @@ authenticated.
 
 import asyncio
 import ssl
-import uuid
 from collections.abc import Callable, Mapping
 from typing import Final
 
@@ -165,7 +164,6 @@ class StreamServer:
         self._streams: dict[_Accepted, asyncio.Task[None] | None] = {}
         self._authenticated: set[_Accepted] = set()
         self.port = 0
-        self.process = uuid.uuid4().hex
 
     async def start(self, host: str, port: int = 0) -> None:
         loop = asyncio.get_running_loop()
@@ -194,13 +192,9 @@ class StreamServer:
         """Start the handler of the method that the client has requested."""
         self._streams[stream] = asyncio.create_task(self._run(stream, name, who))
 
-    async def _run(self, stream: _Accepted, name: str, who: Caller) -> None:
+    async def _run(self, stream: _Accepted, method: str, who: Caller) -> None:
         set_caller(who)
-        process, _, method = name.rpartition("@")
         try:
-            if process not in ("", self.process):
-                # Another process had this port before. Its clients must not mistake our responses for that process's.
-                raise PeerUnavailable("open a stream: it was meant for a process that is gone")
             if method not in self._handlers:
                 raise InvalidRequest(f"open a stream: no method is called {method!r}")
             await self._handlers[method](stream)

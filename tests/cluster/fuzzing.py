@@ -12,7 +12,7 @@ from google.protobuf.descriptor import FieldDescriptor, MethodDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from proto import archive_pb2, control_pb2, instance_pb2, regions_pb2, restore_pb2, runtime_pb2, storage_pb2
+from proto import archive_pb2, control_pb2, instance_pb2, regions_pb2, restore_pb2, storage_pb2
 
 _STARTUP: Final = struct.pack(">IHH", 16, 3, 0) + b"user\0a\0\0"
 _HTTP2: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes(3) + b"\4\0" + bytes(4)
@@ -41,7 +41,7 @@ _OVERSIZED: Final = (
 
 _SERVICES: Final = [
     service
-    for module in (archive_pb2, control_pb2, storage_pb2, instance_pb2, regions_pb2, restore_pb2, runtime_pb2)
+    for module in (archive_pb2, control_pb2, storage_pb2, instance_pb2, regions_pb2, restore_pb2)
     for service in module.DESCRIPTOR.services_by_name.values()
 ]
 _ONLY_UNDECODABLE: Final = {

@@ -24,8 +24,8 @@ _OWNER, _OTHER, _ENGINE = 64001, 64002, 61000
 _CLIENT = """
 import asyncio, encodings.idna, concurrent.futures.thread, json, os, sys
 import grpc
-from runtime.rpc.grpc_bridge import call_once
-from runtime.rpc.socket_transport import PROTOCOL, SocketTransport
+from runtime.rpc.socket_transport import SocketTransport
+from volume.errors import error_from_text
 
 async def outcome(call):
     try:
@@ -34,10 +34,17 @@ async def outcome(call):
         return type(error).__name__
     return "ok"
 
+async def over_grpc(address, method):
+    async with grpc.aio.insecure_channel(address, options=[("grpc.enable_http_proxy", 0)]) as channel:
+        try:
+            await channel.unary_unary(method)(b"", timeout=30)
+        except grpc.aio.AioRpcError as error:
+            raise error_from_text(error.details()) from None
+
 async def main(calls):
     transport = SocketTransport()
     over_streams = [await outcome(transport.call(*each, b"", timeout_s=30)) for each in calls]
-    print(json.dumps([over_streams, [await outcome(call_once(*each, b"", PROTOCOL)) for each in calls]]))
+    print(json.dumps([over_streams, [await outcome(over_grpc(*each)) for each in calls]]))
 
 os.setgroups([])
 os.setgid(int(sys.argv[1]))

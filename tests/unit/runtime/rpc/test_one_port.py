@@ -1,6 +1,5 @@
-"""One port serves streams and gRPC, and a process with two ports, as in release 0.1.0, is still reached."""
+"""One port serves streams and gRPC."""
 
-import asyncio
 import os
 import subprocess
 import sys
@@ -11,12 +10,9 @@ from pathlib import Path
 import grpc
 import pytest
 
-from proto.runtime_pb2 import LocateReply
 from runtime.rpc import stream_client, stream_server
 from runtime.rpc.admission import AdmissionPolicy
-from runtime.rpc.calls import calls_handler
 from runtime.rpc.socket_transport import SocketTransport
-from runtime.rpc.stream_server import StreamServer
 from runtime.rpc.transport import Handlers
 from volume.errors import StaleEpoch
 
@@ -44,28 +40,11 @@ async def test_streams_and_grpc_share_a_port(tmp_path: Path, monkeypatch: pytest
         echo = channel.unary_unary("/test/Echo")
         assert await echo(large) == large
         assert await transport.call(server.address, "/test/Echo", large, timeout_s=60) == large
-        found = LocateReply.FromString(await channel.unary_unary("/sixfold.runtime.Streams/Locate")(b""))
-        assert f"127.0.0.1:{found.port}" == server.address
         with pytest.raises(grpc.RpcError, match="StaleEpoch: too old"):
             await echo(b"refuse")
         with pytest.raises(grpc.RpcError, match="speaks protocol 2"):
             await echo(b"", metadata=(("sixfold-protocol", "2"),))
         assert os.listdir(temporary) == []
-
-
-async def test_a_port_that_speaks_only_grpc_is_asked_for_its_streams() -> None:
-    async def locate(_request: bytes, _context: object) -> bytes:
-        return LocateReply(port=streams.port, process=streams.process).SerializeToString()
-
-    streams = StreamServer({"/sixfold.runtime.Streams/Calls": calls_handler({"echo": _echo})})
-    methods = {"Locate": grpc.unary_unary_rpc_method_handler(locate)}
-    old = grpc.aio.server(handlers=[grpc.method_handlers_generic_handler("sixfold.runtime.Streams", methods)])
-    port, transport = old.add_insecure_port("127.0.0.1:0"), SocketTransport()
-    await asyncio.gather(streams.start("127.0.0.1"), old.start())
-    try:
-        assert await transport.call(f"127.0.0.1:{port}", "echo", b"hello", timeout_s=60) == b"hello"
-    finally:
-        await asyncio.gather(transport.close(), streams.stop(), old.stop(None))
 
 
 _OWN_CALL = """

@@ -3,12 +3,11 @@
 import asyncio
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from typing import Any
 
 import pytest
 
-from proto import runtime_pb2
 from runtime.rpc import socket_stream, stream_client, stream_server
 from runtime.rpc.socket_stream import SocketStream
 from runtime.rpc.stream_client import connect
@@ -38,8 +37,8 @@ async def _served(**handlers: Callable[[Stream], Awaitable[None]]) -> AsyncItera
         await server.stop()
 
 
-def _open(server: StreamServer, method: str = "echo", process: str = "") -> SocketStream:
-    return connect(f"127.0.0.1:{server.port}", f"{process}@{method}")
+def _open(server: StreamServer, method: str = "echo") -> SocketStream:
+    return connect(f"127.0.0.1:{server.port}", method)
 
 
 async def _works(server: StreamServer) -> None:
@@ -47,18 +46,6 @@ async def _works(server: StreamServer) -> None:
     await stream.send(b"still here")
     assert await stream.receive() == b"still here"
     stream.cancel()
-
-
-async def test_a_stream_that_is_meant_for_another_process_is_refused() -> None:
-    async with _served() as server:
-        meant = _open(server, process=server.process)
-        await meant.send(b"you")
-        assert await meant.receive() == b"you"
-        stream = _open(server, process="0" * 32)
-        with pytest.raises(PeerUnavailable, match="meant for a process that is gone"):
-            await stream.receive()
-        await _works(server)
-        meant.cancel()
 
 
 async def test_messages_go_both_ways_in_order_whatever_their_size() -> None:
@@ -311,30 +298,21 @@ async def test_an_end_that_only_receives_sends_pings(monkeypatch: pytest.MonkeyP
         writer.close()
 
 
-@pytest.mark.parametrize(
-    "kind", ["refused", "unknown", "never", "no port", "no host", "garbage", "cancelled"]
-)
+@pytest.mark.parametrize("kind", ["only gRPC", "never", "no port", "no host"])
 async def test_a_peer_that_cannot_be_reached(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stream_client, "CONNECT_TIMEOUT_S", 1.0)
 
-    async def locate() -> tuple[int, str]:
-        if kind == "unknown":
-            raise PeerUnavailable("nobody knows it")
-        if kind == "never":
-            await asyncio.sleep(60)
-        if kind == "garbage":
-            runtime_pb2.LocateReply.FromString(b"\xff")
-        if kind == "cancelled":  # as a channel's calls are when it is closed
-            raise asyncio.CancelledError
-        return 70_000 if kind == "no port" else 1, ""
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer):
+            if kind == "never":
+                await reader.read()
+            writer.write(b"\0\0\0\4" + bytes(5))
 
-    def like_grpc(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(b"\0\0\0\4" + bytes(5))
-        writer.close()
-
-    async with await asyncio.start_server(like_grpc, "127.0.0.1", 0) as old, asyncio.timeout(5):
+    async with await asyncio.start_server(answer, "127.0.0.1", 0) as peer, asyncio.timeout(5):
         host = "a..b" if kind == "no host" else "127.0.0.1"
-        stream = connect(f"{host}:{old.sockets[0].getsockname()[1]}", "echo", locate)
+        stream = connect(
+            f"{host}:{70_000 if kind == 'no port' else peer.sockets[0].getsockname()[1]}", "echo"
+        )
         with pytest.raises(PeerUnavailable):
             await stream.send(b"x")
         with pytest.raises(PeerUnavailable):
