@@ -81,10 +81,6 @@ class Host:
         """What the host has sent so far, as its port of the bridge has counted it."""
         return int(Path("/sys/class/net", self._namespace, "statistics/rx_bytes").read_text())
 
-    @property
-    def runs_this_release(self) -> bool:
-        return self.code == _ROOT
-
     def run(
         self, *arguments: str, stdin: str = "", env: Mapping[str, str] | None = None
     ) -> subprocess.CompletedProcess[str]:

@@ -13,10 +13,9 @@ def create_deployment(first: Host, *options: str) -> str:
 
 
 def join(first: Host, new: Host, az: str, *options: str) -> str:
-    group = ["machines"] if first.runs_this_release else []  # older releases have no groups of commands
-    token = first.must(*group, "invite").strip()
+    token = first.must("machines", "invite").strip()
     return new.must(
-        *group, "join", first.address, "--az", az, "--detach", *options, env={"SIXFOLD_TOKEN": token}
+        "machines", "join", first.address, "--az", az, "--detach", *options, env={"SIXFOLD_TOKEN": token}
     )
 
 

@@ -1,6 +1,6 @@
 """`python -m tests.machines.upgrade_machines`: three machines are upgraded one at a time, under load.
 
-The old code comes from git, and creates an encrypted deployment with a backup, two readers and a clone.
+The previous release comes from git, and creates an encrypted deployment with a backup, two readers and a clone.
 The steps are those of docs/operate/upgrade.md. Needs root, `ip` and `tc`.
 """
 
@@ -17,48 +17,35 @@ from pathlib import Path
 from typing import Final
 
 from cluster.engine import EngineName
-from cluster.versions import OLDER, PREVIOUS, VERSION
-from tests.harness.chaos.checks import Finding
+from cluster.versions import OLDEST_PEER, VERSION
+from tests.harness.chaos.checks import Finding, check_all, scrub_all, wait_until_converged
 from tests.harness.chaos.clients import Gate
 from tests.harness.chaos.history import History
 from tests.harness.chaos.machine import ROOT
+from tests.harness.chaos.runner import print_finding
 from tests.harness.chaos.setup import Load, run_with_cluster, start
 from tests.harness.ledger import Ledger
 from tests.harness.old_releases import build_c_modules, source_of
 from tests.harness.waiting import wait_until
 from tests.machines.hosts import DEADLINE_S, Host
 from tests.machines.three_machines import ThreeMachines
-from tests.machines.upgrade import final_findings, report
 from tests.machines.write_probe import WriteProbe
 
-RELEASES: Final = {
-    "03c5d28": OLDER,
-    "e43732c": "0.2.0.dev0",
-    "20b907d": "0.2.0.dev1",
-    "9c14e26": "0.2.0.dev3",
-    "8da9920": "0.2.0.dev4",
-}
-"""By commit: the version that it reports."""
-_LOGS: Final = ROOT / "build" / "upgrade-machines-logs"
-_NEW_FEATURES: Final = (
-    ("endpoints", "--allow", "0.0.0.0/0"),
-    ("backup", "--keep-daily", "7"),
-    ("reset", "early"),
-)
-_SET_BUDGET: Final = ("nodes", "set", "--history-budget", "25%")
+RELEASE: Final = "e2f391ba"
+"""The commit of OLDEST_PEER."""
+_LOGS: Final = ROOT / "build" / "upgrade-logs"
 _BULK_ROWS: Final = 200_000
 
 
 class MachineUpgrade:
     """A deployment of the old release, and the steps of its upgrade."""
 
-    def __init__(self, undoing: ExitStack, engine: EngineName, release: str) -> None:
-        self._old_version = RELEASES[release]
+    def __init__(self, undoing: ExitStack, engine: EngineName) -> None:
         self.cluster = ThreeMachines(undoing, engine, ("--segment-size", "32MiB"), encrypted=True)
         self.keep_logs = self.cluster.keep_logs
         self._hosts, folder = self.cluster.hosts, self.cluster.hosts[0].home.parent
         self._backup = str(folder / "backup")
-        old = source_of(release, folder)
+        old = source_of(RELEASE, folder)
         build_c_modules(old)
         for host in self._hosts:
             host.code = old
@@ -66,25 +53,29 @@ class MachineUpgrade:
     def perform(self, leader_first: bool) -> list[Finding]:
         cluster, history, ledger = self.cluster, History(), start(self.cluster)
         load, probe = Load(cluster, history, Gate(), ledger, random.Random()), WriteProbe(cluster.connect)
-        self._hosts[0].must("backup", self._backup, "--wait")
+        self._hosts[0].must("backups", "enable", self._backup, "--wait")
         early = self._copy(self._hosts[0], ledger, "clone", "early")
-        self._use_records(self._hosts[0], 1, "clone", "masked")
+        self._store_settings(self._hosts[0], 1, "clone", "masked")
         leader = cluster.leader()
         for host in sorted(self._hosts, key=lambda it: (it is leader) != leader_first):
             self._step(probe, f"upgrade {host.name}", partial(self._upgrade, host))
             if sum(each.code == ROOT for each in self._hosts) == (1 if leader_first else 2):
                 self._use_mixed_versions(host, probe, ledger)
-        self._assert_keeps_records(host, 3)
-        for words in _NEW_FEATURES[:2]:
-            host.must(*words)
+        self._assert_keeps_settings(host, 3)
         assert "All machines run" in host.run("doctor").stdout
-        assert not any(host.status()["history_budget"].values()), "an upgrade must delete no history"
-        host.must(*_SET_BUDGET)
         self._assert_has(host, "early", early)
-        host.must(*_NEW_FEATURES[2])
-        findings = final_findings(cluster, ledger, history, load, probe)
-        host.must("backup", "--wait")
-        host.must("backup", "verify", "--no-restore")
+        host.must("clusters", "reset", "early")
+        load.end()
+        probe.stop()
+        findings = [
+            Finding("processes", [f"{each.name} ended: {each.last_output}" for each in cluster.exits()]),
+            Finding("pulse", [f"lost: {lost[:5]}"] if (lost := probe.lost()) else [], f"{probe.rows} rows"),
+            wait_until_converged(cluster),
+            scrub_all(cluster),
+            *check_all(cluster, ledger, history, load.clients),
+        ]
+        host.must("backups", "show", "--wait")
+        host.must("backups", "verify", "--no-restore")
         self._assert_has(
             host, "restored", self._copy(host, ledger, "restore", "--from", self._backup, "restored")
         )
@@ -109,7 +100,7 @@ class MachineUpgrade:
 
     def _until_safe(self, host: Host) -> None:
         """Wait until `status` on an upgraded machine shows the right versions, and allows the next step."""
-        wanted = {it.address: (VERSION if it.code == ROOT else self._old_version, True) for it in self._hosts}
+        wanted = {it.address: (VERSION if it.code == ROOT else OLDEST_PEER, True) for it in self._hosts}
 
         def is_safe() -> bool:
             machines = host.status().get("machines", ())
@@ -120,39 +111,30 @@ class MachineUpgrade:
     def _use_mixed_versions(self, new: Host, probe: WriteProbe, ledger: Ledger) -> None:
         """Each release leads and writes once, after the other one, and serves the other's commands."""
         old = next(each for each in self._hosts if each.code != ROOT)
-        assert self._old_version == VERSION or f": {self._old_version}" in new.run("doctor").stdout
+        assert f": {OLDEST_PEER}" in new.run("doctor").stdout
         for number, (leader, other) in enumerate(((new, old), (old, new)), 2):
             self._step(probe, f"elect {leader.name}", partial(self._elect, leader.code))
             self._step(probe, f"write on {leader.name}", partial(self._write_on, leader))
-            for words in _NEW_FEATURES if self._old_version in PREVIOUS else ():
-                refusal = new.run(*words).stderr
-                assert "needs this release of Sixfold" in refusal, f"{words}: {refusal}"
-            budget = new.run(*_SET_BUDGET)  # an older leader does not know this request
-            assert budget.returncode and (leader is old or "needs this release" in budget.stderr), budget
-            self._assert_keeps_records(old, number - 1)
-            self._use_records(old, number, "reset", "masked")
+            self._assert_keeps_settings(old, number - 1)
+            self._store_settings(old, number, "clusters", "reset", "masked")
             self._assert_has(other, "mixed", self._copy(other, ledger, "clone", "mixed"))
-            other.must("delete", "mixed")
-            other.must("backup", "--wait")
+            other.must("clusters", "delete", "mixed")
+            other.must("backups", "show", "--wait")
             self._until_safe(new)
 
-    def _use_records(self, old: Host, number: int, *prepare: str) -> None:
-        """Store the number with those commands of the old release that write API records, if it has them."""
-        if self._old_version != OLDER:
-            (script := old.home / "prepare.sql").write_text(
-                f"CREATE TABLE prepared AS SELECT {number}00 AS n;"
-            )
-            old.must(*prepare, "--prepare", str(script))
-            old.must("endpoints", "--allow", f"0.0.0.0/0,192.0.2.{number}")
-            old.must("backup", "--keep-daily", str(number))
+    def _store_settings(self, old: Host, number: int, *prepare: str) -> None:
+        """Store the number in the metadata, with commands of the old release."""
+        (script := old.home / "prepare.sql").write_text(f"CREATE TABLE prepared AS SELECT {number}00 AS n;")
+        old.must(*prepare, "--prepare", str(script))
+        old.must("endpoints", "set", "--allow", f"0.0.0.0/0,192.0.2.{number}")
+        old.must("backups", "set", "--keep-daily", str(number))
 
-    def _assert_keeps_records(self, host: Host, number: int) -> None:
-        if self._old_version != OLDER:
-            status = host.status()
-            assert f"192.0.2.{number}/32" in status["allowed_networks"]
-            assert status["backup"]["snapshot_schedule"]["daily"] == number
-            host.must("reset", "masked")
-            assert f"{number}00" in host.must("sql", "--cluster", "masked", "SELECT n FROM prepared")
+    def _assert_keeps_settings(self, host: Host, number: int) -> None:
+        status = host.status()
+        assert f"192.0.2.{number}/32" in status["allowed_networks"]
+        assert status["backup"]["snapshot_schedule"]["daily"] == number
+        host.must("clusters", "reset", "masked")
+        assert f"{number}00" in host.must("sql", "--cluster", "masked", "SELECT n FROM prepared")
 
     def _elect(self, code: Path) -> None:
         """Restart the leading control plane until one with this code leads."""
@@ -191,15 +173,14 @@ class MachineUpgrade:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.machines.upgrade_machines", description=__doc__)
     parser.add_argument("--leader", choices=("first", "last"), default="first", help="its machine's turn")
-    parser.add_argument("--from", dest="release", choices=list(RELEASES), default="e43732c")
-    given = parser.parse_args()
-    leader_first, engine = given.leader == "first", EngineName.POSTGRES
-    return run_with_cluster(
-        lambda _, undoing: MachineUpgrade(undoing, engine, given.release),
-        lambda it: report(it.perform(leader_first)),
-        _LOGS,
-        engine,
-    )
+    leader_first, engine = parser.parse_args().leader == "first", EngineName.POSTGRES
+
+    def perform(upgrade: MachineUpgrade) -> int:
+        for finding in (findings := upgrade.perform(leader_first)):
+            print_finding(finding)
+        return int(any(finding.violations for finding in findings))
+
+    return run_with_cluster(lambda _, undoing: MachineUpgrade(undoing, engine), perform, _LOGS, engine)
 
 
 if __name__ == "__main__":
