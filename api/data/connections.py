@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
-from api.data.session import DataSession, unavailable
+from api.data.session import OUTCOME_UNKNOWN, DataSession, unavailable
 from api.data.target import CallTarget
 from api.errors import ApiError, bad_request, database_error
 
@@ -157,7 +157,7 @@ class Connections:
             outcome = (
                 "The statement keeps running."
                 if continue_after_timeout
-                else "It is cancelled, and so is its transaction. See continueAfterTimeout."
+                else f"It is cancelled. {OUTCOME_UNKNOWN}. See continueAfterTimeout."
             )
             raise ApiError(
                 "StatementTimeoutException", f"The call took longer than {self._limits.call_s:g} s. {outcome}"

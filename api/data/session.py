@@ -1,12 +1,17 @@
 """The Data API's interface to an engine, and the errors that both engines share."""
 
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Final, Protocol
 
 from api.data.parameters import Parameters
 from api.data.results import Result, Rows
 from api.errors import ApiError, database_error
 from volume.errors import NotAllowed
+
+OUTCOME_UNKNOWN: Final = (
+    "An open transaction is rolled back. The outcome is unknown for a commit, or for a statement outside a"
+    " transaction: it may or may not have taken effect"
+)
 
 
 @dataclass(frozen=True)
@@ -61,6 +66,5 @@ def unavailable(reason: str) -> ApiError:
 def connection_lost() -> ApiError:
     """Return an error that SDKs do not retry. They must not, because the statement may have committed."""
     return database_error(
-        "ERROR: The connection to the writer was lost, as in a failover. An open transaction is rolled back."
-        " A commit, or a statement outside a transaction, may or may not have taken effect; SQLState: 08006"
+        f"ERROR: The connection to the writer was lost, as in a failover. {OUTCOME_UNKNOWN}; SQLState: 08006"
     )

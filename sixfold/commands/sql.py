@@ -9,6 +9,8 @@ from launcher.data_directory import DataDirectory
 from operations.deployment.engines import client_bindir, login_of, use_password
 from operations.deployment.sql_target import status_and_address
 from operations.errors import CommandFailed
+from operations.reporting import notice
+from sixfold.connections.client_input import OUTCOME_UNKNOWN
 from sixfold.display.output import print_json
 from sixfold.engines import CLIENTS
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance
@@ -54,11 +56,15 @@ def sql(
     def run(name: str) -> bool:
         status, address = status_and_address(data_dir, control, name, instance, reader=reader)
         engine, login = parse_engine_name(status.engine), login_of(status.instances)
-        if as_json:
-            _print_result(engine, address, login, statement or "", read_only=at is not None)
-            return True
-        bindir = client_bindir(data_dir, status, downloads=True)
-        return CLIENTS[engine].run(address, login, bindir, statement, read_only=at is not None)
+        bindir = "" if as_json else client_bindir(data_dir, status, downloads=True)
+        try:
+            if as_json:
+                _print_result(engine, address, login, statement or "", read_only=at is not None)
+            return as_json or CLIENTS[engine].run(address, login, bindir, statement, read_only=at is not None)
+        except KeyboardInterrupt:
+            if at is None:
+                notice(f"Ctrl-C cannot cancel a commit, so {OUTCOME_UNKNOWN}")
+            raise
 
     if at is None:
         done = run(cluster)
@@ -81,4 +87,7 @@ def _print_result(name: EngineName, address: str, login: Login, statement: str, 
     try:
         print_json(engine.result(Server(name, address, login), statement, read_only=read_only)._asdict())
     except engine.ERROR as error:
-        raise CommandFailed(engine.error_text(error)) from error
+        text = engine.error_text(error)
+        if engine.is_disconnect(error) and not read_only:
+            text = f"{text.rstrip('.')}. The connection was lost, so {OUTCOME_UNKNOWN}"
+        raise CommandFailed(text) from error

@@ -13,6 +13,11 @@ from operations.client_programs import whole_lines
 from operations.errors import CommandFailed
 from runtime.files.user_files import CHUNK_BYTES, UserFile
 
+OUTCOME_UNKNOWN: Final = (
+    "the outcome is unknown: the last statement may have committed, or may still commit. Check the data before you run"
+    " it again"
+)
+
 _OTHER_ENCODING: Final = re.compile(
     rb"^(?:/\*!\d+ SET NAMES |SET client_encoding = ')(?!utf8|UTF8)(\w+)", re.M
 )
@@ -22,16 +27,19 @@ _CR_ENDS_LINE: Final = re.compile(rb"\A\s*(--|#)|;[ \t]*(\r|--|#)|\r\Z")
 
 
 def run_script(
-    words: list[str], environment: Mapping[str, str], adapt: Callable[[Iterable[bytes]], Iterable[bytes]]
-) -> bool:
-    """Pipe standard input through `adapt` to the client. Return False if the client fails."""
-    process = subprocess.Popen(words, env=environment, stdin=subprocess.PIPE)
+    words: list[str],
+    environment: Mapping[str, str],
+    adapt: Callable[[Iterable[bytes]], Iterable[bytes]],
+    stderr: IO[bytes] | None = None,
+) -> int:
+    """Pipe standard input through `adapt` to the client, and return its exit status."""
+    process = subprocess.Popen(words, env=environment, stdin=subprocess.PIPE, stderr=stderr)
     assert process.stdin is not None
     try:
         with suppress(BrokenPipeError):  # the client exited early, and has printed why
             process.stdin.writelines(adapt(decoded_script(_standard_input(process.stdin))))
             process.stdin.close()
-        return process.wait() == 0
+        return process.wait()
     except KeyboardInterrupt:
         with suppress(subprocess.TimeoutExpired):
             process.wait(timeout=1)  # the client got Ctrl-C too, and cancels its statement

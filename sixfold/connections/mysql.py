@@ -1,6 +1,7 @@
 """The MySQL implementation of `EngineClient` (sixfold/engines.py): the mysql program, and URLs."""
 
 import os
+import re
 import shlex
 import socket
 import subprocess
@@ -17,7 +18,7 @@ from operations.errors import CommandFailed
 from operations.mysql.dumps import adapted
 from operations.reporting import notice
 from runtime.network.addresses import host_and_port, is_loopback
-from sixfold.connections.client_input import run_script
+from sixfold.connections.client_input import OUTCOME_UNKNOWN, run_script
 
 URL_SCHEME: Final = "mysql"
 CATALOG_QUERY: Final = "SELECT count(*) FROM information_schema.tables"
@@ -25,6 +26,9 @@ OTHER_LOCALE: Final = (
     "--locale applies only to PostgreSQL. In MySQL, each database has a collation: sixfold sql 'ALTER"
     " DATABASE main COLLATE utf8mb4_sv_0900_ai_ci'"
 )
+
+_LOST: Final = re.compile(rb"^ERROR (1053|2006|2013|2055) (?!.*Lost connection to MySQL server at )", re.M)
+"""The errors for a connection that is lost after the login."""
 
 _FULL_UNICODE: Final = "--default-character-set=utf8mb4"
 _OPTION_FILES: Final = ("~/.my.cnf", "~/.mylogin.cnf")
@@ -119,8 +123,22 @@ def run(address: str, login: Login, bindir: str, statement: str | None, *, read_
     args += _connection_args(address, _present_login(args, address, login))
     if read_only:
         args.append("--init-command=SET SESSION TRANSACTION READ ONLY")
-    if statement is not None:
-        return subprocess.run([*args, "-e", statement or " "], check=False).returncode == 0
-    if not sys.stdin.isatty():
-        return run_script([*args, "--unbuffered"], os.environ, lambda chunks: adapted(chunks, notice))
-    return subprocess.run(args, check=False).returncode == 0
+    if statement is None and sys.stdin.isatty():
+        return subprocess.run(args, check=False).returncode == 0
+    # The exit status does not tell a lost connection from another error. mysql stops at the first one.
+    with open(os.memfd_create("errors"), "w+b") as errors:
+        try:
+            if statement is not None:
+                status = subprocess.run(
+                    [*args, "-e", statement or " "], stderr=errors, check=False
+                ).returncode
+            else:
+                status = run_script(
+                    [*args, "--unbuffered"], os.environ, lambda it: adapted(it, notice), errors
+                )
+        finally:
+            errors.seek(0)
+            print((printed := errors.read()).decode(errors="replace"), end="", file=sys.stderr)
+    if _LOST.search(printed) and not read_only:
+        notice(f"the connection was lost, so {OUTCOME_UNKNOWN}")
+    return status == 0

@@ -18,7 +18,7 @@ from operations.postgres.script_parts import Script
 from operations.reporting import notice
 from runtime.network.addresses import host_and_port
 from runtime.sql.environment import libpq_variables_hidden
-from sixfold.connections.client_input import run_script
+from sixfold.connections.client_input import OUTCOME_UNKNOWN, run_script
 
 URL_SCHEME: Final = "postgresql"
 CATALOG_QUERY: Final = "SELECT count(*) FROM pg_class"
@@ -30,6 +30,9 @@ _FINDS_WRITER: Final = (
     "target_session_attrs=read-write&sslmode=require&connect_timeout=2&tcp_user_timeout=2000"
 )
 """Without tcp_user_timeout, a client may wait minutes for a partitioned machine."""
+
+_BAD_CONNECTION: Final = 2
+"""The exit status of psql, both when it cannot connect and when it loses its connection."""
 
 
 def setting_name(written: str) -> str:
@@ -70,29 +73,31 @@ def run(address: str, login: Login, bindir: str, statement: str | None, *, read_
         environment["PGOPTIONS"] = options.strip()
     by_bytes: list[bytes] = []
     if statement is not None:
-        done = _run_statement(psql, environment, statement, by_bytes)
+        status = _run_statement(psql, environment, statement, by_bytes)
     elif not sys.stdin.isatty():
         args = [*psql, "--no-psqlrc", "-v", "ON_ERROR_STOP=1", "-f", "-"]
-        done = run_script(args, environment, lambda chunks: _adapted(chunks, login, by_bytes))
+        status = run_script(args, environment, lambda chunks: _adapted(chunks, login, by_bytes))
     else:
-        done = subprocess.run(psql, env=environment, check=False).returncode == 0
+        status = subprocess.run(psql, env=environment, check=False).returncode
+    if status == _BAD_CONNECTION and not read_only:
+        notice(f"if the connection was lost after the login, {OUTCOME_UNKNOWN}")
     for warning in byte_order_warnings(address, login, by_bytes):
         notice(warning)
-    return done
+    return status == 0
 
 
 def _run_statement(
     psql: list[str], environment: dict[str, str], statement: str, by_bytes: list[bytes]
-) -> bool:
-    """Run the statement, and add the database to `by_bytes` if it creates one that should sort by bytes."""
+) -> int:
+    """Return the exit status, and add the database to `by_bytes` if the statement creates one that should sort by bytes."""
     args = [*psql, "--no-psqlrc", "-c", statement]
-    done = subprocess.run(args, env=environment, check=False).returncode == 0
+    status = subprocess.run(args, env=environment, check=False).returncode
     parts = list(Script([os.fsencode(statement)]).parts())
-    if done:
+    if status == 0:
         by_bytes += filter(None, map(asks_for_byte_order, parts))
     elif any(map(makes_tablespace_elsewhere, parts)):
         notice(f"{WHY_IN_PLACE}; use LOCATION '' to create the tablespace inside the volume")
-    return done
+    return status
 
 
 def _adapted(chunks: Iterable[bytes], login: Login, by_bytes: list[bytes]) -> Iterator[bytes]:

@@ -319,6 +319,7 @@ async def test_a_slow_call_is_cancelled_unless_it_may_continue(db, cluster):
             call("/Execute", sql=db.sleep(400), continueAfterTimeout=True),
         )
         assert all("StatementTimeoutException" in each["error"] for each in slow)
+        assert "outcome is unknown for a commit" in slow[0]["error"]
         await until_sleepers(db, cluster, 1)
         assert await call("/RollbackTransaction", **inside) == {"transactionStatus": "Rollback Complete"}
         await end_sleepers(db, cluster)

@@ -3,13 +3,17 @@
 import shlex
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 
 from launcher import pids
 from launcher.data_directory import DataDirectory
+from sixfold.testing.drivers import DRIVERS, rows
 from tests.harness.postgres_database import Database
 from tests.harness.real_cluster import Cluster
+from tests.harness.waiting import wait_until
 
 _OF_ANOTHER_SERVER = """-- PostgreSQL database cluster dump
 DROP DATABASE shop;
@@ -65,6 +69,36 @@ def test_an_open_pipe_gets_each_answer_and_an_error_ends_the_command(cluster: Cl
         assert any(b"42" in line for line in sql.stdout)
         sql.stdin.write(b"SELECT 1 / 0;\n")
         assert sql.wait() == 1
+
+
+_SLEEPERS = {
+    "postgres": (
+        "SELECT pg_sleep(400)",
+        "SELECT format('SELECT pg_terminate_backend(%s)', pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'",
+    ),
+    "mysql": (
+        "SELECT sleep(400)",
+        "SELECT concat('KILL ', id) FROM performance_schema.processlist WHERE state = 'User sleep'",
+    ),
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("engine", list(_SLEEPERS))
+def test_a_lost_connection_leaves_the_outcome_unknown(cluster: Cluster, engine: str) -> None:
+    (sleep, kills), scheme = _SLEEPERS[engine], {"postgres": "postgresql"}.get(engine, engine)
+    cluster.must("clusters", "create", "lossy", "--engine", engine)
+    url, sql = f"{scheme}://sixfold@{cluster.spec().endpoint_of('lossy')}/main", ("sql", "--cluster", "lossy")
+    with closing(DRIVERS[engine].connect(url)) as session, ThreadPoolExecutor() as pool:
+        runs = [pool.submit(cluster.run, *sql, sleep, *more) for more in ((), ("--json",))]
+        runs.append(pool.submit(cluster.run, *sql, stdin=f"{sleep};\n"))
+        wait_until(lambda: len(rows(session, kills)) == len(runs), "the statements to start", 60)
+        for (kill,) in rows(session, kills):
+            session.cursor().execute(kill)
+    for each in runs:
+        assert each.result().returncode == 1 and "outcome is unknown" in each.result().stderr
+    refusal = cluster.run(*sql, "SELECT nothing").stderr
+    assert "nothing" in refusal and "outcome" not in refusal
 
 
 def test_down_stops_a_cluster_whose_directory_was_moved(cluster: Cluster) -> None:
