@@ -1,7 +1,9 @@
-"""What an assignment means for an instance: its role, and the parameters of its engine."""
+"""What an assignment means for an instance: its role, and the parameters and destinations of its engine."""
 
+from contextlib import suppress
 from dataclasses import replace
 from enum import StrEnum
+from ipaddress import ip_address
 
 from cluster.assignment import Assignment
 from cluster.engine import EngineName
@@ -9,6 +11,7 @@ from cluster.settings.aurora_parameters import translate
 from cluster.settings.formulas import InstanceSize
 from cluster.settings.parameters import LOG_END
 from db_instance.engines.engine import DesiredParameters
+from runtime.network.addresses import address_at, host_and_port
 
 
 class Role(StrEnum):
@@ -18,6 +21,24 @@ class Role(StrEnum):
     """No assignment has arrived yet."""
     WRITER = "writer"
     READER = "reader"
+
+
+def own_destinations(assignment: Assignment) -> list[str]:
+    """Return the addresses that an isolated engine may connect to: its own cluster, and what that replicates from."""
+    hosts = {each.host for each in assignment.siblings}
+    # The cluster's DNS names lead to a machine, where their port may belong to another cluster.
+    found = [it for it in assignment.reached_at if it.rpartition(":")[0] in hosts or _has_ip_address(it)]
+    found += [each.address for each in assignment.group.peers] if assignment.group else []
+    found += [each.sql for each in assignment.database.region_state.others]
+    if job := assignment.importing:
+        found.append(address_at(job.source.host, job.source.port))
+    return found
+
+
+def _has_ip_address(address: str) -> bool:
+    with suppress(ValueError):
+        return bool(ip_address(host_and_port(address)[0]))
+    return False
 
 
 def desired_parameters(

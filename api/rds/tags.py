@@ -7,6 +7,10 @@ from api.control_client import ControlClient
 from api.errors import ApiError, invalid
 from api.rds.inventory import read_inventory
 from api.records import ApiRecord, Fields, put_records
+from proto.clusters_pb2 import ChangeClusterRequest
+
+ISOLATED: Final = "sixfold:isolated"
+"""The tag that sets a cluster's isolation, for which the API has no field."""
 
 TAGS_MAX: Final = 50
 _KEY_LENGTH_MAX: Final = 128
@@ -41,13 +45,26 @@ def tags_in(given: Fields) -> list[Fields]:
     return with_tags([], given.get("Tags", []))
 
 
+def isolation_in(given: Fields) -> bool | None:
+    """Return the isolation that a request's tags ask for, if any. Raises ApiError."""
+    value = next((each["Value"] for each in tags_in(given) if each["Key"] == ISOLATED), None)
+    if value not in (None, "true", "false"):
+        raise invalid(f"the tag {ISOLATED} must be true or false")
+    return None if value is None else value == "true"
+
+
 async def list_tags_for_resource(control: ControlClient, given: Fields) -> Fields:
     return {"TagList": (await _record(control, given)).fields.get("TagList", [])}
 
 
 async def add_tags_to_resource(control: ControlClient, given: Fields) -> Fields:
     record = await _record(control, given)
-    await _save(control, record, with_tags(record.fields.get("TagList", []), given["Tags"]))
+    tags = with_tags(record.fields.get("TagList", []), given["Tags"])
+    if kind_and_name(given["ResourceName"])[0] == "cluster" and (isolated := isolation_in(given)) is not None:
+        saved = record.with_fields({"TagList": tags}).saved()
+        await control.change(ChangeClusterRequest(name=record.name, isolated=isolated, record=[saved]))
+    else:
+        await _save(control, record, tags)
     return {}
 
 

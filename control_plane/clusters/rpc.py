@@ -42,6 +42,7 @@ from control_plane.state.api_records import put_api_records
 from control_plane.state.clusters import aurora, clone_tokens, clones, cluster_specs, operations
 from control_plane.state.clusters.global_clusters import assign_global_hosts, global_endpoints
 from control_plane.state.clusters.imports import set_import
+from control_plane.state.clusters.isolation import isolate_copy
 from control_plane.state.clusters.s3_access import note_roles
 from control_plane.state.clusters.software import request_software
 from control_plane.state.clusters.upgrades import is_upgrading
@@ -428,6 +429,10 @@ def _with_initial_spec(state: State, request: pb.MakeClusterRequest) -> State:
         deletion_protection=request.deletion_protection,
         is_staging=request.is_staging,
     )
+    if request.not_isolated:  # a clone from the backup is isolated since its restore
+        state = rules.change_spec(state, name, is_isolated=False)
+    elif request.source:
+        state = isolate_copy(state, name)
     if request.HasField("prepare_script"):
         state = clones.set_script(state, name, request.prepare_script)
     return (

@@ -12,6 +12,7 @@ from typing import Any
 
 from backup.restore_plan import RestorePlan
 from cluster.volume_names import restoring
+from control_plane.state.clusters.isolation import isolate_copy
 from control_plane.state.models.core import (
     ClusterSpec,
     Group,
@@ -75,7 +76,8 @@ def begin_restore(
     record = VolumeRecord(
         volume, owner=now_us, histories_used=properties.history + HISTORIES_UNREPORTED, spec=cluster_spec
     )
-    return replace(state, records={**state.records, id: record})
+    state = replace(state, records={**state.records, id: record})
+    return state if is_region else isolate_copy(state, name)
 
 
 def is_begun(state: State, spec: RestoreSpec) -> bool:

@@ -89,7 +89,7 @@ class ClientAdmission:
         async def resolve() -> None:
             peers = None
             while peers != (peers := self._peers):
-                self._peer_addresses = frozenset().union(*await asyncio.gather(*map(_addresses_of, peers)))
+                self._peer_addresses = frozenset().union(*await asyncio.gather(*map(addresses_of, peers)))
                 await asyncio.sleep(1.0)  # limits the rate of lookups
 
         if self._resolving is None or self._resolving.done():
@@ -97,33 +97,18 @@ class ClientAdmission:
 
     def serve(self, sockets: str, engine_user: int) -> asyncio.Task[None]:
         """Answer the engine that has its sockets in this directory, until the task is cancelled."""
-        listener = socket.socket(socket.AF_UNIX)
-        listener.setblocking(False)
-        path = f"{sockets}/{_SOCKET}"
-        with suppress(FileNotFoundError):
-            os.unlink(path)
-        listener.bind(path)
-        os.chown(path, engine_user, -1, follow_symlinks=False)
-        listener.listen()
+        listener = listen_for_engine(f"{sockets}/{_SOCKET}", engine_user)
         task = asyncio.create_task(self._answer_all(listener, engine_user))
         task.add_done_callback(lambda _: listener.close())
         return task
 
     async def _answer_all(self, listener: socket.socket, engine_user: int) -> None:
         while True:
-            await until_readable(listener.fileno())
-            try:
-                engine, _ = listener.accept()
-            except OSError:  # this process has no free descriptor
-                await asyncio.sleep(_RETRY_S)
-                continue
-            with engine, suppress(OSError):  # the client or the engine is gone
-                engine.setblocking(False)
-                with await _receive_socket(engine) as connection:
-                    if self.check(connection, engine_user):
-                        engine.send(
-                            _TAKEN_OVER if self._is_taken_over(connection, engine_user) else _ADMITTED
-                        )
+            engine = await accept_engine(listener)
+            # An error means that the client or the engine is gone.
+            with engine, suppress(OSError), await _receive_socket(engine) as connection:
+                if self.check(connection, engine_user):
+                    engine.send(_TAKEN_OVER if self._is_taken_over(connection, engine_user) else _ADMITTED)
 
     def _is_taken_over(self, connection: socket.socket, engine_user: int) -> bool:
         if self.take_over is None:
@@ -131,6 +116,31 @@ class ClientAdmission:
         return self.take_over(
             connection, client_host(connection.getpeername(), connection.getsockname(), engine_user)
         )
+
+
+def listen_for_engine(path: str, engine_user: int) -> socket.socket:
+    """Return a Unix socket at which the engine's library reaches its instance."""
+    listener = socket.socket(socket.AF_UNIX)
+    listener.setblocking(False)
+    with suppress(FileNotFoundError):
+        os.unlink(path)
+    listener.bind(path)
+    os.chown(path, engine_user, -1, follow_symlinks=False)
+    listener.listen()
+    return listener
+
+
+async def accept_engine(listener: socket.socket) -> socket.socket:
+    """Return the library's next connection, in non-blocking mode."""
+    while True:
+        await until_readable(listener.fileno())
+        try:
+            engine, _ = listener.accept()
+        except OSError:  # this process has no free descriptor
+            await asyncio.sleep(_RETRY_S)
+        else:
+            engine.setblocking(False)
+            return engine
 
 
 async def _receive_socket(engine: socket.socket) -> socket.socket:
@@ -143,7 +153,7 @@ async def _receive_socket(engine: socket.socket) -> socket.socket:
     return socket.socket(fileno=descriptors[0])
 
 
-async def _addresses_of(host: str) -> set[str]:
+async def addresses_of(host: str) -> set[str]:
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError):

@@ -5,11 +5,12 @@ import os
 import re
 import signal
 from collections.abc import Mapping
+from contextlib import ExitStack
 from pathlib import Path
 from typing import ClassVar, Final
 
-from db_instance.engines.admission import ClientAdmission, remove_placeholders, require_library
-from db_instance.engines.engine import EngineError, EngineExit, EngineKilled
+from db_instance.engines.admission import remove_placeholders, require_library
+from db_instance.engines.engine import EngineEnvironment, EngineError, EngineExit, EngineKilled
 from db_instance.engines.engine_log import EngineLog
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.local_directory import LocalDirectory
@@ -21,6 +22,10 @@ from native import admission_library
 
 _SOCKET_FAILED: Final = re.compile(r"bind (on )?unix", re.IGNORECASE)
 """Matches each engine's message that it cannot create its Unix socket."""
+_NOT_ISOLATED: Final = (
+    "the engine can connect to other servers although its cluster is isolated, because this installation lacks"
+    " the C library `admission`. Install Sixfold again without SIXFOLD_BUILD_WITHOUT"
+)
 
 
 class Sandbox:
@@ -73,49 +78,56 @@ class Sandbox:
         self,
         script: str,
         more_folders: Mapping[str, Path],
-        admission: ClientAdmission,
+        env: EngineEnvironment,
         folder: LocalDirectory,
         socket: str,
         added_files: tuple[str, str] | None = None,
     ) -> EngineProcess:
-        """Launch a program that accepts clients, each of whom `admission` checks first.
+        """Launch a program that accepts clients, each of whom `env.admission` checks first.
 
         `socket` is the file name of its Unix socket. `Launch` describes `added_files`.
         """
 
         def on_ended(ended: asyncio.Future[int]) -> None:
-            checking.cancel()
+            checks.close()
             if not ended.cancelled():  # else the server may still be starting
                 self._left_placeholder = remove_placeholders(self._sockets)
 
         remove_placeholders(self._sockets)  # of an instance that was killed
-        if library := admission_library():
+        checks, is_isolated = ExitStack(), env.isolation.is_on
+        if admission_library():
             require_library(self._sockets / socket)
+        elif is_isolated:
+            env.progress.warn(_NOT_ISOLATED)
         with folder.sockets() as sockets:
-            checking = admission.serve(sockets, self._owner.uid)
+            checks.callback(env.admission.serve(sockets, self._owner.uid).cancel)
+            if is_isolated:
+                checks.callback(env.isolation.serve(sockets, self._owner.uid).cancel)
         try:
-            process = await self._launch(script, more_folders, library, added_files)
+            process = await self._launch(script, more_folders, added_files, is_isolated=is_isolated)
         except BaseException:
-            checking.cancel()
+            checks.close()
             raise
         process.ended.add_done_callback(on_ended)
         return process
 
     async def launch(self, script: str, more_folders: Mapping[str, Path]) -> EngineProcess:
-        """Launch a program that accepts no clients. No server may be starting meanwhile."""
+        """Launch a program that accepts no clients and connects to no other server. No server may be starting meanwhile."""
         remove_placeholders(self._sockets)
-        return await self._launch(script, more_folders)
+        return await self._launch(script, more_folders, is_isolated=True)
 
     async def _launch(
         self,
         script: str,
         more_folders: Mapping[str, Path],
-        preload: str = "",
         added_files: tuple[str, str] | None = None,
+        *,
+        is_isolated: bool,
     ) -> EngineProcess:
+        isolation = {"ISOLATED": "1"} if is_isolated else {}  # see native/preload/isolation.c
         launch = Launch(
             command=("/bin/sh", "-c", script),
-            environment={"PATH": f"{self._programs}:{os.defpath}", "HOME": LOCAL, "LC_ALL": "C"},
+            environment={"PATH": f"{self._programs}:{os.defpath}", "HOME": LOCAL, "LC_ALL": "C", **isolation},
             uid=self._owner.uid,
             gid=self._owner.gid,
             user="sixfold",
@@ -124,7 +136,7 @@ class Sandbox:
             lease=self._lease.fd,
             device=self._device,
             parent=os.getpid(),
-            preload=preload,
+            preload=admission_library(),
             added_files=added_files,
             server=str(self._programs / self.server),
         )

@@ -6,13 +6,11 @@
 #include <arpa/inet.h>
 #include <errno.h>
 #include <netinet/in.h>
-#include <string.h>
-#include <sys/socket.h>
 #include <sys/syscall.h>
-#include <sys/un.h>
 #include <unistd.h>
 
-#define SOCKETS "/sixfold/local/run/" /* only the deployment's owner can reach this directory */
+#include "preload/sockets.h"
+
 #define INSTANCE_SOCKET SOCKETS "admission"
 #define OTHER_USER_HOST 0xC0000008 /* 192.0.0.8, as in cluster/routing/networks.py */
 
@@ -21,11 +19,6 @@ int checked_accept(int listener, struct sockaddr *peer, socklen_t *size) __asm__
 int checked_accept4(int listener, struct sockaddr *peer, socklen_t *size, int flags) __asm__("accept4");
 int checked_peer(int connection, struct sockaddr *peer, socklen_t *size) __asm__("getpeername");
 int proving_bind(int listener, const struct sockaddr *address, socklen_t size) __asm__("bind");
-
-static int is_in_sockets(const struct sockaddr_un *address) {
-    return address->sun_family == AF_UNIX && memchr(address->sun_path, 0, sizeof address->sun_path) &&
-           !strncmp(address->sun_path, SOCKETS, strlen(SOCKETS)) && !strchr(address->sun_path + strlen(SOCKETS), '/');
-}
 
 /* The instance puts a directory at the path of the server's socket, so a server without this library cannot start. */
 int proving_bind(int listener, const struct sockaddr *address, socklen_t size) {

@@ -41,6 +41,11 @@ def fetch_everywhere(client: ControlClient, cluster: str, software: Software) ->
 def restart_instance(client: ControlClient, cluster: str, instance: str) -> None:
     """Restart an instance's engine in the same role, and wait until it serves again. Raises CommandFailed."""
     client.change(pb.ChangeInstanceRequest(name=instance, restart=True))
+    wait_for_restart(client, cluster, instance)
+
+
+def wait_for_restart(client: ControlClient, cluster: str, instance: str) -> None:
+    """Wait until the instance serves after a requested restart. Raises CommandFailed."""
     if described(client, cluster).paused:  # no engine runs
         return
     deadline = StartDeadline(READY_S_MAX)

@@ -7,17 +7,21 @@ from typing import Final
 
 from cluster.states import RestorePhase
 from launcher.data_directory import DataDirectory
+from operations.clusters.software import described
 from operations.deployment.access import connect
 from operations.deployment.engines import login_of
 from operations.errors import CommandFailed
 from operations.reporting import command
 from operations.times import format_duration, format_time_us, parse_time_us
 from proto.archive_pb2 import ObjectAccess, SetBackupRequest
+from proto.clusters_pb2 import ChangeClusterRequest
 from proto.status_pb2 import ClusterStatus
 from runtime.encryption.master_key import KeySource
 from runtime.objects.access import access_from_environment
 from sixfold.backups.restore import inspect_backup, restore_from
 from sixfold.backups.takeover import take_over_backup
+from sixfold.clusters.isolation import isolation_line
+from sixfold.clusters.settings import change_settings
 from sixfold.display.disabled import print_copy_json, print_disabled
 from sixfold.display.output import console, json_result, print_lines, text_output
 from sixfold.engines import writer_connection_lines
@@ -59,6 +63,7 @@ def restore_and_report(
     key: KeySource | None,
     *,
     take_over: bool,
+    is_isolated: bool,
     as_json: bool,
 ) -> None:
     """`names` are those of the snapshot, if there is one, and of the new cluster."""
@@ -69,9 +74,17 @@ def restore_and_report(
         console.out(f"Restored {new} to {format_time_us(found.restore.time_us)} in {elapsed_s:.1f} s.")
         if take_over:
             found = _take_over(url, found.volume.name, dir, control)
+        with connect(dir, control) as client:
+            copy = described(client, found.volume.name)
+            if copy.isolated and not is_isolated:
+                request = ChangeClusterRequest(name=copy.name, isolated=False)
+                copy = change_settings(client, request, is_here=control is None)
+        console.out(isolation_line(copy, dir, control))
         _print_result(found, dir, control)
     if as_json:
-        print_copy_json(new, found.restore.time_us, found, switched_off=_switched_off(found))
+        print_copy_json(
+            new, found.restore.time_us, found, isolated=copy.isolated, switched_off=_switched_off(found)
+        )
 
 
 def _take_over(url: str, cluster: str, dir: Path, control: str | None) -> ClusterStatus:

@@ -26,6 +26,7 @@ from proto.clusters_pb2 import MakeClusterRequest, RenewCloneReply, RenewCloneRe
 from proto.control_pb2 import DeleteClusterRequest
 from proto.status_pb2 import ClusterStatus
 from sixfold.clusters.clone_logins import LoginRefused, login_object, password_for, wait_for_login
+from sixfold.clusters.isolation import isolation_line
 from sixfold.clusters.upgrades import upgrade_clone
 from sixfold.display.disabled import copy_object, print_disabled
 from sixfold.display.output import console, json_result, print_lines
@@ -49,6 +50,7 @@ class CloneOptions:
     database: str | None = None
     reuse: bool = False
     no_wait: bool = False
+    is_isolated: bool = True
 
 
 def clone_and_report(options: CloneOptions, dir: Path, control: str | None, *, as_json: bool) -> None:
@@ -102,6 +104,7 @@ class _Cloning:
             capacity=options.capacity,
             prepare_script=options.script,
             login=clone_login_message(login),
+            not_isolated=not options.is_isolated,
         )
 
     def _engine(self) -> EngineName:
@@ -136,8 +139,9 @@ class _Cloning:
         if self._options.upgrade is not None:
             status = upgrade_clone(client, status, name, self._options.upgrade)
         self._print_summary(time_us, found.expires_s)
+        console.out(isolation_line(found, self._dir, self._control))
         print_disabled(status)
-        fields = {"reused": time_us is None, "expires_s": found.expires_s or None}
+        fields = {"reused": time_us is None, "expires_s": found.expires_s or None, "isolated": found.isolated}
         return copy_object(name, time_us, status) | fields | self._report_connection(status)
 
     def _confirm_login(self, *, is_new: bool) -> None:

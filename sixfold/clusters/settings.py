@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from cluster.engine import EngineName
 from cluster.settings.parameters import canonical_name
-from operations.clusters.software import described, restart_instance
+from operations.clusters.software import described, restart_instance, wait_for_restart
 from operations.deployment.control_client import ControlClient
 from operations.deployment.readiness import POLL_S, READY_S_MAX
 from operations.errors import CommandFailed
@@ -36,6 +36,9 @@ def change_settings(client: ControlClient, request: pb.ChangeClusterRequest, *, 
     client.change(request)
     if request.HasField("capacity"):
         wait_until_settled(client, request.name, is_here=is_here)
+    if request.HasField("isolated") and request.isolated != before.isolated and not before.stopped:
+        for each in before.instance:
+            wait_for_restart(client, request.name, each.name)
     if not request.HasField("parameters"):
         return settings_of(client, request.name)
     after, engine = once_applied(client, request.name), EngineName(before.engine)

@@ -36,6 +36,7 @@ from sixfold.clusters.capacity import (
 )
 from sixfold.clusters.changes import apply_changes, parse_parameters
 from sixfold.clusters.events import all_events, reporting_warnings, writer_changes
+from sixfold.clusters.isolation import Isolated
 from sixfold.clusters.lifecycle import check_not_stopped, create_cluster, delete_cluster, start_cluster
 from sixfold.clusters.prepared_clones import reset_clone, schedule_refresh
 from sixfold.clusters.scaling import (
@@ -177,6 +178,7 @@ def set_(
     retention: Retention = None,
     refresh: Refresh = None,
     deletion_protection: DeletionProtection = None,
+    isolated: Isolated = None,
     gateway: Gateway = None,
     min_acu: MinAcu = None,
     max_acu: MaxAcu = None,
@@ -195,9 +197,10 @@ def set_(
 ) -> None:
     """Change parameters, retention, deletion protection, capacity or scaling.
 
-    Omitted options keep their values. On a single machine, enabling or
-    disabling the gateway restarts the writer. Auto scaling removes only the
-    readers that it added, once their sessions have closed or after 5 minutes.
+    Omitted options keep their values. A change of isolation restarts the
+    engines. On a single machine, enabling or disabling the gateway restarts
+    the writer. Auto scaling removes only the readers that it added, once their
+    sessions have closed or after 5 minutes.
 
     Example:
         sixfold clusters set dev --set work_mem=64MB
@@ -210,6 +213,7 @@ def set_(
         parameters=parse_parameters(set),
         window_s=None if retention is None else int(parse_duration(retention).total_seconds()),
         deletion_protection=deletion_protection,
+        isolated=isolated,
         capacity=capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients),
         scaling=ChangeClusterRequest.AutoScaling() if no_autoscaling else None,
     )

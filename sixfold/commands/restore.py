@@ -25,6 +25,7 @@ from sixfold.clusters.capacity import (
     check_new_capacity,
 )
 from sixfold.clusters.clones import CloneOptions, clone_and_report
+from sixfold.clusters.isolation import Isolated
 from sixfold.display.disabled import print_copy_json, print_disabled
 from sixfold.display.output import console, print_json, text_output
 from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
@@ -84,6 +85,7 @@ def clone(
     login: LoginRole = None,
     database: CloneDatabase = None,
     reuse: Reuse = False,
+    isolated: Isolated = None,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
@@ -98,8 +100,8 @@ def clone(
     """Create a copy-on-write clone of a cluster. No data is copied.
 
     The clone and its source are independent, and either can be deleted first.
-    Anything in the clone that would reach other servers is disabled, such as
-    subscriptions, foreign servers, WAL archiving and scheduled jobs. The
+    The clone is isolated: it connects to no other server. Its subscriptions,
+    foreign servers, WAL archiving and scheduled jobs are also disabled. The
     command lists these, and how to enable them.
 
     Example:
@@ -119,6 +121,7 @@ def clone(
         database,
         reuse,
         no_wait,
+        is_isolated=isolated is not False,
     )
     _check_clone(options)
     clone_and_report(options, dir, control, as_json=as_json)
@@ -219,6 +222,7 @@ def restore(
     url: FromBackup = None,
     at: At = None,
     take_over: TakeOver = False,
+    isolated: Isolated = None,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
     base_port: BasePort = None,
@@ -247,14 +251,28 @@ def restore(
     names, key = names or [], key_source(master_key_file, master_key_command)
     settings = replace(engine_options(set, postgres, mysql), base_port=base_port, copies=copies)
     _check_restore(names, url, at, take_over=take_over, starts=bool(key) or settings != Settings())
+    is_isolated = isolated is not False
     if url is None:
-        clone_and_report(CloneOptions(names[0], names[1]), dir, control, as_json=as_json)
+        clone_and_report(
+            CloneOptions(names[0], names[1], is_isolated=is_isolated), dir, control, as_json=as_json
+        )
         return
     # Imported only here, so that a clone starts sooner.
     from sixfold.backups.restore_report import describe_backup, restore_and_report
 
     if names:
-        restore_and_report(url, names, at, dir, control, settings, key, take_over=take_over, as_json=as_json)
+        restore_and_report(
+            url,
+            names,
+            at,
+            dir,
+            control,
+            settings,
+            key,
+            take_over=take_over,
+            is_isolated=is_isolated,
+            as_json=as_json,
+        )
     else:
         describe_backup(url, at, dir, key, as_json=as_json)
 

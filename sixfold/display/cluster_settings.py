@@ -38,6 +38,7 @@ def settings_object(cluster: pb.Cluster) -> dict[str, Any]:
         "refresh": cluster.refresh or None,
         "next_refresh_s": cluster.next_refresh_s or None,
         "deletion_protection": cluster.deletion_protection,
+        "isolated": cluster.isolated,
         "parameters": dict(sorted(cluster.options.settings.items())),
         "pending_restart": pending_restart(cluster),
     }
@@ -89,6 +90,7 @@ def print_settings(cluster: pb.Cluster) -> None:
         "login": cluster.login,
         "refresh": refresh_text(cluster),
         "deletion protection": "enabled" if cluster.deletion_protection else "disabled",
+        "isolated": "yes" if cluster.isolated else "no",
         "parameters": ", ".join(
             f"{name}={value}" for name, value in sorted(cluster.options.settings.items())
         ),
@@ -127,8 +129,12 @@ def change_lines(request: pb.ChangeClusterRequest, cluster: pb.Cluster) -> Itera
         )
     if request.HasField("deletion_protection"):
         yield f"Deletion protection of {name} is {'enabled' if cluster.deletion_protection else 'disabled'}."
+    if request.HasField("isolated"):
+        yield f"{name} is isolated." if cluster.isolated else f"{name} may connect to other servers."
     for parameter, value in sorted(request.parameters.set.items()):
         yield f"Set {parameter} to {value!r} in {name}."
+    if cluster.isolated and "event_scheduler" in request.parameters.set:
+        yield f"No event runs while {name} is isolated. Add --no-isolated to allow them."
     for parameter in request.parameters.reset:
         yield f"Reset {parameter} in {name}."
 

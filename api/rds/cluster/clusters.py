@@ -26,7 +26,7 @@ from api.rds.protocol.model import fields_to_store
 from api.rds.protocol.published import default_port
 from api.rds.serverless import SCALING, capacity_change
 from api.rds.subnet_groups import subnet_group
-from api.rds.tags import tags_in
+from api.rds.tags import ISOLATED, isolation_in, tags_in
 from api.records import ApiRecord, Fields, pick, put_records
 from cluster.engines.aurora_versions import RUNS_AS
 from cluster.regional_names import GLOBAL_CLUSTER
@@ -108,6 +108,9 @@ def new_cluster(
         deletion_protection=given.get(PROTECTION, False),
     )
     request.own_options = request.aurora_defaults = True
+    if (isolated := isolation_in(given)) and source is None:
+        raise invalid(f"an empty cluster cannot begin isolated: add the tag {ISOLATED} afterwards")
+    request.not_isolated = isolated is False
     request.record.extend([] if is_branch else [first_schedule(record)])
     if given.get(SCALING):
         request.capacity.CopyFrom(capacity_change(given[SCALING]))

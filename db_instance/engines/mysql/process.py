@@ -128,7 +128,7 @@ class Mysqld:
         mounts = self._query_logs.open(folder.path, env.owner)
         if env.scratch:
             mounts[f"{LOCAL}/tmp"] = env.scratch
-        self._process = await self._sandbox.launch_server(script, mounts, env.admission, folder, SOCKET)
+        self._process = await self._sandbox.launch_server(script, mounts, env, folder, SOCKET)
         self.run_in_background(self._query_logs.run())
         if identity is not None:
             self.run_in_background(identity.keep_written(folder.write, self._reload_certificate))

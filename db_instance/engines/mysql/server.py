@@ -129,7 +129,8 @@ class Mysql:
         self, env: EngineEnvironment, binaries: MysqlBinaries, settings: Mapping[str, str], clock: Clock
     ) -> None:
         self._env = env
-        self._chosen = {normal(name): value for name, value in settings.items()}
+        self._is_isolated = env.isolation.is_on
+        self._chosen = self._permitted({normal(name): value for name, value in settings.items()})
         self._of_copy: Mapping[str, str] = {}
         self._clock = clock
         self._data = MysqlData(env.volume / "data", env.read)
@@ -179,6 +180,13 @@ class Mysql:
         self._recovery_time.close()
         self._checkpoints.close()
 
+    def _permitted(self, settings: Mapping[str, str]) -> dict[str, str]:
+        return copies.without_event_scheduler(settings) if self._is_isolated else dict(settings)
+
+    def _with_permitted(self, desired: DesiredParameters) -> DesiredParameters:
+        settings = tuple(self._permitted(dict(desired.parameters.settings)).items())
+        return desired._replace(parameters=replace(desired.parameters, settings=settings))
+
     @property
     def _of_user(self) -> dict[str, str]:
         return {**self._parameters.in_effect, **self._chosen}
@@ -190,7 +198,7 @@ class Mysql:
         return {
             **(aurora.default_settings(series, self._of_user) if self._aurora_defaults.are_on else {}),
             **(of_reader() if self._is_reader else {}),
-            **self._of_copy,
+            **(OF_COPY if self._is_isolated else self._of_copy),
         }
 
     @property
@@ -227,13 +235,13 @@ class Mysql:
         await self._aurora_defaults.load(is_empty=is_empty, requested=desired.aurora_defaults)
         self._offline = {"offline_mode": "ON"} if desired.is_staging or desired.clone_login else {}
         self._log_end = desired.log_end
-        self._parameters.prepare(desired)
+        self._parameters.prepare(self._with_permitted(desired))
         self.gateway_support.take(desired)
 
     async def apply(self, desired: DesiredParameters) -> AppliedParameters:
         self.gateway_support.take(desired)
         applied = await self._parameters.apply(
-            desired,
+            self._with_permitted(desired),
             with_defaults({**of_machine(self._env), **self._defaults}),
             aurora_defaults=self._aurora_defaults.are_on,
         )

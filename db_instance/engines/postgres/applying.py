@@ -195,7 +195,7 @@ class PostgresParameters:
         parameters = desired.parameters
         self._tokens.reached_at = desired.reached_at
         feedback = await feedback_defaults(self._env, is_secondary=not desired.awaits_accounts)
-        bind_port = await self._tokens.port() if parameters.tokens else 0
+        bind_port = self._env.isolation.token_port = await self._tokens.port() if parameters.tokens else 0
         self._desired = desired
         self._access = self._access._replace(
             admin=parameters.admin.user if parameters.admin else "",

@@ -24,7 +24,7 @@ from db_instance.engines.postgres.applying import PostgresParameters
 from db_instance.engines.postgres.aws_s3 import pipes
 from db_instance.engines.postgres.aws_s3.transfers import EXTENSION_FILES, SCRIPT, S3Transfers
 from db_instance.engines.postgres.binaries import Binaries
-from db_instance.engines.postgres.configuration.settings import alters_ssl
+from db_instance.engines.postgres.configuration.settings import WITHOUT_SCHEDULERS, alters_ssl
 from db_instance.engines.postgres.fault_queries import FaultQueries
 from db_instance.engines.postgres.files.data import DataDirectory
 from db_instance.engines.postgres.monitoring.monitor import Monitor
@@ -121,6 +121,7 @@ class Postmaster:
         if alters_ssl(await self.data.altered()):
             folder.make_certificate()
         chosen = {"ssl": "on", **self.settings} if env.identity else self.settings
+        fixed = {**fixed, **WITHOUT_SCHEDULERS} if env.isolation.is_on else fixed
         options = folder.write_settings(ip_addresses_of(env.addresses), env.port, chosen, fixed)
         self.refuses_clients = await self.has_new_icu() or bool(
             as_primary and await self.data.read_marker(SEQUENCES)
@@ -135,7 +136,7 @@ class Postmaster:
         if stops_subscriptions:
             folders |= self._hold_back_subscriptions()
         self._process = await self.sandbox.launch_server(
-            f"exec {server}", folders, env.admission, folder, f".s.PGSQL.{env.port}", self._own_extensions()
+            f"exec {server}", folders, env, folder, f".s.PGSQL.{env.port}", self._own_extensions()
         )
         self.shipping.server_runs = True
         self._process.ended.add_done_callback(self._on_ended)

@@ -24,12 +24,13 @@ _REPLICAS: Final = DisabledLink(
 _EVENTS: Final = DisabledLink(
     "setting",
     "event_scheduler",
-    advice="To run the events, set event_scheduler=ON as a cluster parameter, or with `sixfold up --set`.",
+    advice="To run the events: sixfold clusters set NAME --no-isolated --set event_scheduler=ON",
 )
 _FEDERATED: Final = DisabledLink(
     "setting",
     "federated",
-    advice="To let FEDERATED tables reach the same servers as the source, set federated=FORCE instead of ON.",
+    advice="To let FEDERATED tables reach the same servers as the source, set federated=FORCE instead of ON,"
+    " and end the isolation.",
 )
 
 
@@ -38,6 +39,11 @@ def without_federated(settings: Mapping[str, str]) -> dict[str, str]:
     FORCE."""
     values = [value.upper() for name, value in settings.items() if name.endswith("federated")]
     return {"federated": "OFF"} if set(values) - {"OFF", "0", "FORCE"} else {}
+
+
+def without_event_scheduler(settings: Mapping[str, str]) -> dict[str, str]:
+    """Remove the setting in all its spellings, such as `loose_event_scheduler`."""
+    return {name: value for name, value in settings.items() if not name.endswith("event_scheduler")}
 
 
 async def abandon_replicas(data: MysqlData) -> None:

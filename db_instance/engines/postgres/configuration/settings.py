@@ -53,6 +53,14 @@ READER: Final[Mapping[str, str]] = {
 SECONDARY: Final[Mapping[str, str]] = {**_STANDBY, "fsync": "on", "wal_retrieve_retry_interval": "500ms"}
 """The fixed settings of the writer in a secondary region."""
 
+WITHOUT_SCHEDULERS: Final[Mapping[str, str]] = {
+    "pg_partman_bgw.dbname": "",
+    "squeeze.worker_autostart": "",
+    "timescaledb.max_background_workers": "0",
+}
+"""The fixed settings of an isolated cluster, which stop the background workers that change tables on a schedule.
+A copy disables the jobs of pg_cron one by one (files/copies.py)."""
+
 HOLD_FILE: Final = "hold.conf"
 """The file in LOCAL with the setting that makes commits wait for another region."""
 

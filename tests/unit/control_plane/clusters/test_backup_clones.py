@@ -86,6 +86,7 @@ async def test_a_clone_from_the_backup_is_like_any_other_clone(world, stores):
     assert deployment.rows("old") == ["a", "b"]
     old = (await deployment.clusters())["old"]
     assert (old.source, old.window_s) == ("main", 10) and old.expires_s and old.moment_s < time_us / 1e6
+    assert old.isolated
     assert (await deployment.status("old")).allowed_networks == _NETWORKS
     await deployment.ask(pb.ResetClusterRequest(name="old"))
     await eventually(lambda: deployment.rows("old") == ["a", "c"])

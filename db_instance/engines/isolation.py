@@ -1,0 +1,80 @@
+"""Decides where the engine of an isolated cluster may connect to: only to the cluster itself.
+
+The engine loads a library (native/preload/isolation.c), which sends each destination here and waits for the answer.
+Without an answer the engine's call fails.
+"""
+
+import asyncio
+import socket
+import struct
+import sys
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
+
+from db_instance.engines.admission import accept_engine, addresses_of, listen_for_engine
+from runtime.logs import get_logger
+from runtime.loops import until_readable
+from runtime.network.addresses import address_at, host_and_port
+from runtime.network.other_users import unmapped
+
+events = get_logger("instance")
+
+_SOCKET: Final = "isolation"
+_SOCKADDR: Final = struct.Struct("!2sH4s16s4x")
+"""A `sockaddr_in` or `sockaddr_in6`: the family, the port, and the places of an IPv4 and of an IPv6 address."""
+_ALLOWED: Final = b"\1"
+_QUESTION_S: Final = 5.0
+
+
+class Isolation:
+    """The destinations that an instance's engine may connect to, across all its runs."""
+
+    def __init__(self) -> None:
+        self.is_on = False
+        """An engine keeps the value that it has started with."""
+        self.token_port = 0
+        """The port on loopback at which the instance checks IAM tokens for its engine."""
+        self._destinations: frozenset[tuple[str, int]] = frozenset()
+        self._refused = 0
+
+    def allow(self, addresses: Iterable[str]) -> None:
+        """Replace the allowed destinations. Each is HOST:PORT, with a name or an IP address."""
+        self._destinations = frozenset(map(host_and_port, addresses))
+
+    async def allows(self, ip: str, port: int) -> bool:
+        hosts = [host for host, its_port in self._destinations if its_port == port]
+        if ip in hosts or (ip, port) == ("127.0.0.1", self.token_port):
+            return True
+        if any(ip in found for found in await asyncio.gather(*map(addresses_of, hosts))):
+            return True
+        self._refused += 1
+        if self._refused.bit_count() == 1:  # so that a flood cannot fill the log
+            events.warning("isolation.refused", address=address_at(ip, port), total=self._refused)
+        return False
+
+    def serve(self, sockets: str, engine_user: int) -> asyncio.Task[None]:
+        """Answer the engine that has its sockets in this directory, until the task is cancelled."""
+        listener = listen_for_engine(f"{sockets}/{_SOCKET}", engine_user)
+        task = asyncio.create_task(self._answer_all(listener))
+        task.add_done_callback(lambda _: listener.close())
+        return task
+
+    async def _answer_all(self, listener: socket.socket) -> None:
+        async with asyncio.TaskGroup() as answers:  # a slow name lookup must not delay other questions
+            while True:
+                answers.create_task(self._answer(await accept_engine(listener)))
+
+    async def _answer(self, engine: socket.socket) -> None:
+        with engine, suppress(OSError, struct.error):  # the engine is gone, or a lookup takes too long
+            async with asyncio.timeout(_QUESTION_S):
+                await until_readable(engine.fileno())
+                if await self.allows(*_destination(engine.recv(_SOCKADDR.size))):
+                    engine.send(_ALLOWED)
+
+
+def _destination(sockaddr: bytes) -> tuple[str, int]:
+    family, port, ipv4, ipv6 = _SOCKADDR.unpack(sockaddr)
+    if int.from_bytes(family, sys.byteorder) == socket.AF_INET:
+        return socket.inet_ntop(socket.AF_INET, ipv4), port
+    return unmapped(socket.inet_ntop(socket.AF_INET6, ipv6)), port

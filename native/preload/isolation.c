@@ -1,0 +1,110 @@
+/* Refuses the outgoing connections and datagrams of an isolated engine and its child programs.
+ *
+ * The instance decides about each IP address (db_instance/engines/isolation.py). Without its answer, the call fails.
+ * The C library's resolver does not use these functions, so name lookups work as usual.
+ */
+#include <errno.h>
+#include <netinet/in.h>
+#include <stdatomic.h>
+#include <stdlib.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "preload/sockets.h"
+
+#define ISOLATION_SOCKET SOCKETS "isolation"
+#define REFUSAL                                                                                                        \
+    "Sixfold has refused an outgoing connection, because this cluster is isolated."                                    \
+    " To allow it: sixfold clusters set NAME --no-isolated\n"
+
+/* The C libraries declare these functions with different types, so ours get their names from the assembler. */
+int checked_connect(int own, const struct sockaddr *to, socklen_t size) __asm__("connect");
+ssize_t checked_sendto(int own, const void *data, size_t length, int flags, const struct sockaddr *to,
+                       socklen_t size) __asm__("sendto");
+ssize_t checked_sendmsg(int own, const struct msghdr *message, int flags) __asm__("sendmsg");
+int checked_sendmmsg(int own, struct mmsghdr *messages, unsigned count, int flags) __asm__("sendmmsg");
+
+static int is_isolated;
+
+/* The instance builds the engine's whole environment (engines/sandbox.py). */
+__attribute__((constructor)) static void find_isolation(void) { is_isolated = getenv("ISOLATED") != NULL; }
+
+static int instance_allows(const struct sockaddr *to, socklen_t size) {
+    const struct sockaddr_un address = {.sun_family = AF_UNIX, .sun_path = ISOLATION_SOCKET};
+    struct sockaddr_in6 question = {0}; /* it has room for either family */
+    memcpy(&question, to, size < sizeof question ? size : sizeof question);
+    int instance = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    if (instance < 0) {
+        return 0;
+    }
+    char answer = 0;
+    int answered = TEMP_FAILURE_RETRY(syscall(SYS_connect, instance, &address, sizeof address)) == 0 &&
+                   TEMP_FAILURE_RETRY(send(instance, &question, sizeof question, MSG_NOSIGNAL)) == sizeof question &&
+                   TEMP_FAILURE_RETRY(recv(instance, &answer, 1, 0)) == 1;
+    close(instance);
+    return answered && answer == 1;
+}
+
+/* Before version 15, PostgreSQL sends its statistics through a UDP socket that is connected to itself. */
+static int is_own_address(int own, const struct sockaddr *to, socklen_t size) {
+    struct sockaddr_in6 bound = {0};
+    socklen_t bound_size = sizeof bound;
+    return getsockname(own, (struct sockaddr *)&bound, &bound_size) == 0 && bound_size == size &&
+           size <= sizeof bound && !memcmp(&bound, to, size);
+}
+
+static int is_allowed(int own, const struct sockaddr *to, socklen_t size) {
+    struct sockaddr_un path = {0};
+    switch (to->sa_family) {
+    case AF_UNSPEC:
+    case AF_NETLINK:
+        return 1;
+    case AF_UNIX:
+        return size <= sizeof path && is_in_sockets(memcpy(&path, to, size));
+    case AF_INET:
+    case AF_INET6:
+        return is_own_address(own, to, size) || instance_allows(to, size);
+    default:
+        return 0;
+    }
+}
+
+/* The engine's own error says only "Permission denied", so its log gets the reason, at most once a second. */
+static void explain_refusal(void) {
+    static _Atomic time_t last_s;
+    time_t now_s = time(NULL);
+    if (atomic_exchange(&last_s, now_s) != now_s) {
+        (void)!write(STDERR_FILENO, REFUSAL, strlen(REFUSAL));
+    }
+}
+
+static int refuses(int own, const struct sockaddr *to, socklen_t size) {
+    if (!is_isolated || !to || size < sizeof to->sa_family || is_allowed(own, to, size)) {
+        return 0;
+    }
+    explain_refusal();
+    errno = EACCES;
+    return 1;
+}
+
+int checked_connect(int own, const struct sockaddr *to, socklen_t size) {
+    return refuses(own, to, size) ? -1 : (int)syscall(SYS_connect, own, to, size);
+}
+
+ssize_t checked_sendto(int own, const void *data, size_t length, int flags, const struct sockaddr *to, socklen_t size) {
+    return refuses(own, to, size) ? -1 : syscall(SYS_sendto, own, data, length, flags, to, size);
+}
+
+ssize_t checked_sendmsg(int own, const struct msghdr *message, int flags) {
+    return refuses(own, message->msg_name, message->msg_namelen) ? -1 : syscall(SYS_sendmsg, own, message, flags);
+}
+
+int checked_sendmmsg(int own, struct mmsghdr *messages, unsigned count, int flags) {
+    for (unsigned at = 0; at < count; at++) {
+        if (refuses(own, messages[at].msg_hdr.msg_name, messages[at].msg_hdr.msg_namelen)) {
+            return -1;
+        }
+    }
+    return (int)syscall(SYS_sendmmsg, own, messages, count, flags);
+}

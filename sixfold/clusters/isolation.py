@@ -1,0 +1,28 @@
+"""The option and the report of a cluster's isolation (control_plane/state/clusters/isolation.py)."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from operations.reporting import command
+from proto.clusters_pb2 import Cluster
+
+Isolated = Annotated[
+    bool | None,
+    typer.Option(
+        "--isolated/--no-isolated",
+        help="Whether the engine's connections to other servers and its schedulers are off. A new copy is isolated.",
+    ),
+]
+
+
+def isolation_line(copy: Cluster, dir: Path, control: str | None) -> str:
+    """Say whether a new copy can reach other servers, and how to change that."""
+    if not copy.isolated:
+        return f"{copy.name} is not isolated: dblink and other extensions reach the same servers as in its source."
+    allow = command("clusters set", copy.name, "--no-isolated", dir=dir, control=control)
+    return (
+        f"{copy.name} is isolated: it runs no scheduled job, and connects to no other server, such as through dblink or"
+        f" a foreign table. To allow that: {allow}"
+    )

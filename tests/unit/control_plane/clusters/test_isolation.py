@@ -1,0 +1,63 @@
+"""Which clusters begin isolated, and how that changes."""
+
+import pytest
+
+from cluster.versions import BEFORE_FORMAT_15
+from proto import clusters_pb2 as pb
+from tests.unit.api.simulated_api import Api
+from tests.unit.control_plane.simulated_deployment import eventually, simulated
+from volume.errors import OlderRelease
+
+
+async def _isolated(deployment):
+    return {name for name, each in (await deployment.clusters()).items() if each.isolated}
+
+
+@simulated
+async def test_a_copy_does_not_inherit_the_permission_and_a_reset_keeps_it(world):
+    deployment = await world.deploy()
+    await deployment.clone("open", not_isolated=True)
+    await deployment.clone("copy", "open")
+    await deployment.ask(pb.ResetClusterRequest(name="open"))
+    await deployment.ask(pb.ResetClusterRequest(name="copy"))
+    assert await _isolated(deployment) == {"copy"}
+
+
+@simulated
+async def test_a_change_restarts_the_engines_once(world):
+    deployment = await world.deploy()
+    await deployment.clone("dev")
+    assert deployment.writer("dev").assignment.is_isolated
+    for _ in range(2):
+        await deployment.ask(pb.ChangeClusterRequest(name="dev", isolated=False))
+    await eventually(lambda: (it := deployment.writer("dev")) and not it.assignment.is_isolated)
+    assert deployment.writer("dev").assignment.restarts == 1
+
+
+@simulated
+async def test_the_previous_release_gets_no_field_that_it_cannot_read(world):
+    deployment = await world.deploy()
+    await deployment.report_version("m1", BEFORE_FORMAT_15[0])
+    await deployment.clone("dev")
+    with pytest.raises(OlderRelease):
+        await deployment.ask(pb.ChangeClusterRequest(name="dev", isolated=True))
+    assert not await _isolated(deployment)
+
+
+@simulated
+async def test_a_tag_sets_it_through_the_rds_api(world):
+    deployment, rds = await world.deploy(), Api(world)
+    await deployment.insert("row")
+
+    def tags(value):
+        return {"Tags": [{"Key": "sixfold:isolated", "Value": value}]}
+
+    restore = {"SourceDBClusterIdentifier": "main", "UseLatestRestorableTime": True}
+    made = await rds.must("RestoreDBClusterToPointInTime", DBClusterIdentifier="one", **restore)
+    await rds.must("RestoreDBClusterToPointInTime", DBClusterIdentifier="two", **restore, **tags("false"))
+    assert await _isolated(deployment) == {"one"}
+    one = {"ResourceName": made["DBCluster"]["DBClusterArn"]}
+    assert await rds("AddTagsToResource", **one, **tags("no")) == "InvalidParameterValue"
+    await rds.must("AddTagsToResource", **one, **tags("false"))
+    assert not await _isolated(deployment)
+    assert (await rds.must("ListTagsForResource", **one))["TagList"] == tags("false")["Tags"]
