@@ -39,6 +39,10 @@ def command_line(folder: DataDirectory, spec: DeploymentSpec, process: ProcessSp
     listening = ["--listen", process.address, "--metrics", process.metrics]
     if folder.is_encrypted and process.role in ("control", "storage", "instance"):
         words += ["--encryption", str(folder.encryption_file)]
+    elif process.encrypted:
+        words += ["--encryption", str(folder.cluster_key_file)]
+    elif not machine and process.role in ("control", "storage"):
+        words += ["--cluster-key", str(folder.cluster_key_file)]
     if not machine and folder.id_file.exists():
         words += ["--deployment", folder.deployment_id()]
     match process.role:

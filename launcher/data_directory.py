@@ -37,6 +37,7 @@ from cluster.engines.software import LAST_SOFTWARE, Software
 from cluster.processes import DesiredState
 from cluster.routing.ports import GROUP_PORTS
 from runtime.deployment import ID_LENGTH
+from runtime.encryption.cluster_key import CLUSTER_KEY_FILE, ENCRYPTED_VOLUMES
 from runtime.encryption.encrypted_disk import is_encrypted_file
 from runtime.encryption.master_key import ENCRYPTION_FILE
 from runtime.files.directories import make_private
@@ -109,6 +110,8 @@ class ProcessSpec:
     """Instances of clones only: the clone's cluster endpoint, if it is on this machine."""
     engine: EngineName = EngineName.POSTGRES
     """Instances only: the engine of the instance's cluster."""
+    encrypted: bool = False
+    """Instances only: the cluster is encrypted, although the deployment is not."""
 
 
 class Stage(StrEnum):
@@ -295,6 +298,9 @@ class DeploymentSpec:
 
     def to_json(self) -> str:
         fields = {"format": FORMAT, **asdict(self)}
+        for process in fields["processes"]:
+            if not process["encrypted"]:  # older releases reject the field
+                del process["encrypted"]
         if self.copies == COPIES:
             del fields["copies"]
             fields["format"] = 6
@@ -356,6 +362,7 @@ class DataDirectory:
         self.spec_file: Final = self.path / "cluster.json"
         self.id_file: Final = self.path / "deployment.id"
         self.encryption_file: Final = self.path / ENCRYPTION_FILE
+        self.cluster_key_file: Final = self.path / CLUSTER_KEY_FILE
         self.tls_dir: Final = self.path / "tls"
         self.password_file: Final = self.path / "password"
         self.control_planes_file: Final = self.path / "control-planes"
@@ -379,6 +386,19 @@ class DataDirectory:
     def is_encrypted(self) -> bool:
         """True even if encryption.json is lost, so that no process starts to store unencrypted data."""
         return os.path.lexists(self.encryption_file) or any(map(is_encrypted_file, self.path.glob("*/node")))
+
+    @property
+    def has_encrypted_clusters(self) -> bool:
+        """Whether some clusters are encrypted, although the deployment is not."""
+        return any(self.path.glob(f"*/{ENCRYPTED_VOLUMES}/[0-9]*"))
+
+    @property
+    def key_file(self) -> Path | None:
+        """The file with the data key: that of the deployment, or else that of its encrypted clusters."""
+        if self.is_encrypted:
+            return self.encryption_file
+        has_key = os.path.lexists(self.cluster_key_file) or self.has_encrypted_clusters
+        return self.cluster_key_file if has_key else None
 
     def data_dir(self, id: str) -> Path:
         return self.path / id

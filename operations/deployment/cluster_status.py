@@ -55,7 +55,8 @@ def status_of(
     status = pb.ClusterStatus(cluster=cluster, processes=processes, control_plane=ProcessState.DOWN)
     status.foreign_hosts.extend(foreign_hosts)
     status.copies = spec.copies
-    status.engine, status.encrypted = spec.engine_of(cluster), data_dir.is_encrypted
+    status.engine = spec.engine_of(cluster)
+    status.encrypted = data_dir.is_encrypted or any(each.encrypted for each in spec.instances_of(cluster))
     writers = [each for each in ask_instances(data_dir, cluster) if each.report.role == "writer"]
     if spec.group_addresses and cluster == MAIN_VOLUME:
         status.writer_group.members.extend(spec.group_addresses)
