@@ -251,8 +251,10 @@ class ControlServer:
         status.faults.extend(map(fault_message, state.spec(cluster).faults))
         status.history_budget.CopyFrom(budget_message(state.history_budget))
         status.accepts_plain = is_open_to_all(state, self._own.address)
-        if key := self._metadata.key:
+        if self._metadata.is_encrypted(cluster) and (key := self._metadata.key or self._metadata.cluster_key):
             status.encrypted, status.master_key = True, master_id_in(key.file)
+        if self._metadata.cluster_key and any(each.encrypted for each in state.volumes()):
+            status.generated_key_file = self._metadata.cluster_key.generated_master_file()
         if why := idle_reason(state, cluster):
             status.idle, status.trouble = True, why
             status.ClearField("writer")
@@ -282,7 +284,9 @@ class ControlServer:
 
     def _add_api_warnings(self, status: ClusterStatus, state: State, cluster: str) -> None:
         status.api_engine_version = misleading_label(state, cluster)
-        for each in settings_without_effect(state, cluster, is_encrypted=bool(self._metadata.key)):
+        for each in settings_without_effect(
+            state, cluster, is_encrypted=self._metadata.is_encrypted(cluster)
+        ):
             status.api_without_effect.add(**each._asdict())
         for name, problem in self._publisher.problems(state) if self._publisher else ():
             status.subscription_problems.add(subscription=name, problem=problem)

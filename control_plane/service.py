@@ -49,7 +49,7 @@ async def serve(config: Config, fork_server: ForkServer | None, stop: asyncio.Ev
     def annotate(old: State, new: State) -> State:
         return leadership.files.replicate(with_events(old, with_released_addresses(old, new), clock.now()))
 
-    metadata = Metadata(store, annotate, key)
+    metadata = Metadata(store, annotate, key, config.cluster_key)
     settings = await record_processes(config, metadata)
     machines = _machine_registry(config, metadata, fork_server, clock)
     machines.start(managed_ids(metadata.known))

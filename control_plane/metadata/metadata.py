@@ -13,8 +13,9 @@ from control_plane.metadata.encryption import ValueEncryption
 from control_plane.metadata.migrations.format_8 import from_format_8
 from control_plane.metadata.store import Conflict, Store
 from control_plane.state.state import Rule, State, unchanged
+from runtime.encryption.cluster_key import ClusterKey
 from runtime.encryption.master_key import DataKey
-from volume.errors import PeerUnavailable, VolumeBusy
+from volume.errors import InvalidRequest, PeerUnavailable, VolumeBusy
 
 _PAGE_BYTES: Final = 64 * 1024
 _THREAD_BYTES: Final = 1024 * 1024
@@ -31,10 +32,13 @@ class Metadata:
         store: Store,
         annotate: Callable[[State, State], State] = lambda _, new: new,
         key: DataKey | None = None,
+        cluster_key: ClusterKey | None = None,
     ) -> None:
         """`annotate` gets the state before and after each change, and returns the state to store."""
         self.key = key
         """The key of an encrypted deployment."""
+        self.cluster_key = cluster_key
+        """The key of the encrypted clusters of any other deployment, if that can have some."""
         self._encryption = ValueEncryption(key)
         self._annotate = annotate
         self._store = store
@@ -50,6 +54,17 @@ class Metadata:
     def is_loaded(self) -> bool:
         """False after a failed write, until the store has been read again."""
         return self._state is not None
+
+    def is_encrypted(self, volume: str) -> bool:
+        return self.key is not None or (self.known.has_volume(volume) and self.known.volume(volume).encrypted)
+
+    def key_of(self, volume: str) -> DataKey | None:
+        """Return the data key if the volume is encrypted. Raises InvalidRequest if that cannot be read."""
+        if self.key or not self.is_encrypted(volume):
+            return self.key
+        if self.cluster_key is None:
+            raise InvalidRequest(f"{volume} is encrypted, but the control plane was started without its key")
+        return self.cluster_key.get()
 
     async def state(self) -> State:
         self.check_leading()
