@@ -1,4 +1,4 @@
-"""The file with the password of the engines' user `sixfold`.
+"""Reads every password and token that a user supplies, and writes the file with the password of `sixfold`.
 
 The password is the first line, without the white space around it. If the second line is `keep-spaces`, those spaces
 belong to the password. Older releases always removed them, and reject a second line, so two releases never read
@@ -8,10 +8,10 @@ different passwords from one file.
 import os
 import secrets
 from pathlib import Path
-from typing import Final
+from typing import IO, Final
 
 from cluster.security.passwords import is_one_line
-from runtime.files.user_files import read_text
+from runtime.files.user_files import chunks_of, decode_text
 from runtime.objects.opening import write_privately
 from volume.errors import InvalidRequest
 
@@ -30,10 +30,14 @@ def new_replica_password() -> str:
 
 def read_password(path: Path) -> str:
     """Read the password, which is empty if the file is. Raises OSError and InvalidRequest."""
-    text = read_text(path).rstrip()
-    return _checked(
-        text.removesuffix(_KEEP_SPACES) if text.endswith(_KEEP_SPACES) else text.strip(), str(path)
-    )
+    with path.open("rb") as file:
+        return read_secret(file, str(path))
+
+
+def read_secret(file: IO[bytes], name: str) -> str:
+    """Like `read_password`, for an open file or a pipe. `name` identifies it in errors."""
+    text = decode_text(chunks_of(file), name).rstrip()
+    return _checked(text.removesuffix(_KEEP_SPACES) if text.endswith(_KEEP_SPACES) else text.strip(), name)
 
 
 def write_password(path: Path, password: str) -> None:
@@ -50,11 +54,11 @@ def write_replica_password(password_file: Path, password: str) -> None:
     write_password(password_file.with_name(_REPLICA_FILE), password)
 
 
-def password_in_environment() -> str:
-    """Return SIXFOLD_PASSWORD without what `$(cat FILE)` adds to it, or "" if it is unset or blank.
+def password_in_environment(variable: str = "SIXFOLD_PASSWORD") -> str:
+    """Return the variable without what `$(cat FILE)` adds to it, or "" if it is unset or blank.
     Raises InvalidRequest."""
-    given = os.environ.get("SIXFOLD_PASSWORD", "").removeprefix("\ufeff").strip("\r\n\t")
-    return _checked(given.removesuffix(_KEEP_SPACES), "SIXFOLD_PASSWORD") if given.strip() else ""
+    given = os.environ.get(variable, "").removeprefix("\ufeff").strip("\r\n\t")
+    return _checked(given.removesuffix(_KEEP_SPACES), variable) if given.strip() else ""
 
 
 def _checked(password: str, source: str) -> str:

@@ -10,7 +10,7 @@ from typing import Final
 
 from cluster.engine import EngineName
 from launcher.data_directory import DataDirectory
-from runtime.files.user_files import checked_utf8, read_text
+from runtime.password_file import read_password
 from volume.errors import InvalidRequest
 
 INNER_PORT: Final = 6440
@@ -30,6 +30,11 @@ class Account:
     user: str
     database: str
     password: str = field(repr=False)
+
+    @property
+    def administers_mysql(self) -> bool:
+        """Any other user gets only its database, as in the official image."""
+        return self.user in ("root", "sixfold")
 
 
 def engine_of(arguments: Sequence[str], environment: Mapping[str, str], data: Path) -> EngineName:
@@ -85,12 +90,11 @@ def _value(environment: Mapping[str, str], name: str) -> str:
     if value:
         raise CannotStart(f"set either {name} or {name}_FILE, not both")
     try:
-        content = checked_utf8(read_text(Path(file)), file)
+        return read_password(Path(file))
     except OSError as error:
         raise CannotStart(f"{name}_FILE: read {file}: {error.strerror}") from None
     except InvalidRequest as error:
         raise CannotStart(f"{name}_FILE: {error}") from None
-    return content.rstrip("\n")
 
 
 def up_command(arguments: Sequence[str], engine: EngineName = EngineName.POSTGRES) -> list[str]:

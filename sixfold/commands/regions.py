@@ -18,7 +18,7 @@ from operations.errors import CommandFailed
 from operations.times import parse_lag_limit
 from proto import regions_pb2 as pb
 from proto.trust_pb2 import SetRegionTokenReply, SetRegionTokenRequest
-from runtime.files.user_files import checked_utf8, chunks_of, decode_text
+from runtime.password_file import read_secret
 from sixfold.clusters.events import reporting_warnings
 from sixfold.display.output import confirm, console, json_result, print_json
 from sixfold.display.region_status import region_notes, regions_table
@@ -236,7 +236,7 @@ def token(
         secret = (
             getpass.getpass(f"Access token of {region}: ")
             if sys.stdin.isatty()
-            else checked_utf8(decode_text(chunks_of(sys.stdin.buffer), "the token"), "the token")
+            else read_secret(sys.stdin.buffer, "the token")
         ).strip()
         if not secret:
             raise CommandFailed(f"no token was given: create one with `sixfold tokens create` in {region}")

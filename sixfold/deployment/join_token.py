@@ -10,7 +10,8 @@ import typer
 
 from operations.deployment.access import token_in_environment
 from operations.errors import CommandFailed
-from runtime.files.user_files import UserFile, chunks_of, decode_text
+from runtime.files.user_files import UserFile
+from runtime.password_file import read_secret
 
 _TOKEN_BYTES_MAX: Final = 4096
 NEEDS_JOIN_TOKEN: Final = "create one with `sixfold machines invite` on a machine of the deployment"
@@ -20,7 +21,7 @@ def read_join_token(file: Path | None, advice: str) -> str:
     if file is not None:
         try:
             with sys.stdin.buffer if str(file) == "-" else file.open("rb") as source:
-                token = decode_text(chunks_of(source), f"the token in {file}")
+                token = read_secret(source, f"the token in {file}")
         except OSError as error:
             raise CommandFailed(f"cannot read the join token in {file}: {error.strerror}") from error
     elif not (token := token_in_environment()):

@@ -7,9 +7,9 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 from cluster.engine import EngineName
 from cluster.imports import ImportSource
-from cluster.security.passwords import is_one_line
 from operations.errors import CommandFailed
-from runtime.files.user_files import checked_utf8, read_certificates, read_text
+from runtime.files.user_files import read_certificates
+from runtime.password_file import password_in_environment, read_password
 
 PASSWORD_VARIABLE: Final = "SIXFOLD_SOURCE_PASSWORD"
 
@@ -72,9 +72,7 @@ def _tls_of(options: dict[str, str]) -> tuple[str, str]:
 
 
 def source_password(file: Path | None) -> str:
-    """Return the password without the line's end; empty if none was given. No program that starts later inherits it."""
-    in_environment = os.environ.pop(PASSWORD_VARIABLE, "").removeprefix("\ufeff")
-    password = (checked_utf8(read_text(file), str(file)) if file else in_environment).rstrip("\r\n")
-    if not is_one_line(password):
-        raise CommandFailed("the source's password must be one line of text, without control characters")
+    """Return the password; empty if none was given. No program that starts later inherits it."""
+    password = read_password(file) if file else password_in_environment(PASSWORD_VARIABLE)
+    os.environ.pop(PASSWORD_VARIABLE, None)
     return password

@@ -3,6 +3,7 @@
 import io
 import ssl
 import sys
+from contextlib import nullcontext
 
 import pytest
 
@@ -15,6 +16,8 @@ from sixfold.billing.prices import OWN_PRICES, read_prices
 from sixfold.cli import main
 from sixfold.clusters.scripts import read_script
 from sixfold.connections.client_input import decoded_script
+from sixfold.deployment.join_token import read_join_token
+from sixfold.local.passwords import chosen_password
 from sixfold.parsing.source_urls import parse_source_url, source_password
 from volume.errors import InvalidRequest
 
@@ -42,6 +45,23 @@ def test_encodings_and_line_endings(tmp_path, encoding, newline):
     ):
         (file := tmp_path / "file").write_text(text, encoding, newline=newline)
         assert read(file) == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("a.b \n", "a.b"),
+        ("\n\t a.b\r\n\r\n", "a.b"),
+        (" a.b \r\nkeep-spaces\r\n", " a.b "),
+        ("a.b\nc.d\n", None),
+    ],
+)
+def test_all_secret_files_are_read_alike(tmp_path, text, expected):
+    (file := tmp_path / "file").write_bytes(text.encode())
+    readers = [source_password, _container_password, chosen_password]
+    for read in readers if "keep" in text else [*readers, lambda it: read_join_token(it, "")]:
+        with nullcontext() if expected else pytest.raises((InvalidRequest, CannotStart), match="one line"):
+            assert read(file) == expected
 
 
 def test_a_piped_script_keeps_only_a_cr_that_is_data():
