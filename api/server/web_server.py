@@ -10,7 +10,7 @@ from api.app import make_app
 from api.control_client import ControlClient
 from api.server.http_connection import HttpConnection, tracking_waits
 from api.server.https import HttpOrHttps
-from runtime.aws.signature import AccessKey
+from runtime.aws.signature import ALLOW_HTTP_FILE, AccessKey
 from runtime.rpc.pending_connections import PENDING_MAX, PendingConnections
 from runtime.tls.directory import Tls
 
@@ -45,9 +45,11 @@ async def serve_until(
     config.load()
     pending_connections = PendingConnections(pending_s=_CLIENT_S_MAX)
 
+    allows_http = (control.folder / ALLOW_HTTP_FILE).exists()
+
     def accept(**given: Any) -> asyncio.Protocol:
         http = HttpConnection(pending_connections, **given)
-        return http if tls is None else HttpOrHttps(tls, http, pending_connections)
+        return http if tls is None else HttpOrHttps(tls, http, pending_connections, allows_http=allows_http)
 
     config.http_protocol_class = accept  # type: ignore[assignment]
     # Not `server.serve()`: it takes over the signals, and wakes up ten times a second.

@@ -21,6 +21,8 @@ from runtime.objects.opening import write_privately
 from volume.errors import InvalidRequest
 
 ALGORITHM: Final = "AWS4-HMAC-SHA256"
+ALLOW_HTTP_FILE: Final = "allow-http"
+"""A marker file of `up --allow-http`, beside the key's."""
 KEY_FILE: Final = "credentials"
 """The name of the credentials file in the API server's directory."""
 

@@ -14,6 +14,7 @@ from proto.control_pb2 import ShutdownReply, ShutdownRequest
 from sixfold.clusters.capacity import Gateway, MaxAcu, MinAcu, PauseAfter, QuietClients, capacity_request
 from sixfold.deployment.up_options import (
     KEY_VARIABLE,
+    AllowHttp,
     AllowWeakAccessKey,
     AwsFallback,
     ChosenAccessKey,
@@ -80,6 +81,7 @@ def up(
     aws_fallback: AwsFallback = None,
     access_key: ChosenAccessKey = None,
     allow_weak_access_key: AllowWeakAccessKey = False,
+    allow_http: AllowHttp = None,
     listen: Listen = None,
     az: Zone = None,
     master_key_file: MasterKeyFile = None,
@@ -124,6 +126,7 @@ def up(
         aws_fallback=aws_fallback,
         access_key=access_key,
         allows_weak_key=allow_weak_access_key,
+        allows_http=allow_http,
         az=az,
     )
     settings = with_listen_address(settings, listen)

@@ -4,9 +4,11 @@ Every user of a machine can read a browser's command line, so the browser gets a
 to the link. The code is in the URL fragment, which browsers do not send.
 """
 
+import asyncio
 import html
 import json
 import os
+import ssl
 import subprocess
 import sys
 import tempfile
@@ -25,8 +27,10 @@ from operations.errors import CommandFailed
 from operations.reporting import command
 from runtime.aws.signature import KEY_FILE, REGION, AccessKey, read_access_key
 from runtime.deployment import wrong_deployment
-from runtime.network.addresses import address_at, host_and_port
+from runtime.network.addresses import address_at, host_and_port, is_loopback
 from runtime.objects.opening import write_privately
+from runtime.rpc.tls_by_token import TlsByToken
+from runtime.tls.directory import SHARED_NAME
 from sixfold.local.api_access import parse_api, url_of
 
 RESPONSE_TIMEOUT_S: Final = 30.0
@@ -46,7 +50,8 @@ def console_link(dir: Path, control: str | None, api: str | None) -> tuple[str, 
             keys = AccessKey(key_id_of(token), aws_secret_of(token))
         else:
             keys = read_access_key(data_dir.data_dir("api") / KEY_FILE)
-        return _new_link(url, keys)
+        tls = _tls_for(url, control_address(dir, control).address, token) if token else None
+        return _new_link(url, keys, tls)
     except PermissionError as error:
         raise CommandFailed(
             "the deployment belongs to another user: use --control, with an access token in SIXFOLD_TOKEN"
@@ -83,7 +88,14 @@ def _api_address(data_dir: DataDirectory, control: str | None) -> str:
     return processes[0].address
 
 
-def _new_link(url: str, keys: AccessKey) -> tuple[str, int]:
+def _tls_for(url: str, control: str, token: str) -> ssl.SSLContext | None:
+    """Return the context for a console on another machine, if the token names a CA."""
+    if "." not in token or is_loopback(host_and_port(url.removeprefix("http://"))[0]):
+        return None
+    return asyncio.run(TlsByToken(token).client_context(control.split(",")[0]))
+
+
+def _new_link(url: str, keys: AccessKey, tls: ssl.SSLContext | None) -> tuple[str, int]:
     """Return the link and its lifetime in seconds. It uses an IP address, because the console rejects host
     names.
     """
@@ -95,6 +107,9 @@ def _new_link(url: str, keys: AccessKey) -> tuple[str, int]:
     request = AWSRequest("POST", f"{url}/")
     SigV4Auth(Credentials(keys.id, keys.secret), "console", REGION).add_auth(request)
     with closing(HTTPConnection(url.removeprefix("http://"), timeout=RESPONSE_TIMEOUT_S)) as connection:
+        if tls:
+            connection.connect()
+            connection.sock = tls.wrap_socket(connection.sock, server_hostname=SHARED_NAME)
         connection.request("POST", "/", headers=dict(request.headers))
         host, port = connection.sock.getpeername()[:2]
         response = connection.getresponse()
@@ -106,7 +121,7 @@ def _new_link(url: str, keys: AccessKey) -> tuple[str, int]:
                 " deployment may be using the port, or the key file changed after the API server started"
             )
         body = json.load(response)
-    return f"http://{address_at(host, port)}/#code={body['code']}", body["valid_s"]
+    return f"{'https' if tls else 'http'}://{address_at(host, port)}/#code={body['code']}", body["valid_s"]
 
 
 def open_browser(folder: Path | None, link: str) -> bool:

@@ -160,6 +160,14 @@ AllowWeakAccessKey = Annotated[
         help="Accept an access key that is easy to guess, although --api or --listen is beyond loopback.",
     ),
 ]
+AllowHttp = Annotated[
+    bool | None,
+    _aws_option(
+        "--allow-http/--no-allow-http",
+        help="On several machines, let other machines reach this one's API and console without HTTPS. It is saved.",
+        show_default=False,
+    ),
+]
 
 
 def with_listen_address(settings: Settings, listen: str | None) -> Settings:

@@ -1,4 +1,4 @@
-"""The options of `sixfold up` that the API server's directory stores: the access key and the fallback."""
+"""The options of `sixfold up` that the API server's directory stores: the access key, the fallback and --allow-http."""
 
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -6,7 +6,14 @@ from typing import Final, NamedTuple
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from operations.errors import CommandFailed
 from runtime.aws.fallback import FALLBACK_FILE, read_fallback
-from runtime.aws.signature import KEY_FILE, STRONG_SECRET_LENGTH, AccessKey, read_access_key, write_access_key
+from runtime.aws.signature import (
+    ALLOW_HTTP_FILE,
+    KEY_FILE,
+    STRONG_SECRET_LENGTH,
+    AccessKey,
+    read_access_key,
+    write_access_key,
+)
 from runtime.network.addresses import host_and_port, is_loopback
 from runtime.objects.opening import write_privately
 from sixfold.local.settings import Settings
@@ -19,10 +26,11 @@ _WEAK: Final = (
 
 
 class ApiFiles(NamedTuple):
-    """The contents of the two files. None leaves a file as it is, and an empty fallback removes its file."""
+    """The contents of the files. None leaves a file as it is, and an empty fallback removes its file."""
 
     access_key: AccessKey | None
     fallback: str | None
+    allows_http: bool | None = None
 
     def save(self, folder: DataDirectory) -> None:
         own = folder.data_dir("api")
@@ -32,6 +40,10 @@ class ApiFiles(NamedTuple):
             write_privately(own / FALLBACK_FILE, f"{self.fallback}\n".encode())
         elif self.fallback is not None:
             (own / FALLBACK_FILE).unlink(missing_ok=True)
+        if self.allows_http:
+            write_privately(own / ALLOW_HTTP_FILE, b"")
+        elif self.allows_http is not None:
+            (own / ALLOW_HTTP_FILE).unlink(missing_ok=True)
 
     def restore(self, folder: DataDirectory) -> None:
         """Undo a change. A weak key does not replace a strong one, because the deployment may be open by now."""
@@ -46,13 +58,13 @@ def saved_api_files(folder: DataDirectory) -> ApiFiles:
         key = read_access_key(folder.data_dir("api") / KEY_FILE)
     with suppress(OSError, ValueError):
         fallback = read_fallback(folder.data_dir("api") / FALLBACK_FILE)
-    return ApiFiles(key, fallback)
+    return ApiFiles(key, fallback, (folder.data_dir("api") / ALLOW_HTTP_FILE).exists())
 
 
 def changes_api_files(folder: DataDirectory, settings: Settings) -> bool:
     saved = saved_api_files(folder)
-    is_same_key = settings.access_key in (None, saved.access_key)
-    return not is_same_key or settings.aws_fallback not in (None, saved.fallback)
+    given = ApiFiles(settings.access_key, settings.aws_fallback, settings.allows_http)
+    return any(new not in (None, old) for new, old in zip(given, saved, strict=True))
 
 
 def check_access_key(folder: DataDirectory, before: DeploymentSpec, settings: Settings) -> None:

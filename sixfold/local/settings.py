@@ -66,6 +66,7 @@ class Settings:
     """The URL to which the API server forwards other AWS services. An empty one removes it."""
     access_key: AccessKey | None = None
     allows_weak_key: bool = False
+    allows_http: bool | None = None
     listen: str | None = None
     """This machine's address, in a deployment of several machines."""
     az: str | None = None

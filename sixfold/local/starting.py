@@ -154,7 +154,9 @@ def _needs_restart(folder: DataDirectory, before: DeploymentSpec, settings: Sett
     same = Settings(readers=settings.readers, engine=settings.engine, writers=writers, copies=settings.copies)
     same = replace(same, engine_version=settings.engine_version, aurora_defaults=settings.aurora_defaults)
     same = replace(same, dns=None if settings.dns is None else dns_address(before))
-    return replace(settings, aws_fallback=None, access_key=None, allows_weak_key=False) != same
+    return (
+        replace(settings, aws_fallback=None, access_key=None, allows_weak_key=False, allows_http=None) != same
+    )
 
 
 def _check_tables_with_one_writer(folder: DataDirectory, settings: Settings) -> None:
@@ -183,7 +185,7 @@ def _launch(
     """Save the settings, start the processes, and wait. Returns what is still missing."""
     spec = prepare(folder, settings)
     folder.ensure_id()
-    ApiFiles(settings.access_key, settings.aws_fallback).save(folder)
+    ApiFiles(settings.access_key, settings.aws_fallback, settings.allows_http).save(folder)
     ensure_access_key(folder.data_dir("api") / KEY_FILE)
     ran_before = running(folder, spec)
     if bootstraps:

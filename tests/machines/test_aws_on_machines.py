@@ -85,7 +85,9 @@ def test_a_global_cluster_switches_over_and_back(deployment):
     key = read_access_key(first.folder / "api/credentials")
     rds, other = (
         boto3.Session(key.id, key.secret, region_name=region).client(
-            "rds", endpoint_url=f"http://{first.address}:5457"
+            "rds",
+            endpoint_url=f"https://{first.address}:5457",
+            verify=str(first.folder / "tls/authority.crt"),
         )
         for region in (REGION, "eu-west-1")
     )
