@@ -9,6 +9,13 @@ from typing import Any, Final, NamedTuple
 
 from cluster.engine import EngineName
 
+UNENFORCED_TAG: Final = "sixfold:unenforced"
+"""The tag whose value lists the fields that the API may store without enforcing them."""
+
+
+def how_to_store_only(field: str) -> str:
+    return f"To store it without effect, give the resource the tag {UNENFORCED_TAG}={field}"
+
 
 class StoredOnly(NamedTuple):
     """What happens despite a field of an API record."""

@@ -24,6 +24,7 @@ from control_plane.auth.authentication import current_principal
 from control_plane.clusters import capacity_rules
 from control_plane.clusters.backup_clones import BackupClones
 from control_plane.clusters.controller import ClusterController
+from control_plane.clusters.encryption import prepare_cluster_key
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.clusters.renaming import Renamer
 from control_plane.clusters.report import describe_all, describe_parameters
@@ -96,7 +97,7 @@ class ClusterHandlers:
         state = await self._shown_state()
         found = describe_all(state, self._poller, self._clusters.routing_table.targets(), self._windows)
         for cluster in found.cluster:
-            cluster.encrypted = self._metadata.key is not None
+            cluster.encrypted = self._metadata.key is not None or state.volume(cluster.name).encrypted
             if self.backup_clones:
                 cluster.ready &= cluster.name not in self.backup_clones.pending
                 cluster.backup_since_s = self.backup_clones.since_s(state, cluster.name)
@@ -138,7 +139,11 @@ class ClusterHandlers:
         name, source, start = request.name, request.source, await self.start_options(request)
         if not source:
             engine = parse_engine_name(request.engine)
-            instance = await uninterrupted(self._clusters.create_empty(name, engine, start))
+            if encrypted := request.encrypted and self._metadata.key is None:
+                await prepare_cluster_key(self._metadata, name, self._clock.now())
+            instance = await uninterrupted(
+                self._clusters.create_empty(name, engine, start, encrypted=encrypted)
+            )
             return pb.MakeClusterReply(instance=instance)
         if request.from_backup and self.backup_clones:
             if request.at.lsn or not request.at.time_us:
