@@ -63,9 +63,16 @@ def restore_from(
     """
     check_name(new, "restore")
     data_dir, cluster = DataDirectory(dir), new
-    if key and control is None and data_dir.exists() and not data_dir.is_encrypted:
-        raise CommandFailed(f"the deployment in {data_dir.path} is not encrypted: restore into a new --dir")
+    if key and control is None and data_dir.exists() and not data_dir.key_file:
+        raise _not_encrypted(data_dir)
     access = backup_access(url, key or key_source_of(data_dir))
+    if (
+        key
+        and control is None
+        and data_dir.key_file == data_dir.cluster_key_file
+        and ARCHIVE_KEY not in access.keys
+    ):
+        raise _not_encrypted(data_dir)  # only the restore of an encrypted backup is encrypted there
     if key and control is not None and ARCHIVE_KEY not in access.keys:
         raise CommandFailed(
             "omit the master key: this backup needs none, and a running deployment accepts none"
@@ -80,7 +87,7 @@ def restore_from(
         if not data_dir.exists():
             settings = with_source_binaries(settings, restore_plan.properties.engine, access.url)
         data_key = _data_key(url) if keeps_data_key else None
-        use_master_key(data_dir, None if data_dir.exists() and data_dir.is_encrypted else key, data_key)
+        use_master_key(data_dir, None if data_dir.exists() and data_dir.key_file else key, data_key)
         cluster = _start_deployment(data_dir, new, restore_plan.properties, settings)
     elif settings != NO_SETTINGS:
         raise CommandFailed(
@@ -103,6 +110,10 @@ def restore_from(
             if control is None and status_with_retry(client).restore.state == RestorePhase.FAILED:
                 stop(data_dir, data_dir.load())  # the deployment has no cluster
             raise
+
+
+def _not_encrypted(data_dir: DataDirectory) -> CommandFailed:
+    return CommandFailed(f"the deployment in {data_dir.path} is not encrypted: restore into a new --dir")
 
 
 def _data_key(url: str) -> WrappedKey | None:

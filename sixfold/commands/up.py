@@ -36,7 +36,13 @@ from sixfold.display.output import console, json_result, print_json, print_warni
 from sixfold.display.status import status_object
 from sixfold.engines import AuroraDefaults, EngineOption, EngineVersion
 from sixfold.local.launch import run
-from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source, use_master_key
+from sixfold.local.master_key import (
+    MasterKeyCommand,
+    MasterKeyFile,
+    check_may_listen,
+    key_source,
+    use_master_key,
+)
 from sixfold.local.options import (
     Api,
     BasePort,
@@ -134,6 +140,7 @@ def up(
         settings = requiring_passwords(folder, settings)
     capacity = capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients)
     check_first_capacity(capacity, folder, writers or 1)
+    check_may_listen(folder, settings.listen)
     use_master_key(folder, key_source(master_key_file, master_key_command))
     with text_output(as_json=as_json):
         run(dir, settings, detach=detach, capacity=capacity)

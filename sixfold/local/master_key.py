@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import secrets
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
@@ -12,10 +11,10 @@ import typer
 from backup.encryption import archive_key, stored_key
 from launcher.data_directory import DataDirectory
 from operations.errors import CommandFailed
-from runtime.encryption.ciphers import KEY_BYTES, Key
-from runtime.encryption.master_key import Encryption, KeySource, WrappedKey
+from runtime.encryption.ciphers import Key
+from runtime.encryption.master_key import Encryption, KeySource, WrappedKey, create_master_key
 from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess, access_from_environment
-from runtime.objects.opening import open_objects, write_privately
+from runtime.objects.opening import open_objects
 
 MasterKeyFile = Annotated[
     Path | None,
@@ -47,8 +46,8 @@ def key_source(file: Path | None, command: str | None) -> KeySource | None:
 
 
 def key_source_of(data_dir: DataDirectory) -> KeySource | None:
-    """Return the source of the data directory's master key, or None if it is not encrypted."""
-    return Encryption.load(data_dir.encryption_file).source if data_dir.is_encrypted else None
+    """Return the source of the data directory's master key, or None if it has none."""
+    return Encryption.load(file).source if (file := data_dir.key_file) else None
 
 
 def use_master_key(
@@ -57,7 +56,7 @@ def use_master_key(
     """Before a start, encrypt a new data directory or verify an encrypted one's key. The key's source is
     saved. A new data directory gets `data_key`, or a random one.
     """
-    if source is None and not data_dir.is_encrypted:
+    if source is None and not (data_dir.is_encrypted or data_dir.has_encrypted_clusters):
         return
     check_outside(data_dir, source)
     with data_dir.lock("encryption.lock"):
@@ -66,12 +65,12 @@ def use_master_key(
             data_key = data_key or WrappedKey.of(Key.random(), source.read())
             Encryption(source, data_key).save(data_dir.encryption_file)
             return
-        if not data_dir.is_encrypted:
+        if (file := data_dir.key_file) is None:
             raise not_encrypted(data_dir)
-        found = Encryption.load(data_dir.encryption_file)
+        found = Encryption.load(file)
         found.key.unwrap(source or found.source, f"the deployment in {data_dir.path}")
         if source not in (None, found.source):
-            replace(found, source=source).save(data_dir.encryption_file)
+            replace(found, source=source).save(file)
 
 
 def store_data_key(data_dir: DataDirectory, source: KeySource | None, wrapped: bytes) -> None:
@@ -100,6 +99,14 @@ def not_encrypted(data_dir: DataDirectory) -> CommandFailed:
     )
 
 
+def check_may_listen(data_dir: DataDirectory, listen: str | None) -> None:
+    if listen and data_dir.has_encrypted_clusters:
+        raise CommandFailed(
+            "cannot listen beyond loopback: other machines could not read the key of the encrypted clusters."
+            " Restore their backups into a deployment from `sixfold up --listen ADDRESS --master-key-file FILE`"
+        )
+
+
 def check_outside(data_dir: DataDirectory, source: KeySource | None) -> None:
     if source is not None and source.file and Path(source.file).resolve().is_relative_to(data_dir.path):
         raise CommandFailed(
@@ -108,8 +115,7 @@ def check_outside(data_dir: DataDirectory, source: KeySource | None) -> None:
 
 
 def make_if_missing(source: KeySource) -> None:
-    if source.file and not os.path.lexists(source.file):
-        write_privately(Path(source.file), f"{secrets.token_hex(KEY_BYTES)}\n".encode(), replace=False)
+    if source.file and create_master_key(Path(source.file)):
         typer.echo(
             f"Created a master key in {source.file}. Keep a copy in a safe place: without it, the"
             " deployment and its backups cannot be read.",

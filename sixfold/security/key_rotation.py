@@ -28,17 +28,17 @@ _POLL_S: Final = 0.25
 
 
 def rotate_deployment_key(data_dir: DataDirectory, old: KeySource | None, new: KeySource) -> str:
-    if not data_dir.is_encrypted:
+    if (file := data_dir.key_file) is None:
         data_dir.load()  # raises if there is no deployment
         raise not_encrypted(data_dir)
     check_outside(data_dir, new)
     with data_dir.lock("encryption.lock"):
-        found, what = Encryption.load(data_dir.encryption_file), f"the deployment in {data_dir.path}"
+        found, what = Encryption.load(file), f"the deployment in {data_dir.path}"
         if new.file and not Path(new.file).exists():
             found.key.unwrap(old or found.source, what)  # so that a rejected change creates no file
             make_if_missing(new)
         key = found.key.rewrapped(old or found.source, new, what)
-        Encryption(new, key).save(data_dir.encryption_file)
+        Encryption(new, key).save(file)
     return key.master_id
 
 
@@ -60,7 +60,7 @@ def report_backup_keys(dir: Path, master_id: str) -> None:
     deadline_s = time.monotonic() + _BACKUPS_S
     try:
         with connect(dir) as client:
-            leader_has_it = client.status().master_key == master_id
+            leader_has_it = client.status().master_key in ("", master_id)  # `main` may be unencrypted
             while (backups := _backup_keys(client)) and leader_has_it and time.monotonic() < deadline_s:
                 if set(backups.values()) == {master_id}:
                     break
