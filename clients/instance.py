@@ -1,6 +1,7 @@
 """The client of a database instance. proto/instance.proto documents the requests."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import asdict
 from typing import Final, NamedTuple, cast
 
@@ -22,7 +23,7 @@ from cluster.writer_group import GroupAssignment, GroupBootstrap, Peer
 from proto import instance_pb2 as pb
 from proto import regions_pb2
 from runtime.rpc.transport import Transport
-from volume.errors import InvalidRequest, VolumeBusy
+from volume.errors import InvalidRequest, VolumeBusy, VolumeError
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
 from volume.limits import CALL_TIMEOUT_S
 from volume.read_point import ReadPoint, StampedCommit
@@ -33,6 +34,8 @@ INSTANCE: Final = Service(pb.DESCRIPTOR)
 
 _REBASE_POINT_S: Final = 10.0
 """For a rebase, the writer first syncs its files and queries its engine."""
+
+_END_STANDBY_S: Final = 1.0
 
 
 class WriterState(NamedTuple):
@@ -89,6 +92,12 @@ async def ask_writer(
 async def request_checkpoint(transport: Transport, writer: str, timeout_s: float) -> None:
     """Return when the writer's engine has written a checkpoint. Raises VolumeError."""
     await INSTANCE.ask(transport, writer, pb.CheckpointRequest(), pb.CheckpointReply, timeout_s)
+
+
+async def end_standby(transport: Transport, reader: str) -> None:
+    """Ask a reader that skips a bulk load to serve again. One that does not answer cannot serve anyway."""
+    with suppress(VolumeError):
+        await INSTANCE.ask(transport, reader, pb.EndStandbyRequest(), pb.EndStandbyReply, _END_STANDBY_S)
 
 
 async def survey(

@@ -15,10 +15,11 @@ from pathlib import Path
 from typing import Final
 
 from clients.control import endpoints_after
+from clients.instance import end_standby
 from clients.pki import with_tls_renewal
 from cluster.engine import EngineName
 from cluster.routing.endpoint import PRIMARY_REGION, WRITER_ENDPOINT, BalancingPolicy, Endpoint, Target
-from endpoints.balancing import is_stale, rank_targets
+from endpoints.balancing import excludes_writer, is_for_writes, is_stale, members_of, rank_targets
 from endpoints.gateway.cluster_proxy import WRITER_TIMEOUT_S
 from endpoints.gateway.gateways import STARTUP_HANDLERS, Gateway
 from endpoints.gateway.listener import GatewayListener
@@ -132,18 +133,20 @@ class Endpoints:
 
     def _disconnect_lost_instances(self) -> None:
         """Abort connections to former writers and unresponsive readers. Behind a relay, a client cannot detect
-        that its instance's machine is partitioned or frozen.
+        that its instance's machine is partitioned or frozen. An endpoint for reads also leaves the writer once
+        the cluster has a reader.
         """
         unresponsive = {each.id for each in self._targets if each.unresponsive}
         for endpoint, relay in self._relays.items():
             writers = [each.id for each in self._targets if each.cluster == endpoint.cluster and each.writes]
-            is_for_writes = endpoint.spread is BalancingPolicy.WRITER or endpoint.name == WRITER_ENDPOINT
-            if is_for_writes and writers and isinstance(relay, Relay):
+            if is_for_writes(endpoint) and writers and isinstance(relay, Relay):
                 # Only a stale cluster endpoint leads to readers, and those sessions stay open.
                 readers = relay.connections.keys() - unresponsive
                 relay.keep_only(writers, readers if endpoint.spread is BalancingPolicy.WRITER else ())
-            elif unresponsive and isinstance(relay, Relay):
-                relay.keep_only(relay.connections.keys() - unresponsive)
+            elif isinstance(relay, Relay):
+                lost = unresponsive.union(writers if excludes_writer(endpoint, self._targets) else ())
+                if not lost.isdisjoint(relay.connections):
+                    relay.keep_only(relay.connections.keys() - lost)
 
     async def _listen(self) -> None:
         """Open the desired endpoints and close all others. Existing connections stay open."""
@@ -164,9 +167,10 @@ class Endpoints:
             relay = kind(
                 endpoint.address,
                 partial(self._choose, endpoint),
-                partial(self._resume_cluster, endpoint),
+                partial(self._prepare_for_client, endpoint),
                 partial(self.gateways.client_filter.admits, endpoint.cluster),
                 self._threads,
+                is_for_reads=kind is Relay and not is_for_writes(endpoint),
             )
         try:
             await (_start_when_free(relay) if isinstance(relay, RegionRelay) else relay.start())
@@ -184,6 +188,15 @@ class Endpoints:
             self._not_open[endpoint] = math.inf
         if endpoint.gateway:
             self._reopen_needed.set()
+
+    async def _prepare_for_client(
+        self, endpoint: Endpoint, host: str, wait_for_data: Callable[[], Awaitable[object]]
+    ) -> None:
+        """Resume a paused cluster, and readers that skip a bulk load if the client has no other instance."""
+        await self._resume_cluster(endpoint, host, wait_for_data)
+        if not is_for_writes(endpoint) and not rank_targets(endpoint, self._targets, {}):
+            readers = [it for it in members_of(endpoint, self._targets) if not (it.writes or it.unresponsive)]
+            await asyncio.gather(*(end_standby(self._transport, each.address) for each in readers))
 
     async def _resume_cluster(
         self, endpoint: Endpoint, host: str, wait_for_data: Callable[[], Awaitable[object]]

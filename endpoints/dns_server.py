@@ -1,7 +1,7 @@
 """A DNS server for the names of the clusters. Answers are valid for 5 s, so clients soon find a new writer.
 
 cluster.sixfold        the writer of main
-reader.sixfold         its readers; the writer while there are none
+reader.sixfold         its readers; the writer in a cluster without readers
 db1.sixfold            its instance db1
 cluster.blog.sixfold   the writer of the cluster blog, and so on
 """

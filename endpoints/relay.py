@@ -27,6 +27,9 @@ _CONNECT_S: Final = 1.0
 _TIMEOUT_S: Final = 10.0
 """How long a new client waits for a reachable instance. A failover takes a few seconds."""
 
+_READER_TIMEOUT_S: Final = 30.0
+"""The same at an endpoint for reads, whose reader may have to start during a bulk load."""
+
 _LINGER_S: Final = 5.0
 """How long a client may keep its connection after the instance has closed the other one."""
 
@@ -195,12 +198,15 @@ class Relay:
         resume_cluster: Callable[[str, Callable[[], Awaitable[object]]], Awaitable[None]] | None = None,
         admits: Callable[[asyncio.BaseTransport], bool] = lambda _: True,
         threads: RelayThreads | None = None,
+        *,
+        is_for_reads: bool = False,
     ) -> None:
         """`resume_cluster` returns once the cluster is not paused. It takes the client's address and a function that
         waits for the client's first bytes. Without `threads`, the event loop forwards everything.
         """
         self._resume_cluster = resume_cluster
         self._admits = admits
+        self._timeout_s = _READER_TIMEOUT_S if is_for_reads else _TIMEOUT_S
         self._threads = threads
         self.connections: Counter[str] = Counter()
         self._address = address
@@ -294,7 +300,7 @@ class Relay:
                 await self._resume_cluster(client.host, client.has_sent_data.wait)
         except OSError:
             return client.transport.close()
-        if not await poll_until(partial(self._try_all, client), _RETRY_S, _TIMEOUT_S):
+        if not await poll_until(partial(self._try_all, client), _RETRY_S, self._timeout_s):
             events.warning("endpoint.no_instance", endpoint=self._address)
             client.transport.close()
 

@@ -1,5 +1,7 @@
 """A MySQL reader equals its writer after schema changes, and lets a report with implicit row locks finish."""
 
+import json
+
 import pymysql
 import pytest
 
@@ -172,9 +174,13 @@ def test_a_reader_has_what_depends_on_the_writers_session(mysql, before, change,
         pytest.param("SET transaction_isolation = SERIALIZABLE; BEGIN; TABLE t", marks=pytest.mark.long),
     ],
 )
-def test_the_endpoint_stays_current_while_a_report_holds_implicit_locks(mysql, report) -> None:
+def test_an_endpoint_stays_current_while_a_report_holds_implicit_locks(mysql, report, request) -> None:
+    both = [f"--only={each['id']}" for each in mysql.cluster.status()["instances"]]
+    address = json.loads(mysql.cluster.must("endpoints", "add", "reads", *both, "--json"))["address"]
+    request.addfinalizer(lambda: mysql.cluster.must("endpoints", "remove", "reads"))
+
     def at_endpoint():
-        with pymysql.connect(**mysql.where | {"port": mysql.cluster.port + 1}) as other:
+        with pymysql.connect(**mysql.where | {"port": int(address.rpartition(":")[2])}) as other:
             return rows(other, "SELECT s FROM t")
 
     _write(mysql, *_TABLE)

@@ -8,7 +8,9 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from cluster.engine import EngineName
-from db_instance.roles.load_skipping import UNUSED_S
+from db_instance.roles.load_skipping import SKIP_S_MAX, UNUSED_S
+from runtime.network.addresses import host_and_port
+from sixfold.testing.drivers import DRIVERS
 from tests.harness.dialects import ERRORS
 from tests.harness.real_cluster import Cluster
 
@@ -76,6 +78,11 @@ def _rows(connect):
         return connection.execute(_ROWS).fetchone()
 
 
+def _first_session(cluster, address):
+    """The endpoint must call the reader back. Otherwise that would skip the load for longer than this waits."""
+    return cluster.dialect.connect(*host_and_port(address), int(SKIP_S_MAX / 2))
+
+
 def _first_answer(cluster, connect):
     answers = []
 
@@ -93,7 +100,9 @@ def test_the_reader_returns_with_the_loaded_rows(cluster):
         _until_reader_skips(cluster, batches)
         assert "loading data" in cluster.must("status")
         committed = len(batches) * _BATCH_ROWS
-        assert _rows(lambda: cluster.connect(f"127.0.0.1:{cluster.port + 1}"))[0] >= committed
+        with _first_session(cluster, f"127.0.0.1:{cluster.port + 1}") as session:
+            assert session.execute(DRIVERS[cluster.engine].is_reader).fetchone()[0]
+            assert session.execute(_ROWS).fetchone()[0] >= committed
     reader = cluster.instances_of()[_reader(cluster)["id"]]
     assert _first_answer(cluster, reader)[0] >= committed
     cluster.until(lambda: _rows(reader) == _rows(cluster.connect))

@@ -51,8 +51,6 @@ def test_a_reader_follows_takes_over_and_is_behind_the_reader_endpoint(cluster: 
         assert _ask(cluster, "db1", "SELECT count(*) FROM t") == [(1002,)]
 
     cluster.until(lambda: _reader_endpoint_has_reader(cluster))
-    cluster.kill("db1")
-    cluster.until(lambda: not _reader_endpoint_has_reader(cluster))  # it leads to the writer
 
 
 def test_an_operator_chooses_the_writer(cluster: Cluster) -> None:

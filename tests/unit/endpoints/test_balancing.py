@@ -13,14 +13,19 @@ _ALL = (
 _OF_CLONE = Target("dev-db1", "", writes=True, serves=True, cluster="dev")
 _STALE = Target("db2", "", writes=False, serves=False)
 _ANY = Endpoint("reader", "")
+_LISTED = Endpoint("", "", only=("db1", "db2"))
 
 
 @pytest.mark.parametrize(
     ("why", "endpoint", "targets", "connections", "expected"),
     [
-        ("readers first, then the writer", _ANY, _ALL, {}, ["db2", "db3", "db1"]),
-        ("the reader with fewest connections", _ANY, _ALL, {"db2": 3, "db3": 2}, ["db3", "db2", "db1"]),
-        ("never a reader that does not serve while the writer does", _ANY, [_ALL[0], _STALE], {}, ["db1"]),
+        ("the readers", _ANY, _ALL, {}, ["db2", "db3"]),
+        ("the writer only if it is listed", _LISTED, _ALL, {"db2": 1}, ["db2", "db1"]),
+        ("also while its reader does not serve", _LISTED, [_ALL[0], _STALE], {}, ["db1"]),
+        ("or if no member is a reader", Endpoint("", "", besides=("db2", "db3")), _ALL, {}, ["db1"]),
+        ("an exclusion does not list it", Endpoint("", "", besides=("db3",)), [_ALL[0], _STALE], {}, []),
+        ("the reader with fewest connections", _ANY, _ALL, {"db2": 3, "db3": 2}, ["db3", "db2"]),
+        ("neither the writer nor a reader that does not serve", _ANY, [_ALL[0], _STALE], {}, []),
         ("not even if it is named", Endpoint("", "", only=("db2",)), [_ALL[0], _STALE], {}, []),
         ("without a writer it comes last", _ANY, [_STALE, _ALL[2], _OF_CLONE], {}, ["db3", "db2"]),
         ("only those named", Endpoint("", "", only=("db3",)), _ALL, {}, ["db3"]),

@@ -81,5 +81,6 @@ def test_a_foreign_name_is_refused(name: str) -> None:
     assert not reply.flags & dns.flags.AA
 
 
-def test_the_readers_name_leads_to_the_writer_if_no_reader_serves() -> None:
-    assert addresses_of("reader.sixfold", [_TARGETS[0], _TARGETS[2]]) == ["10.0.0.1"]
+def test_the_readers_name_leads_to_the_writer_only_without_readers() -> None:
+    assert addresses_of("reader.sixfold", [_TARGETS[0], _TARGETS[2]]) == []
+    assert addresses_of("reader.sixfold", [_TARGETS[0]]) == ["10.0.0.1"]
