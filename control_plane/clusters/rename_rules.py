@@ -1,11 +1,15 @@
 """Rules for renaming a cluster or an instance whose processes have stopped. Pure.
 
-Addresses stay the same. Each rule returns the next state, or raises InvalidRequest.
+Each rule returns the next state, or raises InvalidRequest.
 """
 
+from collections.abc import Sequence
 from dataclasses import replace
 
 from cluster import volume_names
+from cluster.routing.endpoint import BUILT_IN_ENDPOINTS, WRITER_ENDPOINT, Endpoint
+from cluster.routing.released_addresses import owner_name
+from control_plane.machines.placement_rules import advertised_machine, ports_for
 from control_plane.state import rules
 from control_plane.state.clusters import operations
 from control_plane.state.clusters.cluster_specs import check_cluster, check_instance_name
@@ -44,6 +48,38 @@ def rename_cluster(state: State, old: str, new: str) -> State:
             for key, it in state.api_records.items()
         },
     )
+
+
+def move_cluster(state: State, name: str, planned: Sequence[Endpoint]) -> State:
+    """Give a renamed cluster the addresses of its new name, so that clients of the old name do not reach it.
+
+    `planned` are the built-in endpoints that a new cluster of this name would get.
+    """
+    own = [each for each in state.endpoints if each.cluster == name]
+    writer = next((each.address for each in planned if each.name == WRITER_ENDPOINT), "")
+    if writer and not state.machines:
+        return _move_to_network(state, name, own, writer.rpartition(".")[0])
+    state = rules.change_spec(rules.put_endpoints(state, planned), name, port=0)
+    for each in own:
+        if state.machines and each.name not in BUILT_IN_ENDPOINTS:
+            state = rules.put_endpoints(state, [replace(each, address=_new_port(state, each, own))])
+    return state
+
+
+def _new_port(state: State, custom: Endpoint, released: Sequence[Endpoint]) -> str:
+    taken = replace(state, endpoints=(*state.endpoints, *released))
+    return advertised_machine(state).at_port(ports_for(taken, [owner_name(custom.cluster, custom.name)]))
+
+
+def _move_to_network(state: State, name: str, endpoints: Sequence[Endpoint], network: str) -> State:
+    """On loopback, all addresses of a cluster are in one network."""
+
+    def moved(address: str) -> str:
+        return f"{network}.{address.rpartition('.')[2]}"
+
+    state = rules.put_endpoints(state, [replace(it, address=moved(it.address)) for it in endpoints])
+    instances = [replace(it, address=moved(it.address), sql=moved(it.sql)) for it in state.instances_of(name)]
+    return rules.put_nodes(state, (), instances)
 
 
 def _check_cluster_rename(state: State, old: str, new: str) -> None:

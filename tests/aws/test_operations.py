@@ -415,7 +415,8 @@ def test_a_restored_cluster_gets_an_automated_snapshot_and_new_names(aws, shop):
     after = described(rds, "ops-live")
     assert after["DBClusterArn"] == "arn:aws:rds:eu-west-1:000000000000:cluster:ops-live"
     assert after["DbClusterResourceId"] == before["DbClusterResourceId"]
-    assert (sql(before, "TABLE renamed"), sql(before, WHO)) == ([1], ["ops-live-one"])
+    assert (sql(after, "TABLE renamed"), sql(after, WHO)) == ([1], ["ops-live-one"])
+    assert who_answers(before) is None
 
     def automated():
         found = rds.describe_db_cluster_snapshots(SnapshotType="automated")["DBClusterSnapshots"]

@@ -28,6 +28,7 @@ from control_plane.state.models.core import ApiRecord
 from control_plane.state.models.machines import Machine
 from launcher.data_directory import DataDirectory
 from launcher.local_processes import ProcessSupervisor
+from proto.clusters_pb2 import ChangeClusterRequest, PutEndpointRequest
 from proto.control_pb2 import DeleteClusterRequest
 from runtime.clock import RealClock
 from runtime.network.endpoint_network import FIXED_PORTS_VARIABLE, NETWORK_VARIABLE
@@ -109,6 +110,28 @@ async def test_a_new_clone_gets_no_port_of_a_deleted_one(world):
         await deployment.until_serving()
     first, other, again = addresses
     assert first[:2] == again[:2] and set(other).isdisjoint(first + again)
+
+
+@simulated
+async def test_the_endpoints_follow_a_swap_of_names(world):
+    deployment = await world.deploy()
+
+    async def addresses():
+        return {
+            name: (it.endpoint, it.reader_endpoint, *(each.address for each in it.custom_endpoint))
+            for name, it in (await deployment.clusters()).items()
+        }
+
+    for name in ("live", "next"):
+        await deployment.clone(name)
+        await deployment.ask(PutEndpointRequest(cluster=name, endpoint={"name": "reports"}))
+    await deployment.insert("new", "next")
+    before = await addresses()
+    await deployment.ask(ChangeClusterRequest(name="live", new_name="old"))
+    assert set((await addresses())["old"]).isdisjoint(before["live"] + before["next"])
+    await deployment.ask(ChangeClusterRequest(name="next", new_name="live"))
+    await deployment.until_serving("live")
+    assert (await addresses())["live"] == before["live"] and "new" in deployment.rows("live")
 
 
 async def test_a_global_endpoint_never_leads_to_a_region_that_has_detached_itself(metadata):
