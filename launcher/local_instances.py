@@ -79,7 +79,7 @@ def next_name(cluster: str, taken: Collection[str]) -> str:
 
 
 def free_endpoint(
-    spec: DeploymentSpec, endpoints: Iterable[str], rank: Callable[[str], float] = lambda _: 0
+    spec: DeploymentSpec, endpoints: Iterable[str], rank: Callable[[str], tuple[int, ...]] = lambda _: ()
 ) -> str:
     """The cluster endpoint of a new clone, in a network that no instance and none of these endpoints uses.
 

@@ -4,11 +4,11 @@ The registry calls that agent's supervisor directly, so a dead writer is noticed
 kept in cluster.json and not in the metadata, because `sixfold faults kill` also works without a control plane.
 """
 
-import math
 import socket
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 
+from cluster.operations import Kind
 from cluster.processes import DesiredState, ProcessStatus
 from cluster.routing.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
 from cluster.routing.ports import READER_PORT
@@ -18,6 +18,7 @@ from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.state.addresses import released_in
 from control_plane.state.clusters.cluster_specs import PORTS
+from control_plane.state.clusters.operations import running
 from control_plane.state.models.core import Instance
 from control_plane.state.models.machines import LOOPBACK, Machine
 from control_plane.state.state import State
@@ -113,11 +114,14 @@ class LoopbackMachine(MachineRegistry):
         return wanted
 
     def _free_endpoint(self, cluster: str, taken: Collection[str]) -> str:
-        released, owner = released_in(self._metadata.known), owner_name(cluster, WRITER_ENDPOINT)
+        """A temporary clone leaves the few hosts that a container publishes to the users' clusters."""
+        state = self._metadata.known
+        released, owner = released_in(state), owner_name(cluster, WRITER_ENDPOINT)
+        is_temporary = any((it.kind, it.cluster) == (Kind.TEMPORARY_CLONE, cluster) for it in running(state))
         return free_endpoint(
             self._supervisor.spec(),
             taken,
-            lambda host: released.rank(host, owner) if is_reached_by_host(host) else math.inf,
+            lambda host: (is_reached_by_host(host) == is_temporary, released.rank(host, owner)),
         )
 
     def _check_port(self, cluster: str, port: int, addresses: set[str]) -> None:

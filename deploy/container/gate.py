@@ -19,7 +19,13 @@ from container.settings import INNER_PORT
 from proto.clusters_pb2 import DescribeReply, DescribeRequest
 from runtime import lifecycle
 from runtime.network.addresses import host_and_port
-from runtime.network.endpoint_network import PORT_PROXY_HOST, endpoint_network, network_proxy_host, published
+from runtime.network.endpoint_network import (
+    CLONE_PORTS,
+    PORT_PROXY_HOST,
+    endpoint_network,
+    network_proxy_host,
+    published,
+)
 from runtime.network.engine_sockets import connect_for
 from runtime.rpc.pipe import PipeEnd
 from runtime.rpc.socket_transport import SocketTransport
@@ -28,7 +34,7 @@ from volume.errors import VolumeError
 _PORT: Final = 5440
 _WRITERS: Final = {
     _PORT: f"127.0.0.1:{INNER_PORT}",
-    **{5500 + clone: f"127.0.{clone}.1:{INNER_PORT}" for clone in range(1, 9)},
+    **{port: f"{host}:{INNER_PORT}" for host, port in CLONE_PORTS.items()},
 }
 _CONTROL: Final = f"127.0.0.1:{INNER_PORT + CONTROL_PORT}"
 

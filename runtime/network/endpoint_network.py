@@ -16,6 +16,9 @@ NETWORK_VARIABLE: Final = "SIXFOLD_ENDPOINT_NETWORK"
 FIXED_PORTS_VARIABLE: Final = "SIXFOLD_FIXED_PORTS"
 """The container sets this, because its fixed ports lead only to the clusters with the lowest addresses."""
 
+CLONE_PORTS: Final = {f"127.0.{number}.1": 5500 + number for number in range(1, 9)}
+"""Those ports, by the host of the cluster's writer inside the container."""
+
 PORT_PROXY_HOST: Final = "127.255.255.254"
 """The source address of the proxy's connections for clients of the container's fixed ports."""
 
@@ -50,8 +53,10 @@ def published(address: str) -> str:
 
 
 def is_reached_by_host(host: str) -> bool:
-    """Return whether clients can connect to this loopback host, or to its published form."""
-    return published(host) != host if endpoint_network() else not os.environ.get(FIXED_PORTS_VARIABLE)
+    """Return whether clients can connect to this loopback host, to its published form, or to its fixed port."""
+    if endpoint_network():
+        return published(host) != host
+    return host in CLONE_PORTS or not os.environ.get(FIXED_PORTS_VARIABLE)
 
 
 def network_proxy_host() -> str:

@@ -14,12 +14,11 @@ from testcontainers.core.container import DockerContainer, ExecConfig
 
 from cluster.engine import EngineName
 from operations.errors import CommandFailed
+from runtime.network.endpoint_network import CLONE_PORTS
 from sixfold.testing.cluster import Cluster, wait_until
 from sixfold.testing.commands import FIRST_CLUSTER, Commands, url_in
 
 _PORT: Final = 5440
-_CLONE_PORTS: Final = {f"127.0.{clone}.1": 5500 + clone for clone in range(1, 9)}
-"""The container's port for each clone, by the address of the clone's writer inside the container."""
 
 _VARIABLES: Final = {
     EngineName.POSTGRES: ("POSTGRES_USER", "POSTGRES_PASSWORD", "POSTGRES_DB"),
@@ -47,7 +46,7 @@ class SixfoldContainer(DockerContainer):
         super().__init__(image, **options)
         self.username, self.password, self.dbname = username, password or secrets.token_hex(16), dbname
         self.engine, self.engine_version = EngineName(engine), engine_version
-        self.with_exposed_ports(_PORT, *_CLONE_PORTS.values())
+        self.with_exposed_ports(_PORT, *CLONE_PORTS.values())
 
     def _configure(self) -> None:
         names = _VARIABLES[self.engine]
@@ -122,9 +121,9 @@ class _ContainedCluster(Cluster):
         name = f"test-{secrets.token_hex(4)}"
         writer = str(urlsplit(url_in(self.run("clone", name))).hostname)
         try:
-            if writer not in _CLONE_PORTS:
-                raise CommandFailed(f"a container has ports for {len(_CLONE_PORTS)} clones: delete one first")
-            yield _ContainedCluster(self._container, name, _CLONE_PORTS[writer])
+            if writer not in CLONE_PORTS:
+                raise CommandFailed(f"a container has ports for {len(CLONE_PORTS)} clones: delete one first")
+            yield _ContainedCluster(self._container, name, CLONE_PORTS[writer])
         finally:
             self.run("delete", name)
 

@@ -131,7 +131,7 @@ def test_mysql_keeps_its_data_and_password(tmp_path: Path, user: str) -> None:
         box.cluster.run("clusters", "create", "other", "--engine", "postgres")
         with pytest.raises(psycopg.OperationalError, match="password"):
             psycopg.connect(
-                host=box.cluster.host, port=box.get_exposed_port(5501), user="sixfold", dbname="main"
+                host=box.cluster.host, port=box.get_exposed_port(5502), user="sixfold", dbname="main"
             )
 
 

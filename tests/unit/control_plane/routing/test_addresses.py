@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from api.arns import arn
+from cluster.operations import Kind
 from cluster.regions import Region
 from cluster.routing.endpoint import GLOBAL_ENDPOINT, PRIMARY_REGION, Endpoint
 from cluster.routing.ports import FIREWALL_PORTS
@@ -22,10 +23,11 @@ from control_plane.routing.routing_table import RoutingTable
 from control_plane.state import rules
 from control_plane.state.addresses import with_released_addresses
 from control_plane.state.api_records import fields_of, put_api_records
-from control_plane.state.clusters import regions
+from control_plane.state.clusters import operations, regions
 from control_plane.state.clusters.global_clusters import assign_global_hosts
 from control_plane.state.models.core import ApiRecord
 from control_plane.state.models.machines import Machine
+from control_plane.state.models.operations import Operation
 from launcher.data_directory import DataDirectory
 from launcher.local_processes import ProcessSupervisor
 from proto.clusters_pb2 import ChangeClusterRequest, PutEndpointRequest
@@ -64,7 +66,7 @@ async def create_global(metadata, name, **fields):
     ("variables", "networks"),
     [
         ({}, [1, 2, 1, 3, 4]),
-        ({FIXED_PORTS_VARIABLE: "1"}, [1, 1, 1, 1, 1]),
+        ({FIXED_PORTS_VARIABLE: "1"}, [1, 2, 1, 3, 4]),
         ({FIXED_PORTS_VARIABLE: "1", NETWORK_VARIABLE: "172.30.0.0/22"}, [1, 2, 1, 3, 2]),
     ],
 )
@@ -76,6 +78,16 @@ async def test_another_cluster_gets_a_released_network_last(
     (folder := DataDirectory(tmp_path)).save(SPEC)
     machine = LoopbackMachine(metadata, RealClock(), ProcessSupervisor(folder, RealClock(), random.Random(1)))
     for name, network in zip("abacd", networks, strict=True):
+        endpoints = machine.endpoints_for(name, 0, metadata.known.endpoints)
+        assert await create_and_delete(metadata, endpoints) == f"127.0.{network}.1:7000"
+
+
+async def test_a_containers_ports_take_turns_and_temporary_clones_get_none(metadata, tmp_path, monkeypatch):
+    monkeypatch.setenv(FIXED_PORTS_VARIABLE, "1")
+    (folder := DataDirectory(tmp_path)).save(SPEC)
+    machine = LoopbackMachine(metadata, RealClock(), ProcessSupervisor(folder, RealClock(), random.Random(1)))
+    await metadata.change(operations.begin, Operation("1", Kind.TEMPORARY_CLONE, "t", 0))
+    for name, network in zip("atbcdefghi", (1, 9, 2, 3, 4, 5, 6, 7, 8, 1), strict=True):
         endpoints = machine.endpoints_for(name, 0, metadata.known.endpoints)
         assert await create_and_delete(metadata, endpoints) == f"127.0.{network}.1:7000"
 
