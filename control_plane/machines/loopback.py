@@ -54,10 +54,12 @@ class LoopbackMachine(MachineRegistry):
         """Return cluster.json with these processes as the metadata has them."""
         listed = {each.id: each for each in spec.processes}
         endpoints = _writer_endpoints(self._metadata.known.endpoints) | {MAIN_VOLUME: ""}
+        encrypted = {each.name for each in self._metadata.known.volumes() if each.encrypted}
         for each in self._processes_of(LOOPBACK):
             if each.id in ids:
                 process = with_local_fields(each, listed.get(each.id), keeps_fault=True)
                 process = replace(process, endpoint=endpoints.get(each.cluster, ""))
+                process = replace(process, encrypted=each.role == "instance" and each.cluster in encrypted)
                 spec = spec.with_changed(process) if each.id in listed else spec.with_process(process)
         return spec
 
