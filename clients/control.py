@@ -6,6 +6,7 @@ from clients.as_json import json_object
 from clients.service import Service
 from cluster.engine import EngineName, parse_engine_name
 from cluster.routing.endpoint import ClusterRoute, Endpoint, Target, parse_balancing_policy
+from proto import clusters_pb2
 from proto import control_pb2 as pb
 from runtime.rpc.transport import Transport
 
@@ -84,5 +85,5 @@ def _cluster_route_from(message: pb.ClusterRoute) -> ClusterRoute:
 
 async def take_snapshot(transport: Transport, control: str, volume: str, name: str, lsn: int) -> None:
     """Create a snapshot of the volume at this LSN. Raises VolumeError."""
-    request = pb.ForkVolumeRequest(volume=volume, name=name, at=pb.Moment(lsn=lsn))
-    await CONTROL.ask(transport, control, request, pb.ForkVolumeReply, _SNAPSHOT_S)
+    request = clusters_pb2.MakeSnapshotAtRequest(source=volume, name=name, at=pb.Moment(lsn=lsn))
+    await Service(clusters_pb2.DESCRIPTOR).ask(transport, control, request, pb.ForkVolumeReply, _SNAPSHOT_S)

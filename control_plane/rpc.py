@@ -15,8 +15,8 @@ from cluster.processes import DesiredState, ProcessStatus
 from control_plane.backup.restore_rpc import restore_status
 from control_plane.backup.rpc import BackupHandlers
 from control_plane.capacity.rpc import CapacityHandlers
+from control_plane.clusters.control_rpc import ControlClusterHandlers
 from control_plane.clusters.controller import ClusterController
-from control_plane.clusters.legacy_rpc import LegacyHandlers
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.clusters.volume_rpc import VolumeHandlers
 from control_plane.machines.address_conflicts import AddressConflicts
@@ -99,8 +99,8 @@ class ControlServer:
 
     def handlers(self, controller: ClusterController) -> Handlers:
         shared = self._metadata, self._poller, self._clusters
-        legacy = LegacyHandlers(*shared, controller, self._machines, self._volumes.clock)
-        return CONTROL.handlers_of(self, VolumeHandlers(*shared), legacy)
+        of_clusters = ControlClusterHandlers(*shared, controller, self._machines, self._volumes.clock)
+        return CONTROL.handlers_of(self, VolumeHandlers(*shared), of_clusters)
 
     async def open_volume(self, request: pb.OpenVolumeRequest) -> pb.Volume:
         volume = await self._volumes.open(request.volume or MAIN_VOLUME, request.instance)

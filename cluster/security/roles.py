@@ -125,8 +125,8 @@ _BY_ACTION: Final = {
         "Upgrades": "GetUpgrade",
     },
     Action.OPERATE: {
-        "Control": "ForkVolume SetWindow CreateCluster DeleteCluster Backtrack AddInstance RemoveInstance Failover"
-        " SetEndpoint Drain RemoveNode Scrub SetWanted",
+        "Control": "ForkVolume SetWindow DeleteCluster Backtrack AddInstance Failover"
+        " Drain RemoveNode Scrub SetWanted",
         "Clusters": "MakeCluster MakeSnapshot ChangeCluster MakeInstance ChangeInstance DropInstance PutEndpoint"
         " DropEndpoint ResetCluster PutRecords FetchSoftware MakeSnapshotAt AddReader DropReader PutEndpointAt"
         " MakeSecondary RenewClone",

@@ -50,7 +50,6 @@ _ONLY_UNDECODABLE: Final = {
     "Attend",
     "Failover",
     "AddInstance",
-    "CreateCluster",
     "SetBackup",
     "Restore",
 }

@@ -8,8 +8,8 @@ from typing import Final
 
 import pytest
 
+from control_plane.clusters.control_rpc import ControlClusterHandlers
 from control_plane.clusters.controller import ClusterController
-from control_plane.clusters.legacy_rpc import LegacyHandlers
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.machines.containers import ContainerMachines
 from control_plane.metadata.metadata import Metadata
@@ -125,9 +125,9 @@ class World:
         host = self.network.host(instance, Process(instance))
         return VolumeControl(host, CONTROL, instance, volume), host
 
-    def handlers(self) -> LegacyHandlers:
-        """The handlers of the `Clusters` service, and of the older methods for the same operations."""
-        return LegacyHandlers(
+    def handlers(self) -> ControlClusterHandlers:
+        """The handlers of the `Clusters` service, and those of `Control` that change clusters."""
+        return ControlClusterHandlers(
             self.metadata,
             self.node_poller,
             self.clusters,

@@ -18,6 +18,7 @@ from control_plane.state.models.core import Instance, RestoreSpec, WriterTerm
 from control_plane.state.volumes.backups import properties_of
 from control_plane.volumes.restore_rules import begin_restore
 from proto import control_pb2 as pb
+from proto.clusters_pb2 import MakeClusterRequest
 from tests.unit.volume_client.volume_world import in_world
 from volume.errors import InvalidRequest
 from volume.timeline import Timeline
@@ -27,8 +28,10 @@ async def _create(world, name, source="", engine=""):
     running = [pb.MachineProcess(id="other")]  # so the report is answered at once
     report = pb.ReportMachineRequest(machine="m", az="az1", host="h", process=running)
     await world.clusters._machines.report_machine(report)
-    request = pb.CreateClusterRequest(fork=pb.ForkVolumeRequest(volume=source, name=name), engine=engine)
-    await world.handlers().create_cluster(request)
+    source = source or ("" if engine else "main")
+    await world.handlers().make_cluster(
+        MakeClusterRequest(name=name, source=source, engine=engine, with_writer=True)
+    )
     return {
         each.instance: each.engine for each in (await world.clusters._machines.report_machine(report)).wanted
     }

@@ -1,4 +1,4 @@
-"""The older methods of `Control` and those of `Clusters` have the same results."""
+"""The rules that the handlers apply to copies, snapshots, readers and endpoints."""
 
 from dataclasses import replace
 
@@ -35,17 +35,12 @@ async def _mysql_with_tokens(world, monkeypatch, *, has_endpoints=True):
     return volume
 
 
-async def _clone_both_ways(world, source):
-    """Return the specs of a clone by CreateCluster, and of one by MakeCluster."""
-    fork = pb.ForkVolumeRequest(volume=source, name="old")
-    reply = await world.handlers().create_cluster(pb.CreateClusterRequest(fork=fork))
-    assert reply.instance == "old-db1"
-    assert reply.landed.lsn
+async def _clone(world, source):
+    """Return the spec of a new clone."""
     await world.handlers().make_cluster(
         clusters_pb2.MakeClusterRequest(name="new", source=source, with_writer=True)
     )
-    state = await world.metadata.state()
-    return state.spec("old"), state.spec("new")
+    return (await world.metadata.state()).spec("new")
 
 
 @pytest.mark.parametrize("source", ["shop", "snapshot", "shop~1"])
@@ -55,9 +50,9 @@ def test_every_copy_of_mysql_with_iam_tokens_gets_the_parameters_and_the_gateway
         await world.handlers().fork_volume(pb.ForkVolumeRequest(volume="shop", name="snapshot"))
         await world.forks.fork("shop", "shop+1")
         await world.metadata.change(rules.replace_volume, "shop", "shop+1", "shop~1", 1.0)
-        for spec in await _clone_both_ways(world, source):
-            assert (spec.options.tokens, spec.options.settings) == (True, _TOKENS.settings)
-            assert spec.capacity.has_gateway
+        spec = await _clone(world, source)
+        assert (spec.options.tokens, spec.options.settings) == (True, _TOKENS.settings)
+        assert spec.capacity.has_gateway
         await volume.close()
 
     in_world(scenario)
@@ -66,7 +61,7 @@ def test_every_copy_of_mysql_with_iam_tokens_gets_the_parameters_and_the_gateway
 def test_inherited_iam_tokens_do_not_prevent_a_copy_where_no_gateway_can_run(monkeypatch):
     async def scenario(world):
         volume = await _mysql_with_tokens(world, monkeypatch, has_endpoints=False)
-        assert not any(spec.capacity.has_gateway for spec in await _clone_both_ways(world, "shop"))
+        assert not (await _clone(world, "shop")).capacity.has_gateway
         request = clusters_pb2.MakeClusterRequest(name="x", source="shop", options={"tokens": True})
         with pytest.raises(InvalidRequest, match="needs the gateway"):
             await world.handlers().make_cluster(request)
@@ -95,7 +90,7 @@ def test_fork_volume_keeps_its_point_in_time_and_checks_the_name():
     in_world(scenario)
 
 
-def test_remove_instance_refuses_the_writer_and_removes_an_external_reader():
+def test_drop_reader_refuses_the_writer_and_removes_an_external_reader():
     async def scenario(world):
         handlers = world.handlers()
         for id in ("db1", "db2"):
@@ -104,12 +99,12 @@ def test_remove_instance_refuses_the_writer_and_removes_an_external_reader():
             )
         await world.metadata.change(rules.promote, "main", WriterTerm(1, "db1", "the first writer", 0.0))
         with pytest.raises(InvalidRequest, match="it is the writer; run `sixfold failover` first"):
-            await handlers.remove_instance(pb.RemoveInstanceRequest(instance="db1"))
+            await handlers.drop_reader(clusters_pb2.DropReaderRequest(name="db1"))
         with pytest.raises(InvalidRequest, match="managed externally"):
             await handlers.drop_instance(clusters_pb2.DropInstanceRequest(name="db2"))
-        await handlers.remove_instance(pb.RemoveInstanceRequest(instance="db2"))
+        await handlers.drop_reader(clusters_pb2.DropReaderRequest(name="db2"))
         with pytest.raises(InvalidRequest, match="no instance of that name"):
-            await handlers.remove_instance(pb.RemoveInstanceRequest(instance="db2"))
+            await handlers.drop_reader(clusters_pb2.DropReaderRequest(name="db2"))
         state = await world.metadata.state()
         assert [(each.id, each.leaving) for each in state.instances if each.id.startswith("db")] == [
             ("db1", False)
@@ -121,8 +116,8 @@ def test_remove_instance_refuses_the_writer_and_removes_an_external_reader():
 def test_both_methods_apply_the_same_rules_to_the_members_of_an_endpoint():
     async def scenario(world):
         async def set_endpoint(**fields):
-            await world.handlers().set_endpoint(
-                pb.SetEndpointRequest(endpoint={"name": "e", "address": "h:2", **fields})
+            await world.handlers().put_endpoint_at(
+                clusters_pb2.PutEndpointAtRequest(endpoint={"name": "e", "address": "h:2", **fields})
             )
 
         async def put_endpoint(**fields):
@@ -138,7 +133,5 @@ def test_both_methods_apply_the_same_rules_to_the_members_of_an_endpoint():
                 await change(only=["other"])
             await change(besides=["db1"])  # a member that was removed since
             assert (await world.metadata.state()).endpoints == (Endpoint("e", "h:2", (), ("db1",)),)
-        await world.handlers().set_endpoint(pb.SetEndpointRequest(endpoint={"name": "e"}, remove=True))
-        assert not (await world.metadata.state()).endpoints
 
     in_world(scenario)
