@@ -1,14 +1,12 @@
 """The handlers of the `Control` service, for instances, the endpoints process and the command line."""
 
 import asyncio
-import json
 import math
 import os
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from clients.as_json import json_object
 from clients.control import CONTROL
 from clients.faults import fault_message
 from cluster.processes import DesiredState, ProcessStatus
@@ -222,8 +220,7 @@ class ControlServer:
                 f"cannot scrub {', '.join(sorted(unknown))}: there is no storage node of that name"
             )
         found = await asyncio.gather(*(self._scrub_of(node, request.start) for node in nodes))
-        plain = {id: {"error": each.error} if each.error else json_object(each.report) for id, each in found}
-        return pb.ScrubReply(node=dict(found), json=json.dumps(plain))
+        return pb.ScrubReply(node=dict(found))
 
     async def _scrub_of(self, node: Node, start: bool) -> tuple[str, pb.NodeScrub]:
         try:
@@ -278,9 +275,7 @@ class ControlServer:
             status.backup.CopyFrom(backup)
         if self._regions and (regions := await self._regions.status(cluster)):
             status.regions.CopyFrom(regions)
-        if request.brief or request.without_json:
-            return pb.StatusReply(status=status)
-        return pb.StatusReply(status=status, json=json.dumps(json_object(status)))
+        return pb.StatusReply(status=status)
 
     def _add_api_warnings(self, status: ClusterStatus, state: State, cluster: str) -> None:
         status.api_engine_version = misleading_label(state, cluster)

@@ -36,10 +36,7 @@ def scrub_nodes(client: ControlClient, nodes: Sequence[str]) -> Replies:
 
 def _request_scrub(client: ControlClient, nodes: Sequence[str], *, start: bool) -> Replies:
     """Start or poll the scrub. An empty `nodes` means all nodes."""
-    reply = client.ask(ScrubRequest(start=start, node=nodes), ScrubReply, SCRUB_S_MAX)
-    if not reply.node:
-        client.status()  # raises if the reason is an older control plane
-    return dict(reply.node)
+    return dict(client.ask(ScrubRequest(start=start, node=nodes), ScrubReply, SCRUB_S_MAX).node)
 
 
 def _wait_until_done(started: Replies, control: ControlClient, bars: Progress) -> Replies:

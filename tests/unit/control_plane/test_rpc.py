@@ -1,11 +1,11 @@
 """The control plane over real gRPC on loopback, with one storage node that represents all six."""
 
-import json
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 
+from clients.as_json import json_object
 from clients.storage import STORAGE
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
@@ -157,9 +157,9 @@ async def test_a_loss_is_accepted_of_one_group(control: Control) -> None:
     assert (await control.metadata.state()).volume("main").groups[0].loss_accepted
 
 
-async def test_status_is_typed_and_also_json_for_older_clients(control: Control) -> None:
+async def test_status_describes_the_deployment(control: Control) -> None:
     reply = pb.StatusReply.FromString(await control.ask("Status", b""))
-    found = json.loads(reply.json)
+    found = json_object(reply.status)
     assert {"cluster", "writer", "epoch", "vdl", "processes", "segments", "instances"} <= set(found)
     assert (found["writer"], found["epoch"], found["vdl"]) == (None, 0, 5)
     states = {each["id"]: each["state"] for each in found["processes"]}

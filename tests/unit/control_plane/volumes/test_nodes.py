@@ -9,6 +9,7 @@ from typing import Any, cast
 import pytest
 from structlog.testing import capture_logs
 
+from clients.as_json import json_object
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.health import Health, NodeHealth
@@ -180,7 +181,7 @@ async def test_a_retry_completes_an_interrupted_removal(store: Metadata) -> None
 async def test_a_scrub_starts_on_all_nodes_and_unreachable_ones_are_named(store: Metadata) -> None:
     rpc_clients = ScriptedRpcClients()
     reply = await server(store, rpc_clients).scrub(pb.ScrubRequest(start=True))
-    found = json.loads(reply.json)
+    found = {id: {"error": it.error} if it.error else json_object(it.report) for id, it in reply.node.items()}
     assert sorted(found) == [node.id for node in NODES]
     assert found["s2"] == {"error": "PeerUnavailable: it is away"}
     assert found["s1"] == {

@@ -150,7 +150,7 @@ async def test_a_control_plane_without_typed_status_is_named_as_older(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def only_json(request: bytes) -> bytes:
-        return StatusReply(json="{}").SerializeToString()
+        return StatusReply().SerializeToString()
 
     monkeypatch.setattr(control_client, "QUICK_S_MAX", 30.0)
     transport = SocketTransport()
