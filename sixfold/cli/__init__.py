@@ -8,7 +8,6 @@ import sys
 
 from operations.errors import REPORTED_ERRORS
 from runtime.system.command_line import hide_secret_arguments
-from sixfold.cli.aliases import UnknownSpelling, respelled
 from sixfold.cli.tree import root_command
 
 
@@ -19,10 +18,10 @@ def main() -> None:
 
         completion_init()
     try:
-        root_command().main(respelled(sys.argv[1:]), prog_name="sixfold")
-    except (UnknownSpelling, *REPORTED_ERRORS) as error:
+        root_command().main(sys.argv[1:], prog_name="sixfold")
+    except REPORTED_ERRORS as error:
         print(f"sixfold: {' '.join(str(error).split())}", file=sys.stderr)
-        raise SystemExit(2 if isinstance(error, UnknownSpelling) else 1) from None
+        raise SystemExit(1) from None
     except UnicodeEncodeError as error:
         if not "\udc80" <= error.object[error.start] <= "\udcff":  # how Python keeps a byte that is not UTF-8
             raise

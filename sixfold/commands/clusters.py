@@ -335,7 +335,6 @@ def reset(
 def delete(
     name: Annotated[str, _name(help="A cluster other than `main`.")],
     yes: Yes = False,
-    or_snapshot: Annotated[bool, typer.Option("--or-snapshot", hidden=True)] = False,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
     as_json: AsJson = False,
@@ -349,7 +348,7 @@ def delete(
         sixfold clusters delete dev
     """
     with json_result(as_json, deleted=name), connect(dir, control) as client:
-        if not or_snapshot and name in snapshot_names(client):
+        if name in snapshot_names(client):
             raise CommandFailed(f"{name} is a snapshot: use `sixfold snapshots delete {name}`")
         confirm(
             f"The data and history of {name} will be lost. Its snapshots, clones and backup are kept.",

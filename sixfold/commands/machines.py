@@ -21,7 +21,7 @@ from operations.deployment.rolling_upgrade import mark_safe_to_stop
 from operations.errors import CommandFailed
 from proto import machines_pb2 as pb
 from sixfold.deployment.join import ensure_joined
-from sixfold.deployment.leave import machine_named, means_region, remove_machine
+from sixfold.deployment.leave import machine_named, remove_machine
 from sixfold.deployment.service import check_can_change, install_unit, parse_unit_name, remove_unit, unit_of
 from sixfold.deployment.take_over import take_over_control
 from sixfold.deployment.up_options import check_json_detaches
@@ -34,7 +34,6 @@ from sixfold.local.options import Api, CacheDir, Detach, Dns, MySql, Postgres, e
 from sixfold.local.systemd import UNITS
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes
 from sixfold.parsing.hosts import own_address, parse_address, parse_zone
-from sixfold.regions.steps import leave_region
 from volume.ids import MAIN_VOLUME
 from volume.quorum import one_copy_refusal
 
@@ -199,7 +198,6 @@ def remove(
     lost: Lost = False,
     temporary_nodes: TemporaryNodes = False,
     yes: Yes = False,
-    or_region: Annotated[bool, typer.Option("--or-region", hidden=True)] = False,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
@@ -216,13 +214,6 @@ def remove(
     own = None if control else folder.load().machine
     with json_result(as_json) as result, connect(dir, control) as client:
         found = client.status(cluster)
-        if or_region and means_region(name, own, found):
-            if lost or temporary_nodes:
-                raise CommandFailed(
-                    "--lost and --temporary-nodes apply only to machines: `sixfold machines` lists them"
-                )
-            result["removed"] = leave_region(client, cluster, name)
-            return
         result["removed"] = machine = machine_named(name, own, found)
         if lost:
             confirm(f"The copies on {machine} will be given up, and it cannot return with its data.", yes=yes)

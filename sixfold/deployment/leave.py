@@ -6,14 +6,12 @@ from typing import Final
 from cluster.states import MachineState
 from launcher.data_directory import DataDirectory, MachineSpec, Stage
 from operations.deployment.control_client import SLOW_S_MAX, ControlClient
-from operations.deployment.readiness import is_secondary
 from operations.errors import CommandFailed
 from operations.text import counted
 from proto import machines_pb2 as pb
 from proto.status_pb2 import ClusterStatus
 from sixfold.display.machine_status import replacement_advice
 from sixfold.display.output import console, on_interrupt, print_lines, print_progress
-from sixfold.display.region_status import own_cluster_option
 from sixfold.local.stop import stop
 from volume.errors import MachineRemoved, PeerUnavailable
 
@@ -39,18 +37,6 @@ def machine_named(name: str | None, own: MachineSpec | None, found: ClusterStatu
             return each.name
     problem = "specify the machine" if name is None else f"no machine is named {name!r}"
     raise CommandFailed(f"{problem}; choose one of {', '.join(each.name for each in found.machines)}")
-
-
-def means_region(name: str | None, own: MachineSpec | None, found: ClusterStatus) -> bool:
-    """Return whether the old command that removed both machines and regions means a region."""
-    if name is None and found.machines and is_secondary(found) and own:
-        raise CommandFailed(
-            f"specify what to remove: this machine (`sixfold machines remove {own.name}`), or this whole"
-            f" region (`sixfold regions remove {found.regions.own}{own_cluster_option(found.regions)}`)"
-        )
-    if name is None:
-        return own is None
-    return not found.machines or any(each.name == name for each in found.regions.members)
 
 
 def remove_machine(

@@ -21,8 +21,6 @@ TAKE_A_TARGET: Final = {
 }
 """These commands ignore the cluster, and act on the process or zone that they name."""
 
-_OLD_SPELLINGS: Final = ("kill", "pause", "resume", "start", "remove-reader")
-
 
 @dataclass(frozen=True, slots=True)
 class Commands:
@@ -73,9 +71,7 @@ class Commands:
 
     def _check(self, args: Sequence[str], cluster: str) -> None:
         """Refuse a clone's command that names another cluster's instance, such as `db1`."""
-        if cluster != FIRST_CLUSTER and (
-            has_target(args) or args[0] in _OLD_SPELLINGS or "--instance" in args
-        ):
+        if cluster != FIRST_CLUSTER and (has_target(args) or "--instance" in args):
             for name in args:
                 if re.fullmatch(r"(.+-)?db\d+", name) and not name.startswith(f"{cluster}-"):
                     self._check_instance(name, cluster)

@@ -125,7 +125,7 @@ class _ContainedCluster(Cluster):
                 raise CommandFailed(f"a container has ports for {len(CLONE_PORTS)} clones: delete one first")
             yield _ContainedCluster(self._container, name, CLONE_PORTS[writer])
         finally:
-            self.run("delete", name)
+            self.run("clusters", "delete", "--yes", name)
 
     def now(self) -> datetime:
         """Return the container's time, because Docker may run on another machine with another clock."""

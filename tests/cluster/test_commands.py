@@ -70,17 +70,17 @@ def test_set_changes_what_show_shows_and_the_old_spellings_keep_their_fields(clu
         2,
     )
     assert "--no-deletion-protection" in cluster.run("clusters", "delete", "orders").stderr
-    old = _json(cluster, "autoscale", "off", "--cluster", "orders")
-    assert {"cluster": "orders", "scaling": None, "added": []}.items() <= old.items()
+    off = _json(cluster, "clusters", "set", "orders", "--no-autoscaling")
+    assert {"cluster": "orders", "scaling": None, "added": []}.items() <= off.items()
 
 
-def test_only_a_new_spelling_on_a_terminal_asks(cluster: Cluster) -> None:
+def test_a_command_on_a_terminal_asks_unless_it_has_yes(cluster: Cluster) -> None:
     for name in ("asked", "unasked"):
         cluster.must("snapshots", "create", name)
     refused = _on_terminal(cluster, "n", "snapshots", "delete", "asked")
     assert (refused.returncode, "asked will be lost" in refused.stderr) == (1, True)
     assert _on_terminal(cluster, "y", "snapshots", "delete", "asked").returncode == 0
-    assert _on_terminal(cluster, "n", "delete", "unasked").returncode == 0
+    assert _on_terminal(cluster, "n", "snapshots", "delete", "--yes", "unasked").returncode == 0
     assert [each["name"] for each in _json(cluster, "snapshots")] == ["monday"]
 
 

@@ -5,9 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from sixfold.cli.aliases import ALIASES
 from sixfold.cli.tree import ENTRIES
-from sixfold.local.systemd import HEADER
 from tests.harness.command_lines import all_commands
 from tests.harness.docs_environment import described_variables, variables_in_code
 from tests.harness.docs_links import inline_code, link_exists, relative_links, shell_script, tracked_files
@@ -59,23 +57,6 @@ def test_commands_in_the_manual_exist_and_have_their_options() -> None:
                 known = {flag for it in commands[name].visible for flag in (*it.opts, *it.secondary_opts)}
                 used = re.findall(r" (--[\w-]+)", re.sub(r"'[^']*'|\"[^\"]*\"", "", arguments))
                 assert set(used) <= {*known, "--help"}, f"{_name(page)}: {text}"
-
-
-def test_docs_and_messages_use_no_old_spelling() -> None:
-    words = {each.old.split()[0] for each in ALIASES} - set(ENTRIES)
-    old = re.compile(
-        rf"sixfold(?: |\"\s+f?\" )(?:{'|'.join(words)})(?![\w-])"
-        rf"|`(?:{'|'.join(each for each in words if '-' in each)})[` ]"
-        rf"|command\(['\"](?:{'|'.join(words)})['\"]"
-        r"|endpoints --(?:add|remove|allow)|regions --max-lag|--stand-ins|--right\b"
-    )
-    found = [
-        f"{_name(file)}: {spelling}"
-        for file in tracked_files(":!tests", ":!bench", ":!CHANGELOG.md", ":!sixfold/cli/aliases.py")
-        # The first line of a systemd unit identifies the units of earlier releases.
-        for spelling in old.findall(file.read_text(errors="replace").replace(HEADER.strip(), ""))
-    ]
-    assert found == []
 
 
 def test_pages_that_source_files_name_exist() -> None:

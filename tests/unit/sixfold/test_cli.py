@@ -86,15 +86,9 @@ class Run:
         ["backups", "set"],
         ["up", "--json"],
         ["sql", "--json"],
-        ["autoscale", "of"],
-        ["autoscale", "off", "--max-readers", "2"],
-        ["window", "1 day", "dev"],
-        ["events", "--cluster"],
-        ["backup", "--keep", "1 day"],
-        ["backup", "off", "--keep-daily", "1"],
-        ["backup", "./here", "./there"],
-        ["token", "jane"],
-        ["token", "revoke", ""],
+        ["delete", "dev"],
+        ["backups", "enable", "./here", "./there"],
+        ["tokens", "revoke", ""],
         ["extensions", "postgis"],
     ],
     ids=" ".join,
@@ -194,10 +188,9 @@ def test_a_mistyped_verb_gets_a_suggestion(sixfold: Run) -> None:
     assert "Did you mean 'snapshots'" in sixfold("backups", "snapshot").err
 
 
-@pytest.mark.parametrize("words", [["backup"], ["backups", "enable"]], ids=" ".join)
 @pytest.mark.parametrize("word", ["list-snapshots", "OFF", "s3:bucket", "verify2", ""])
-def test_a_word_is_not_taken_for_a_path(sixfold: Run, words: list[str], word: str) -> None:
-    ran = sixfold(*words, word)
+def test_a_word_is_not_taken_for_a_path(sixfold: Run, word: str) -> None:
+    ran = sixfold("backups", "enable", word)
     assert (ran.status, "neither a URL nor an existing directory" in ran.err) == (1, True)
 
 
