@@ -6,15 +6,19 @@ does the binary data in a dump. Errors are InvalidRequest, and never quote the c
 
 import base64
 import codecs
+import json
 import os
 import re
 import ssl
 import zlib
 from collections.abc import Iterable, Iterator
 from functools import partial
+from importlib import import_module
 from itertools import chain
 from pathlib import Path
-from typing import IO, Any, Final
+from typing import IO, Final
+
+import filetype
 
 from volume.errors import InvalidRequest
 
@@ -22,24 +26,9 @@ CHUNK_BYTES: Final = 64 * 1024
 TEXT_BYTES_MAX: Final = 1024 * 1024
 
 _HEAD_BYTES: Final = 10
-_COMPRESSIONS: Final = {
-    "gzip": rb"\x1f\x8b\x08",
-    "xz": rb"\xfd7zXZ\x00",
-    "bzip2": rb"BZh[1-9]1AY&SY",
-}
-_UNREADABLE: Final = {
-    rb"\x28\xb5\x2f\xfd": "is compressed with zstd: decompress it with `zstd -dc`",
-    rb"\x04\x22\x4d\x18": "is compressed with lz4: decompress it with `lz4 -dc`",
-    rb"PK\x03\x04": "is a zip archive: extract the file with `unzip -p`",
-}
-_ENCODINGS: Final = {
-    "UTF-8": rb"\xef\xbb\xbf",
-    "UTF-32LE": rb"\xff\xfe\0\0",
-    "UTF-32BE": rb"\0\0\xfe\xff",
-    "UTF-16LE": rb"\xff\xfe|(?=[^\0]\0[^\0]\0)",
-    "UTF-16BE": rb"\xfe\xff|(?=\0[^\0]\0[^\0])",
-}
-"""Each pattern matches the BOM. UTF-16 without a BOM is detected by the zero bytes in its first two characters."""
+_COMPRESSIONS: Final = {"gz": ("gzip", "gzip"), "xz": ("xz", "lzma"), "bz2": ("bzip2", "bz2")}
+"""By file type: the format's program, and its module."""
+_UNPACKED_BY: Final = {"zst": "zstd -dc", "lz4": "lz4 -dc", "zip": "unzip -p"}
 
 
 class UserFile:
@@ -54,33 +43,34 @@ class UserFile:
 
     def __iter__(self) -> Iterator[bytes]:
         head, rest = _split_head(self._chunks)
-        if form := next((form for form, magic in _COMPRESSIONS.items() if re.match(magic, head)), ""):
-            head, rest = _split_head(self._decompressed(chain([head], rest), form))
-        for magic, advice in _UNREADABLE.items():
-            if re.match(magic, head):
-                raise InvalidRequest(f"{self.name} {advice}")
-        for encoding, bom in _ENCODINGS.items():
-            if found := re.match(bom, head):
-                head, self.converted_from = head[found.end() :], "" if encoding == "UTF-8" else encoding
-                break
-        content = chain([head], rest)
-        yield from self._converted(content) if self.converted_from else content
+        # Text, such as a password, may begin with "BZh", the whole signature of bzip2.
+        if (kind := filetype.guess_extension(head)) in _COMPRESSIONS and not re.match(
+            rb"BZh(?!.1AY&SY)", head
+        ):
+            head, rest = _split_head(self._decompressed(_Source(chain([head], rest)), *_COMPRESSIONS[kind]))
+        if program := _UNPACKED_BY.get(filetype.guess_extension(head)):
+            raise InvalidRequest(f"{self.name} is compressed: unpack it with `{program}`")
+        if (encoding := json.detect_encoding(head)).startswith("utf-8"):
+            yield from chain([head.removeprefix(codecs.BOM_UTF8)], rest)
+        else:
+            self.converted_from = encoding.upper()
+            yield from self._converted(chain([head], rest))
 
-    def _decompressed(self, chunks: Iterable[bytes], form: str) -> Iterator[bytes]:
-        """Decompress a file, which may hold several concatenated streams with zero bytes as padding."""
-        stream, damaged = _decompressor(form)
+    def _decompressed(self, source: "_Source", form: str, module: str) -> Iterator[bytes]:
         try:
-            for data in chunks:
-                while data := data.lstrip(b"\0") if stream.eof else data:
-                    stream = _decompressor(form)[0] if stream.eof else stream
-                    while not stream.eof and (part := stream.decompress(data, CHUNK_BYTES)):
-                        data = getattr(stream, "unconsumed_tail", b"")  # only zlib does not keep its input
-                        yield part
-                    data = stream.unused_data
-        except damaged:
-            raise InvalidRequest(f"the {form} data of {self.name} is damaged: copy the file again") from None
-        if not stream.eof:
-            raise InvalidRequest(f"the {form} data of {self.name} is cut off: copy the file again")
+            library = import_module(module)
+        except ImportError:
+            raise InvalidRequest(
+                f"this Python cannot read {form}: unpack the file with `{form} -dc`"
+            ) from None
+        try:
+            yield from chunks_of(library.open(source))
+        except EOFError:
+            raise InvalidRequest(f"the {form} data of {self.name} is cut off: copy the file again") from None
+        except (OSError, zlib.error, getattr(library, "LZMAError", OSError)):
+            source.is_exhausted = False
+        if not source.is_exhausted:  # lzma and bz2 ignore everything from a damaged later stream on
+            raise InvalidRequest(f"the {form} data of {self.name} is damaged: copy the file again")
 
     def _converted(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         try:
@@ -93,6 +83,20 @@ class UserFile:
             ) from None
 
 
+class _Source:
+    """Chunks as a file, which knows whether its reader has seen the end."""
+
+    def __init__(self, chunks: Iterable[bytes]) -> None:
+        self._chunks, self._left, self.is_exhausted = filter(None, chunks), b"", False
+
+    def read(self, size: int) -> bytes:
+        while len(self._left) < size and (chunk := next(self._chunks, b"")):
+            self._left += chunk
+        data, self._left = self._left[:size], self._left[size:]
+        self.is_exhausted = not data
+        return data
+
+
 def _split_head(chunks: Iterable[bytes]) -> tuple[bytes, Iterator[bytes]]:
     """Split off enough bytes to detect the format.
     A short line suffices, because its writer may be waiting for a response."""
@@ -101,24 +105,6 @@ def _split_head(chunks: Iterable[bytes]) -> tuple[bytes, Iterator[bytes]]:
         if len(head := head + chunk) >= _HEAD_BYTES or (head.endswith(b"\n") and b"\0" not in head):
             break
     return head, rest
-
-
-def _decompressor(form: str) -> tuple[Any, type[Exception]]:
-    """Return a decompressor, and its exception for corrupt data. Python may have been built without lzma or bz2."""
-    try:
-        if form == "xz":
-            import lzma
-
-            return lzma.LZMADecompressor(), lzma.LZMAError
-        if form == "bzip2":
-            import bz2
-
-            return bz2.BZ2Decompressor(), OSError
-    except ImportError:
-        raise InvalidRequest(
-            f"this Python cannot read {form}: decompress the file with `{form} -dc`"
-        ) from None
-    return zlib.decompressobj(16 + zlib.MAX_WBITS), zlib.error
 
 
 def chunks_of(file: IO[bytes]) -> Iterator[bytes]:

@@ -132,7 +132,7 @@ def test_a_table_of_mysql_84_stays_as_it_is() -> None:
 def test_a_script_in_utf_16_must_not_declare_another_encoding(declared) -> None:
     saved = gzip.compress((declared % "UTF8").encode("utf-16"))
     assert b"".join(decoded_script([saved])) == (declared % "UTF8").encode()
-    with pytest.raises(CommandFailed, match="UTF-16LE, but declares the encoding latin1"):
+    with pytest.raises(CommandFailed, match="UTF-16, but declares the encoding latin1"):
         next(decoded_script([(declared % "latin1").encode("utf-16")]))
 
 
