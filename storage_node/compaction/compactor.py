@@ -1,7 +1,7 @@
 """Schedules the compaction of the node's layers, segment by segment, at a lower priority than commits and reads.
 
-Compaction sleeps after each millisecond of work, for as long as policy.py says. It pauses while an instance opens a
-volume, because clients wait for that, and opening a volume reads thousands of pages at once.
+Compaction sleeps after each millisecond of work, for as long as policy.py says. It is slowest while an instance opens a
+volume, because clients wait for that, but it always keeps the share that its bounds need.
 
 Volumes with a writer have priority: the others get an image only while those need none. Compression (compressor.py) has
 the lowest priority, and is throttled in the same way.
@@ -153,7 +153,7 @@ class Compactor:
         self._host.lacks_room = self._reserve.state is ReserveState.FULL
 
     def on_opening(self) -> None:
-        """Pause compaction, because an instance is opening a volume that has segments here."""
+        """Slow compaction down, because an instance is opening a volume that has segments here."""
         self._opening_until_s = self._clock.monotonic() + _OPENING_S
 
     async def run(self) -> None:
@@ -411,9 +411,13 @@ class Compactor:
         pages_read = self._host.pages_read - self._pages_read
         self._pages_read += pages_read
         sleep_s = policy.sleep_after(
-            self._worked_s, self._share(), log_came=self._gives_way_to_log, pages_read=pages_read
+            self._worked_s,
+            self._share(),
+            log_came=self._gives_way_to_log,
+            pages_read=pages_read,
+            is_opening=self._clock.monotonic() < self._opening_until_s,
         )
-        await asyncio.sleep(max(sleep_s, self._opening_until_s - self._clock.monotonic()))
+        await asyncio.sleep(sleep_s)
         self._begin_slice()
 
     def _survey(self) -> None:

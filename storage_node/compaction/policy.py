@@ -55,7 +55,7 @@ PAUSE_S: Final = 0.03
 """The sleep after a slice while pages are read: compaction uses a thirtieth of a core. Six nodes may share one machine."""
 
 _COMMIT_PAUSE_S: Final = 0.15
-"""The sleep while only log arrives. A commit waits for four nodes, so a slice on any of them delays it."""
+"""The sleep while only log arrives, or a writer starts. A commit waits for four nodes, so a slice on any of them delays it."""
 
 _READS_FACTOR: Final = 50
 _QUIET_FACTOR: Final = 9
@@ -93,11 +93,18 @@ def excess_deltas(urgency: float) -> int:
     return round(max(0.0, urgency - 1) * EXCESS_MAX)
 
 
-def sleep_after(worked_s: float, share: float, *, log_came: bool, pages_read: int) -> float:
-    """Return how long compaction sleeps after working for `worked_s`, given what the node has served meanwhile."""
+def sleep_after(
+    worked_s: float, share: float, *, log_came: bool, pages_read: int, is_opening: bool = False
+) -> float:
+    """Return how long compaction sleeps after working for `worked_s`, given what the node has served meanwhile.
+
+    `is_opening`: a writer is starting on some volume of the node.
+    """
     slices = min(max(1.0, worked_s / SLICE_S), _SLICES_MAX)
     if pages_read > _MANY_PAGES:
         sleep_s, share = max(PAUSE_S, _READS_FACTOR * worked_s), min(share, 0.5)
+    elif is_opening:
+        sleep_s = slices * _COMMIT_PAUSE_S
     elif pages_read or log_came:
         sleep_s = slices * (PAUSE_S if pages_read else _COMMIT_PAUSE_S)
     else:
