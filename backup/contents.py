@@ -3,11 +3,12 @@
     index/NUMBER                   the index; the highest number is current
     log/SPAN/LSN                   a log chunk: the log of all groups above this LSN (chunks.py)
     joined/SPAN-END/LSN            a log chunk that was merged from many small ones (merging.py)
+    complete/SPAN                  the time up to which the span's log has every commit; it is overwritten
     bases/GENERATION/VOLUME-LSN-*  a base backup: the list of layers that hold the volume as of one commit
     layers/GENERATION/IDENTITY.N   a part of a layer file; base backups share layers
 
-An object is written after everything that it refers to, and only if its name is free. So of two uploaders one
-wins, and the other continues from there.
+An object is written after everything that it refers to, and the others only if their name is free. So of two
+uploaders one wins, and the other continues from there.
 """
 
 from bisect import bisect_right
@@ -148,6 +149,10 @@ class Span:
     def folder(self) -> str:
         return f"log/{self.number}"
 
+    @property
+    def completion_name(self) -> str:
+        return f"complete/{self.number}"
+
     def joined_from(self, lsn: Lsn, count: int = 1) -> tuple[tuple[Lsn, Lsn], ...]:
         """Return the first merged ranges that have log above the LSN."""
         at = bisect_right(self.joined, lsn, key=itemgetter(1))
@@ -161,6 +166,14 @@ class Span:
             if low == after:
                 return self.joined_name(after, up_to)
         return f"{self.folder}/{after:016x}"
+
+
+@dataclass(frozen=True, slots=True)
+class Completion:
+    """The statement that the commit at `lsn` was still the cluster's last one at `time_us`."""
+
+    lsn: Lsn
+    time_us: int
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ from backup.contents import (
     Span,
 )
 from backup.store import BackupStore
-from runtime.time_search import stamp_at
+from runtime.time_search import stamp_at, utc_text
 from volume.commit_stamps import JUMP_US, Neighbors, period_of, wall_us
 from volume.errors import ArchiveDamaged, InvalidRequest, NotRestorable
 from volume.ids import Epoch, GroupId, Lsn
@@ -54,10 +54,7 @@ class RestorePlan:
     base: BaseBackup
     chunks: tuple[LogChunk, ...] = ()
     is_end: bool = False
-    """The backup has no later commit.
-
-    If a later time was requested, the cluster may have had more by then.
-    """
+    """The backup has no later commit."""
 
     @property
     def groups(self) -> list[GroupId]:
@@ -115,13 +112,38 @@ async def plan_restore(
     chunks = [chunk async for chunk in chunks_from(archive, span, base.mark.lsn, until_us)]
     is_last = not chunks or chunks[-1].head.end.time_us <= until_us
     mark = await _last_commit(archive, base.mark, chunks, until_us)
-    ends_in_gap = is_last and not span.whole and span != index.spans[-1]
-    if ends_in_gap and time_us not in (None, wall_us(mark.time_us)):
-        last = _text(wall_us(mark.time_us)).replace(" UTC", f".{wall_us(mark.time_us) % 10**6:06} UTC")
-        raise NotRestorable(f"the backup at {archive.url} has a gap after '{last}'; that time is restorable")
+    if time_us is not None and is_last and not span.whole:
+        await _check_complete(archive, index, span, mark, time_us)
     needed = tuple(each for each in chunks if each.head.after < mark.lsn)
     is_end = is_last and (time_us is None or span == index.spans[-1])
     return RestorePlan(mark, span.properties, base, needed, is_end)
+
+
+async def _check_complete(
+    archive: BackupStore, index: BackupIndex, span: Span, last: LogPosition, time_us: int
+) -> None:
+    """Raise NotRestorable unless the span's last commit is known to have been the cluster's last at that time."""
+    known, until_us = await archive.completion(span), wall_us(last.time_us)
+    if known and known.lsn == last.lsn:
+        until_us = max(until_us, known.time_us)
+    if time_us <= until_us:
+        return
+    until = f"'{utc_text(until_us)}'; that time is restorable"
+    if span != index.spans[-1]:
+        raise NotRestorable(
+            f"the backup at {archive.url} has a gap after {until}, and {_next_time(index, time_us)}"
+        )
+    raise NotRestorable(
+        f"the backup at {archive.url} is complete only up to {until}. If its cluster still runs, later times"
+        " become restorable within a minute"
+    )
+
+
+def _next_time(index: BackupIndex, time_us: int) -> str:
+    later = [earliest_us(span) for span in index.spans if span.bases and earliest_us(span) > time_us]
+    return (
+        f"the next restorable time is {_text(later[0] + 999999)}" if later else "no later time is restorable"
+    )
 
 
 def earliest_us(span: Span) -> int:
@@ -145,11 +167,9 @@ async def _locate(archive: BackupStore, index: BackupIndex, time_us: int, now_us
                 if period_of(stamp) and stamp > span.start.time_us:
                     return span, stamp
         until_us = min(now_us, span.since_us)
-    later = [earliest_us(span) for span in index.spans if span.bases and earliest_us(span) > time_us]
-    advice = (
-        f"the next restorable time is {_text(later[0] + 999999)}" if later else "it ends before that time"
+    raise NotRestorable(
+        f"the backup at {archive.url} does not cover {_text(time_us)}; {_next_time(index, time_us)}"
     )
-    raise NotRestorable(f"the backup at {archive.url} does not cover {_text(time_us)}; {advice}")
 
 
 async def _stamp_in(archive: BackupStore, span: Span, time_us: int, until_us: int) -> int:

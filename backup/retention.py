@@ -20,6 +20,7 @@ _DENSE_STEPS: Final = 6
 """All base backups of this many steps are kept, because one close to the target time makes a restore fast."""
 
 _OF_BASE: Final = re.compile(r"bases/(\d+)/\d+-[0-9a-f-]+|layers/(\d+)/[a-z]+-[0-9a-f-]+\.\d+")
+_COMPLETION: Final = re.compile(r"complete/(\d+)")
 _CHUNK: Final = re.compile(r"(?:log/(\d+)|joined/(\d+)-[0-9a-f]+)/([0-9a-f]{16})")
 
 
@@ -89,6 +90,8 @@ def is_obsolete(index: BackupIndex, name: str) -> bool:
     """
     if found := _OF_BASE.fullmatch(name):
         return int(found[1] or found[2]) < index.generation
+    if (found := _COMPLETION.fullmatch(name)) and index.spans:
+        return int(found[1]) < index.spans[0].number
     if not (found := _CHUNK.fullmatch(name)) or not index.spans:
         return False
     number, after = int(found[1] or found[2]), Lsn(int(found[3], 16))

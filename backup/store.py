@@ -19,6 +19,7 @@ from backup.contents import (
     BackupLayer,
     BaseBackup,
     BaseBackupEntry,
+    Completion,
     Span,
     index_name,
 )
@@ -152,6 +153,12 @@ class BackupStore:
 
     async def base(self, entry: BaseBackupEntry) -> BaseBackup:
         return unwrap(BaseBackup, await self._needed(entry.name), f"{self.url}/{entry.name}")
+
+    async def completion(self, span: Span) -> Completion | None:
+        """Read until when the span is complete. Without that record, it is known to be up to its last commit."""
+        with suppress(ObjectMissing, ArchiveDamaged):
+            return unwrap(Completion, await self.objects.get(span.completion_name), span.completion_name)
+        return None
 
     async def small_chunks(self, span: Span, lsn: Lsn) -> AsyncGenerator[dict[Lsn, int], None]:
         """List the span's log chunks that are not merged ones, from this LSN on: their sizes by their starts."""

@@ -54,9 +54,9 @@ async def stamp_at(neighbors_of: NeighborsOf, newest: int, time_us: int, until_u
         (doubted if is_doubted else trusted).append(before)
     if len(trusted) == 1 or not (trusted or doubted):
         return max(trusted, default=0)
-    choices = " or ".join(f"'{_text(wall_us(each))}'" for each in (trusted or doubted)[:3])
+    choices = " or ".join(f"'{utc_text(wall_us(each))}'" for each in (trusted or doubted)[:3])
     raise InvalidRequest(
-        f"the state at {_text(time_us)} is uncertain, because the clock was wrong around that time."
+        f"the state at {utc_text(time_us)} is uncertain, because the clock was wrong around that time."
         f" Choose another time, or the exact time of the last commit that is dated before it: {choices}"
     )
 
@@ -73,5 +73,5 @@ async def _periods(neighbors_of: NeighborsOf, newest: int) -> tuple[list[int], l
     return periods, steps
 
 
-def _text(time_us: int) -> str:
+def utc_text(time_us: int) -> str:
     return f"{datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=time_us):%Y-%m-%d %H:%M:%S.%f} UTC"

@@ -22,7 +22,13 @@ from control_plane.probes.deployment_clock import DeploymentClock
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state.event_log import with_warning
 from control_plane.state.models.core import Backup
-from control_plane.state.volumes.backups import BackupSchedule, backup_of, check_location, put_backup
+from control_plane.state.volumes.backups import (
+    LAST_LOG_S,
+    BackupSchedule,
+    backup_of,
+    check_location,
+    put_backup,
+)
 from control_plane.volumes.restore_points import RestorePointFinder
 from runtime.clock import Clock
 from runtime.logs import get_logger
@@ -40,7 +46,6 @@ T = TypeVar("T")
 
 _CLAIM_S: Final = 20.0
 _TAKEOVER_S: Final = 90.0
-_LAST_LOG_S: Final = 5.0
 _DEFAULT_SCHEDULE: Final = BackupSchedule()
 
 
@@ -190,25 +195,33 @@ class BackupController:
                 await self._sync_uploaders()
                 events.info("backup.off", cluster=cluster, url=old.url)
 
+    async def upload_all(self, cluster: str, timeout_s: float, *, is_restorable: bool) -> None:
+        """Upload every acknowledged commit. `is_restorable` also waits for a first base backup. Raises VolumeError."""
+        if cluster in self.unopened:
+            raise StoreUnavailable(self.unopened[cluster])
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self.with_uploader(
+                    cluster, lambda it: it.complete() if is_restorable else it.catch_up(exactly=True)
+                )
+        except TimeoutError:
+            raise VolumeBusy(f"the upload took longer than {timeout_s:.0f} s") from None
+
     async def write_last_log(self, cluster: str | None = None) -> list[str]:
         """Try for a few seconds to upload all acknowledged log, of one cluster or of all. Returns a warning for each
         failure."""
         warnings = []
 
-        async def write(name: str, uploader: Uploader) -> None:
+        async def write(name: str) -> None:
             try:
-                async with asyncio.timeout(_LAST_LOG_S):
-                    await uploader.catch_up(exactly=True)
-            except (TimeoutError, VolumeError) as error:
-                why = str(error) or f"their upload took longer than {_LAST_LOG_S:.0f} s"
-                message = f"the backup of {name} may lack the last commits until it runs again: {why}"
+                await self.upload_all(name, LAST_LOG_S, is_restorable=False)
+            except VolumeError as error:
+                message = f"the backup of {name} may lack the last commits until it runs again: {error}"
                 with ErrorLog("warnings.not_stored", VolumeError):
                     await self._metadata.change(with_warning, name, self.context.clock.now(), message)
                 warnings.append(message)
 
-        await asyncio.gather(
-            *(write(name, each) for name, each in self.uploaders.items() if cluster in (None, name))
-        )
+        await asyncio.gather(*(write(name) for name in self.uploaders if cluster in (None, name)))
         return warnings
 
     def floor(self, volume: VolumeId) -> Lsn:

@@ -10,7 +10,8 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from backup.chunks import LogChunk, decode_chunk
-from backup.contents import BackupIndex, ClusterProperties, LogPosition, Span
+from backup.contents import BackupIndex, ClusterProperties, Completion, LogPosition, Span
+from backup.envelope import wrap
 from backup.restore_plan import chunks_from
 from backup.store import BackupStore
 from control_plane.backup.log_fetching import fetch_chunk, is_collected, known_end
@@ -160,6 +161,12 @@ class LogChain:
             await self._warn_of_gap()
         return False
 
+    async def record_completion(self, time_s: float) -> None:
+        """Store that the log has every commit up to this time, at which an exact step has started."""
+        if (end := self.end) and not await self._is_superseded(end):
+            record = wrap(Completion(end.commit.lsn, int(1e6 * time_s)))
+            await self._archive.objects.put(self.index.spans[-1].completion_name, record, replace=True)
+
     async def _warn_of_gap(self) -> None:
         cluster, context = self._backup.cluster, self._context
         message = (
@@ -224,8 +231,7 @@ class LogChain:
 
     async def _finish_span(self, span: Span, end: ChainEnd, until_s: float, following: VolumeId) -> None:
         """After a backtrack, complete the old volume's log, and start a new span at the fork's origin."""
-        clock, since_us = self._context.clock, round(1e6 * until_s)
-        await clock.sleep(min(max(until_s - clock.now(), 0), 1))  # the time was rounded up
+        since_us = round(1e6 * until_s)
         await self._write(span, end, *await self._target(span, end, exactly=True))
         start = await self._context.marks.origin(following, since_us)
         await self._start_span(span, following, since_us, start, whole=True)

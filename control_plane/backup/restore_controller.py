@@ -15,7 +15,7 @@ from backup.contents import BackupIndex
 from backup.locks import RENEW_S, acquire, release
 from backup.restore_plan import RestorePlan, plan_restore, plan_snapshot_restore
 from backup.store import BackupStore
-from cluster.volume_names import is_creating, restoring
+from cluster.volume_names import restoring
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.fan_out import gather_responses
 from control_plane.probes.node_poller import NodePoller
@@ -108,12 +108,7 @@ class RestoreController:
         index = await self._lock_backup(archive, holder)
         if spec.snapshot:
             return await plan_snapshot_restore(archive, index, spec.snapshot)
-        restore_plan = await plan_restore(archive, index, spec.time_us, round(1e6 * self._clock.now()))
-        if restore_plan.is_end and is_creating(spec.name):  # a clone must have every commit up to its time
-            raise NotRestorable(
-                f"the backup at {archive.url} ends before that time; `sixfold status` shows how far it is behind"
-            )
-        return restore_plan
+        return await plan_restore(archive, index, spec.time_us, round(1e6 * self._clock.now()))
 
     async def _lock_backup(self, archive: BackupStore, holder: str) -> BackupIndex:
         index = await acquire(archive, holder, self._clock.now())

@@ -19,12 +19,17 @@ from control_plane.state.models.core import Backup
 from control_plane.state.volumes.backups import record_backed_up, volumes_to_back_up
 from runtime.logs import get_logger
 from runtime.loops import Signal, run_loop
-from volume.errors import LsnCollected, VolumeBusy, VolumeError
+from volume.commit_stamps import wall_us
+from volume.errors import LsnCollected, QuorumLost, VolumeBusy, VolumeError
 from volume.ids import LSN_ZERO, Lsn, VolumeId
 
 events = get_logger("control.backup")
 
 _STEPS_MAX: Final = 8
+
+_IDLE_SHARE: Final = 0.25
+_COMPLETION_S_MAX: Final = 50.0
+"""An idle cluster's backup records that it is still complete after this share of the idle time, and at least this often."""
 
 
 class Uploader:
@@ -47,6 +52,7 @@ class Uploader:
         self._taking_base = asyncio.Lock()
         self._round_ended = Signal()
         self._round_bytes = 0
+        self._recorded_s = 0.0
         self._last_base_s = context.clock.monotonic()
         self._base_at: tuple[VolumeId, Lsn] | None = None
         self._found_bytes: int | None = None
@@ -87,17 +93,42 @@ class Uploader:
             await run_loop(self._upload_log, self._context.pace.round_s)
 
     async def _upload_log(self) -> None:
-        await self.attempt("log", self.catch_up)
+        await self.attempt("log", self._keep_current)
         self._round_ended.set()
 
+    async def _keep_current(self) -> None:
+        await self.catch_up()
+        if self._round_bytes or self.log.end is None:
+            return
+        now_s = self._context.clock.now()
+        idle_s = now_s - wall_us(self.log.end.commit.time_us) / 1e6
+        if abs(now_s - self._recorded_s) >= min(_IDLE_SHARE * idle_s, _COMPLETION_S_MAX):
+            with suppress(QuorumLost, VolumeBusy):  # the end of the log is not known now
+                await self.catch_up(exactly=True)
+
+    async def complete(self) -> None:
+        """Return once every commit that is acknowledged now can be restored."""
+        await self.catch_up(exactly=True)
+        if not self.index.spans[-1].bases:
+            async with self._taking_base:
+                await self._take_due_base_backups()
+        if not self.index.spans[-1].bases:
+            raise VolumeBusy(f"the first base backup of {self.backup.cluster} is not complete")
+
     async def catch_up(self, *, exactly: bool = False) -> None:
-        """Write the log that is durable now. If there is none, the object store gets no request."""
+        """Write the log that is known to be durable. If there is none, the object store gets no request.
+
+        `exactly` writes every acknowledged commit, and records that the backup is complete up to now.
+        """
         async with self._writing:
             before = self.log.written_bytes
             for _ in range(_STEPS_MAX):
                 began_s = self._context.clock.now()
                 if await self.log.advance(exactly=exactly):
                     self.current_at_s, self._round_bytes = began_s, self.log.written_bytes - before
+                    if exactly:
+                        await self.log.record_completion(began_s)
+                        self._recorded_s = began_s
                     return
             raise VolumeBusy(f"another control plane is also writing to {self.archive.url}")
 

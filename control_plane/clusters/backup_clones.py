@@ -22,7 +22,7 @@ from control_plane.state import rules
 from control_plane.state.clusters.networks import inherit_networks
 from control_plane.state.models.core import RestoreSpec, RestoreState
 from control_plane.state.state import Rule, State
-from control_plane.state.volumes.backups import backup_of
+from control_plane.state.volumes.backups import LAST_LOG_S, backup_of
 from runtime.loops import NO_DEADLINE_S, poll_until
 from volume.errors import InvalidRequest, LsnCollected, NotRestorable, VolumeError
 
@@ -66,6 +66,8 @@ class BackupClones:
         state, action = await self._metadata.state(), f"cannot copy {source}"
         self._check(state, source, time_us)
         access = self._backups.restore_access(source)
+        with suppress(VolumeError):  # the restore then refuses a time that the backup does not reach
+            await self._backups.upload_all(source, LAST_LOG_S, is_restorable=False)
         finish = partial(_as_clone, name, source, state.record(source).number, start.finish)
         async with self._clusters.creating(name, action) as fork:
             await self._restores.begin(access, RestoreSpec(fork, access.url, time_us))

@@ -14,6 +14,9 @@ from volume.errors import InvalidRequest
 from volume.ids import VolumeId
 from volume.limits import MIB
 
+LAST_LOG_S: Final = 5.0
+"""How long clients may wait for the upload of a volume's last commits."""
+
 _BURST_RATIO: Final = 256
 """A burst has ended when the log since the last base backup is this many times that of the last round."""
 
