@@ -37,6 +37,7 @@ from control_plane.state.state import State
 from control_plane.status.api_settings import settings_without_effect
 from control_plane.status.cluster_status import StatusSources, add_segments, budget_message, describe
 from control_plane.status.machine_status import add_machines, add_metadata, add_rotation
+from control_plane.status.way_back import add_way_back
 from control_plane.upgrades.rpc import UpgradeHandlers
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.layouts import volume_message
@@ -245,6 +246,7 @@ class ControlServer:
         status.copies = state.copies
         self._add_api_warnings(status, state, cluster)
         status.clock.CopyFrom(clock_status(self._poller.deployment_clock))
+        add_way_back(status, state, cluster, self._poller.deployment_clock.now())
         status.faults.extend(map(fault_message, state.spec(cluster).faults))
         status.history_budget.CopyFrom(budget_message(state.history_budget))
         status.accepts_plain = is_open_to_all(state, self._own.address)

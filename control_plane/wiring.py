@@ -275,6 +275,7 @@ class Components:
             configured=self._cluster_properties,
         )
         self._volumes.windows.backed_up_to = backups.floor
+        self._clusters.departures.upload = backups.upload_all
         handlers = BackupHandlers(backups, self._clusters.pending_term_of)
         self.handlers |= BACKUP.handlers_of(handlers)
         self.registry.register(handlers)

@@ -92,17 +92,23 @@ class VolumeControl:
         volume = await CONTROL.ask(self.transport, self._address, request, control_pb2.Volume, timeout_s)
         if not volume.layout_version or volume.layout_version != groups.version:
             groups = self._known = _groups_of(volume)
-        return VolumeLayout(
-            VolumeId(volume.volume),
-            volume.name,
-            Epoch(volume.epoch),
-            volume.segment_size // PAGE_SIZE_BYTES,
-            groups.members,
-            volume.lease_left_ms / 1000,
-            volume.first_opened_us,
-            volume.clock_s,
-            groups.ancestors,
-        )
+        return layout_of(volume, groups)
+
+
+def layout_of(volume: control_pb2.Volume, known: _Groups | None = None) -> VolumeLayout:
+    """`known` has the groups if the message leaves them out."""
+    groups = known or _groups_of(volume)
+    return VolumeLayout(
+        VolumeId(volume.volume),
+        volume.name,
+        Epoch(volume.epoch),
+        volume.segment_size // PAGE_SIZE_BYTES,
+        groups.members,
+        volume.lease_left_ms / 1000,
+        volume.first_opened_us,
+        volume.clock_s,
+        groups.ancestors,
+    )
 
 
 def _groups_of(volume: control_pb2.Volume) -> _Groups:

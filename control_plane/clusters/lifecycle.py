@@ -16,9 +16,9 @@ from cluster.engine import EngineName
 from cluster.phase import Phase
 from control_plane.clusters.capacity_rules import why_no_gateway, with_gateway_for_tokens
 from control_plane.clusters.deletion_rules import begin_deletion
+from control_plane.clusters.departures import Departures
 from control_plane.failover.controller import FailoverController
 from control_plane.failover.multi_writer_controller import MultiWriterController
-from control_plane.failover.rules import Promote
 from control_plane.machines.operations import WITH_WRITER, ClusterStartOptions, start_cluster
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
@@ -30,9 +30,10 @@ from control_plane.state.clusters.networks import inherit_networks
 from control_plane.state.models.core import WriterTerm
 from control_plane.state.rules import check_name_unused, rename
 from control_plane.state.state import Rule, State, unchanged
-from control_plane.state.volumes.backups import needed_by_backups
+from control_plane.state.volumes.backups import backup_of, needed_by_backups
 from control_plane.state.volumes.fork_points import ANY_LSN, Bound, RestorePoint
 from control_plane.state.volumes.retention import is_pending
+from control_plane.state.volumes.ways_back import delete_up_to, record_departure
 from control_plane.volumes.forks import Forks, format_restore_point
 from control_plane.volumes.restore_rules import assign_name
 from runtime.clock import LONG_IDLE_TICK_S, Clock, until_tick
@@ -63,6 +64,7 @@ class Clusters:
         clock: Clock,
     ) -> None:
         self.forks: Final = forks
+        self.departures: Final = Departures(metadata, forks.volumes)
         self.routing_table: Final = RoutingTable(metadata, lambda: machines.default_port)
         self.awake: Callable[[str, str], AbstractAsyncContextManager[None]] = lambda *_: nullcontext()
         """Resumes the cluster for a named caller, and prevents auto-pause within the block (control_plane/capacity/pause_controller.py)."""
@@ -246,8 +248,11 @@ class Clusters:
             await start_cluster(self._metadata, self._machines, name, volume_names.restoring(name), start)
         self.wake()
 
-    async def delete(self, name: str) -> None:
-        """Remove the cluster's instances and delete its volumes, or delete a snapshot. Safe to retry."""
+    async def delete(self, name: str, *, accepts_loss: bool = False) -> None:
+        """Remove the cluster's instances and delete its volumes, or delete a snapshot. Safe to retry.
+
+        `accepts_loss` also deletes a cluster whose backup cannot get its last commits.
+        """
         for restoring in volume_names.restoring_any(name):
             if (await self._metadata.state()).has_volume(restoring):
                 await self._metadata.change(rules.delete_volume, restoring)
@@ -255,17 +260,37 @@ class Clusters:
         if name == "" or name in (await self._metadata.state()).volume_names(MAIN_VOLUME):
             raise InvalidRequest("cannot delete main; stop it with `sixfold down`")
         async with self.lock(name):
-            await self.delete_locked(name)
+            await self.delete_locked(name, accepts_loss=accepts_loss)
 
-    async def delete_locked(self, name: str) -> None:
+    async def delete_locked(self, name: str, *, accepts_loss: bool = False) -> None:
         """Like `delete`, for a caller that holds the cluster's lock."""
         if not (await self._metadata.state()).has_volume(name):
             raise InvalidRequest(f"no cluster or snapshot is named {name!r}; `sixfold clusters` lists them")
         await self._refuse_if_being_copied(name)
+        await self._complete_backup(name, accepts_loss=accepts_loss)
         # From here on the cluster gets no failover controller, which would replace each removed instance.
         await self._metadata.change(lambda state: begin_deletion(state, name))
         await self.stop_controller(name)
         await self._delete(name)
+
+    async def _complete_backup(self, name: str, *, accepts_loss: bool) -> None:
+        """If the cluster has a backup, begin the deletion when that has its last commit. Raises InvalidRequest."""
+        state = await self._metadata.state()
+        backup = backup_of(state, name)
+        if not (backup and backup.on and state.volume(name).epoch) or state.phase(name) is Phase.DELETING:
+            return
+        begin_deletion(state, name)  # a refusal must not cost the clients their sessions
+        try:
+            async with self.departures.leaving(name, is_deletion=True) as departure:
+                await self._metadata.change(
+                    lambda now: begin_deletion(record_departure(now, departure), name)
+                )
+        except VolumeError as error:
+            if not accepts_loss:
+                raise InvalidRequest(
+                    f"cannot delete {name}: its backup may lack the last commits, because {error}. Try again"
+                    f" when the backup works, or give them up with `sixfold clusters delete {name} --accept-loss`"
+                ) from error
 
     async def _refuse_if_being_copied(self, name: str) -> None:
         """Raise InvalidRequest while a fork still needs the volume.
@@ -290,51 +315,50 @@ class Clusters:
         self.routing_table.note_change()
         events.info("cluster.deleted", cluster=name, instances=" ".join(instances))
 
-    async def backtrack(self, name: str, time_us: int) -> tuple[RestorePoint, WriterTerm, int]:
-        """Switch the cluster to a fork of its volume as of that time.
-
-        Returns the restore point, the new writer term, and the Unix time at which the cluster left the old
-        volume.
-        """
-        controller = self._controller_of(name)
-        history = (await self._metadata.state()).writer_terms(name)
-        if not history:
-            raise InvalidRequest(f"cannot backtrack {name}: it has never had a writer")
-        if time_us > 1e6 * self._clock.now():
-            raise InvalidRequest(f"cannot backtrack {name}: that time is in the future")
-        if isinstance(controller, MultiWriterController):
-            return await controller.backtrack(Bound(ANY_LSN, time_us))
-        return await self.replace_volume(name, name, Bound(ANY_LSN, time_us), "backtrack")
+    async def backtrack(self, name: str, time_us: int) -> tuple[RestorePoint, WriterTerm]:
+        """Switch the cluster to a fork of its volume as of that time. Returns the restore point and the new writer term."""
+        async with self.lock(name):
+            controller, bound = self._controller_of(name), Bound(ANY_LSN, time_us)
+            if not (await self._metadata.state()).writer_terms(name):
+                raise InvalidRequest(f"cannot backtrack {name}: it has never had a writer")
+            if time_us > 1e6 * self._clock.now():
+                raise InvalidRequest(f"cannot backtrack {name}: that time is in the future")
+            if isinstance(controller, MultiWriterController):
+                return await controller.backtrack(bound, self.departures.leaving(name))
+            return await self.replace_volume(name, name, bound, "backtrack")
 
     async def replace_volume(
         self, name: str, source: str, bound: Bound | None, action: str, finish: Rule = unchanged
-    ) -> tuple[RestorePoint, WriterTerm, int]:
-        """Switch the cluster to a fork of `source`, and start a new writer term. Returns the same as `backtrack`.
+    ) -> tuple[RestorePoint, WriterTerm]:
+        """Switch the cluster to a fork of `source`, and start a new writer term. The caller must hold the cluster's lock.
 
         `finish` is applied in the transaction that replaces the volume.
         """
-        # Earlier volumes are named by the second in which the cluster left them.
-        retired = (await self._metadata.state()).retired_volumes()
-        left_s = max((each.until_s for each in retired if each.cluster == name), default=0)
-        await self._clock.sleep(min(max(left_s + 0.01 - self._clock.now(), 0), 1.01))
-        controller, until_s = self.failover_of(name), math.ceil(self._clock.now())
-        old_name, fork = volume_names.retired(name, until_s), volume_names.creating(name, str(until_s))
+        controller, fork = self.failover_of(name), volume_names.creating(name, f"{self._clock.now():.0f}")
         restore_point = await self._fork(source, fork, bound)
+        landed = format_restore_point(restore_point)
+
+        def switch(state: State, until_s: float) -> State:
+            state = rules.replace_volume(state, name, fork, volume_names.retired(name, until_s), until_s)
+            last = state.writer_terms(name)[0]
+            term = WriterTerm(last.term + 1, last.writer, f"{action} to {landed}", until_s, planned=True)
+            return rules.promote(finish(state), name, term)
+
         try:
-            await self._metadata.change(
-                lambda now: finish(rules.replace_volume(now, name, fork, old_name, until_s))
-            )
+            switch(await self._metadata.state(), math.inf)  # a refusal must not end the sessions
+            async with self.departures.leaving(name) as departure:
+                state = await self._metadata.change(
+                    lambda now: switch(record_departure(now, departure), departure.until_s)
+                )
         except VolumeError:
             await self._metadata.change(rules.delete_volume, fork)
             raise
-        landed = format_restore_point(restore_point)
-        history = (await self._metadata.state()).writer_terms(name)
-        writer_term = await controller.promote(
-            Promote(history[0].writer, f"{action} to {landed}", planned=True), history
-        )
         controller.wake()
-        events.info("cluster.backtracked", cluster=name, source=source, to=landed, old_volume=old_name)
-        return restore_point, writer_term, until_s
+        old_name = state.earlier_volumes(name)[-1:]
+        events.info(
+            "cluster.backtracked", cluster=name, source=source, to=landed, old_volume="".join(old_name)
+        )
+        return restore_point, state.writer_terms(name)[0]
 
     async def delete_unfinished(self) -> None:
         """Delete the forks of clones, snapshots and backtracks that were interrupted when a control plane stopped."""
@@ -347,11 +371,12 @@ class Clusters:
         needed = needed_by_backups(await self._metadata.state())
         for past in (await self._metadata.state()).retired_volumes():
             try:
-                volume = (await self._metadata.state()).volume(past.volume)
+                record = (await self._metadata.state()).record(past.volume)
+                volume = record.volume
                 history = self._poller.deployment_clock.history()
                 kept_s = volume.window_s + history.skipped_s(volume.window_s)
                 if past.until_s + kept_s < history.now_s and volume.id not in needed:
-                    await self._metadata.change(rules.delete_volume, volume.name)
+                    await self._metadata.change(delete_up_to, volume.id)
             except VolumeError as error:
                 events.info("volume.stays", volume=past.volume, reason=str(error))
 

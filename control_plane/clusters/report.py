@@ -25,6 +25,7 @@ from control_plane.state.volumes.irregular_groups import Reports
 from control_plane.state.volumes.retention import forkable_from, time_of
 from control_plane.status.cluster_status import actual_window_message
 from control_plane.status.upgrade_status import upgrade_status
+from control_plane.status.way_back import way_back_message
 from proto import clusters_pb2 as pb
 from volume.ids import VolumeId
 
@@ -90,6 +91,7 @@ def _cluster(state: State, record: VolumeRecord, nodes: Reports, actual: ActualW
             for it in spec.backup_schedules
         ],
         window_s=volume.window_s,
+        way_back=way_back_message(state, volume.name),
         actual_window=actual_window_message(actual),
         readable_since_s=time_of(forkable_from(volume, nodes), readable_samples(state, volume.id)) or 0,
         endpoint=addresses.get(WRITER_ENDPOINT, ""),

@@ -30,7 +30,7 @@ from control_plane.clusters.renaming import Renamer
 from control_plane.clusters.report import describe_all, describe_parameters
 from control_plane.clusters.settings import change_settings
 from control_plane.clusters.software import fetch_everywhere
-from control_plane.clusters.volume_rpc import bound_of, moment_of
+from control_plane.clusters.volume_rpc import backtrack_reply, bound_of, moment_of
 from control_plane.clusters.warnings import WarningCollector
 from control_plane.machines.operations import ClusterStartOptions, start_instance
 from control_plane.machines.registry import MachineRegistry
@@ -181,10 +181,9 @@ class ClusterHandlers:
             if request.HasField("prepare_script"):
                 clones.set_script(state, request.name, request.prepare_script)
             return BacktrackReply()
-        restore_point, writer_term, left_s = await uninterrupted(self._reset(request))
-        return BacktrackReply(landed=moment_of(restore_point), term=writer_term.term, left_s=left_s)
+        return backtrack_reply(*await uninterrupted(self._reset(request)))
 
-    async def _reset(self, request: pb.ResetClusterRequest) -> tuple[RestorePoint, WriterTerm, int]:
+    async def _reset(self, request: pb.ResetClusterRequest) -> tuple[RestorePoint, WriterTerm]:
         name, who = request.name, current_principal.get()
 
         def finish(state: State) -> State:

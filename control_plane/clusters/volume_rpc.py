@@ -13,7 +13,7 @@ from control_plane.state.clusters.clone_tokens import check_owner
 from control_plane.state.clusters.cluster_specs import check_not_idle
 from control_plane.state.clusters.imports import check_no_import
 from control_plane.state.clusters.regions import check_backtrack_allowed
-from control_plane.state.models.core import PlacedVolume
+from control_plane.state.models.core import PlacedVolume, WriterTerm
 from control_plane.state.models.history import HistoryBudget
 from control_plane.state.models.node_reports import sizes_of
 from control_plane.state.volumes.budget import set_history_budget
@@ -68,17 +68,17 @@ class VolumeHandlers:
             cluster.member = members.get(volume.name, "")
             if volume.name in past:
                 cluster.past_of = past[volume.name].cluster
-                cluster.past_until_s = round(past[volume.name].until_s)
+                cluster.past_until_s = past[volume.name].until_s
         return reply
 
     async def delete_cluster(self, request: pb.DeleteClusterRequest) -> None:
         delete = self._delete_own_clone if current_principal.get().scope else self._clusters.delete
-        await uninterrupted(delete(request.name))
+        await uninterrupted(delete(request.name, accepts_loss=request.accepts_loss))
 
-    async def _delete_own_clone(self, name: str) -> None:
+    async def _delete_own_clone(self, name: str, *, accepts_loss: bool) -> None:
         async with self._clusters.lock(name):
             check_owner(await self._metadata.state(), current_principal.get(), name)
-            await self._clusters.delete_locked(name)
+            await self._clusters.delete_locked(name, accepts_loss=accepts_loss)
 
     async def backtrack(self, request: pb.BacktrackRequest) -> pb.BacktrackReply:
         """Backtrack a cluster. This completes even if the caller disconnects."""
@@ -87,10 +87,8 @@ class VolumeHandlers:
         check_backtrack_allowed(state, name)
         check_no_import(state, name)
         async with self._clusters.awake(name, "a backtrack"):
-            restore_point, writer_term, left_s = await uninterrupted(
-                self._clusters.backtrack(name, request.time_us)
-            )
-        return pb.BacktrackReply(landed=moment_of(restore_point), term=writer_term.term, left_s=left_s)
+            restore_point, writer_term = await uninterrupted(self._clusters.backtrack(name, request.time_us))
+        return backtrack_reply(restore_point, writer_term)
 
 
 def bound_of(at: pb.Moment) -> Bound | None:
@@ -98,6 +96,13 @@ def bound_of(at: pb.Moment) -> Bound | None:
     if not at.lsn and not at.time_us:
         return None
     return Bound(Lsn(at.lsn) if at.lsn else ANY_LSN, at.time_us or ANY_TIME)
+
+
+def backtrack_reply(restore_point: RestorePoint, writer_term: WriterTerm) -> pb.BacktrackReply:
+    """The new term begins when the cluster leaves its old volume."""
+    return pb.BacktrackReply(
+        landed=moment_of(restore_point), term=writer_term.term, left_s=writer_term.lost_at_s
+    )
 
 
 def moment_of(restore_point: RestorePoint) -> pb.Moment:

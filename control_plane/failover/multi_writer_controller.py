@@ -5,10 +5,11 @@ loop executes the steps of multi_writer_rules.py, which may take seconds.
 """
 
 import asyncio
-import math
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from functools import partial
+from typing import Final
 
 from cluster import volume_names
 from cluster.assignment import Assignment
@@ -38,6 +39,7 @@ from control_plane.state.clusters.cluster_specs import assignment_of
 from control_plane.state.models.core import GroupMember, Instance, WriterTerm
 from control_plane.state.state import State
 from control_plane.state.volumes.fork_points import Bound, RestorePoint
+from control_plane.state.volumes.ways_back import Departure, record_departure
 from control_plane.volumes.forks import Forks, format_restore_point
 from launcher.data_directory import DataDirectoryError
 from runtime.clock import Clock, until_tick
@@ -46,6 +48,8 @@ from runtime.loops import ErrorLog, Signal, run_loop
 from volume.errors import VolumeBusy, VolumeError
 
 events = get_logger("control.writers")
+
+_CATCH_UP_S: Final = 10.0
 
 
 class MultiWriterController:
@@ -72,6 +76,7 @@ class MultiWriterController:
         self._clock = clock
         self._routing_table = routing_table
         self._forks = forks
+        self._rpc_clients = rpc_clients
         self._joins: dict[int, str] = {}
         """The engine run that may join, keyed by the only generation for which that holds."""
         self._assignments_due, self._reconcile_due = Signal(), Signal()
@@ -92,7 +97,9 @@ class MultiWriterController:
         self._assignments_due.set()
         self._reconcile_due.set()
 
-    async def backtrack(self, bound: Bound) -> tuple[RestorePoint, WriterTerm, int]:
+    async def backtrack(
+        self, bound: Bound, leaving: AbstractAsyncContextManager[Departure]
+    ) -> tuple[RestorePoint, WriterTerm]:
         """Backtrack all members, like `Clusters.backtrack`. The term is that of the last member to rejoin."""
         async with self._lock:
             state = await self._metadata.state()
@@ -107,14 +114,32 @@ class MultiWriterController:
                 restore_point = await self._forks.fork(self._cluster, forks[0][1], bound)
                 for _, fork in forks[1:]:
                     await self._forks.fork(forks[0][1], fork)
-                until_s = math.ceil(self._clock.now())
                 reason = f"backtrack to {format_restore_point(restore_point)}"
-                state = await self._change(
-                    lambda now: multi_writer.backtrack_group(now, forks, reason, until_s)
-                )
+                await self._stop_writes(state)
+                async with leaving as departure:
+                    state = await self._change(
+                        lambda now: multi_writer.backtrack_group(
+                            record_departure(now, departure), forks, reason, departure.until_s
+                        )
+                    )
             finally:
                 await self._delete_unused([fork for _, fork in reversed(forks)])
-        return restore_point, multi_writer.writer_terms(state)[0], until_s
+        return restore_point, multi_writer.writer_terms(state)[0]
+
+    async def _stop_writes(self, state: State) -> None:
+        """Make the members that serve refuse writes, and apply each other's. Then each has every acknowledged commit."""
+        serving = [
+            (state.instance(each.id).address, state.volume(each.volume).id)
+            for each in state.members_with_volume()
+            if (report := self._instance_health.report_of(each.id)) and report.serves
+        ]
+        for stops_writes in (True, False):
+            await asyncio.gather(
+                *(
+                    self._rpc_clients.catch_up(*each, _CATCH_UP_S, stops_writes=stops_writes)
+                    for each in serving
+                )
+            )
 
     async def _run_loop(self, reconcile: Callable[[], Awaitable[None]], wake: Signal) -> None:
         async def step() -> None:

@@ -6,9 +6,12 @@ They are not stored while they have their defaults. A rule that sets one checks 
 from typing import Final
 
 from control_plane.state.models.core import ClusterSpec, PlacedVolume
+from control_plane.state.state import VolumeRecord
 
 SINCE_FORMAT_15: Final[list[tuple[type, str]]] = [
     (ClusterSpec, "is_isolated"),
     (PlacedVolume, "encrypted"),
+    (VolumeRecord, "last_lsn"),
+    (VolumeRecord, "way_back_lost_s"),
 ]
 """The class and the name of each field."""

@@ -20,7 +20,7 @@ from control_plane.probes.request_queues import RequestQueues
 from control_plane.state.models.core import Group, InstanceReport, Node, NodeId, PlacedVolume, SlotHolder
 from control_plane.state.models.history import DiskHistory, HistoryStep, VolumeHistory
 from control_plane.state.models.node_reports import NodeReport
-from control_plane.state.volumes.fork_points import Bound, CommitLookup
+from control_plane.state.volumes.fork_points import ANY_LSN, Bound, CommitLookup
 from proto import instance_pb2
 from proto import storage_pb2 as pb
 from proto.archive_pb2 import ObjectAccess
@@ -40,13 +40,13 @@ class RpcClients:
     """The RPC client for all storage nodes and instances."""
 
     def __init__(self, transport: Transport) -> None:
-        self._transport = transport
+        self.transport: Final = transport
         self._queues = RequestQueues(transport)
         self._statuses: dict[str, NodeStatus] = defaultdict(NodeStatus)
         """By node address."""
 
     def _node(self, address: str, timeout_s: float = CALL_TIMEOUT_S) -> StorageClient:
-        return StorageClient(self._transport, address, timeout_s)
+        return StorageClient(self.transport, address, timeout_s)
 
     async def ask_node(self, address: str, request: Message, reply: type[Reply]) -> Reply:
         return await self._node(address).ask(request, reply)
@@ -187,39 +187,41 @@ class RpcClients:
         """Make the writer's engine write a checkpoint, and wait for it up to `wait_s`. Returns its settings files, for
         `try_start`."""
         request, timeout_s = instance_pb2.CheckpointRequest(wait_s=wait_s), wait_s + _START_FILES_S
-        reply = await INSTANCE.ask(self._transport, address, request, instance_pb2.CheckpointReply, timeout_s)
+        reply = await INSTANCE.ask(self.transport, address, request, instance_pb2.CheckpointReply, timeout_s)
         return reply.start_files
 
     async def try_start(self, address: str, files: Mapping[str, bytes], timeout_s: float) -> str:
         """Return why the instance could not start a writer with these settings; empty if it could."""
         request = instance_pb2.TryStartRequest(start_files=files)
-        reply = await INSTANCE.ask(self._transport, address, request, instance_pb2.TryStartReply, timeout_s)
+        reply = await INSTANCE.ask(self.transport, address, request, instance_pb2.TryStartReply, timeout_s)
         return reply.problem
 
     async def fetch(self, address: str, software: Software) -> Download:
         request = instance_pb2.FetchRequest(software=software_message(software))
-        reply = await INSTANCE.ask(self._transport, address, request, instance_pb2.FetchReply)
+        reply = await INSTANCE.ask(self.transport, address, request, instance_pb2.FetchReply)
         return Download(reply.done, reply.problem, reply.release)
 
     async def check_upgrade(self, address: str, version: str, timeout_s: float) -> UpgradeCheck:
         request = instance_pb2.CheckUpgradeRequest(version=version)
         reply = await INSTANCE.ask(
-            self._transport, address, request, instance_pb2.CheckUpgradeReply, timeout_s
+            self.transport, address, request, instance_pb2.CheckUpgradeReply, timeout_s
         )
         return UpgradeCheck(tuple(reply.obstacles), reply.changes_collation, tuple(reply.warnings))
 
-    async def catch_up(self, address: str, volume: VolumeId, timeout_s: float) -> None:
-        request = instance_pb2.CatchUpRequest(volume=volume)
-        await INSTANCE.ask(self._transport, address, request, instance_pb2.CatchUpReply, timeout_s)
+    async def catch_up(
+        self, address: str, volume: VolumeId, timeout_s: float, *, stops_writes: bool = False
+    ) -> None:
+        request = instance_pb2.CatchUpRequest(volume=volume, stops_writes=stops_writes)
+        await INSTANCE.ask(self.transport, address, request, instance_pb2.CatchUpReply, timeout_s)
 
     async def step_down(self, address: str, writer: str, term: int, timeout_s: float) -> None:
         request = instance_pb2.StepDownRequest(instance=writer, term=term)
-        await INSTANCE.ask(self._transport, address, request, instance_pb2.StepDownReply, timeout_s)
+        await INSTANCE.ask(self.transport, address, request, instance_pb2.StepDownReply, timeout_s)
 
     async def fresh_report(self, address: str) -> InstanceReport:
         """Return the instance's report, for which it queries its engine first."""
         request = instance_pb2.StatusRequest(fresh=True)
-        return await INSTANCE.ask(self._transport, address, request, InstanceReport)
+        return await INSTANCE.ask(self.transport, address, request, InstanceReport)
 
     async def attend(
         self,
@@ -234,7 +236,7 @@ class RpcClients:
         The instance responds once its version differs from `known_version`, or after `wait_s`.
         """
         request.known_version, request.wait_ms = known_version, round(1000 * wait_s)
-        return await INSTANCE.ask(self._transport, address, request, InstanceReport, timeout_s)
+        return await INSTANCE.ask(self.transport, address, request, InstanceReport, timeout_s)
 
 
 def lookup_of(reply: pb.LookBackReply) -> CommitLookup:
@@ -247,6 +249,7 @@ def lookup_of(reply: pb.LookBackReply) -> CommitLookup:
         Lsn(reply.end),
         reply.retained,
         reply.next_commit_us if reply.HasField("next_commit_us") else None,
+        Lsn(reply.log_from) if reply.HasField("log_from") else ANY_LSN,
     )
 
 

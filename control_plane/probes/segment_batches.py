@@ -20,7 +20,7 @@ from runtime.loops import for_each
 from runtime.rpc.storage_messages import tail_of
 from runtime.system.memory import collector_paused
 from volume.errors import DeadlineExceeded, InvalidRequest, PeerUnavailable, VolumeError
-from volume.ids import GroupId, Lsn, VolumeId
+from volume.ids import LSN_ZERO, GroupId, Lsn, VolumeId
 from volume.recovery import SegmentTail
 from volume.redo_record import NO_COMMIT
 from volume.timeline import Timeline
@@ -92,7 +92,9 @@ class SegmentBatches:
                 for group, slot, scl, promised, retained in _rows(
                     reply.group, reply.slot, reply.scl, reply.promised, reply.retained
                 ):
-                    found[group] = CommitLookup(slot, scl, epoch, promised, NO_COMMIT, scl, retained, 0)
+                    found[group] = CommitLookup(
+                        slot, scl, epoch, promised, NO_COMMIT, scl, retained, 0, LSN_ZERO
+                    )
             for group, each in _rows(reply.searched_group, reply.searched):
                 found[group] = lookup_of(each)
             groups = list(map(GroupId, reply.left))

@@ -64,6 +64,10 @@ class VolumeRecord:
     """The release of the engine that a writer ran last on the volume."""
     history_start: Lsn = LSN_ZERO
     """Users cannot read the volume below this LSN (history_starts.py)."""
+    last_lsn: Lsn = LSN_ZERO
+    """The last commit, recorded when the cluster leaves the volume (ways_back.py)."""
+    way_back_lost_s: float = 0.0
+    """When a full disk has cost the cluster the volume that it used before this one."""
 
     @property
     def number(self) -> int:

@@ -16,8 +16,10 @@ from control_plane.state import rules
 from control_plane.state.clusters import cluster_specs, upgrades
 from control_plane.state.models.upgrades import Upgrade
 from control_plane.state.state import State
+from control_plane.state.volumes.ways_back import FencedLog, record_departure
 from control_plane.upgrades.context import UpgradeContext, Waiting
 from volume.errors import InvalidRequest, VolumeBusy, VolumeError
+from volume.ids import Epoch
 
 _REHEARSAL_TTL_S: Final = 7 * 24 * 3600
 """The controller deletes the clone itself. This covers a rollback to a release that does not."""
@@ -110,7 +112,14 @@ async def upgrade_fork(context: UpgradeContext, upgrade: Upgrade) -> None:
         raise InvalidRequest(progress.problem)
     elif progress.is_done:
         await _fork(context, fork, result := volume_names.upgrading(name, upgrade.epoch, is_result=True))
-        await context.metadata.change(lambda now: upgrades.switch(now, upgrade, result, context.clock.now()))
+        last = await context.clusters.forks.find(name, None)
+        fenced = FencedLog(Epoch(upgrade.epoch), last.point.lsn, last.time_us)
+        async with context.clusters.departures.leaving(name, fenced=fenced) as departure:
+            await context.metadata.change(
+                lambda now: upgrades.switch(
+                    record_departure(now, departure), upgrade, result, departure.until_s
+                )
+            )
     else:
         raise Waiting(f"{writer} upgrades the data")
     context.clusters.wake()

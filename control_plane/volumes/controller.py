@@ -4,10 +4,12 @@ Every change is stored in the metadata before a caller learns of it. Every metho
 interrupted at any point: control_plane/storage_controller.py completes what was started.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Final
 
 from cluster.engine import EngineName
+from cluster.phase import Phase
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
@@ -15,7 +17,9 @@ from control_plane.state import rules
 from control_plane.state.models.core import NodeId, PlacedVolume, segments_by_node
 from control_plane.state.state import State
 from control_plane.state.volumes.retention import is_incomplete_fork
+from control_plane.state.volumes.ways_back import FencedLog
 from control_plane.volumes.extended_leases import ExtendedLeases
+from control_plane.volumes.fencing import fence
 from control_plane.volumes.placement_rules import place
 from control_plane.volumes.retention_controller import RetentionController
 from control_plane.volumes.segment_creator import SegmentCreator
@@ -57,6 +61,8 @@ class Volumes:
         self.windows: Final = RetentionController(metadata, rpc_clients, node_poller, clock)
         self._metadata = metadata
         self._node_poller = node_poller
+        self._transport = rpc_clients.transport
+        self._closed: set[VolumeId] = set()
         self.clock: Final = clock
         self._first_engine = first_engine
         self._incomplete_since_s: dict[VolumeId, float] = {}
@@ -80,10 +86,30 @@ class Volumes:
         promoted = (await self._metadata.state()).writer_terms(name)
         if promoted and promoted[0].writer != instance:
             raise StaleEpoch(f"open volume {name}: {promoted[0].writer} writes it, not {instance}")
-        state = await self._metadata.change(rules.grant_epoch, name, instance, int(1e6 * self.clock.now()))
-        granted = state.volume(name)
+
+        def grant_epoch(state: State) -> State:
+            if state.volume(name).id in self._closed or state.phase(name) is Phase.DELETING:
+                raise VolumeBusy(f"open volume {name}: the cluster is leaving it")
+            return rules.grant_epoch(state, name, instance, int(1e6 * self.clock.now()))
+
+        granted = (await self._metadata.change(grant_epoch)).volume(name)
         events.info("epoch.granted", volume=name, epoch=granted.epoch, writer=instance)
         return granted
+
+    @contextmanager
+    def closed_to_writers(self, volumes: Collection[VolumeId]) -> Iterator[None]:
+        """Grant no writer an epoch of these volumes during the block. Raises VolumeBusy if another block has one."""
+        if not self._closed.isdisjoint(volumes):
+            raise VolumeBusy("the cluster is already leaving its volume; try again")
+        self._closed.update(volumes)
+        try:
+            yield
+        finally:
+            self._closed.difference_update(volumes)
+
+    async def fence(self, volume: VolumeId) -> FencedLog:
+        """Fence the writer of a volume that is `closed_to_writers`, and return its last commit."""
+        return await fence(self._metadata, self._transport, self.clock, volume)
 
     async def confirm(self, name: str, epoch: Epoch) -> PlacedVolume:
         """Confirm that the writer's epoch is still the newest, which extends its lease."""

@@ -21,23 +21,21 @@ from control_plane.state import rules
 from control_plane.state.clusters.local_regions import check_not_headless
 from control_plane.state.clusters.multi_writer import volume_in_use
 from control_plane.state.models.core import NodeId, PlacedVolume
-from control_plane.state.state import State, VolumeRecord
+from control_plane.state.state import State
 from control_plane.state.volumes.fork_points import (
     ANY_TIME,
     Bound,
-    LogEnd,
     RestorePoint,
     groups_of_fork,
     origin_of,
-    volume_at,
     voting_slots,
 )
 from control_plane.state.volumes.history_starts import check_readable, inherit_history_start
 from control_plane.volumes.controller import Volumes
+from control_plane.volumes.past_states import PastState, PastStates
 from control_plane.volumes.restore_points import RestorePointFinder
 from runtime.logs import get_logger
-from volume.commit_stamps import JUMP_S, period_of
-from volume.errors import InvalidRequest, LsnCollected, QuorumLost, VolumeBusy, VolumeError
+from volume.errors import LsnCollected, QuorumLost, VolumeBusy, VolumeError
 from volume.ids import GroupId
 from volume.limits import SEGMENT_SIZE_BYTES
 
@@ -54,16 +52,15 @@ class Forks:
     """The operations that create forks and empty volumes."""
 
     def __init__(self, metadata: Metadata, rpc_clients: RpcClients, volumes: Volumes) -> None:
+        self.volumes: Final = volumes
         self._metadata = metadata
         self._rpc_clients = rpc_clients
-        self._volumes = volumes
         self._points = RestorePointFinder(metadata, rpc_clients)
+        self._past = PastStates(metadata, self._points, volumes.windows.reports, volumes.clock)
 
     async def find(self, source: str, bound: Bound | None) -> RestorePoint:
         """Return the restore point that a fork would use: the last commit within the bound, or the newest."""
-        volume, restore_point, _ = await self._locate(source, bound)
-        check_readable(await self._metadata.state(), volume, restore_point.point.lsn)
-        return restore_point
+        return (await self._locate(source, bound)).restore_point
 
     async def fork(self, source: str, name: str, bound: Bound | None = None) -> RestorePoint:
         """Fork the source at the bound or, without one, with everything that is acknowledged now.
@@ -71,7 +68,6 @@ class Forks:
         Raises LsnCollected, QuorumLost, VolumeBusy or InvalidRequest.
         """
         volume, restore_point, end = await self._locate(source, bound)
-        check_readable(await self._metadata.state(), volume, restore_point.point.lsn)
         origin = origin_of(volume, restore_point.point, end)
         await self._pin(volume, f"fork {name}", restore_point)
         groups = groups_of_fork(volume, restore_point.point)
@@ -94,42 +90,21 @@ class Forks:
             name
         )
         try:
-            await self._volumes.add_group(name, GroupId(0), volume.epoch)
+            await self.volumes.add_group(name, GroupId(0), volume.epoch)
         except VolumeError:
             await self._metadata.change(rules.delete_volume, name)
             raise
 
-    async def _locate(self, source: str, bound: Bound | None) -> tuple[PlacedVolume, RestorePoint, LogEnd]:
-        """Return the volume that `source` used at the bound, the restore point, and the log's end."""
+    async def _locate(self, source: str, bound: Bound | None) -> PastState:
         state = await self._metadata.state()
         check_not_headless(state, source, "copy")
-        if bound is None or bound.time_us == ANY_TIME:
-            is_group = bound is None and state.is_multi_writer(source)
-            volume = await self.caught_up_volume() if is_group else state.volume(source)
-            return volume, *await self._points.find(volume, bound)
-        time_s = bound.time_us / 1e6
-        source = volume_in_use(state, time_s) if state.is_multi_writer(source) else source
-        used = state.record(volume_at(source, time_s, state.retired_volumes()))
-        if used.left and time_s < used.left[1] - JUMP_S:
-            # The backtrack may have been dated by a clock that was ahead. Then a later volume has its own
-            # commits by that time.
-            names = [source, *reversed(state.earlier_volumes(source))]
-            for later in (state.record(name) for name in names[: names.index(used.volume.name)]):
-                with suppress(LsnCollected, InvalidRequest):
-                    volume, restore_point, end = await self._find_in(later, bound)
-                    is_own_commit = volume.origin and restore_point.point.lsn > volume.origin.lsn
-                    if period_of(restore_point.commit_us) and is_own_commit:
-                        return volume, restore_point, end
-        volume, restore_point, end = await self._find_in(used, bound)
-        if _is_in_expired_volume(state, used, restore_point, bound.time_us):
-            raise LsnCollected(
-                f"{source} was backtracked or reset after that time, and its earlier data has expired"
-            )
-        return volume, restore_point, end
-
-    async def _find_in(self, record: VolumeRecord, bound: Bound) -> tuple[PlacedVolume, RestorePoint, LogEnd]:
-        until_s = min(self._volumes.clock.now(), record.left[1] if record.left else math.inf)
-        return record.volume, *await self._points.find(record.volume, bound, round(1e6 * until_s))
+        if bound and bound.time_us != ANY_TIME:
+            return await self._past.at(source, bound)
+        is_group = bound is None and state.is_multi_writer(source)
+        volume = await self.caught_up_volume() if is_group else state.volume(source)
+        found = PastState(volume, *await self._points.find(volume, bound))
+        check_readable(await self._metadata.state(), volume, found.restore_point.point.lsn)
+        return found
 
     async def caught_up_volume(self) -> PlacedVolume:
         """Return a multi-writer member's volume with everything that any member has acknowledged.
@@ -174,7 +149,7 @@ class Forks:
         count, progress_s = 0, now()
         while True:
             try:
-                await self._volumes.ensure_created(forked)  # each of its requests has a deadline
+                await self.volumes.ensure_created(forked)  # each of its requests has a deadline
                 return
             except QuorumLost:
                 groups = (await self._metadata.state()).volume(forked.name).placement.by_members
@@ -185,15 +160,6 @@ class Forks:
                     await self._metadata.change(rules.delete_volume, forked.name)
                     raise
             await asyncio.sleep(_RETRY_S)
-
-
-def _is_in_expired_volume(state: State, record: VolumeRecord, found: RestorePoint, time_us: int) -> bool:
-    """Is the time before the volume's first use, when clients used one that is deleted now?"""
-    volume = record.volume
-    if record.number == volume.id or volume.origin is None or found.point.lsn > volume.origin.lsn:
-        return False
-    earlier = (each for each in state.records.values() if each.left and each.volume.id < volume.id)
-    return time_us < volume.first_opened_us and all(it.number != record.number for it in earlier)
 
 
 def format_restore_point(restore_point: RestorePoint) -> str:

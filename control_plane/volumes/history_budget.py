@@ -40,12 +40,17 @@ class Disks:
         self._nodes = list(by_disk.values())
         self._reported = [_combined([_reported(reports[it]) for it in nodes]) for nodes in self._nodes]
 
-    def to_measure(self, budget: HistoryBudget | None, earlier: Collection[VolumeId]) -> list[list[NodeId]]:
-        """Return the nodes of each disk on which history may have to give way. Clusters have left the `earlier` volumes."""
+    def to_measure(
+        self, budget: HistoryBudget | None, earlier: Collection[VolumeId], ways_back: Collection[VolumeId]
+    ) -> list[list[NodeId]]:
+        """Return the nodes of each disk on which history may have to give way.
+
+        Clusters have left the `earlier` volumes before their `ways_back`.
+        """
         return [
             nodes
             for nodes, disk in zip(self._nodes, self._reported, strict=True)
-            if lacks_space(with_earlier_volumes(disk, earlier), budget)
+            if lacks_space(with_earlier_volumes(disk, earlier), budget, ways_back)
             or (budget and any(map(self._is_crowded, nodes)))
         ]
 

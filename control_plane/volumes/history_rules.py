@@ -5,9 +5,10 @@ History gives way in this order:
 1. What exceeds a disk's budget, or a segment's number of layers. The caller keeps what a backup has not uploaded.
 2. On a nearly full disk, with or without a budget: whatever is uploaded, or needs no upload.
 3. If that is not enough, and writes would fail: what is not uploaded.
+4. If even that is not enough: the ways back. Until then, the last state of each is kept like a snapshot.
 
 Each time, the clusters with the most history give first (max-min fairness), so one with little history keeps all of it.
-A cluster gives its oldest part, which begins with the volumes that it has left in backtracks and resets.
+A cluster gives its oldest part, which begins with the volumes that it has left before its way back.
 """
 
 from collections import Counter, defaultdict
@@ -44,6 +45,8 @@ class Claim(NamedTuple):
     """For a volume that a cluster has left: the cluster's present volume."""
     has_room: bool = False
     """A write quorum of its copies is on disks that are not nearly full."""
+    is_way_back: bool = False
+    """It is the volume that its cluster has left last."""
 
 
 class Cut(NamedTuple):
@@ -66,7 +69,7 @@ def shorten(
 ) -> dict[VolumeId, Cut]:
     """Return the cut of each volume that must give up history. It applies to all copies of the volume."""
     cuts = defaultdict[VolumeId, Cut](Cut)
-    earlier = {id for id, each in claims.items() if each.earlier_of is not None}
+    earlier = {id for id, each in claims.items() if each.earlier_of is not None and not each.is_way_back}
     for disk in disks:
         for id, cut in _cuts_on(
             _without_expired(with_earlier_volumes(disk, earlier), claims), budget, claims
@@ -86,9 +89,13 @@ def with_earlier_volumes(disk: DiskHistory, earlier: Collection[VolumeId]) -> Di
     return disk._replace(volumes={**disk.volumes, **whole})
 
 
-def lacks_space(disk: DiskHistory, budget: HistoryBudget | None) -> bool:
+def lacks_space(
+    disk: DiskHistory, budget: HistoryBudget | None, ways_back: Collection[VolumeId] = ()
+) -> bool:
     """Return whether `shorten` would free bytes on this disk. This needs only the sizes, and no steps."""
-    return _total(disk) > 0 and (disk.free_bytes < FREE_BYTES_MIN or _excess(disk, budget) > 0)
+    has_way_back = any(id in disk.volumes for id in ways_back)
+    is_full = disk.free_bytes < FREE_BYTES_MIN and (_total(disk) > 0 or has_way_back)
+    return is_full or _excess(disk, budget) > 0
 
 
 def waiting_bytes_max(budget: HistoryBudget | None, disk_bytes: int, nodes: int) -> int:
@@ -118,6 +125,12 @@ def _cuts_on(
     for id, part in _parts(rest, claims, lacking - sum(uploaded.values())).items():
         lsn = _start_for(held[id], uploaded[id] + part)
         yield id, Cut(lsn, Limit.DISK, forced=lsn)
+    lacking -= sum(uploaded.values()) + sum(rest.values())
+    ways_back = (id for id in held if claims[id].is_way_back and not claims[id].has_room)
+    for id in sorted(ways_back, key=lambda id: -held[id].own_bytes):
+        if lacking > 0 and (freed := held[id].own_bytes - _freed_at(held[id], None)) > 0:
+            lacking -= freed
+            yield id, Cut(NO_HISTORY, Limit.DISK, forced=NO_HISTORY)
 
 
 def _without_expired(disk: DiskHistory, claims: Mapping[VolumeId, Claim]) -> DiskHistory:

@@ -22,7 +22,9 @@ from control_plane.state.volumes.fork_points import (
     RestorePoint,
     durable_point,
     end_of_log,
+    has_log_after,
     is_retained,
+    is_searched,
     last_commit,
     neighbors,
     voting_slots,
@@ -111,7 +113,7 @@ class _Search:
         return end_of_log([tail for tails in found.values() for tail in tails], self._groups, self._quorum)
 
     async def find_up_to(self, end: LogEnd, bound: Bound | None, until_us: int) -> RestorePoint | None:
-        """Find the restore point up to `end`. Returns None if a newer writer has opened the volume since."""
+        """Find the restore point up to `end`. Returns None if the search must be repeated."""
         newest, found = await self._until_durable(end)
         if newest is None:
             return None
@@ -129,12 +131,15 @@ class _Search:
         if bound.time_us != ANY_TIME:
             stamp = await stamp_at(neighbors_of, newest_stamp, bound.time_us, until_us)
         within = Bound(min(bound.lsn, newest.lsn), stamp)
-        commit = last_commit(newest, await self._find_commits(within, end))
+        if not is_searched(newest, searched := await self._find_commits(within, end)):
+            return None
+        commit = last_commit(newest, searched)
         past = LogEnd(commit.lsn, end.timeline, {}, end.written)
         point, found = await self._until_durable(past)
         if point is None:
             return None
-        if not commit.lsn or not is_retained(found, self._quorum):
+        is_last = commit.lsn == within.lsn or has_log_after(commit.lsn, newest, searched)
+        if not (commit.lsn and is_last and is_retained(found, self._quorum)):
             raise LsnCollected(f"the history of {self._volume.name} does not go back that far")
         return RestorePoint(point, commit.time_us)
 

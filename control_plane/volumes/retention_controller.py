@@ -29,6 +29,7 @@ from control_plane.state.volumes.retention import (
     time_of,
     window_from,
 )
+from control_plane.state.volumes.ways_back import ways_back
 from control_plane.volumes.history_budget import Disks, HistoryCuts
 from control_plane.volumes.history_rules import Claim, needed_budget
 from runtime.clock import Clock
@@ -68,7 +69,7 @@ class RetentionController:
 
         An unreachable node keeps more history than necessary until a later round tells it.
         """
-        disks = Disks(reports := self._reports())
+        disks = Disks(reports := self.reports())
         await self._shorten(disks)
         await self._delete_earlier_volumes()
         state = await self._metadata.state()
@@ -116,6 +117,7 @@ class RetentionController:
         volumes, backed_up, claims = state.volumes(), needed_by_backups(state), {}
         incomplete = [each for each in volumes if is_incomplete_fork(each)]
         present = {state.records[it.id].number: it.id for it in volumes if not state.records[it.id].left}
+        kept = ways_back(state)
         for volume in volumes:
             record, cut = state.records[volume.id], self._cuts.of(volume.id)
             begins = window_from(volume, record.vdl_samples, self._trusted_s(volume), incomplete, cut.lsn)
@@ -129,17 +131,18 @@ class RetentionController:
                 sum(it.node in with_room for it in groups[0].members) >= volume.quorum.write
                 for groups in volume.placement.by_members
             )
-            claims[volume.id] = Claim(begins, uploaded_to, is_copy, earlier_of, has_room)
+            claims[volume.id] = Claim(begins, uploaded_to, is_copy, earlier_of, has_room, volume.id in kept)
         return claims
 
     async def _shorten(self, disks: Disks) -> None:
         state = await self._metadata.state()
-        earlier = {id for id, each in state.records.items() if each.left}
-        if not (short := disks.to_measure(state.history_budget, earlier)):
+        kept = ways_back(state)
+        earlier = {id for id, each in state.records.items() if each.left} - kept
+        if not (short := disks.to_measure(state.history_budget, earlier, kept)):
             return
         addresses = {node.id: node.address for node in state.nodes}
         claims = self._starts(state, disks.nodes_with_room())
-        forced = {id: self._cuts.of(id).forced for id in claims}
+        forced = {id: self._cuts.of(id).forced for id, each in claims.items() if each.uploaded_to is not None}
         asked = ([addresses[node] for node in nodes if node in addresses] for nodes in short)
         await self._cuts.update(asked, state.history_budget, claims)
         for id, before in forced.items():
@@ -197,7 +200,7 @@ class RetentionController:
         if any(actual):
             self.actual[volume.id] = actual
 
-    def _reports(self) -> Reports:
+    def reports(self) -> Reports:
         """Return the reports of the reachable nodes."""
         answering = self._node_poller.answering()
         return {

@@ -27,6 +27,9 @@ _FAST_POLL_S: Final = 0.05
 
 _ANSWER_S: Final = 3.0
 
+_STOPPED_S: Final = 30.0
+"""How long a member refuses writes for a backtrack. If it still has its volume then, the backtrack has failed."""
+
 _OUTSIDE: Final = GroupView(MemberState.UNKNOWN)
 _PHASES: Final = {
     MemberState.UNKNOWN: "the engine does not answer",
@@ -53,6 +56,8 @@ class MemberWriter(Writer):
         self.left_because = ""
         self._member: MemberEngine | None = None
         self._has_entered = False
+        self._writes_from_s = 0.0
+        self._setting_writes = asyncio.Lock()
         self._assigned = Signal()
         super().__init__(context, assignment)
         self.volume_name = assignment.group.volume
@@ -85,13 +90,17 @@ class MemberWriter(Writer):
         )
         return self.engine
 
-    async def catch_up(self) -> None:
+    async def catch_up(self, *, stops_writes: bool = False) -> None:
         """Return once this volume has every transaction that any member has acknowledged so far.
 
-        Raises VolumeBusy or EngineError.
+        `stops_writes` first makes this member refuse new ones. Raises VolumeBusy or EngineError.
         """
         if self._member is None or self.view.state is not MemberState.ONLINE:
             raise VolumeBusy(f"{self.context.config.id} is not among the writers now")
+        if stops_writes:
+            self._writes_from_s = self.context.clock.monotonic() + _STOPPED_S
+            async with self._setting_writes:
+                await self._member.allow_writes(False)
         await self._member.catch_up()
 
     async def run_while_ready(self, engine: Engine) -> None:
@@ -146,7 +155,9 @@ class MemberWriter(Writer):
         if view.state is MemberState.ONLINE:
             if self.view.state is MemberState.UNKNOWN:
                 await engine.catch_up()  # a frozen engine learns of its expulsion only seconds later
-            await engine.allow_writes(self._has_majority(view) and not view.mismatch)
+            async with self._setting_writes:
+                is_stopped = self.context.clock.monotonic() < self._writes_from_s
+                await engine.allow_writes(self._has_majority(view) and not (view.mismatch or is_stopped))
         return view
 
     def _has_majority(self, view: GroupView) -> bool:

@@ -64,24 +64,11 @@ def wait_for_new_cluster(
 
 @contextmanager
 def explaining_early_times(client: ControlClient, source: str) -> Iterator[None]:
-    """Turn the error for a time that is too early into one that names the earliest restorable time."""
+    """Add to the refusal of a time how far back the backup reaches."""
     try:
         yield
     except LsnCollected as error:
-        earliest_times = [
-            each.volume.readable_since_s
-            for each in client.clusters()
-            if source in (each.volume.name, each.past_of) and each.volume.readable_since_s
-        ]
-        since_s = min(earliest_times, default=math.inf)
-        text = (
-            f"the earliest restorable time of {source} is {format_time(since_s)}"
-            if earliest_times
-            else str(error)
-        )
-        if not (hint := backup_hint(client, source, since_s)) and not earliest_times:
-            raise
-        raise CommandFailed(text + hint) from error
+        raise CommandFailed(f"{error}{backup_hint(client, source, math.inf)}") from error
 
 
 def backup_hint(client: ControlClient, source: str, since_s: float) -> str:

@@ -52,10 +52,12 @@ def check_not_stopped(client: ControlClient, name: str) -> None:
         raise CommandFailed(f"{name} is stopped: start it with `sixfold clusters start {name}`")
 
 
-def delete_cluster(client: ControlClient, name: str, dir: Path, control: str | None) -> None:
+def delete_cluster(
+    client: ControlClient, name: str, dir: Path, control: str | None, *, accepts_loss: bool = False
+) -> None:
     """Delete a cluster or a snapshot. An import's replication slot at the source is dropped first."""
     try:
-        client.change(pb.DeleteClusterRequest(name=name))
+        client.change(pb.DeleteClusterRequest(name=name, accepts_loss=accepts_loss))
     except ImportRuns:
         from sixfold.clusters.imports import end_import
 

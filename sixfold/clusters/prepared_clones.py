@@ -25,6 +25,7 @@ from sixfold.connections.operations import OperationCall
 from sixfold.display.cluster_settings import refresh_text
 from sixfold.display.disabled import copy_object, print_disabled
 from sixfold.display.output import confirm, console
+from sixfold.display.way_back import print_way_back, way_back_object
 
 
 def _call(client: ControlClient, dir: Path, control: str | None, no_wait: bool) -> OperationCall:
@@ -85,8 +86,10 @@ def reset_clone(
     prepared = "" if script is None else ", and ran its script,"
     console.out(f"Reset {name} to {source} as of {format_time_us(time_us)}{prepared} in {elapsed_s:.1f} s.")
     print_disabled(status)
+    print_way_back("reset", name, status.way_back, dir, control)
     wait_for_login(client, name)
-    return copy_object(name, time_us, status) | ({} if script is None else {UNCHANGED_DATABASES: unchanged})
+    result = copy_object(name, time_us, status) | {"way_back": way_back_object(status.way_back)}
+    return result | ({} if script is None else {UNCHANGED_DATABASES: unchanged})
 
 
 def schedule_refresh(client: ControlClient, name: str, when: str, *, yes: bool) -> None:

@@ -1,6 +1,5 @@
 """Runs the upgrade of a cluster's engine, and reports how it ended."""
 
-from datetime import UTC, datetime
 from pathlib import Path
 
 from cluster.engine import parse_engine_name
@@ -14,13 +13,13 @@ from operations.deployment.readiness import (
     status_with_retry,
     wait_until_ready,
 )
-from operations.reporting import command
 from operations.times import format_duration
 from proto.status_pb2 import ClusterStatus
 from proto.upgrades_pb2 import StartUpgradeRequest, Upgrade
 from sixfold.clusters.upgrades import follow, has_failed, is_current, running_release, target_version
 from sixfold.display.output import console
 from sixfold.display.upgrade_status import is_running
+from sixfold.display.way_back import way_back_command
 
 
 def upgrade_cluster(
@@ -76,6 +75,4 @@ def failure_message(result: Upgrade, dir: Path, control: str | None) -> str:
 
 
 def _undo(result: Upgrade, dir: Path, control: str | None) -> str:
-    before = datetime.fromtimestamp(result.switched_s - 0.001, UTC).astimezone()
-    time = before.isoformat(" ", "milliseconds")
-    return command("backtrack", time, dir=dir, control=control, cluster=result.cluster)
+    return way_back_command(result.cluster, result.switched_s, dir, control)

@@ -335,6 +335,9 @@ def reset(
 def delete(
     name: Annotated[str, _name(help="A cluster other than `main`.")],
     yes: Yes = False,
+    accepts_loss: Annotated[
+        bool, typer.Option("--accept-loss", help="Delete it even if its backup cannot get the last commits.")
+    ] = False,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
     as_json: AsJson = False,
@@ -343,6 +346,7 @@ def delete(
 
     `main` and clusters with deletion protection cannot be deleted. If the
     cluster has an import, its replication slot at the source is dropped first.
+    If it has a backup, that gets every commit first.
 
     Example:
         sixfold clusters delete dev
@@ -354,7 +358,7 @@ def delete(
             f"The data and history of {name} will be lost. Its snapshots, clones and backup are kept.",
             yes=yes,
         )
-        delete_cluster(client, name, dir, control)
+        delete_cluster(client, name, dir, control, accepts_loss=accepts_loss)
         console.out(f"Deleted {name}.")
 
 

@@ -11,7 +11,6 @@ import typer
 from operations.deployment.access import connect
 from operations.deployment.readiness import status_with_retry
 from operations.errors import CommandFailed
-from operations.reporting import command
 from operations.times import format_time_us, parse_duration, parse_time_us
 from sixfold.backups.takeover import TakeOver
 from sixfold.clusters.backtrack import backtrack_cluster, find_restore_point, with_offset
@@ -28,6 +27,7 @@ from sixfold.clusters.clones import CloneOptions, clone_and_report
 from sixfold.clusters.isolation import Isolated
 from sixfold.display.disabled import print_copy_json, print_disabled
 from sixfold.display.output import console, print_json, text_output
+from sixfold.display.way_back import print_way_back, way_back_object
 from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
 from sixfold.local.options import BasePort, Copies, MySql, Postgres, Set, engine_options
 from sixfold.local.settings import Settings
@@ -185,18 +185,15 @@ def backtrack(
         else:
             reply = backtrack_cluster(client, cluster, time_us)
             time_us, status = reply.landed.time_us, status_with_retry(client, cluster)
-            undo = command(
-                "backtrack", with_offset(int(reply.left_s)), dir=dir, control=control, cluster=cluster
-            )
             console.out(
                 f"Backtracked {cluster} to {format_time_us(time_us)} in {time.monotonic() - started_s:.1f} s."
             )
             print_disabled(status)
-            console.out(f"To undo the backtrack: {undo}")
+            print_way_back("backtrack", cluster, status.way_back, dir, control)
     if as_json and dry_run:
         print_json({"cluster": cluster, "time_s": time_us / 1e6})
     elif as_json:
-        print_copy_json(cluster, time_us, status)
+        print_copy_json(cluster, time_us, status, way_back=way_back_object(status.way_back))
 
 
 SourceAndNew = Annotated[

@@ -14,6 +14,7 @@ from operations.times import format_duration, format_time
 from proto import clusters_pb2 as pb
 from sixfold.display.history_status import actual_window_text
 from sixfold.display.output import print_fields, text_table
+from sixfold.display.way_back import way_back_object, way_back_text
 
 
 def settings_object(cluster: pb.Cluster) -> dict[str, Any]:
@@ -29,6 +30,7 @@ def settings_object(cluster: pb.Cluster) -> dict[str, Any]:
         "window_s": cluster.window_s,
         "readable_since_s": cluster.readable_since_s or None,
         "actual_window": json_object(cluster.actual_window) if cluster.HasField("actual_window") else None,
+        "way_back": way_back_object(cluster.way_back),
         "capacity": asdict(capacity_from(cluster.capacity)),
         "scaling": asdict(scaling_from(cluster.scaling)) if cluster.HasField("scaling") else None,
         "added": [each.name for each in cluster.instance if each.scaled],
@@ -80,6 +82,7 @@ def print_settings(cluster: pb.Cluster) -> None:
         ),
         "retention": (format_duration(cluster.window_s) if cluster.window_s else "none") + since,
         "actual window": actual_window_text(cluster.actual_window),
+        "way back": way_back_text(cluster.way_back),
         "capacity": _acu_range(cluster),
         "auto-pause": f"after {format_duration(capacity.pause_after_s)}" if capacity.pauses else "disabled",
         "quiet clients": ", ".join(capacity.quiet_clients),

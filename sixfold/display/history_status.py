@@ -52,6 +52,12 @@ def history_notes(status: pb.ClusterStatus) -> Iterator[Text]:
             remedy = "A backup" if actual.limit == "layers" else f"To keep more, {remedy}. A backup also"
             line += f" That is {actual_window_text(actual)}. {remedy} keeps older times."
         yield Text(line, style="yellow")
+    if status.way_back_lost_s:
+        yield Text(
+            f"The way back from the last backtrack, reset or upgrade was deleted at {format_time(status.way_back_lost_s)},"
+            " because a disk was nearly full.",
+            style="yellow",
+        )
     if actual.waits_for_backup:
         yield Text(
             "History exceeds its budget, because the backup has not uploaded it. If a disk fills up, it is deleted"

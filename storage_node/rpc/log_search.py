@@ -145,4 +145,5 @@ async def _look_back(segment: SegmentStore, request: pb.LookBackRequest) -> pb.L
         next_commit_us=next_stamp,
         end=end,
         retained=segment.layers.retains(lsn),
+        log_from=segment.layers.retained_from,
     )

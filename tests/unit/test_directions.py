@@ -154,7 +154,7 @@ MAY_IMPORT: Final = {
     "endpoints": _SHARED,
     "launcher": _SHARED,
     "api": {*_SHARED, "launcher"},
-    "control_plane": {*_SHARED, "backup", "launcher"},
+    "control_plane": {*_SHARED, "backup", "launcher", "volume_client"},
     "operations": {*_SHARED, "launcher", "control_plane"},
     "sixfold": {*_SHARED, "operations", "backup", "launcher", "control_plane", "endpoints", "api"},
 }

@@ -11,7 +11,7 @@ from api.errors import ApiError, invalid, invalid_cluster_state
 from api.rds.cluster.failover import check_runs, wait_for_writer
 from api.rds.inventory import read_inventory
 from api.rds.protocol.listing import filtered, paged
-from api.rds.restore.times import format_time, microseconds, too_early
+from api.rds.restore.times import backup_hint, format_time, microseconds
 from api.records import ApiRecord, Fields, get_records, put_records
 from proto import clusters_pb2 as pb
 from proto import control_pb2
@@ -66,11 +66,11 @@ async def _backtrack(
         request = control_pb2.BacktrackRequest(cluster=cluster.name, time_us=microseconds(time_s))
         try:
             return await control.ask(request, control_pb2.BacktrackReply)
-        except LsnCollected:
-            continue
+        except LsnCollected as error:
+            reason = str(error)
         except InvalidRequest as error:
             raise invalid_cluster_state(str(error)) from error
-    raise too_early("InvalidParameterValue", cluster, cluster.readable_since_s)
+    raise invalid(reason + backup_hint(cluster))
 
 
 async def _backtracks(control: ControlClient, cluster: pb.Cluster) -> list[Fields]:
@@ -88,16 +88,16 @@ async def _backtracks(control: ControlClient, cluster: pb.Cluster) -> list[Field
     ]
 
 
-def _key(cluster: pb.Cluster, left_s: int | None = None) -> str:
+def _key(cluster: pb.Cluster, left_s: float = 0) -> str:
     """Return the key of the record that holds a backtrack's restore point; without a time, the prefix of all
     such keys.
     """
-    return f"backtrack:{cluster.name}:{left_s or ''}"
+    return f"backtrack:{cluster.name}:{round(left_s) or ''}"
 
 
-def _fields(left_s: int, status: str) -> Fields:
+def _fields(left_s: float, status: str) -> Fields:
     return {
-        "BacktrackIdentifier": f"backtrack-{left_s}",
+        "BacktrackIdentifier": f"backtrack-{round(left_s)}",
         "BacktrackedFrom": left_s,
         "BacktrackRequestCreationTime": left_s,
         "Status": status,

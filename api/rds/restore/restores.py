@@ -8,7 +8,7 @@ from api.errors import ApiError, invalid, invalid_combination
 from api.rds.cluster.clusters import new_cluster
 from api.rds.descriptions import cluster_answer, cluster_fields
 from api.rds.inventory import Inventory, create, read_inventory
-from api.rds.restore.times import earliest_restorable_s, format_time, microseconds, too_early
+from api.rds.restore.times import backup_hint, format_time, microseconds
 from api.records import Fields
 from proto import clusters_pb2 as pb
 from volume.errors import DeadlineExceeded, LsnCollected, NotRestorable
@@ -39,19 +39,18 @@ async def restore_db_cluster_to_point_in_time(control: ControlClient, given: Fie
         await create(control, request)
     except LsnCollected as error:
         if time_s is None:
-            raise too_early("InvalidRestoreFault", source, earliest_restorable_s(source)) from error
-        await _restore_from_backup(control, request, source)
+            raise ApiError("InvalidRestoreFault", str(error)) from error
+        await _restore_from_backup(control, request, f"{error}{backup_hint(source)}")
     return await cluster_answer(control, request.name)
 
 
-async def _restore_from_backup(
-    control: ControlClient, request: pb.MakeClusterRequest, source: pb.Cluster
-) -> None:
+async def _restore_from_backup(control: ControlClient, request: pb.MakeClusterRequest, refusal: str) -> None:
+    """`refusal` says why the history lacks the time."""
     request.from_backup = True
     try:
         await create(control, request, _RESTORE_WAIT_S)
     except LsnCollected as error:
-        raise too_early("InvalidRestoreFault", source, earliest_restorable_s(source)) from error
+        raise ApiError("InvalidRestoreFault", refusal) from error
     except NotRestorable as error:
         raise ApiError("InvalidRestoreFault", str(error)) from error
     except DeadlineExceeded:

@@ -2,7 +2,6 @@
 
 from datetime import UTC, datetime
 
-from api.errors import ApiError
 from proto import clusters_pb2 as pb
 
 
@@ -20,10 +19,8 @@ def earliest_restorable_s(cluster: pb.Cluster) -> float | None:
     return min(filter(None, (cluster.readable_since_s, cluster.backup_since_s)), default=None)
 
 
-def too_early(code: str, cluster: pb.Cluster, since_s: float | None) -> ApiError:
-    text = f"that time is before the earliest restorable time of {cluster.name}"
-    if since_s:
-        text += f", which is {format_time(since_s)}"
-    if (earliest_s := earliest_restorable_s(cluster)) and earliest_s != since_s:
-        text += f"; with its backup, RestoreDBClusterToPointInTime reaches back to {format_time(earliest_s)}"
-    return ApiError(code, text)
+def backup_hint(cluster: pb.Cluster) -> str:
+    """Return a clause for the refusal of a time, if the cluster has a backup."""
+    if not cluster.backup_since_s:
+        return ""
+    return f"; with its backup, RestoreDBClusterToPointInTime reaches back to {format_time(cluster.backup_since_s)}"

@@ -7,12 +7,13 @@ from dataclasses import replace
 from typing import Final
 
 from cluster.engine import EngineName
-from control_plane.state.event_log import with_notification
+from control_plane.state.event_log import with_notification, with_warning
 from control_plane.state.models.core import Instance, NodeId
 from control_plane.state.models.history import HistoryBudget
 from control_plane.state.models.node_reports import NodeReport
-from control_plane.state.rules import cluster_of, delete_volume
+from control_plane.state.rules import cluster_of
 from control_plane.state.state import State
+from control_plane.state.volumes.ways_back import delete_up_to, record_lost_way_back, ways_back
 from volume.errors import InvalidRequest
 from volume.ids import VolumeId
 
@@ -30,16 +31,18 @@ def delete_earlier_volumes(state: State, last: VolumeId, now_s: float) -> State:
     """Delete a volume that its cluster has left, and all before it. Raises InvalidRequest if one is being copied."""
     if last not in state.records or not (left := (record := state.records[last]).left):
         return state
-    names = [*state.earlier_volumes(left[0]), left[0]]
-    count = names.index(record.volume.name) + 1
-    if not state.volume(names[count]).first_opened_us:  # from then on, it refuses the deleted volumes' times
-        return state
-    for name in names[:count]:
-        state = delete_volume(state, name)
-    message = (
-        "The history from before a backtrack or reset was deleted before its window ended, to free space."
+    names, cluster = [*state.earlier_volumes(left[0]), left[0]], cluster_of(record)
+    if not state.volume(names[names.index(record.volume.name) + 1]).first_opened_us:
+        return state  # its writer may still have to fence this one
+    if last not in ways_back(state):
+        message = (
+            "The history from before a backtrack or reset was deleted before its window ended, to free space."
+        )
+        return with_notification(delete_up_to(state, last), cluster, now_s, message)
+    message = f"A disk was nearly full, so the way back from the last backtrack, reset or upgrade of {cluster} was deleted."
+    return with_warning(
+        record_lost_way_back(delete_up_to(state, last), left[0], now_s), cluster, now_s, message
     )
-    return with_notification(state, cluster_of(record), now_s, message)
 
 
 def binlog_bytes_max(

@@ -68,6 +68,8 @@ class CommitLookup:
 
     None if it was not requested, or if the node runs an older release.
     """
+    log_from: Lsn = ANY_LSN
+    """The search has seen every commit of the group above this LSN. Below it, only those that end an image are left."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,6 +162,27 @@ def last_commit(point: ReadPoint, found: Mapping[GroupId, Sequence[CommitLookup]
             for each in complete(responses, point.group_ends[group], point.timeline_epoch)
         ),
         default=NO_COMMIT,
+    )
+
+
+def has_log_after(lsn: Lsn, point: ReadPoint, found: Mapping[GroupId, Sequence[CommitLookup]]) -> bool:
+    """Has a segment of each group searched all its log from this LSN up to the point?
+
+    Otherwise a later commit may be missing from the result: a pin keeps an old commit readable, but not the log after it.
+    """
+    return all(
+        any(each.log_from <= lsn for each in complete(responses, end, point.timeline_epoch))
+        for group, responses in found.items()
+        if (end := point.group_ends[group]) > lsn
+    )
+
+
+def is_searched(point: ReadPoint, found: Mapping[GroupId, Sequence[CommitLookup]]) -> bool:
+    """Has a segment of each group answered that is complete up to the point?"""
+    return all(
+        complete(responses, point.group_ends[group], point.timeline_epoch)
+        for group, responses in found.items()
+        if point.group_ends[group]
     )
 
 
