@@ -72,7 +72,8 @@ class BackupController:
         self.uploaders: Final[dict[str, Uploader]] = {}
         self.unopened: Final[dict[str, str]] = {}
         """By cluster: why it has no uploader."""
-        self.encryption: Final = BackupEncryption(metadata.key) if metadata.key else None
+        self.master_ids: Final[dict[str, str]] = {}
+        """By URL: the id of the master key that opens an encrypted backup."""
         self._metadata = metadata
         self._keyring = keyring
         self._rng = rng
@@ -132,34 +133,40 @@ class BackupController:
             backup = await self._saved_backup(cluster)
         try:
             async with asyncio.timeout(_TAKEOVER_S):
-                await self._check_same_key(objects)
-                await take_over(self._archive(objects), backup, self.context, keep_s)
+                await self._check_same_key(objects, cluster)
+                await take_over(self._archive(objects, cluster), backup, self.context, keep_s)
         except TimeoutError:
             raise StoreUnavailable(f"{access.url} is not responding") from None
 
-    async def _check_same_key(self, objects: ObjectStore) -> None:
+    async def _check_same_key(self, objects: ObjectStore, cluster: str) -> None:
         """All objects of a backup are encrypted with one key, or none is."""
-        found = await stored_key(objects)
-        if found is None and self.encryption:
+        found, encryption = await stored_key(objects), self._encryption_of(cluster)
+        if found is None and encryption:
             raise InvalidRequest(
                 f"cannot take over {objects.url}: this deployment is encrypted, and that location has no"
                 " encrypted backup. Choose an empty location"
             )
-        if found and not (self.encryption and self.encryption.key_id == found.key_id):
+        if found and not (encryption and encryption.key_id == found.key_id):
             raise InvalidRequest(
                 f"cannot take over {objects.url}: this deployment lacks the backup's data key. Run `sixfold"
                 " restore --take-over` with a new --dir, or choose an empty location"
             )
 
-    def _archive(self, objects: ObjectStore) -> BackupStore:
-        return self.encryption.archive(objects) if self.encryption else BackupStore(objects)
+    def _encryption_of(self, cluster: str) -> BackupEncryption | None:
+        """A backup is encrypted if its cluster is. Raises InvalidRequest if the key cannot be read."""
+        key = self._metadata.key_of(cluster)
+        return BackupEncryption(key, self.master_ids) if key else None
+
+    def _archive(self, objects: ObjectStore, cluster: str) -> BackupStore:
+        encryption = self._encryption_of(cluster)
+        return encryption.archive(objects) if encryption else BackupStore(objects)
 
     def restore_access(self, cluster: str) -> ObjectStoreAccess:
         """Return the keys with which a restore reads the cluster's backup. Raises VolumeBusy."""
         if cluster not in self.uploaders:
             raise VolumeBusy(f"the backup of {cluster} is not running: see `sixfold status`")
         access = self._keyring.access(self.uploaders[cluster].backup.url)
-        return self.encryption.with_key(access) if self.encryption else access
+        return encryption.with_key(access) if (encryption := self._encryption_of(cluster)) else access
 
     async def with_uploader(self, cluster: str, work: Callable[[Uploader], Coroutine[Any, Any, T]]) -> T:
         """Run work on a cluster's backup. If the backup is stopped or moved, cancel it and raise VolumeBusy."""
@@ -174,8 +181,8 @@ class BackupController:
         raise VolumeBusy(f"the backup of {cluster} is not running")
 
     async def _claim(self, objects: ObjectStore, identity: str, cluster: str) -> None:
-        if self.encryption:
-            await self.encryption.claim(objects, identity, cluster)
+        if encryption := self._encryption_of(cluster):
+            await encryption.claim(objects, identity, cluster)
             return
         try:
             await BackupStore(objects).claim(identity, cluster)
@@ -241,16 +248,17 @@ class BackupController:
         for cluster in sorted(wanted.keys() - self._tasks.keys()):
             try:
                 objects = self._keyring.open(wanted[cluster].url)
+                archive = self._archive(objects, cluster)
             except VolumeError as error:
                 self.unopened[cluster] = str(error)
                 continue
-            self.uploaders[cluster] = Uploader(wanted[cluster], self._archive(objects), self.context)
+            self.uploaders[cluster] = Uploader(wanted[cluster], archive, self.context)
             self._tasks[cluster] = asyncio.create_task(self._run_uploader(self.uploaders[cluster], objects))
 
     async def _run_uploader(self, uploader: Uploader, objects: ObjectStore) -> None:
         async with asyncio.TaskGroup() as tasks:
-            if self.encryption:
-                tasks.create_task(self.encryption.keep_current(objects, uploader))
+            if encryption := self._encryption_of(uploader.backup.cluster):
+                tasks.create_task(encryption.keep_current(objects, uploader))
             tasks.create_task(Pruner(uploader, self.context).run())
             await uploader.run()
 

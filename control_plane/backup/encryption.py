@@ -1,4 +1,4 @@
-"""Encrypts the backups of an encrypted deployment, and keeps the wrapped key in each of them current."""
+"""Encrypts the backups of encrypted clusters, and keeps the wrapped key in each of them current."""
 
 from contextlib import suppress
 from functools import partial
@@ -20,10 +20,10 @@ _POLL_S: Final = 2.0
 class BackupEncryption:
     """The encryption of a deployment's backups."""
 
-    def __init__(self, key: DataKey) -> None:
+    def __init__(self, key: DataKey, master_ids: dict[str, str]) -> None:
+        """`master_ids` receives, by URL, the id of the master key that opens each backup."""
         self._key = key
-        self.master_ids: Final[dict[str, str]] = {}
-        """By URL: the id of the master key that opens the backup."""
+        self._master_ids = master_ids
 
     def archive(self, objects: ObjectStore) -> BackupStore:
         return BackupStore(EncryptedObjectStore(objects, archive_key(self._key)))
@@ -76,4 +76,4 @@ class BackupEncryption:
             if found != own:
                 await store_key(objects, own)
             found = own
-        self.master_ids[objects.url] = found.master_id
+        self._master_ids[objects.url] = found.master_id

@@ -55,8 +55,8 @@ class BackupHandlers:
             status.lacks_options = uploader.index.spans[-1].properties.options != state.spec(cluster).options
         if uploader:
             status.MergeFrom(schedule_status(state, uploader))
-        if self.backups.encryption:
-            status.master_key = self.backups.encryption.master_ids.get(backup.url, "")
+        if self.backups.context.metadata.is_encrypted(cluster):
+            status.master_key = self.backups.master_ids.get(backup.url, "")
         return status
 
     def _describe(self, cluster: str) -> pb.BackupStatus:
