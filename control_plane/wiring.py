@@ -253,7 +253,9 @@ class Components:
 
     def _add_restores(self) -> RestoreController:
         # Read-only access keys must not replace those of a backup to the same location.
-        keys = Keyring(self._config.dir / "restore", key=self._metadata.key)
+        keys = Keyring(
+            self._config.dir / "restore", key=self._metadata.key, cluster_key=self._metadata.cluster_key
+        )
         adopt = self._clusters.adopt_restored
         restores = RestoreController(
             self._metadata, self._rpc_clients, self._poller, keys, self._clock, self._rng, adopt

@@ -32,7 +32,7 @@ from control_plane.volumes import restore_rules
 from runtime.clock import Clock
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, Signal, cancel_and_wait
-from runtime.objects.access import ObjectStoreAccess
+from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess
 from runtime.objects.keyring import Keyring
 from volume.errors import (
     ArchiveDamaged,
@@ -178,8 +178,9 @@ class RestoreController:
 
     async def _record(self, spec: RestoreSpec, holder: str, restore_plan: RestorePlan) -> None:
         fit, now_us = self._node_poller.fit() - self._node_poller.refusing(), int(1e6 * self._clock.now())
+        encrypted = self._metadata.key is None and ARCHIVE_KEY in self._keyring.access(spec.url).keys
         state = await self._metadata.change(
-            restore_rules.begin_restore, spec, holder, restore_plan, fit, now_us
+            restore_rules.begin_restore, spec, holder, restore_plan, fit, now_us, encrypted=encrypted
         )
         self._restore_plans[state.volume(restoring(spec.name)).id] = restore_plan
         events.info("restore.begun", cluster=spec.name, url=spec.url, lsn=restore_plan.mark.lsn)

@@ -39,6 +39,8 @@ def begin_restore(
     restore_plan: RestorePlan,
     fit: Collection[NodeId],
     now_us: int,
+    *,
+    encrypted: bool = False,
 ) -> State:
     """Place the volume. An earlier attempt is deleted, so that the new one has an id that no node knows."""
     if state.has_volume(spec.name):
@@ -67,6 +69,7 @@ def begin_restore(
         window_s=properties.window_s,
         restored=restored,
         engine=properties.engine,
+        encrypted=encrypted,
     )
     # A secondary region learns of no later password. If it kept the backup's admin, its promotion would set
     # the old password again.
