@@ -16,6 +16,7 @@ from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.local_directory import LocalDirectory
 from db_instance.engines.owner import Owner
 from db_instance.engines.paths import LOCAL, VOLUME
+from db_instance.engines.private_arguments import PLACEHOLDER
 from db_instance.engines.process import EngineProcess
 from db_instance.engines.watchdog import Launch
 from native import admission_library
@@ -62,9 +63,14 @@ class Sandbox:
         self._sockets = folder / "run"
         self._left_placeholder = False
 
-    async def run(self, script: str, more_folders: Mapping[str, Path] | None = None) -> None:
-        """Run a shell script and wait for it to exit. Raises EngineError."""
-        process = await self.launch(script, more_folders or {})
+    async def run(
+        self,
+        script: str,
+        more_folders: Mapping[str, Path] | None = None,
+        variables: Mapping[str, str] | None = None,
+    ) -> None:
+        """Run a shell script and wait for it to exit. `variables` are its private arguments. Raises EngineError."""
+        process = await self.launch(script, more_folders or {}, variables)
         try:
             status = await asyncio.shield(process.ended)
         finally:
@@ -77,6 +83,7 @@ class Sandbox:
     async def launch_server(
         self,
         script: str,
+        variables: Mapping[str, str],
         more_folders: Mapping[str, Path],
         env: EngineEnvironment,
         folder: LocalDirectory,
@@ -104,21 +111,26 @@ class Sandbox:
             if is_isolated:
                 checks.callback(env.isolation.serve(sockets, self._owner.uid).cancel)
         try:
-            process = await self._launch(script, more_folders, added_files, is_isolated=is_isolated)
+            process = await self._launch(
+                script, variables, more_folders, added_files, is_isolated=is_isolated
+            )
         except BaseException:
             checks.close()
             raise
         process.ended.add_done_callback(on_ended)
         return process
 
-    async def launch(self, script: str, more_folders: Mapping[str, Path]) -> EngineProcess:
+    async def launch(
+        self, script: str, more_folders: Mapping[str, Path], variables: Mapping[str, str] | None = None
+    ) -> EngineProcess:
         """Launch a program that accepts no clients and connects to no other server. No server may be starting meanwhile."""
         remove_placeholders(self._sockets)
-        return await self._launch(script, more_folders, is_isolated=True)
+        return await self._launch(script, variables or {}, more_folders, is_isolated=True)
 
     async def _launch(
         self,
         script: str,
+        variables: Mapping[str, str],
         more_folders: Mapping[str, Path],
         added_files: tuple[str, str] | None = None,
         *,
@@ -127,7 +139,13 @@ class Sandbox:
         isolation = {"ISOLATED": "1"} if is_isolated else {}  # see native/preload/isolation.c
         launch = Launch(
             command=("/bin/sh", "-c", script),
-            environment={"PATH": f"{self._programs}:{os.defpath}", "HOME": LOCAL, "LC_ALL": "C", **isolation},
+            environment={
+                "PATH": f"{self._programs}:{os.defpath}",
+                "HOME": LOCAL,
+                "LC_ALL": "C",
+                **isolation,
+                **variables,
+            },
             uid=self._owner.uid,
             gid=self._owner.gid,
             user="sixfold",
@@ -149,7 +167,8 @@ class Sandbox:
 
     def exit_reason(self) -> str:
         """Return the log line that best explains why the most recent program has exited."""
-        if self._left_placeholder and any(map(_SOCKET_FAILED.search, self.log.last_lines())):
+        log = "\n".join(self.log.last_lines())
+        if PLACEHOLDER in log or (self._left_placeholder and _SOCKET_FAILED.search(log)):
             return (
                 f"{self._programs / self.server} has not loaded Sixfold's admission library, so every local user"
                 " could log in without a password. Use a dynamically linked build that honours LD_PRELOAD."

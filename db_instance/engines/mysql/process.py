@@ -20,6 +20,7 @@ from db_instance.engines.mysql.configuration.settings import (
     PATHS,
     READER,
     SOCKET,
+    arguments_of,
     options,
     with_defaults,
 )
@@ -28,6 +29,7 @@ from db_instance.engines.mysql.query_logs import QueryLogs
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import TOO_MANY_CONNECTIONS, SqlError, root_session
 from db_instance.engines.paths import DATA, LOCAL
+from db_instance.engines.private_arguments import with_placeholders
 from db_instance.engines.process import EngineProcess
 from runtime.clock import Clock
 from runtime.system.cgroups import usable_cpus
@@ -118,17 +120,18 @@ class Mysqld:
             "server_id": str(1 + secrets.randbelow(2**32 - 1)),
             **fixed,
         }
+        words, variables = with_placeholders(["mysqld", *options(settings)], arguments_of(chosen))
         # The lock file names a process of another PID namespace, whose id may be in use in this one.
         script = (
             f"rm -rf {LOCAL}/tmp/* {LOCAL}/run/*.lock {_SPARE_REDO_FILES} && {repair_script(DATA)}"
-            f" && exec {shlex.join(['mysqld', *options(settings)])}"
+            f" && exec {shlex.join(words)}"
         )
         if fixed is READER:
             script = f"export DISCARDS_FILES=1 && {script}"  # see native/preload/engine_waits.c
         mounts = self._query_logs.open(folder.path, env.owner)
         if env.scratch:
             mounts[f"{LOCAL}/tmp"] = env.scratch
-        self._process = await self._sandbox.launch_server(script, mounts, env, folder, SOCKET)
+        self._process = await self._sandbox.launch_server(script, variables, mounts, env, folder, SOCKET)
         self.run_in_background(self._query_logs.run())
         if identity is not None:
             self.run_in_background(identity.keep_written(folder.write, self._reload_certificate))

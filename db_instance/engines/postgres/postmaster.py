@@ -128,7 +128,7 @@ class Postmaster:
         )
         if self.refuses_clients:
             self.restrictions.enter_context(folder.clients_refused())
-        server = shlex.join([self.binaries.program("postgres"), "-D", DATA, *options])
+        server = shlex.join([self.binaries.program("postgres"), "-D", DATA, *options.words])
         folders = {
             f"{DATA}/base/pgsql_tmp": env.scratch or folder.temporary,
             **self.parameters.trusted_extensions(),
@@ -136,7 +136,13 @@ class Postmaster:
         if stops_subscriptions:
             folders |= self._hold_back_subscriptions()
         self._process = await self.sandbox.launch_server(
-            f"exec {server}", folders, env, folder, f".s.PGSQL.{env.port}", self._own_extensions()
+            f"exec {server}",
+            options.variables,
+            folders,
+            env,
+            folder,
+            f".s.PGSQL.{env.port}",
+            self._own_extensions(),
         )
         self.shipping.server_runs = True
         self._process.ended.add_done_callback(self._on_ended)

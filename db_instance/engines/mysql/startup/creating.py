@@ -11,9 +11,10 @@ from db_instance.engines.engine import EngineEnvironment, EngineError
 from db_instance.engines.mysql.binaries import MysqlBinaries
 from db_instance.engines.mysql.configuration import aurora
 from db_instance.engines.mysql.configuration.accounts import PASSWORD_FILE, first_statements, privileges_of
-from db_instance.engines.mysql.configuration.settings import options, with_defaults
+from db_instance.engines.mysql.configuration.settings import arguments_of, options, with_defaults
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.paths import LOCAL
+from db_instance.engines.private_arguments import with_placeholders
 
 _MADE: Final = f"{LOCAL}/new"
 
@@ -50,9 +51,12 @@ async def create_database(
         *options({**sandbox.binaries.settings, **at_creation, **_SETTINGS}),
         "--initialize-insecure",
     ]
+    words, variables = with_placeholders(server, arguments_of(chosen))
     try:
         # After a clean shutdown the redo log is not needed: the first start creates an empty one.
-        await sandbox.run(f"rm -rf {_MADE} && {shlex.join(server)} && rm -f '{_MADE}/#innodb_redo/'*")
+        await sandbox.run(
+            f"rm -rf {_MADE} && {shlex.join(words)} && rm -f '{_MADE}/#innodb_redo/'*", variables=variables
+        )
     finally:
         script.unlink()
     sandbox.folder.write(f"new/{PASSWORD_FILE}", replica_password.encode())

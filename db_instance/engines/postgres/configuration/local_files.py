@@ -19,6 +19,7 @@ from db_instance.engines.postgres.configuration.settings import (
     configuration,
     options,
 )
+from db_instance.engines.private_arguments import Arguments, with_placeholders
 from runtime.system.cgroups import usable_bytes
 
 
@@ -55,7 +56,7 @@ class PostgresLocalDirectory(LocalDirectory):
 
     def write_settings(
         self, addresses: tuple[str, ...], port: int, chosen: Mapping[str, str], fixed: Mapping[str, str]
-    ) -> list[str]:
+    ) -> Arguments:
         """Write the files that PostgreSQL reads at its start, and return its command-line arguments.
 
         `chosen` are the settings of --set. `fixed` are the settings that override them.
@@ -75,21 +76,27 @@ class PostgresLocalDirectory(LocalDirectory):
         if "hba_file" in chosen:
             self._rules = "hba_file", (self.path / "hba_file").read_text(errors="surrogateescape")
         self._write_rules()
-        return options(
-            {
-                **({"ssl": "on"} if remote else {}),  # else the parameters may turn it on
-                "ssl_cert_file": f"{LOCAL}/server.crt",
-                "ssl_key_file": f"{LOCAL}/server.key",
-                "hba_file": f"{LOCAL}/pg_hba.conf",
-                "ident_file": f"{LOCAL}/pg_ident.conf",
-                **copied,
-                **fixed,
-                "config_file": f"{LOCAL}/postgresql.conf",
-                "unix_socket_directories": f"{LOCAL}/run",
-                "listen_addresses": ",".join(addresses),
-                "port": str(port),
-            }
+        usual = {
+            **({"ssl": "on"} if remote else {}),  # else the parameters may turn it on
+            "ssl_cert_file": f"{LOCAL}/server.crt",
+            "ssl_key_file": f"{LOCAL}/server.key",
+            "hba_file": f"{LOCAL}/pg_hba.conf",
+            "ident_file": f"{LOCAL}/pg_ident.conf",
+        }
+        own = {
+            **fixed,
+            "config_file": f"{LOCAL}/postgresql.conf",
+            "unix_socket_directories": f"{LOCAL}/run",
+            "listen_addresses": ",".join(addresses),
+            "port": str(port),
+        }
+        # These come last, because the space for the titles of PostgreSQL's processes ends at the first placeholder.
+        taken = {name.lower() for name in own}
+        private = options(
+            {name: it for name, it in copied.items() if name.lower().replace("-", "_") not in taken}
         )
+        public = options({**{name: it for name, it in usual.items() if name not in copied}, **own})
+        return with_placeholders([*public, *private], private)
 
     @contextmanager
     def clients_refused(self) -> Iterator[None]:

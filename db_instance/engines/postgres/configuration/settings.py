@@ -5,8 +5,8 @@ Their sources, from the lowest precedence to the highest:
 1. DEFAULTS, in this instance's postgresql.conf.
 2. The cluster's parameters, in PARAMETERS_FILE.
 3. ALTER SYSTEM, which is stored on the volume.
-4. --set, on the server's command line. It refuses the settings of FIXED.
-5. WRITER or READER, also on the command line.
+4. --set, among the server's arguments (private_arguments.py). It refuses the settings of FIXED.
+5. WRITER or READER, on the server's command line.
 
 So --set can correct a wrong ALTER SYSTEM, even if PostgreSQL does not start with it.
 """
@@ -162,4 +162,4 @@ def _quoted(value: str) -> str:
 
 def options(settings: Mapping[str, str]) -> list[str]:
     """Format settings as arguments for the server's command line."""
-    return [word for name, value in settings.items() for word in ("-c", f"{name}={value}")]
+    return [f"-c{name}={value}" for name, value in settings.items()]

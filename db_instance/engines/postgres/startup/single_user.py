@@ -25,14 +25,15 @@ async def run_single_user(
     )
     fixed = {**WRITER, **own_session(sandbox.binaries.major), "exit_on_error": "on"}
     del fixed["role"]  # it is no option of a server
-    single = ["postgres", "--single", "-D", DATA, *sandbox.folder.write_settings((), 1, chosen, fixed), "--"]
+    options = sandbox.folder.write_settings((), 1, chosen, fixed)
+    single = ["postgres", "--single", "-D", DATA, *options.words, "--"]
     failure, tried = EngineError("the volume has no database"), set[str]()
     # An attempt with an outdated name still runs recovery. Afterwards the files have the current names.
     while untried := [name for name in in_connection_order(await data.names(DATABASES)) if name not in tried]:
         tried.add(untried[0])
         session = f"echo {shlex.quote(line)} | {shlex.join([*single, untried[0]])} >/dev/null"
         try:
-            return await sandbox.run(session)
+            return await sandbox.run(session, variables=options.variables)
         except EngineKilled:
             raise
         except EngineError as error:

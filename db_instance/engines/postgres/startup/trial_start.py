@@ -35,10 +35,12 @@ async def try_start(
         fixed = {**WRITER, **implied(chosen, altered), "huge_pages": "off"}
         if alters_ssl(altered):
             sandbox.folder.make_certificate()
-        options = shlex.join(["-D", DATA, *sandbox.folder.write_settings((), 1, chosen, fixed)])
+        words, variables = sandbox.folder.write_settings((), 1, chosen, fixed)
+        options = shlex.join(["-D", DATA, *words])
         # The first command loads the libraries. The second one allocates the shared memory.
         await sandbox.run(
-            f"postgres -C shared_memory_size {options} >/dev/null && postgres --check {options}"
+            f"postgres -C shared_memory_size {options} >/dev/null && postgres --check {options}",
+            variables=variables,
         )
 
 
