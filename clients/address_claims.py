@@ -32,7 +32,7 @@ async def _claim(tls: Tls, address: str) -> str:
     # With a token that has no secret, we accept that server's certificate, but reveal no credentials.
     transport = SocketTransport(token=f".{theirs}")
     try:
-        with suppress(VolumeError):  # an older release knows no claims, and the caller repeats them anyway
+        with suppress(VolumeError):  # the caller repeats its claims
             await MACHINES.ask(transport, address, pb.ClaimAddressRequest(), pb.ClaimAddressReply, _PROBE_S)
     finally:
         await transport.close()

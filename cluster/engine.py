@@ -22,7 +22,7 @@ class EngineName(StrEnum):
 
 
 def parse_engine_name(name: str) -> EngineName:
-    """Parse the engine in a message. Older releases name none, and mean PostgreSQL. Raises InvalidRequest."""
+    """Parse the engine in a message. An empty name means PostgreSQL. Raises InvalidRequest."""
     if name and name not in list(EngineName):
         raise InvalidRequest(f"unknown engine {name!r}; the engines are {' and '.join(EngineName)}")
     return EngineName(name or EngineName.POSTGRES)
@@ -68,7 +68,7 @@ class LoginRules(NamedTuple):
     tls_ciphers: str = ""
     """A cipher list of OpenSSL, for TLS 1.2 and older."""
     tls_curve: str = ""
-    """Each of these three is empty if the engine has its default, or is of an older release."""
+    """Each of these three is empty if the engine has its default."""
     has_native_passwords: bool = False
     """MySQL only: the server has the plugin mysql_native_password."""
 

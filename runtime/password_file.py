@@ -1,8 +1,7 @@
 """Reads every password and token that a user supplies, and writes the file with the password of `sixfold`.
 
 The password is the first line, without the white space around it. If the second line is `keep-spaces`, those spaces
-belong to the password. Older releases always removed them, and reject a second line, so two releases never read
-different passwords from one file.
+belong to the password.
 """
 
 import os

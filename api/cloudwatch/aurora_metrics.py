@@ -89,7 +89,7 @@ def dimensions_of(metric: AuroraMetric, series: Series, at: int) -> list[Dimensi
     role = "WRITER" if series.is_writer[at] else "READER"
     if metric.role not in ("", role) or (metric.of_capacity and not series.max_acus[at]):
         return []
-    if series.is_secondary and series.is_secondary[at]:  # an older control plane lacks the column
+    if series.is_secondary[at]:
         role = "READER"
     elif metric.of_secondary:
         return []

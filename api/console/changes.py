@@ -27,7 +27,7 @@ async def diff(
     """Show what a transaction has changed, or compare the cluster at `time_s` with its state at `to_s`, or now."""
     if bool(transaction) == bool(time_s):
         raise invalid("diff needs a value for time_s, or else for transaction.")
-    if transaction:  # without times, so that a worker of an older release fails
+    if transaction:
         return await _run(control, Kind.DIFF, cluster, transaction=transaction)
     return await _run(control, Kind.DIFF, cluster, times_us=[round(time_s * 1e6), round(to_s * 1e6)])
 

@@ -25,7 +25,6 @@ from volume.errors import (
     NotYetComplete,
     PeerUnavailable,
     QuorumLost,
-    UnknownFormat,
 )
 from volume.ids import GroupId, Lsn, VolumeId
 from volume.limits import CALL_TIMEOUT_S
@@ -166,8 +165,6 @@ class BackupNodes:
             raise LsnCollected(f"{doing}: it no longer has lsn {mark.lsn}")
         if listed.complete_lsn < end or Timeline.decode(listed.timeline).epoch < mark.timeline.epoch:
             raise NotYetComplete(f"{doing}: it is behind")
-        if not all(each.head for each in listed.layer):
-            raise UnknownFormat(f"{doing}: it runs an older release; upgrade it")
         return {each.name: _layer_of(each) for each in listed.layer}
 
     def open_files(self, source_segment: SourceSegment) -> Stream:

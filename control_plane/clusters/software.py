@@ -18,7 +18,7 @@ async def fetch_everywhere(
         try:
             found = await rpc_clients.fetch(instance.address, software)
         except VolumeError as error:
-            found = Download(problem=f"it does not answer, or runs an older release of Sixfold ({error})")
+            found = Download(problem=f"it does not answer ({error})")
         return found._replace(problem=found.problem and f"{instance.id}: {found.problem}")
 
     downloads = await asyncio.gather(*map(fetch, instances))

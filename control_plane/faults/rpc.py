@@ -77,8 +77,7 @@ class FaultHandlers:
         self._clusters.wake()
         await poll_until(lambda: all(each.fault_problem for each in pending()), _POLL_S, _APPLY_S)
         return "; ".join(
-            f"{it.instance} has not applied that: {it.fault_problem or 'it is busy, or runs an older release'}"
-            for it in pending()
+            f"{it.instance} has not applied that: {it.fault_problem or 'it is busy'}" for it in pending()
         )
 
     async def run(self) -> None:

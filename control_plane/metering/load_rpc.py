@@ -44,8 +44,6 @@ class ClusterLoadHandlers:
             return await LOAD.ask(
                 self._transport, instance.address, request, pb.GetLoadReply, _INSTANCE_S_MAX
             )
-        except InvalidRequest:
-            return _without_load(instance, "it runs an older release of Sixfold, which samples no load")
         except VolumeError:
             return _without_load(instance, "it is not responding, so its load is missing")
 

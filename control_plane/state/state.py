@@ -117,11 +117,10 @@ class State:
     etcd: EtcdCluster = field(default_factory=EtcdCluster)
     shared: SharedSettings = field(default_factory=SharedSettings)
     upgrades: tuple[Upgrade, ...] = ()
-    """At most one for each cluster. The key exists only after the first upgrade, because older releases reject it."""
+    """At most one for each cluster."""
     region_states: tuple[tuple[str, RegionState], ...] = ()
     """The region states of the clusters other than `main`, by name. The key exists only once there has been one."""
     rotation: Rotation | None = None
-    """The key exists only during a rotation, because older releases reject it."""
     clock: ClockHistory | None = None
     history_budget: HistoryBudget | None = None
     """None in a deployment that an earlier release has created, until its operator sets one."""

@@ -16,7 +16,7 @@ from volume.errors import InvalidRequest, VolumeBusy
 
 
 async def restart_next(context: UpgradeContext, upgrade: Upgrade) -> None:
-    """Restart one instance that runs an older release, once all instances are available."""
+    """Restart one instance that runs an older minor version, once all instances are available."""
     state, name = await context.metadata.state(), upgrade.cluster
     instances = [each for each in state.instances_of(name) if not each.leaving]
     for instance in instances:

@@ -52,7 +52,7 @@ class UpgradeHandlers:
             upgrades.check_startable(state, name)
             running = context.report_of(context.serving_writer(state, name).id).engine_version
             if not running:
-                raise InvalidRequest("its writer runs an older release of Sixfold")
+                raise InvalidRequest("its writer has not reported its version: try again")
             begin = partial(upgrades.begin, dry_run=request.dry_run, rehearses=not request.skip_rehearsal)
             await context.metadata.change(begin, name, running, request.version, context.clock.now())
         self._controller.wake()

@@ -29,7 +29,7 @@ _LAYERS_LEFT: Final = 0.9
 
 
 class Disks:
-    """The reachable nodes, by the disk that they use. Nodes of older releases report no disk, and only follow the cuts."""
+    """The reachable nodes, by the disk that they use."""
 
     def __init__(self, reports: Reports) -> None:
         self._reports = reports

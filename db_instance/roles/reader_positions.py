@@ -33,7 +33,7 @@ class ReaderPositions:
 
     def note(self, reader: str, position: int, now_s: float) -> bool:
         """Record a report. Return True if no log may have been kept for this reader so far."""
-        if not reader:  # an older release
+        if not reader:  # the caller is no reader
             return False
         last, heard_s = self._reports.get(reader, (UNKNOWN, now_s))
         self._reports[reader] = position, now_s

@@ -108,7 +108,7 @@ class Rebasing:
         ask_s = 0.0
         while (redo := (await replica.ask_writer()).redo) <= position:
             if not redo:
-                raise EngineError("the writer runs an older release")
+                raise EngineError("the writer has not reported its last checkpoint")
             now_s = clock.monotonic()
             if now_s > due_s + _REPLAY_WAIT_S:
                 raise EngineError("the writer completes no checkpoint")
@@ -120,7 +120,7 @@ class Rebasing:
     async def _move(self, writer: WriterState) -> None:
         context, overlay, before_bytes = self._context, self._overlay, self._overlay.size_bytes
         if not writer.redo:
-            raise EngineError("the writer runs an older release")
+            raise EngineError("the writer has not reported its last checkpoint")
         old, new = overlay.snapshot, await self._replica.open_read_snapshot(writer.point)
 
         async def close_unused() -> None:

@@ -23,4 +23,4 @@ def catch_up(client: ControlClient, cluster: str, at: str | None = None) -> None
     except VolumeBusy as error:
         remark(f"Warning: {error}. `sixfold regions{cluster_option(cluster)}` shows the lag.")
     except InvalidRequest:
-        pass  # it is not a cluster, or the control plane runs an older release
+        pass  # it is not a cluster

@@ -91,9 +91,7 @@ def _staging_clone(run: Run, source: str, time_us: int, script: str) -> Iterator
     with temporary_clone(run.client, source, time_us, is_staging=True) as staging:
         status = staging.wait(run.client, run.dir)
         if not all(each.report.is_staging for each in status.instances):
-            raise CommandFailed(
-                "--prepare needs this release of Sixfold on every machine: upgrade them first"
-            )
+            raise CommandFailed(f"{staging.name} admits users before its script has run: try again")
         run.advance(OperationStep.PREPARING)
         with activity("running the script"):
             in_client = partial(run.run_script, staging.name) if run.run_script else None

@@ -17,7 +17,7 @@ from clients.service import Reply, service_of
 from cluster.processes import DesiredState
 from cluster.regions import RegionState
 from control_plane.state.models.core import InstanceReport, WriterTerm
-from operations.errors import OlderCluster
+from operations.errors import CommandFailed
 from operations.reporting import progress
 from proto import control_pb2 as pb
 from proto import instance_pb2, regions_pb2
@@ -62,7 +62,7 @@ class ControlTarget(NamedTuple):
     """The deployment ID of a data directory on loopback."""
     must_confirm: bool = False
     """Whether to verify the deployment ID first. It is set when none of that directory's control planes runs,
-    so that one of an older release, which checks no ID, is not used.
+    so that one without an ID, which checks none, is not used.
     """
 
 
@@ -138,12 +138,12 @@ class ControlClient:
             return self._run(ask)
 
     def status(self, cluster: str = MAIN_VOLUME, *, brief: bool = True) -> ClusterStatus:
-        """Return the cluster's status. `brief` is as in StatusRequest. Also raises OlderCluster."""
+        """Return the cluster's status. `brief` is as in StatusRequest. Also raises CommandFailed."""
         # With several machines, the leader may change during the call.
         timeout_s = CHANGE_S_MAX if self._target.tls or self._target.token else QUICK_S_MAX
         reply = self.ask(pb.StatusRequest(cluster=cluster, brief=True), pb.StatusReply, timeout_s)
         if not reply.HasField("status"):
-            raise OlderCluster(_RESTART)
+            raise CommandFailed(_RESTART)
         if not brief and len({each.group for each in reply.status.segments}) < reply.status.volume.groups:
             # Only a control plane that has just responded gets the time to list a large volume.
             reply = self.ask(
@@ -221,7 +221,7 @@ class ControlClient:
         try:
             answer = await transport.call(self._address, ID_METHOD, b"", timeout_s=QUICK_S_MAX)
         except InvalidRequest:
-            answer = b""  # an older release
+            answer = b""  # it has no ID
         if answer != self._target.deployment.encode():
             raise wrong_deployment(self._address)
 

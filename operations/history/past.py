@@ -103,12 +103,9 @@ class Past:
             yield clones
 
     def _check_cut(self, clone: Server, cut: Cut) -> None:
-        """A control plane or an instance of an older release ignores the cut."""
+        """Raise Inseparable unless the clone's log ends at the cut."""
         if self.engine.read_log(clone, cut.last_kept.position).transactions != [cut.last_kept]:
-            raise Inseparable(
-                "a temporary clone did not stop between two transactions of one flush, which needs this release of"
-                " Sixfold on every machine"
-            )
+            raise Inseparable("a temporary clone did not stop between two transactions of one flush")
 
     @contextmanager
     def _started(self, states: Sequence[State]) -> Iterator[list[Server]]:

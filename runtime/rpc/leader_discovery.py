@@ -107,7 +107,7 @@ class LeaderClient:
         except (PeerUnavailable, DeadlineExceeded):
             raise
         except VolumeError:
-            return address  # an earlier release, or a rejection that the request itself will get, too
+            return address  # a rejection that the request itself will get, too
 
     async def _find(self, addresses: list[str], timeout_s: float) -> str:
         """Ask all addresses concurrently for the leader. Raises PeerUnavailable or NotTrusted."""

@@ -3,12 +3,12 @@
 from pathlib import Path
 
 from cluster.engine import parse_engine_name
-from cluster.engines.software import parse_version, series_of
+from cluster.engines.software import parse_version
 from cluster.operations import Kind
 from launcher.data_directory import DataDirectory
 from operations.clusters.creation import make_cluster, wait_for_new_cluster
 from operations.deployment.control_client import ControlClient
-from operations.deployment.engines import fetch_for, running_version
+from operations.deployment.engines import fetch_for
 from operations.deployment.readiness import wait_until_ready
 from operations.errors import CommandFailed
 from proto import control_pb2 as pb
@@ -27,15 +27,7 @@ def create_cluster(
     request.engine, request.engine_version = engine, "" if version is None else parse_version(engine, version)
     if control is None:
         fetch_for(DataDirectory(dir), engine, request.engine_version)
-    status = wait_for_new_cluster(client, make_cluster(client, request).instance, request.name, dir, control)
-    if request.engine_version and series_of(engine, running_version(status)) != series_of(
-        engine, request.engine_version
-    ):
-        raise CommandFailed(
-            f"{request.name} was created with the default version, because an older release of Sixfold runs the control"
-            " plane or the instance: delete it, upgrade Sixfold on every machine, and try again"
-        )
-    return status
+    return wait_for_new_cluster(client, make_cluster(client, request).instance, request.name, dir, control)
 
 
 def start_cluster(client: ControlClient, name: str, dir: Path) -> ClusterStatus:

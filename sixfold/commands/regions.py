@@ -26,7 +26,7 @@ from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
 from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, NoWait, Yes
 from sixfold.regions.primary_change import promote_region, switch_over
-from sixfold.regions.steps import check_supports_regions, leave_region
+from sixfold.regions.steps import check_is_cluster, leave_region
 from volume.ids import MAIN_VOLUME
 
 PrimaryUrl = Annotated[
@@ -60,7 +60,7 @@ def list_(
         sixfold regions list
     """
     with connect(dir, control) as client:
-        check_supports_regions(client, cluster)
+        check_is_cluster(client, cluster)
         _print(client.status(cluster).regions, as_json=as_json)
 
 
@@ -83,7 +83,7 @@ def set_(
         sixfold regions set --max-lag '20 s'
     """
     with connect(dir, control) as client:
-        check_supports_regions(client, cluster)
+        check_is_cluster(client, cluster)
         client.ask_region(pb.LimitLagRequest(max_lag_s=parse_lag_limit(max_lag), cluster=cluster))
         _print(client.status(cluster).regions, as_json=as_json)
 
@@ -241,7 +241,7 @@ def token(
         if not secret:
             raise CommandFailed(f"no token was given: create one with `sixfold tokens create` in {region}")
     with connect(dir, control) as client:
-        check_supports_regions(client, cluster)
+        check_is_cluster(client, cluster)
         client.ask(SetRegionTokenRequest(region=region, token=secret, cluster=cluster), SetRegionTokenReply)
     with json_result(as_json, region=region, has_token=bool(secret)):
         console.out(

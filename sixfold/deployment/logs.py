@@ -56,7 +56,7 @@ class _LogFile:
         times, it has that of the file's last change.
         """
         status = os.fstat(self.file.fileno())
-        if status.st_size < self.file.tell():  # older releases rotate an engine's log by truncation
+        if status.st_size < self.file.tell():  # the file was truncated
             self.file.seek(0)
         while (data := self.file.readline()).endswith(b"\n"):
             text = decrypt(data).decode(errors="replace").rstrip()

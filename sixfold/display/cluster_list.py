@@ -8,7 +8,7 @@ from rich.table import Table
 from cluster import volume_names
 from cluster.engine import parse_engine_name
 from operations.times import format_time
-from proto.control_pb2 import ClusterFacts, VolumeFacts
+from proto.control_pb2 import ClusterFacts
 from sixfold.display.output import new_table, size_text
 
 
@@ -36,7 +36,8 @@ def _row(cluster: ClusterFacts) -> list[str]:
         volume.source,
         size_text(volume.own_bytes),
         size_text(volume.shared_bytes),
-        *("" if size is None else size_text(size) for size in _live_and_history(volume).values()),
+        size_text(volume.live_bytes),
+        size_text(volume.history_bytes),
         *(format_time(each) if each else "" for each in (volume.readable_since_s, cluster.expires_s)),
     ]
 
@@ -54,19 +55,11 @@ def cluster_object(cluster: ClusterFacts) -> dict[str, Any]:
         "source": volume.source or None,
         "own_bytes": volume.own_bytes,
         "shared_bytes": volume.shared_bytes,
-        **_live_and_history(volume),
+        "live_bytes": volume.live_bytes,
+        "history_bytes": volume.history_bytes,
         "window_s": volume.window_s,
         "readable_since_s": volume.readable_since_s or None,
         "expires_s": cluster.expires_s or None,
-    }
-
-
-def _live_and_history(volume: VolumeFacts) -> dict[str, int | None]:
-    """Return the live and history sizes. A control plane of an older release reports neither."""
-    is_known = volume.HasField("history_bytes")
-    return {
-        "live_bytes": volume.live_bytes if is_known else None,
-        "history_bytes": volume.history_bytes if is_known else None,
     }
 
 

@@ -100,7 +100,7 @@ def _local_users(folder: DataDirectory, spec: DeploymentSpec) -> _Results:
         yield "error", WITHOUT_LIBRARY
     elif open_to_all := [each.id for each in instances if admits_other_users(each.engine, each.sql)]:
         found = f"Every user of this machine can log in to {', '.join(open_to_all)} as `sixfold` without a password."
-        fix = "Restart an instance of an older release. Otherwise, check hba_file, or the accounts of `sixfold`."
+        fix = "Check hba_file, or the accounts of `sixfold`."
         yield "error", f"{found} {fix}"
     else:
         yield "ok", "Other users of this machine need a password for SQL."

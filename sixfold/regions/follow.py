@@ -32,7 +32,7 @@ from sixfold.local.settings import Settings, check_engines, check_ports, new_spe
 from sixfold.local.source_binaries import with_source_binaries
 from sixfold.options import DEFAULT_DIR
 from sixfold.parsing.region_urls import names_control_plane, parse_region
-from sixfold.regions.steps import check_supports_regions
+from sixfold.regions.steps import check_is_cluster
 from volume.commit_stamps import wall_us
 from volume.errors import NotTrusted, PeerUnavailable, VolumeError
 from volume.ids import MAIN_VOLUME
@@ -137,7 +137,7 @@ def _join(
     joined_s = time.time()
     try:
         with connect(DEFAULT_DIR, primary.control) as client:
-            check_supports_regions(client, cluster)
+            check_is_cluster(client, cluster)
             if cluster != MAIN_VOLUME and not is_exact:
                 primary = replace(primary, sql=_endpoint_of(client.status(cluster), primary))
             request = pb.JoinRequest(

@@ -13,12 +13,12 @@ from proto.status_pb2 import ClusterStatus
 from sixfold.display.disabled import print_disabled
 from sixfold.display.output import console
 from sixfold.display.region_status import backup_warning, exact_time
-from sixfold.regions.steps import check_supports_regions, warn_about_tables
+from sixfold.regions.steps import check_is_cluster, warn_about_tables
 
 
 def switch_over(client: ControlClient, cluster: str, to: str) -> PrimaryTerm:
     started_s = time.monotonic()
-    check_supports_regions(client, cluster)
+    check_is_cluster(client, cluster)
     term = _wait_for_primary(client, cluster, client.ask_region(pb.SwitchoverRequest(to=to, cluster=cluster)))
     after = status_with_retry(client, cluster)
     console.out(
@@ -30,7 +30,7 @@ def switch_over(client: ControlClient, cluster: str, to: str) -> PrimaryTerm:
 
 def promote_region(client: ControlClient, cluster: str, *, force: bool) -> PrimaryTerm:
     started_s = time.monotonic()
-    check_supports_regions(client, cluster)
+    check_is_cluster(client, cluster)
     before = client.status(cluster).regions
     region_state = client.ask_region(pb.PromoteRequest(force=force, cluster=cluster))
     term = _wait_for_primary(client, cluster, region_state)

@@ -4,7 +4,7 @@ import typer
 
 from operations.deployment.control_client import ControlClient
 from operations.deployment.readiness import status_with_retry
-from operations.errors import CommandFailed, OlderCluster
+from operations.errors import CommandFailed
 from proto import regions_pb2 as pb
 from sixfold.display.disabled import print_disabled
 from sixfold.display.output import console
@@ -12,23 +12,17 @@ from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 
 
-def check_supports_regions(client: ControlClient, cluster: str) -> None:
-    """Refuse a control plane of an older release, which would apply a request about the cluster to `main`."""
-    if cluster == MAIN_VOLUME:
-        return
-    found = next((each for each in client.describe() if each.name == cluster and not each.is_snapshot), None)
-    if found is None:
+def check_is_cluster(client: ControlClient, cluster: str) -> None:
+    """Raise CommandFailed unless a cluster has this name."""
+    if cluster != MAIN_VOLUME and not any(
+        it.name == cluster and not it.is_snapshot for it in client.describe()
+    ):
         raise CommandFailed(no_such_cluster(cluster))
-    if not found.HasField("has_regions"):
-        raise OlderCluster(
-            f"the deployment of {cluster} runs an older release of Sixfold, in which only {MAIN_VOLUME} can"
-            " have regions: upgrade it first"
-        )
 
 
 def leave_region(client: ControlClient, cluster: str, region: str | None) -> str:
     """Permanently detach this region, or remove the named secondary region. Returns its name."""
-    check_supports_regions(client, cluster)
+    check_is_cluster(client, cluster)
     before = client.status(cluster).regions
     last = client.ask_region(pb.LeaveRequest(region=region or "", cluster=cluster))
     if region and region != last.own:

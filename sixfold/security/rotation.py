@@ -28,8 +28,8 @@ def replace_passwords(folder: DataDirectory, password_file: Path | None) -> None
     rotate(folder.path, RotateRequest(passwords=True, password=chosen))
     if chosen and read_password(folder.password_file) != chosen:
         raise CommandFailed(
-            f"an earlier rotation, or an older release, has set another password, which is in {folder.password_file}:"
-            " run the command again when all machines run this release"
+            f"an earlier rotation has set another password, which is in {folder.password_file}:"
+            " run the command again"
         )
 
 

@@ -62,7 +62,7 @@ class Digests:
     def differing(
         self, node: str, theirs: Sequence[int], without: Collection[SegmentStore]
     ) -> list[SegmentStore]:
-        """Return the segments that may differ from the peer's. An older release sends no digest, so all may."""
+        """Return the segments that may differ from the peer's. With a malformed digest, all may."""
         ours, common = self.digest(node, without), self.common_with(node)
         buckets = (at for at in range(_BUCKETS) if len(theirs) != _BUCKETS or theirs[at] != ours[at])
         return [

@@ -23,8 +23,7 @@ class Leases:
         """For each volume, the epoch that holds the lease, and its expiry."""
 
     def grant(self, volume: VolumeId, epoch: Epoch, lease_s: float = 0.0) -> None:
-        """Grant a lease unless a newer epoch is promised here. Writers of older releases send no `lease_s`.
-        Raises StaleEpoch."""
+        """Grant a lease unless a newer epoch is promised here. Without `lease_s`, it lasts LEASE_S. Raises StaleEpoch."""
         self._heartbeats.check_epoch(volume, epoch)
         now_s = self._host.clock.monotonic()
         self._granted[volume] = (epoch, max(self._last(volume)[1], now_s + (lease_s or LEASE_S)))

@@ -18,7 +18,7 @@ _RECENT_S: Final = 10.0
 
 
 class NodeDisks:
-    """The last report of each node that answers. A node of an older release does not."""
+    """The last report of each node that answers."""
 
     def __init__(self, stream: Callable[[str], NodeStream], clock: Clock) -> None:
         self.by_node: Final[dict[str, NodeDisk]] = {}

@@ -28,8 +28,6 @@ class CommitClock:
 
     def note(self, deployment_s: float, asked_s: float) -> None:
         """Update the offset from the time in a control plane response. `asked_s` is the monotonic time of the request."""
-        if not deployment_s:  # an older control plane
-            return
         # The control plane read its clock at some time during the request, so the offset lies in a range.
         least_s = deployment_s - self._clock.now()
         most_s = least_s + self._clock.monotonic() - asked_s

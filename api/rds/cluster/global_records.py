@@ -11,7 +11,7 @@ from api.arns import ACCOUNT, arn, name_in
 from api.control_client import ControlClient
 from api.current_request import IS_TERRAFORM
 from api.errors import ApiError
-from api.rds.cluster.regions import may_have_regions, regions_of
+from api.rds.cluster.regions import regions_of
 from api.rds.descriptions import cluster_fields
 from api.rds.inventory import Inventory, read_inventory
 from api.records import ApiRecord, Fields, pick
@@ -101,7 +101,7 @@ async def read_global_clusters(control: ControlClient) -> tuple[Inventory, list[
 
 
 async def global_clusters_in(control: ControlClient, inventory: Inventory) -> list[Global]:
-    clusters = filter(may_have_regions, inventory.clusters.values())
+    clusters = (each for each in inventory.clusters.values() if each.has_regions)
     regions = {each.name: await regions_of(control, each.name) for each in clusters}
     records, everyone = inventory.records_of(GLOBAL_KIND), []
     for record in records.values():

@@ -9,7 +9,6 @@ from api.control_client import ASK_S_MAX, ControlClient
 from proto import clusters_pb2, control_pb2
 from proto import regions_pb2 as pb
 from volume.errors import DeadlineExceeded, InvalidRequest, PeerUnavailable, VolumeBusy
-from volume.ids import MAIN_VOLUME
 
 HAS_PRIMARYS_PASSWORDS: Final = (
     "is a secondary region, and has the passwords of its primary: switch over first"
@@ -29,13 +28,8 @@ async def regions_of(control: ControlClient, cluster: str, timeout_s: float = AS
     return (await control.ask(request, control_pb2.StatusReply, timeout_s)).status.regions
 
 
-def may_have_regions(cluster: clusters_pb2.Cluster) -> bool:
-    """A control plane of an older release does not report whether `main` has regions."""
-    return cluster.has_regions if cluster.HasField("has_regions") else cluster.name == MAIN_VOLUME
-
-
 async def is_secondary(control: ControlClient, cluster: clusters_pb2.Cluster) -> bool:
-    regions = await regions_of(control, cluster.name) if may_have_regions(cluster) else pb.GlobalStatus()
+    regions = await regions_of(control, cluster.name) if cluster.has_regions else pb.GlobalStatus()
     return regions.own != regions.primary
 
 

@@ -55,7 +55,7 @@ class SegmentReport:
     remote_damaged: bool = False
     """During a restore: the bytes still in the backup, why fetching fails, and whether they are corrupt."""
     history_bytes: int = 0
-    """The part of `layer_bytes` that only reads of the past need. Nodes of older releases report 0."""
+    """The part of `layer_bytes` that only reads of the past need."""
 
     @property
     def state_text(self) -> str:
@@ -165,7 +165,7 @@ class NodeReport:
     failed: str = ""
     """Why its log has failed, if it has. It stays failed until the node is restarted."""
     clock_s: float = 0.0
-    """Its machine's wall clock; 0 from an older release."""
+    """Its machine's wall clock."""
     lacks_fast_path: bool = False
     missing_native: Mapping[str, str] = field(default_factory=dict)
     disk_is_saturated: bool = False

@@ -66,7 +66,7 @@ class CommitLookup:
     next_stamp: int | None = None
     """The stamp of the first commit after the bound's time, or 0 if there is none.
 
-    None if it was not requested, or if the node runs an older release.
+    None if it was not requested.
     """
     log_from: Lsn = ANY_LSN
     """The search has seen every commit of the group above this LSN. Below it, only those that end an image are left."""

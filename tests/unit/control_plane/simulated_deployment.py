@@ -176,10 +176,6 @@ class Deployment:
         await self._process.kill()
         await self._process.store.close()
 
-    def remove_method(self, method: str) -> None:
-        """Let the running control plane lack this method, as one of an older release does."""
-        del self._process.host.handlers.unary[method]
-
     def freeze_control_plane(self, seconds: float) -> None:
         self._process.pause()
         asyncio.get_running_loop().call_later(seconds, self._process.resume)

@@ -7,7 +7,7 @@ import pytest
 
 from clients.control import CONTROL
 from operations.deployment import control_client
-from operations.errors import OlderCluster
+from operations.errors import CommandFailed
 from proto.control_pb2 import StatusReply, StatusRequest
 from proto.status_pb2 import ClusterStatus, LostGroup
 from runtime.rpc.socket_transport import SocketTransport
@@ -156,7 +156,7 @@ async def test_a_control_plane_without_typed_status_is_named_as_older(
     transport = SocketTransport()
     server = await transport.serve("127.0.0.1:0", Handlers({CONTROL.method(StatusRequest): only_json}))
     try:
-        with pytest.raises(OlderCluster, match="`sixfold down` and `sixfold up`"):
+        with pytest.raises(CommandFailed, match="`sixfold down` and `sixfold up`"):
             await asyncio.to_thread(status.status, control=server.address)
     finally:
         await server.stop()
