@@ -49,7 +49,7 @@ from volume.quorum import COPIES, QUORUMS
 from volume.typed_json import MALFORMED, typed
 
 FORMAT: Final = 7
-"""Format 6 has no `copies`. A deployment with six keeps that format, so that only one copy keeps older releases out.
+"""Format 6 has no `copies`.
 
 Format 5 knows only loopback. Format 4 has no api process and no stopped clusters.
 
@@ -301,9 +301,6 @@ class DeploymentSpec:
         for process in fields["processes"]:
             if not process["encrypted"]:  # older releases reject the field
                 del process["encrypted"]
-        if self.copies == COPIES:
-            del fields["copies"]
-            fields["format"] = 6
         return json.dumps(fields, indent=2) + "\n"
 
     @classmethod

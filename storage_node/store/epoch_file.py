@@ -52,7 +52,6 @@ class EpochFile:
         self._hosts = hosts
         self._name = f"sixfold storage node {node}\n".encode()
         self._volumes: dict[VolumeId, VolumeEpochs] = {}
-        self._format = _FIRST_FORMAT
         self._contents: dict[str, bytes] = {}
         """What each file holds."""
         self._lock = asyncio.Lock()
@@ -68,8 +67,8 @@ class EpochFile:
             owner = name.removesuffix(_GUARD).decode(errors="replace").strip()
             raise CorruptRecord(f"open node {self._node}: the directory belongs to {owner!r}")
         if _EPOCHS in self._contents or name != self._name:
-            self._format, self._volumes = _decode(self._contents.get(_EPOCHS, b""), self._node)
-            self._contents[_EPOCHS] = _encode(self._format, self._volumes)
+            format, self._volumes = _decode(self._contents.get(_EPOCHS, b""), self._node)
+            self._contents[_EPOCHS] = _encode(self._volumes, format)
             await disk.sync_folder("")  # a process that was killed may not have made its rename durable
             name = self._name + _GUARD
         await self._write(_NODE, name)
@@ -82,15 +81,14 @@ class EpochFile:
             merged = newer._replace(promised=max(old.promised, new.promised, newer.timeline.epoch))
             if merged != old:
                 self._forget_dropped_volumes()
-                await self._write(_EPOCHS, _encode(self._format, self._volumes | {volume: merged}))
+                await self._write(_EPOCHS, _encode(self._volumes | {volume: merged}))
                 await self._write(_NODE, self._name + _GUARD)
                 self._volumes[volume] = merged
 
     async def allow_deferred(self) -> None:
         """Make older releases refuse the directory. They would lose deferred segments. Do not cancel this. Raises OSError."""
         async with self._lock:
-            self._format = EPOCHS_FORMAT
-            await self._write(_EPOCHS, _encode(self._format, self._volumes))
+            await self._write(_EPOCHS, _encode(self._volumes))
             await self._write(_NODE, self._name + _GUARD)
 
     def _forget_dropped_volumes(self) -> None:
@@ -120,7 +118,7 @@ class EpochFile:
                     await repair(f"file {path}: {problem}", self._disk.replace(path, content))
 
 
-def _encode(format: int, volumes: dict[VolumeId, VolumeEpochs]) -> bytes:
+def _encode(volumes: dict[VolumeId, VolumeEpochs], format: int = EPOCHS_FORMAT) -> bytes:
     entries = [[id, it.promised, it.timeline.encode().hex(), it.known_vdl] for id, it in volumes.items()]
     return encode_twice({"format": format, "volumes": entries})
 

@@ -21,13 +21,10 @@ MANIFEST: Final = "manifest"
 """The file's name in the segment's directory. A directory without a manifest holds no segment."""
 
 MANIFEST_FORMAT: Final = 5
-"""The format of a manifest whose segment has yet to copy its history (repair/history.py)."""
+"""Format 4 cannot say that a segment has yet to copy its history. Format 3 also lists no remote layers."""
 
-_REMOTE_FORMAT: Final = 4
-"""The format of a manifest that lists remote layers (layers/remote.py)."""
-
-_LOCAL_FORMAT: Final = 3
-"""The format for a segment without remote layers. Format 2 had layers whose changes were encoded as an XOR."""
+_OLDEST_FORMAT: Final = 3
+"""Format 2 had layers whose changes were encoded as an XOR."""
 
 _LAYERS_PER_STEP: Final = 1024
 
@@ -126,7 +123,7 @@ def _read_line(disk: Disk, folder: str, *, uncached: bool = False) -> bytes:
 
 def _parse(line: bytes, folder: str) -> Manifest:
     fields: dict[str, Any] = json.loads(line)
-    if fields["format"] not in (_LOCAL_FORMAT, _REMOTE_FORMAT, MANIFEST_FORMAT):
+    if fields["format"] not in range(_OLDEST_FORMAT, MANIFEST_FORMAT + 1):
         raise UnknownFormat(
             f"open {folder}/manifest: format {fields['format']}, this release knows {MANIFEST_FORMAT}"
         )
@@ -147,9 +144,8 @@ def _encode_layers(layers: Sequence[LayerInfo]) -> bytes:
 
 def _encode(manifest: Manifest) -> dict[str, Any]:
     """Return all fields but the layers."""
-    with_history = _REMOTE_FORMAT if manifest.remote else _LOCAL_FORMAT
     return {
-        "format": MANIFEST_FORMAT if manifest.lacks_history else with_history,
+        "format": MANIFEST_FORMAT,
         "volume": manifest.volume,
         "group": manifest.id.group,
         "slot": manifest.id.slot,

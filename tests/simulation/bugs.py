@@ -68,8 +68,8 @@ def promise_of_a_volume_forgotten() -> None:
     from storage_node.store import epoch_file
 
     encode = epoch_file._encode
-    epoch_file._encode = lambda format, volumes: encode(
-        format, {id: it._replace(promised=0) for id, it in volumes.items()}
+    epoch_file._encode = lambda volumes, *format: encode(
+        {id: it._replace(promised=0) for id, it in volumes.items()}, *format
     )
 
 
@@ -78,8 +78,8 @@ def timeline_of_a_volume_forgotten() -> None:
     from storage_node.store import epoch_file
 
     encode = epoch_file._encode
-    epoch_file._encode = lambda format, volumes: encode(
-        format, {id: epoch_file.VolumeEpochs(it.promised) for id, it in volumes.items()}
+    epoch_file._encode = lambda volumes, *format: encode(
+        {id: epoch_file.VolumeEpochs(it.promised) for id, it in volumes.items()}, *format
     )
 
 

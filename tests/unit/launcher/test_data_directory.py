@@ -29,7 +29,7 @@ def test_a_spec_survives_its_file(tmp_path: Path) -> None:
         "{}",
         "[]",
         SPEC.to_json()[:-20],
-        SPEC.to_json().replace('"format": 6', '"format": 1'),
+        SPEC.to_json().replace('"format": 7', '"format": 1'),
         SPEC.to_json().replace('"running"', '"flying"'),
         SPEC.to_json().replace('"metrics"', '"extra"'),
         SPEC.to_json().replace('"role": "storage"', '"role": "storagf"'),

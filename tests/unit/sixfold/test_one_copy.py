@@ -35,9 +35,10 @@ def test_one_copy_has_one_storage_node_and_readers_in_other_zones(tmp_path: Path
     assert prepare(folder, Settings()) == spec == folder.load()
 
 
-def test_only_one_copy_has_the_format_that_older_releases_refuse() -> None:
+def test_the_number_of_copies_is_stored_and_checked() -> None:
     one, six = (json.loads(each.to_json()) for each in (_ONE, _SIX))
-    assert (one["format"], one["copies"], six["format"], "copies" in six) == (7, 1, 6, False)
+    assert (one["copies"], six.pop("copies")) == (1, 6)
+    assert DeploymentSpec.from_json(json.dumps(six | {"format": 6})) == _SIX
     with pytest.raises(DataDirectoryError, match="corrupt"):
         DeploymentSpec.from_json(json.dumps(one | {"copies": 3}))
 

@@ -5,7 +5,7 @@ import pytest
 from api.cloudwatch.aurora_metrics import CLUSTER, INSTANCE, METRICS, ROLE, periods, statistic
 from proto.meter_pb2 import Series
 
-TIMES = {"time_s": [60, 120, 180], "seconds": [60, 30, 60]}
+TIMES = {"time_s": [60, 120, 180], "seconds": [60, 30, 60], "is_secondary": [0, 0, 0]}
 # The two instances change roles in the last minute.
 FOUND = [
     Series(cluster="a", instance="db1", is_writer=[1, 1, 0], writes=[600, 600, 0], lag_ms=[0, 0, 7], **TIMES),
@@ -46,7 +46,7 @@ def test_a_region_has_a_lag_and_no_writer_only_while_it_is_a_secondary():
         "writes": [0] * 3,
     }
     found, span, lag = (
-        [Series(cluster="a", **columns, **TIMES)],
+        [Series(cluster="a", **TIMES | columns)],
         range(0, 999, 60),
         METRICS["AuroraGlobalDBRPOLag"],
     )
