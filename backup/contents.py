@@ -176,6 +176,11 @@ class Completion:
     time_us: int
 
 
+def next_completion_s(last_commit_s: float, recorded_s: float) -> float:
+    """Return when an idle cluster renews its Completion: after a quarter of the idle time, and at least every 50 s."""
+    return recorded_s + min(max(recorded_s - last_commit_s, 0) / 4, 50)
+
+
 @dataclass(frozen=True, slots=True)
 class BackupSnapshot:
     """A snapshot in a backup: a base backup that is kept until a user or a schedule deletes it. It needs no log."""

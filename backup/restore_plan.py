@@ -18,6 +18,7 @@ from backup.contents import (
     ClusterProperties,
     LogPosition,
     Span,
+    next_completion_s,
 )
 from backup.store import BackupStore
 from runtime.time_search import stamp_at, utc_text
@@ -133,10 +134,12 @@ async def _check_complete(
         raise NotRestorable(
             f"the backup at {archive.url} has a gap after {until}, and {_next_time(index, time_us)}"
         )
-    raise NotRestorable(
+    error = NotRestorable(
         f"the backup at {archive.url} is complete only up to {until}. If its cluster still runs, later times"
         " become restorable within a minute"
     )
+    error.expected_s = next_completion_s(wall_us(last.time_us) / 1e6, until_us / 1e6)
+    raise error
 
 
 def _next_time(index: BackupIndex, time_us: int) -> str:

@@ -121,6 +121,9 @@ class ArchiveDamaged(VolumeError):
 class NotRestorable(VolumeError):
     """The backup does not contain the requested state."""
 
+    expected_s = 0.0
+    """When it will, if its cluster still runs. This does not travel to other processes."""
+
 
 class Internal(VolumeError):
     """The other process has a bug. Its log has the traceback."""

@@ -10,7 +10,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from backup.contents import BackupIndex, BaseBackupEntry, LogPosition, Span
+from backup.contents import BackupIndex, BaseBackupEntry, LogPosition, Span, next_completion_s
 from backup.restore_plan import earliest_us
 from backup.store import BackupStore
 from control_plane.backup.base_backup import BaseCopier
@@ -26,10 +26,6 @@ from volume.ids import LSN_ZERO, Lsn, VolumeId
 events = get_logger("control.backup")
 
 _STEPS_MAX: Final = 8
-
-_IDLE_SHARE: Final = 0.25
-_COMPLETION_S_MAX: Final = 50.0
-"""An idle cluster's backup records that it is still complete after this share of the idle time, and at least this often."""
 
 
 class Uploader:
@@ -100,9 +96,8 @@ class Uploader:
         await self.catch_up()
         if self._round_bytes or self.log.end is None:
             return
-        now_s = self._context.clock.now()
-        idle_s = now_s - wall_us(self.log.end.commit.time_us) / 1e6
-        if abs(now_s - self._recorded_s) >= min(_IDLE_SHARE * idle_s, _COMPLETION_S_MAX):
+        due_s = next_completion_s(wall_us(self.log.end.commit.time_us) / 1e6, self._recorded_s)
+        if not self._recorded_s <= self._context.clock.now() < due_s:
             with suppress(QuorumLost, VolumeBusy):  # the end of the log is not known now
                 await self.catch_up(exactly=True)
 

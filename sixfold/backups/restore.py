@@ -25,7 +25,7 @@ from operations.deployment.control_client import ControlClient
 from operations.deployment.engines import fetch_for
 from operations.deployment.readiness import status_with_retry
 from operations.errors import CommandFailed
-from operations.reporting import command
+from operations.reporting import activity, command
 from operations.times import format_time_us, parse_time_us
 from proto.archive_pb2 import ObjectAccess
 from proto.restore_pb2 import RestoreRequest
@@ -40,9 +40,15 @@ from sixfold.local.source_binaries import with_source_binaries
 from sixfold.local.starting import start_processes
 from sixfold.local.stop import stop
 from volume.commit_stamps import wall_us
+from volume.errors import NotRestorable
 from volume.ids import MAIN_VOLUME
 
 NO_SETTINGS: Final = Settings()
+
+_UPLOAD_S: Final = 10.0
+"""Two rounds of an uploader."""
+
+_WAIT_S_MAX: Final = 70.0
 
 
 def restore_from(
@@ -128,7 +134,7 @@ async def inspect_backup(access: ObjectStoreAccess, time_us: int | None, snapsho
     restore_plan = await (
         plan_snapshot_restore(store, index, snapshot)
         if snapshot
-        else plan_restore(store, index, time_us, round(1e6 * time.time()))
+        else _plan_when_complete(store, index, time_us)
     )
     layers = sum(layer.size_bytes for group in restore_plan.base.layers for layer in group)
     size = size_text(layers + sum(chunk.size_bytes for chunk in restore_plan.chunks))
@@ -136,6 +142,20 @@ async def inspect_backup(access: ObjectStoreAccess, time_us: int | None, snapsho
     which = "The latest restorable time is" if restore_plan.is_end else "The restore point is"
     console.out(f"{which} {restore_point}: {size} per copy.")
     return restore_plan
+
+
+async def _plan_when_complete(store: BackupStore, index: BackupIndex, time_us: int | None) -> RestorePlan:
+    """Plan the restore. For a recent time, first wait for the upload that a running cluster is about to make."""
+    latest_s = time.time() + _WAIT_S_MAX
+    while True:
+        try:
+            return await plan_restore(store, index, time_us, round(1e6 * time.time()))
+        except NotRestorable as error:
+            if time.time() > min(error.expected_s + _UPLOAD_S, latest_s):
+                raise
+        with activity("waiting for the backup to reach that time"):
+            await asyncio.sleep(1)
+        index = await store.index()
 
 
 def _print_contents(url: str, index: BackupIndex) -> None:

@@ -134,6 +134,7 @@ PROTO_EDGES: Final = {
     "launcher/agent.py",
     "control_plane/state/models/core.py",
     "control_plane/status/cluster_status.py",
+    "control_plane/status/way_back.py",
     "runtime/rpc/log_messages.py",
     "runtime/rpc/socket_transport.py",
     "runtime/rpc/storage_messages.py",

@@ -113,6 +113,17 @@ class BackedUpDeployment:
                 return
         raise AssertionError(status)
 
+    async def until_complete(self) -> None:
+        """Wait until the backup has recorded that it is complete up to now."""
+        now_us = int(1e6 * SimClock().now())
+        await self.until_caught_up()
+        for _ in range(120):
+            known = await self.archive.completion((await self.archive.index()).spans[-1])
+            if known and known.time_us >= now_us:
+                return
+            await asyncio.sleep(0.5)
+        raise AssertionError(known)
+
     async def write(self, commits: int, groups: int = 1, *, flush: bool = False) -> None:
         rng = self.world.rng
         await self.volume.grow(groups * GROUP_PAGES - 1)
@@ -135,7 +146,7 @@ class BackedUpDeployment:
 
     async def check(self) -> None:
         """Check that every point in time of the ledger can be restored from the backup."""
-        await self.until_caught_up()
+        await self.until_complete()
         for time_us, pages in (*self.ledger.items(), (None, self.pages)):
             assert await self.restored(time_us, sorted(pages)) == pages
 

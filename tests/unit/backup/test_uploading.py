@@ -18,6 +18,7 @@ from control_plane.state.clock_history import ClockHistory
 from control_plane.state.event_log import warnings_in
 from control_plane.state.volumes.backups import BackupSchedule, volumes_to_back_up
 from control_plane.state.volumes.fork_points import ANY_LSN, Bound
+from operations.times import parse_time_us
 from tests.simulation.sim_clock import SimClock
 from tests.unit.backup.backed_up_deployment import GROUP_PAGES, PLACE, BackedUpDeployment, backed_up
 from tests.unit.volume_client.volume_world import page, soon
@@ -29,19 +30,34 @@ from volume.timeline import EMPTY_TIMELINE
 
 
 @backed_up
-async def test_new_groups_are_followed_and_an_idle_cluster_sends_no_requests(it: BackedUpDeployment) -> None:
+async def test_new_groups_are_followed_and_an_idle_cluster_sends_few_requests(it: BackedUpDeployment) -> None:
     await it.enable()
     await it.write(8)
     await it.write(20, groups=3)
     assert (await it.status()).behind_s < 5
     await it.check()
     assert len(it.store.names("bases")) > 1
-    await asyncio.sleep(15)
+    await asyncio.sleep(300)
     before = it.store.requests
-    await asyncio.sleep(70)
-    assert it.store.requests == before
+    await asyncio.sleep(240)
+    assert it.store.requests - before <= 25  # three for each record, and no more than two records a minute
     with pytest.raises(NotRestorable, match="the next restorable time"):
         await it.restored(1, [])
+
+
+@backed_up
+async def test_a_time_after_the_last_upload_is_refused_with_the_last_time_that_works(it):
+    await it.enable()
+    await it.write(3)
+    await asyncio.sleep(400)
+    uploaded, idle_us = it.pages, int(1e6 * (SimClock().now() - 60))
+    await it.kill_uploaders()
+    await it.write(1)
+    assert await it.restored(idle_us, sorted(uploaded)) == uploaded
+    with pytest.raises(NotRestorable, match="complete only up to") as refusal:
+        await it.restored(max(it.ledger), [])
+    named_us = parse_time_us(str(refusal.value).split("'")[1])
+    assert named_us >= idle_us and await it.restored(named_us, sorted(uploaded)) == uploaded
 
 
 @backed_up

@@ -40,7 +40,7 @@ async def _write(it: BackedUpDeployment, commits: int) -> dict[int, int]:
 
 
 async def _check(it: BackedUpDeployment, wanted: dict[int, int]) -> None:
-    await it.until_caught_up()
+    await it.until_complete()
     index = await it.archive.index()
     for time_us, lsn in wanted.items():
         assert (await it.world.forks.find("main", Bound(ANY_LSN, time_us))).point.lsn == lsn

@@ -9,6 +9,7 @@ from tests.unit.volume_client.volume_world import GROUP, VOLUME, World, in_world
 
 
 @pytest.mark.parametrize(("behind", "is_throttled"), [("ab", False), ("abc", True)])
+@pytest.mark.usefixtures("slow_openings")
 def test_the_throttle_follows_the_backlog(monkeypatch, behind, is_throttled):
     monkeypatch.setattr(policy, "DELTAS", policy.Bound(32.1, 32.2, 282))  # the 33rd delta is excess
 

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from proto import archive_pb2, control_pb2
+from proto import archive_pb2, clusters_pb2, control_pb2, restore_pb2
 from proto import clusters_pb2 as pb
 from runtime.objects.keyring import Keyring
 from tests.simulation.sim_clock import SimClock
@@ -103,7 +103,7 @@ async def test_times_that_the_backup_lacks_are_refused(world, stores):
     with pytest.raises(LsnCollected, match="does not go back"):
         await _clone(deployment, early_us)
     stores[0].faults.full = 1.0
-    with pytest.raises(NotRestorable, match="ends before that time"):
+    with pytest.raises(NotRestorable, match="complete only up to"):
         await _clone(deployment, await _insert(deployment, "not uploaded"))
 
 
@@ -148,3 +148,40 @@ async def test_the_api_shows_a_slow_restore_as_creating(world, stores, end):
     else:
         await asyncio.sleep(10)
         assert list(await deployment.clusters()) == ["main"]
+
+
+async def _restored_rows(deployment, name="back"):
+    await deployment.ask(restore_pb2.RestoreRequest(access={"url": "/backup"}, name=name))
+
+    async def exists():
+        return any(
+            each.name == name for each in (await deployment.ask(clusters_pb2.DescribeRequest())).cluster
+        )
+
+    await eventually(exists)
+    await deployment.until_serving(name)
+    return deployment.rows(name)
+
+
+@simulated
+async def test_a_deletion_uploads_the_last_commit(world, stores):
+    deployment = await world.deploy()
+    await deployment.clone("dev")
+    await _back_up(deployment, "dev")
+    await deployment.insert("last", "dev")
+    await deployment.ask(control_pb2.DeleteClusterRequest(name="dev"))
+    assert await _restored_rows(deployment) == ["last"]
+
+
+@simulated
+async def test_a_deletion_whose_upload_fails_is_refused_until_the_loss_is_accepted(world, stores):
+    deployment = await world.deploy()
+    await deployment.clone("dev")
+    await _back_up(deployment, "dev")
+    stores[0].faults.full = 1.0
+    await deployment.insert("last", "dev")
+    with pytest.raises(InvalidRequest, match="clusters delete dev --accept-loss"):
+        await deployment.ask(control_pb2.DeleteClusterRequest(name="dev"))
+    await deployment.insert("still writable", "dev")
+    await deployment.ask(control_pb2.DeleteClusterRequest(name="dev", accepts_loss=True))
+    assert [each.name for each in (await deployment.ask(clusters_pb2.DescribeRequest())).cluster] == ["main"]

@@ -24,7 +24,7 @@ async def test_the_times_of_a_deleted_volume_are_refused_and_later_ones_restored
         await deployment.until_serving("dev")
         await asyncio.sleep(1.0)  # earlier volumes are named by the second
     for time_us in times_us[:2]:
-        with pytest.raises(LsnCollected, match=r"oldest kept reset|reset after that time"):
+        with pytest.raises(LsnCollected, match="earliest restorable time of dev"):
             await deployment.ask(control_pb2.BacktrackRequest(cluster="dev", time_us=time_us))
     await deployment.ask(control_pb2.BacktrackRequest(cluster="dev", time_us=times_us[2]))
     await eventually(lambda: deployment.rows("dev") == ["row 2"])

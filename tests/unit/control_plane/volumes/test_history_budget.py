@@ -12,16 +12,18 @@ from control_plane.state.models.core import Backup
 from control_plane.state.models.history import HistoryBudget
 from control_plane.state.state import State
 from control_plane.state.volumes.budget import set_history_budget
-from control_plane.state.volumes.fork_points import ANY_LSN, Bound
+from control_plane.state.volumes.fork_points import ANY_LSN, ANY_TIME, Bound
+from control_plane.state.volumes.ways_back import record_departure
 from control_plane.volumes import history_budget, history_rules
 from db_instance.engines.postgres.files.file_names import FILE_NAMES
 from db_instance.files import ROOT
 from db_instance.volume_io.local_pages import LocalPages
 from db_instance.volume_io.volume_files import VolumeFiles
+from operations.times import parse_time_us
 from storage_node.compaction import backlogs, compactor
 from tests.simulation.sim_clock import SimClock
 from tests.unit.volume_client.volume_world import GROUP, ONE, VOLUME, World, in_world, soon
-from volume.errors import InvalidRequest, LsnCollected
+from volume.errors import InvalidRequest, LsnCollected, StaleEpoch
 from volume.limits import PAGE_SIZE_BYTES, PIN_S
 
 _BUDGET = HistoryBudget(size_bytes=70_000)
@@ -85,25 +87,52 @@ def test_the_needed_budget_is_reported_if_the_images_of_the_copies_end_at_differ
     in_world(scene)
 
 
-def test_the_volume_that_a_backtrack_left_goes_first_and_its_times_are_refused():
+async def _backtrack(world: World, time_us: int):
+    """Return the new writer, and the time of the way back."""
+    await world.forks.fork("main", "main+", Bound(ANY_LSN, time_us))
+    async with world.clusters.departures.leaving("main") as departure:
+        until_s = departure.until_s
+        await world.metadata.change(
+            lambda state: rules.replace_volume(
+                record_departure(state, departure), "main", "main+", f"main~{until_s}", until_s
+            )
+        )
+    return await world.open(f"w{until_s}"), round(1e6 * until_s)
+
+
+async def _page_at(world: World, time_us: int) -> bytes:
+    await world.forks.fork(
+        "main", name := f"copy{len(world.metadata.known.records)}", Bound(ANY_LSN, time_us)
+    )
+    copy = await world.open(name, name)
+    (found,) = await copy.read([ONE])
+    await copy.close()
+    return found
+
+
+def _named_times_us(refusal) -> list[int]:
+    return list(map(parse_time_us, str(refusal.value).split("'")[1::2]))
+
+
+def test_the_budget_takes_older_volumes_and_keeps_the_way_back():
     async def scene(world: World) -> None:
-        volume = await world.open("w")
-        await _run(world, volume, 4)
+        first = await world.open("w")
+        await _run(world, first, 4)
         times_us = [each + 1_000_000 for each in world.times_us.values()]
-        await world.forks.fork("main", "main+", Bound(ANY_LSN, times_us[1]))
-        until_s = math.ceil(SimClock().now())
-        await world.metadata.change(rules.replace_volume, "main", "main+", f"main~{until_s}", until_s)
-        await volume.close()
-        await world.metadata.change(set_history_budget, HistoryBudget(size_bytes=400_000))
-        await _run(world, volume := await world.open("w2"), 2)
-        assert world.metadata.known.earlier_volumes("main")
-        await world.metadata.change(set_history_budget, HistoryBudget(size_bytes=20_000))
-        await _run(world, volume, 2)
-        assert not world.metadata.known.earlier_volumes("main")
-        for time_us in times_us:
-            with pytest.raises(LsnCollected):
-                await world.forks.fork("main", "copy", Bound(ANY_LSN, time_us))
-        assert await volume.read([ONE]) == [world.pages[max(world.pages)]]
+        second, old_way_back_us = await _backtrack(world, times_us[1])
+        await _run(world, second, 4)
+        last_page = world.pages[max(world.pages)]
+        third, way_back_us = await _backtrack(world, times_us[2])
+        assert len(world.metadata.known.earlier_volumes("main")) == 2
+        await world.metadata.change(set_history_budget, HistoryBudget(size_bytes=1000))
+        await _run(world, third, 10)
+        assert len(world.metadata.known.earlier_volumes("main")) == 1
+        assert await _page_at(world, way_back_us) == last_page
+        for time_us in (*times_us, old_way_back_us):
+            with pytest.raises(LsnCollected, match="earliest restorable time") as refusal:
+                await _page_at(world, time_us)
+        assert await _page_at(world, *_named_times_us(refusal)) in world.pages.values()
+        await asyncio.gather(first.close(), second.close())
 
     in_world(scene)
 
@@ -147,6 +176,7 @@ def test_a_stopped_cluster_gives_up_history_after_its_nodes_have_restarted():
     in_world(scene)
 
 
+@pytest.mark.usefixtures("slow_openings")
 def test_every_commit_slows_down_while_deltas_without_an_image_lack_space(monkeypatch, tmp_path):
     monkeypatch.setattr(backlogs, "_WAITING_BYTES_MIN", 1)
     monkeypatch.setattr(compactor, "_CALM_S", 30.0)
@@ -177,3 +207,56 @@ def test_every_commit_slows_down_while_deltas_without_an_image_lack_space(monkey
 def test_an_invalid_budget_is_refused(budget):
     with pytest.raises(InvalidRequest, match="1 to 100 percent"):
         set_history_budget(State(), budget)
+
+
+def test_the_way_back_has_every_commit_of_a_writer_that_never_pauses():
+    async def scene(world: World) -> None:
+        volume, acknowledged = await world.open("w"), []
+        await _run(world, volume, 1)
+        early_us = int(1e6 * SimClock().now())
+
+        async def write() -> None:
+            while True:
+                await volume.durable(volume.commit({ONE: (content := world.rng.randbytes(PAGE_SIZE_BYTES))}))
+                acknowledged.append(content)
+
+        writing = asyncio.create_task(write())
+        await soon(lambda: len(acknowledged) > 3)
+        _, way_back_us = await _backtrack(world, early_us)
+        await asyncio.wait([writing], timeout=2)
+        assert isinstance(writing.exception(), StaleEpoch)
+        assert await _page_at(world, way_back_us) not in acknowledged[:-1]
+
+    in_world(scene)
+
+
+def test_a_pinned_commit_does_not_stand_in_for_a_later_time_that_is_gone():
+    async def scene(world: World) -> None:
+        volume = await world.open("w")
+        await asyncio.sleep(PIN_S)
+        await _run(world, volume, 4)
+        await soon(lambda: all(it.layers.backlog.deltas == 0 for it in _segments(world)), 30)
+        pinned = volume.vdl
+        for segment in _segments(world):
+            segment.retention.pin("a reader", pinned, math.inf)
+        await _run(world, volume, 1)
+        asked_us = int(1e6 * SimClock().now())
+        await world.metadata.change(set_history_budget, _BUDGET)
+        await _run(world, volume, 30)
+        assert (await world.forks.find("main", Bound(pinned, ANY_TIME))).point.lsn == pinned
+        with pytest.raises(LsnCollected, match="earliest restorable time") as refusal:
+            await _page_at(world, asked_us)
+        (named_us,) = _named_times_us(refusal)
+        expected = max(lsn for lsn, time_us in world.times_us.items() if time_us <= named_us)
+        assert await _page_at(world, named_us) == world.pages[expected]
+
+    in_world(scene)
+
+
+def test_a_time_in_the_future_is_refused():
+    async def scene(world: World) -> None:
+        await _run(world, await world.open("w"), 1)
+        with pytest.raises(InvalidRequest, match="in the future"):
+            await _page_at(world, int(1e6 * (SimClock().now() + 60)))
+
+    in_world(scene)

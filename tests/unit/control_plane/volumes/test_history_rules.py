@@ -27,8 +27,9 @@ def _disk(*volumes: VolumeHistory, lacking: int = -10_000) -> DiskHistory:
 
 def _cuts(disk: DiskHistory, budget: HistoryBudget | None, *claims: Claim) -> list[int]:
     cuts = shorten([disk], budget, dict(enumerate(claims)))
-    earlier = [id for id, each in enumerate(claims) if each.earlier_of is not None]
-    assert lacks_space(with_earlier_volumes(disk, earlier), budget) or not cuts
+    earlier = [id for id, each in enumerate(claims) if each.earlier_of is not None and not each.is_way_back]
+    ways_back = [id for id, each in enumerate(claims) if each.is_way_back]
+    assert lacks_space(with_earlier_volumes(disk, earlier), budget, ways_back) or not cuts
     return [cuts[id].lsn if id in cuts else 0 for id in range(len(claims))]
 
 
@@ -92,3 +93,17 @@ def test_on_a_nearly_full_disk_history_that_is_not_uploaded_goes_last(lacking, c
     disk, claims = _disk(_history(900), _history(300), lacking=lacking), (Claim(uploaded_to=100), _CLUSTER)
     assert _cuts(disk, None, *claims) == cuts
     assert max(it.forced for it in shorten([disk], None, dict(enumerate(claims))).values()) == forced
+
+
+@pytest.mark.parametrize(
+    ("lacking", "has_room", "cuts"),
+    [
+        (-10_000, False, [0, 0]),
+        (200, False, [100, 100]),
+        (201, False, [100, NO_HISTORY]),
+        (201, True, [100, 100]),
+    ],
+)
+def test_the_way_back_goes_after_all_other_history_and_only_if_writes_would_fail(lacking, has_room, cuts):
+    disk = _disk(_history(100), _history(100)._replace(own_bytes=50_000), lacking=lacking)
+    assert _cuts(disk, _BUDGET, _CLUSTER, Claim(earlier_of=0, has_room=has_room, is_way_back=True)) == cuts

@@ -48,16 +48,16 @@ def test_compaction_gives_way_to_requests_that_arrive_while_it_sleeps(load, slee
     with_node(work)
 
 
-def test_compaction_waits_while_an_instance_opens_the_volume() -> None:
+def test_a_due_step_runs_while_instances_keep_opening_volumes() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        for page in range(1, 5):
+        for page in range(1, 41):
             segment = await append_pages(node, log, [page], vdl=page)
-            await segment.flush()
-        began = node.host.clock.monotonic()
-        node.compactor.on_opening()
-        await node.compactor.compact(segment)
-        assert [info.kind for info in segment.layers.layers].count("image") == 1
-        assert 10 <= node.host.clock.monotonic() - began < 11
+            await node.flusher.flush(segment)
+        step = asyncio.create_task(node.compactor.compact(segment))
+        for _ in range(4):
+            node.compactor.on_opening()
+            await node.host.clock.sleep(2)
+        assert step.done() and segment.layers.backlog.deltas == 0
 
     with_node(work)
 
@@ -126,6 +126,7 @@ def test_expired_history_does_not_wait_for_the_image_of_another_segment(window_f
     with_node(work)
 
 
+@pytest.mark.usefixtures("slow_openings")
 def test_expired_history_does_not_wait_for_the_next_image_of_its_own_segment():
     async def work(disk, log, node):
         segment, log = await _with_four_deltas(node, VOLUME + 1, 0)

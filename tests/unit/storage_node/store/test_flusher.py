@@ -39,6 +39,7 @@ def test_an_idle_node_flushes_many_empty_pages(monkeypatch: pytest.MonkeyPatch) 
     in_world(scene)
 
 
+@pytest.mark.usefixtures("slow_openings")
 def test_deltas_are_twice_as_large_while_many_wait_for_an_image(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("storage_node.store.flusher._SEGMENT_FLUSH_RECORDS", 20)
     monkeypatch.setattr("storage_node.store.flusher._FLUSH_SHARE_MIN", 1.0)
