@@ -37,10 +37,10 @@ _PROBES: Final = 2
 
 _CHURN_ROWS: Final = 4000
 _CHURN_ROW_BYTES: Final = 1800
-_CHURN_ROUNDS_MAX: Final = 12
+_CHURN_ROUNDS_MAX: Final = 20
 _BUDGET_ROUNDS_S: Final = 3.0
 """The control plane applies the budget several times in this period."""
-_CUT_S: Final = 40.0
+_CUT_S: Final = 50.0
 """How long a step waits for the budget. Compaction decides when history can go, so the step may remove none."""
 
 
