@@ -47,14 +47,14 @@ def test_the_admin_has_the_roles_and_functions_of_aurora(own):
     own.cluster.until(lambda: not own.sql(replicates))
 
 
-def test_every_password_is_checked_on_request(own):
+def test_every_password_is_checked_unless_a_parameter_turns_that_off(own):
     own.sql("CREATE ROLE web LOGIN PASSWORD 'right'")
+    own.choose(**{"sixfold.require_passwords": "0"})
     assert own.sql("SELECT 1", user="web", password="wrong") == 1
-    own.choose(**{"sixfold.require_passwords": "1"})
+    own.choose()
     assert own.sql("SELECT 1", user="web", password="right") == 1
     with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
         own.sql("SELECT 1", user="web", password="wrong")
-    own.choose()
 
 
 def test_a_missing_library_and_a_parameter_of_aurora_are_only_reported(own):

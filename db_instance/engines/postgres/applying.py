@@ -45,6 +45,8 @@ _REPLAY_DELAY: Final = "recovery_min_apply_delay"
 
 _ROLES: Final = f"""
 SELECT ARRAY(SELECT rolname::text FROM pg_authid WHERE rolsuper AND rolcanlogin ORDER BY oid) AS superusers,
+       ARRAY(SELECT rolname::text FROM pg_authid WHERE rolsuper AND rolpassword IS NOT NULL AND oid <> 10
+               AND rolname <> session_user ORDER BY oid) AS checked_superusers,
        EXISTS (SELECT FROM pg_authid WHERE rolname = %s AND pg_has_role(oid, to_regrole('{TOKEN_ROLE}'), 'USAGE'))
          AS admin_uses_tokens,
        %s AND {aurora.NEEDS_REPLICATION_CHANGES} AS changes_replication,
@@ -184,7 +186,9 @@ class PostgresParameters:
             return self._monitor.close()
         row = await self._monitor.query(_ROLES, (self._access.admin, self.aurora_defaults.are_on))
         self._access = self._access._replace(
-            superusers=tuple(row.superusers), admin_uses_tokens=row.admin_uses_tokens
+            superusers=tuple(row.superusers),
+            checked_superusers=tuple(row.checked_superusers),
+            admin_uses_tokens=row.admin_uses_tokens,
         )
         if row.changes_replication:
             with suppress(psycopg.errors.LockNotAvailable):  # a user's transaction is changing the role

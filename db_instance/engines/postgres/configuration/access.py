@@ -49,6 +49,8 @@ class HbaRules(NamedTuple):
     clone_user: str = ""
     """The role of a clone's login. It always needs its password, and is rejected while that may be the source's."""
     admits_clone_user: bool = False
+    checked_superusers: tuple[str, ...] = ()
+    """The superusers that have a password, and that Sixfold does not log in as. `needs_passwords` applies to them too."""
 
     @property
     def tightens(self) -> bool:
@@ -75,18 +77,23 @@ def tightened(rules: str, access: HbaRules) -> str:
 
 
 def _lines_before(access: HbaRules, kind: str, databases: str, address: str, method: str) -> str:
-    lines = [(kind, _quoted(name), method) for name in access.superusers if name.isprintable()]
+    with_password = "scram-sha-256" if method.startswith("trust") else method
+    checked = access.checked_superusers if access.needs_passwords else ()
+    lines = [
+        (kind, _quoted(name), with_password if name in checked else method)
+        for name in access.superusers
+        if name.isprintable()
+    ]
     if access.only_superusers:
         lines.append((kind, "all", "reject"))
     if access.needs_tls:
         lines.append(("hostnossl", "all", "reject"))
     if access.clone_user:
-        with_password = "scram-sha-256" if method.startswith("trust") else method
         lines.append(
             (kind, _quoted(access.clone_user), with_password if access.admits_clone_user else "reject")
         )
     if access.admin and not (access.bind_port and access.admin_uses_tokens):
-        lines.append((kind, _quoted(access.admin), "scram-sha-256" if method.startswith("trust") else method))
+        lines.append((kind, _quoted(access.admin), with_password))
     if access.bind_port:
         if access.has_ldap and kind in ("host", "hostssl"):
             ldap = f'ldap ldapserver=127.0.0.1 ldapport={access.bind_port} ldapprefix="{BIND_PREFIX}"'

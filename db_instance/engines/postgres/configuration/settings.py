@@ -107,9 +107,17 @@ def is_on(chosen: ClusterParameters, name: str) -> bool:
 
 
 def requires_passwords(parameters: ClusterParameters, chosen: Mapping[str, str]) -> bool:
-    """`chosen` are the settings of --set. A misspelt value counts as on."""
+    """`chosen` are the settings of --set. A misspelt value counts as on.
+
+    As in Aurora, it is on by default in a cluster with a master user, which only the RDS API creates.
+    """
     values = {name.lower(): value for name, value in (*parameters.settings, *chosen.items())}
-    return values.get(REQUIRE_PASSWORDS, "off").lower() not in ("0", "off", "false", "no")
+    return values.get(REQUIRE_PASSWORDS, "on" if parameters.admin else "off").lower() not in (
+        "0",
+        "off",
+        "false",
+        "no",
+    )
 
 
 def of_parameters(chosen: ClusterParameters) -> dict[str, str]:
