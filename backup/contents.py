@@ -61,6 +61,8 @@ class ClusterProperties:
 
     Its accounts are safe only with them: they say who needs a password, a token or TLS.
     """
+    allowed_networks: tuple[str, ...] = ()
+    deletion_protection: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ from control_plane.backup.schedule_status import schedule_metrics, schedule_stat
 from control_plane.backup.uploader import Uploader
 from control_plane.state.clusters.local_regions import check_not_headless
 from control_plane.state.models.core import WriterTerm
-from control_plane.state.volumes.backups import backup_of
+from control_plane.state.volumes.backups import backup_of, with_protection
 from proto import archive_pb2 as pb
 from runtime.objects.access import ObjectStoreAccess
 from runtime.uninterrupted import uninterrupted
@@ -52,7 +52,8 @@ class BackupHandlers:
         status = self._describe(cluster)
         status.url, status.bytes_per_s, status.keep_s = backup.url, backup.bytes_per_s, backup.keep_s
         if (uploader := self.backups.uploaders.get(cluster)) and uploader.index.spans:
-            status.lacks_options = uploader.index.spans[-1].properties.options != state.spec(cluster).options
+            stored = uploader.index.spans[-1].properties
+            status.lacks_options = stored != with_protection(state, cluster, stored)
         if uploader:
             status.MergeFrom(schedule_status(state, uploader))
         if self.backups.context.metadata.is_encrypted(cluster):

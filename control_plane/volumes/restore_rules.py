@@ -10,8 +10,13 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any
 
+from backup.contents import ClusterProperties
 from backup.restore_plan import RestorePlan
-from cluster.volume_names import restoring
+from cluster.engine import EngineName
+from cluster.settings.guards import guards_in
+from cluster.settings.parameters import ClusterParameters
+from cluster.settings.postgres_settings import REQUIRE_PASSWORDS
+from cluster.volume_names import is_creating, restoring
 from control_plane.state.clusters.isolation import isolate_copy
 from control_plane.state.models.core import (
     ClusterSpec,
@@ -71,16 +76,43 @@ def begin_restore(
         engine=properties.engine,
         encrypted=encrypted,
     )
-    # A secondary region learns of no later password. If it kept the backup's admin, its promotion would set
-    # the old password again.
     is_region = state.region_state(spec.name).follows
-    cluster_spec = ClusterSpec() if is_region else ClusterSpec(options=properties.options)
+    cluster_spec = _protected_spec(state, spec.name, properties, is_region=is_region)
     # The volume's id cannot serve as its owner, because the source may have had the same id.
     record = VolumeRecord(
         volume, owner=now_us, histories_used=properties.history + HISTORIES_UNREPORTED, spec=cluster_spec
     )
     state = replace(state, records={**state.records, id: record})
     return state if is_region else isolate_copy(state, name)
+
+
+def _protected_spec(
+    state: State, name: str, properties: ClusterProperties, *, is_region: bool
+) -> ClusterSpec:
+    """Return the spec with which a restored cluster is as protected as its source."""
+    options = properties.options
+    # A new deployment has the `up --set` of the source's, but an existing one has its own.
+    of_up = (each.partition("=") for each in properties.settings if each not in state.shared.engine_settings)
+    guards = guards_in((setting, value) for setting, _, value in of_up)
+    if is_region:
+        # A secondary region learns of no later password. If it kept the backup's admin, its promotion would set
+        # the old password again.
+        implied = (
+            [(REQUIRE_PASSWORDS, "on")] if options.admin and properties.engine is EngineName.POSTGRES else []
+        )
+        guards |= guards_in(dict([*implied, *options.settings]).items())
+        return ClusterSpec(options=ClusterParameters(int(bool(guards)), tuple(sorted(guards.items()))))
+    if guards:
+        options = replace(
+            options,
+            version=options.version + 1,
+            settings=tuple(sorted((dict(options.settings) | guards).items())),
+        )
+    return ClusterSpec(
+        options=options,
+        allowed_networks=properties.allowed_networks,
+        deletion_protection=properties.deletion_protection and not is_creating(name),
+    )
 
 
 def is_begun(state: State, spec: RestoreSpec) -> bool:

@@ -38,8 +38,6 @@ _NOT_RESTORED: Final = (
     "readers",
     "auto-pause",
     "autoscaling",
-    "allowed networks",
-    "deletion protection",
     "password rotation",
     "Data API",
 )

@@ -19,4 +19,6 @@ def admitted_networks(state: State, cluster: str) -> tuple[str, ...]:
 
 def inherit_networks(state: State, copy: str) -> State:
     """Give a new clone or snapshot the networks of its source, because it has the same data and passwords."""
-    return change_spec(state, copy, allowed_networks=state.spec(state.source_of(copy)).allowed_networks)
+    if not (source := state.source_of(copy)):  # a restored cluster has those of its backup
+        return state
+    return change_spec(state, copy, allowed_networks=state.spec(source).allowed_networks)

@@ -6,6 +6,7 @@ from typing import Final
 from backup.contents import BackupIndex, ClusterProperties
 from cluster.phase import Phase
 from cluster.scheduling.schedules import BACKUP_JOBS, Schedule
+from cluster.versions import BEFORE_FORMAT_15
 from control_plane.state.models.core import Backup, PlacedVolume
 from control_plane.state.rules import change_spec, cluster_of
 from control_plane.state.state import State
@@ -124,7 +125,7 @@ def properties_of(state: State, volume: VolumeId, configured: ClusterProperties)
     `configured` supplies those that the metadata lacks. It applies only to volumes of the same engine.
     """
     record = state.live_record(volume)
-    return replace(
+    properties = replace(
         configured
         if configured.engine is record.volume.engine
         else ClusterProperties(0, engine=record.volume.engine),
@@ -132,7 +133,20 @@ def properties_of(state: State, volume: VolumeId, configured: ClusterProperties)
         window_s=record.volume.window_s,
         owner=record.owner,
         history=max(record.history, record.histories_used),
-        options=state.spec(cluster_of(record)).options,
+    )
+    return with_protection(state, cluster_of(record), properties)
+
+
+def with_protection(state: State, cluster: str, properties: ClusterProperties) -> ClusterProperties:
+    """Return the properties with the cluster's present parameters, allowed networks and deletion protection."""
+    spec = state.spec(cluster)
+    if state.machines_running(BEFORE_FORMAT_15):  # those could not read the index
+        return replace(properties, options=spec.options)
+    return replace(
+        properties,
+        options=spec.options,
+        allowed_networks=spec.allowed_networks,
+        deletion_protection=spec.deletion_protection,
     )
 
 

@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 
 from backup.contents import BaseBackup, ClusterProperties, LogPosition
+from backup.envelope import unwrap, wrap
 from backup.restore_plan import RestorePlan
 from cluster.regions import GlobalTopology, PrimaryTerm, RegionState
 from cluster.settings.parameters import Admin, ClusterParameters
@@ -17,6 +18,7 @@ from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.state import rules
 from control_plane.state.api_records import JSON_LENGTH_MAX, put_api_records
 from control_plane.state.clusters import cluster_specs
+from control_plane.state.clusters.networks import inherit_networks
 from control_plane.state.event_log import EVENTS_KEPT, with_events
 from control_plane.state.models.core import ApiRecord, Instance, Origin, RestoreSpec, WriterTerm
 from control_plane.state.state import State
@@ -87,11 +89,29 @@ def test_a_restore_has_the_options_of_its_backup_unless_it_makes_a_region():
         mark, properties_of(state, state.volume("dev~1").id, ClusterProperties(0)), BaseBackup(mark, ())
     )
     following = RegionState("west", GlobalTopology("id", (), (PrimaryTerm(1, "id", "east", 0),), "sixfold"))
-    for region_state, options in ((RegionState(), OPTIONS), (following, ClusterParameters())):
+    with_passwords = ClusterParameters(1, (("sixfold.require_passwords", "on"),))
+    for region_state, options in ((RegionState(), OPTIONS), (following, with_passwords)):
         state = begin_restore(
             State(main_region_state=region_state), RestoreSpec("main", "/b"), "", restore_plan, (), 1
         )
         assert assign_name(state, "main").spec("main").options == options
+
+
+def test_a_restore_is_as_protected_as_its_source():
+    source = rules.change_spec(DEV, "dev", allowed_networks=("10.0.0.0/8",), deletion_protection=True)
+    of_up = ClusterProperties(0, settings=("sixfold.require_passwords=on", "work_mem=8MB"))
+    mark, properties = (
+        LogPosition(1, 1, EMPTY_TIMELINE, ()),
+        properties_of(source, source.volume("dev").id, of_up),
+    )
+    stored = unwrap(ClusterProperties, wrap(properties), "index")
+    state = begin_restore(
+        State(), RestoreSpec("new", "/b"), "", RestorePlan(mark, stored, BaseBackup(mark, ())), (), 1
+    )
+    spec = inherit_networks(assign_name(state, "new"), "new").spec("new")
+    assert (spec.allowed_networks, spec.deletion_protection) == (("10.0.0.0/8",), True)
+    assert spec.options.settings == (("sixfold.require_passwords", "on"),)
+    assert b"allowed_networks" not in wrap(of_up)  # the previous release would reject the field
 
 
 def test_a_backtrack_keeps_what_belongs_to_the_cluster():
