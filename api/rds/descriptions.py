@@ -135,8 +135,10 @@ def cluster_fields(inventory: Inventory, cluster: pb.Cluster) -> Fields:
         "Status": cluster_status(cluster),
         "ClusterCreateTime": cluster.created_s or None,
         "Endpoint": host,
-        "ReaderEndpoint": host_and_port(cluster.reader_endpoint)[0] if cluster.reader_endpoint else None,
-        "CustomEndpoints": [host_and_port(each.address)[0] for each in cluster.custom_endpoint],
+        "ReaderEndpoint": endpoint_host(cluster, cluster.reader_endpoint)
+        if cluster.reader_endpoint
+        else None,
+        "CustomEndpoints": [endpoint_host(cluster, each.address) for each in cluster.custom_endpoint],
         "Port": port,
         "MultiAZ": len({each.az for each in cluster.instance}) > 1,
         "MasterUsername": admin.user or Login().user,
@@ -155,6 +157,16 @@ def cluster_fields(inventory: Inventory, cluster: pb.Cluster) -> Fields:
     return with_encryption(_DEFAULTS | _CLUSTER_DEFAULTS | defaults | kept | real, cluster)
 
 
+def endpoint_host(cluster: pb.Cluster, address: str) -> str:
+    """Return an endpoint's host, or HOST:PORT if it has another port than the cluster.
+
+    A response has only the cluster's port, at which that host leads to the writer. With HOST:PORT, a client
+    reaches the endpoint or fails.
+    """
+    host, port = host_and_port(address)
+    return address if cluster.endpoint and port != host_and_port(cluster.endpoint)[1] else host
+
+
 def _domain(record: Fields) -> str:
     """Return the value for the filter `domain`. Responses have no such field."""
     return "".join(each["Domain"] for each in record.get("DomainMemberships", []))
@@ -163,8 +175,8 @@ def _domain(record: Fields) -> str:
 def with_encryption(fields: Fields, cluster: pb.Cluster) -> Fields:
     """Override StorageEncrypted only if the cluster is encrypted.
 
-    An unencrypted cluster echoes the requested value, because Terraform would otherwise replace it on every
-    run.
+    An unencrypted cluster has that field only from an earlier release, or with the user's consent
+    (api/unenforced.py). It is repeated, because Terraform would otherwise replace the cluster.
     """
     encrypted = cluster.encrypted or fields.get("StorageEncrypted", False)
     kind = "none" if not encrypted else "sse-kms" if fields.get("KmsKeyId") else "sse-rds"

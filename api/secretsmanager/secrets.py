@@ -7,6 +7,8 @@ from typing import Final
 
 from api.control_client import ControlClient
 from api.errors import ApiError
+from api.rds.guards import SECRETS_NOT_ENCRYPTED, encrypts_all
+from api.rds.inventory import read_inventory
 from api.rds.tags import with_tags
 from api.records import Fields, pick, put_records
 from api.secretsmanager.store import (
@@ -21,10 +23,12 @@ from api.secretsmanager.store import (
     with_free_key,
 )
 from api.secretsmanager.versions import added_version, has_value, version_id_in
+from api.unenforced import Unenforced
 from cluster.security.secret_versions import CURRENT, VALUES
 
 _DAY_S: Final = 24 * 3600
 _ATTRIBUTES: Final = ("Description", "KmsKeyId", "Type")
+_DEFAULT_KEY: Final = "alias/aws/secretsmanager"
 
 
 async def create_secret(control: ControlClient, given: Fields) -> Fields:
@@ -33,6 +37,7 @@ async def create_secret(control: ControlClient, given: Fields) -> Fields:
     for name in ("AddReplicaRegions", "CrossAccountPrimaryARN"):
         if given.get(name):
             raise invalid_parameter(f"Sixfold does not replicate secrets: leave out {name}.")
+    await _check_key(control, given, {})
     id = version_id_in(given)
     fields = pick(given, *_ATTRIBUTES) | {"CreationToken": id}
     if given.get("Tags"):
@@ -44,6 +49,13 @@ async def create_secret(control: ControlClient, given: Fields) -> Fields:
         fields = added_version(secret.fields, id, given, [CURRENT]) if has_value(given) else secret.fields
         await save_secret(control, secret, fields)
     return pick(secret.fields, "ARN", "Name") | ({"VersionId": id} if has_value(given) else {})
+
+
+async def _check_key(control: ControlClient, given: Fields, before: Fields) -> None:
+    """The master key of an encrypted deployment takes the place of a KMS key."""
+    is_new = given.get("KmsKeyId", "") not in ("", _DEFAULT_KEY, before.get("KmsKeyId"))
+    if is_new and not encrypts_all(await read_inventory(control)):
+        Unenforced(given, before, error=invalid_parameter).refuse("KmsKeyId", SECRETS_NOT_ENCRYPTED)
 
 
 def _check_retry(secret: Fields, wanted: Fields) -> None:
@@ -59,7 +71,7 @@ def _check_retry(secret: Fields, wanted: Fields) -> None:
 
 async def update_secret(control: ControlClient, given: Fields) -> Fields:
     secret, id = await live_secret(control, given), version_id_in(given)
-    fields = secret.fields
+    await _check_key(control, given, fields := secret.fields)
     if has_value(given):
         check_unmanaged(secret)
         fields = added_version(fields, id, given, [CURRENT])
@@ -118,10 +130,14 @@ async def get_resource_policy(control: ControlClient, given: Fields) -> Fields:
 
 
 async def put_resource_policy(control: ControlClient, given: Fields) -> Fields:
-    """Only store the policy, because an access key's role decides what it may do."""
+    """Only store the policy, because an access key's role decides what it may do. So it cannot deny anything."""
     secret = await live_secret(control, given)
     if any(map(_is_public, _statements(given["ResourcePolicy"]))) and given.get("BlockPublicPolicy"):
         raise ApiError("PublicPolicyException", "The policy allows every principal, without a condition.")
+    denies = any(each.get("Effect") == "Deny" for each in _statements(given["ResourcePolicy"]))
+    if denies and given["ResourcePolicy"] != secret.fields.get("ResourcePolicy"):
+        why = "it denies nothing, because every access key with the role operator can read every secret"
+        Unenforced(secret.fields, error=invalid_parameter).refuse("ResourcePolicy", why)
     policy = {"ResourcePolicy": given["ResourcePolicy"], "PolicyName": given.get("PolicyName")}
     return await save_secret(control, secret, secret.fields | policy) | pick(given, "PolicyName")
 

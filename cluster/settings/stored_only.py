@@ -1,6 +1,7 @@
 """The settings that the RDS API only stores, although in AWS they change what a client or its monitoring sees. Pure.
 
-Refusing them would break configurations that were written for Aurora, so `sixfold status` warns about each.
+Refusing them would break configurations that were written for Aurora, so `sixfold status` warns about each. The API
+does refuse one that promises protection (api/unenforced.py), unless its resource has the tag UNENFORCED_TAG.
 tests/unit/api/test_stored_settings.py classifies all other parameters of the API.
 """
 
@@ -54,6 +55,7 @@ STORED_ONLY: Final = {
     "NcharCharacterSetName": StoredOnly(_USE_PARAMETER),
     "Timezone": StoredOnly("it is not for Aurora; use a parameter"),
     "StorageEncrypted": StoredOnly("the data is not encrypted; see docs/operate/encryption.md"),
+    "KmsKeyId": StoredOnly("only the deployment's master key encrypts; see docs/operate/encryption.md"),
     "AssociatedRoles": StoredOnly("SQL cannot call other AWS services, except S3 with PostgreSQL's aws_s3"),
     "DomainMemberships": StoredOnly("Kerberos logins fail; use passwords or IAM tokens"),
     "CACertificateIdentifier": StoredOnly(
@@ -75,7 +77,6 @@ STORED_ONLY: Final = {
     # Proxies
     "Auth": StoredOnly(_ENGINE_AUTHENTICATES),
     "DefaultAuthScheme": StoredOnly(_ENGINE_AUTHENTICATES, _other_than("none")),
-    "RequireTLS": StoredOnly("the proxy admits clients without TLS; require it in the engine"),
     "IdleClientTimeout": StoredOnly("the proxy does not close idle sessions"),
     "ConnectionPoolConfig": StoredOnly("sessions share no connections, and only max_connections limits them"),
     "DebugLogging": StoredOnly("the proxy logs no statements; use the engine's statement log"),

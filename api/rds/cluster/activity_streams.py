@@ -1,4 +1,4 @@
-"""Database activity streams. They are only stored: Sixfold sends nothing to Kinesis."""
+"""Database activity streams. Sixfold sends nothing to Kinesis, so it stores one only if the cluster's tag allows that."""
 
 from typing import Final
 
@@ -8,6 +8,7 @@ from api.errors import ApiError, invalid, invalid_combination
 from api.rds.descriptions import resource_id
 from api.rds.inventory import read_inventory
 from api.records import ApiRecord, Fields, pick, put_records
+from api.unenforced import Unenforced
 
 _STATUS: Final = "ActivityStreamStatus"
 _FIELDS: Final = ("KmsKeyId", "Mode", "KinesisStreamName", "Status")
@@ -22,6 +23,7 @@ async def start_activity_stream(control: ControlClient, given: Fields) -> Fields
         raise invalid_combination("EngineNativeAuditFieldsIncluded is not for Aurora")
     if record.fields.get(_STATUS) == "started":
         raise invalid_combination("Activity Streams feature expected to be stopped, but is started")
+    Unenforced(record.fields).refuse("ActivityStream", "nothing is audited. Use the engine's statement log")
     name = f"aws-rds-das-{resource_id('cluster', number)}"
     stream = pick(given, "KmsKeyId", "Mode") | {"KinesisStreamName": name, "Status": "started"}
     await _save(control, record, stream)

@@ -7,6 +7,7 @@ from typing import Final
 from api.arns import name_in, new_name, region_in
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_combination
+from api.rds.descriptions import endpoint_host
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.protocol.listing import filtered, matches, paged
 from api.rds.tags import tags_in
@@ -14,7 +15,6 @@ from api.records import Fields
 from cluster.regional_names import in_regions_of
 from cluster.routing.endpoint import CUSTOM_ENDPOINTS_MAX, READER_ENDPOINT, BalancingPolicy
 from proto import clusters_pb2 as pb
-from runtime.network.addresses import host_and_port
 
 _KIND: Final = "cluster-endpoint"
 _EXISTS: Final = "DBClusterEndpointAlreadyExistsFault"
@@ -136,7 +136,7 @@ def _common(inventory: Inventory, cluster: pb.Cluster, kind: str, address: str) 
     record = inventory.record("cluster", cluster.name)
     return in_regions_of(record.fields, record.identifier) | {
         "DBClusterIdentifier": record.identifier,
-        "Endpoint": host_and_port(address)[0],
+        "Endpoint": endpoint_host(cluster, address),
         "EndpointType": kind,
         "Status": "inactive" if kind == "WRITER" and cluster.is_secondary else "available",
     }

@@ -34,6 +34,8 @@ def joining(found: Global, given: Fields) -> Fields:
     described, engine = global_fields(found), engine_named(given["Engine"])
     if ENGINES[engine] != described["Engine"]:
         raise invalid_combination(f"{found.name} has the engine {described['Engine']}")
+    if described.get("StorageEncrypted") and given.get("StorageEncrypted") is False:
+        raise invalid_combination(f"{found.name} has StorageEncrypted, and so has each of its clusters")
     if found.source:
         _check_secondary(found, given)
         version = described["EngineVersion"]

@@ -10,6 +10,7 @@ from api.errors import ApiError, invalid, invalid_combination
 from api.rds.descriptions import default_group
 from api.rds.engine.default_parameters import defaults_of_family
 from api.rds.engine.engines import ENGINES, check_parameters, engine_named
+from api.rds.guards import check_parameter_guards
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.protocol.listing import filtered, paged
 from api.rds.tags import tags_in
@@ -118,6 +119,7 @@ class _Groups:
         changes = {each["ParameterName"]: each for each in map(_parameter, given["Parameters"])}
         inventory = await read_inventory(control)
         group = self._own(inventory, given)
+        check_parameter_guards(changes, group.fields)
         group = group.with_fields({"Parameters": group.fields["Parameters"] | changes})
         await check_parameters(control, group.fields["DBParameterGroupFamily"], settings_in(group.fields))
         return await self._save(control, await read_inventory(control), group)

@@ -7,6 +7,7 @@ from typing import Final
 from api.arns import new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid
+from api.rds.guards import check_proxy_guards
 from api.rds.protocol.listing import filtered, paged
 from api.rds.proxy.proxies import proxy_fields
 from api.rds.proxy.records import DEFAULT, PROXY_ENDPOINT, Proxy, new_record, proxy_named, read_proxies, save
@@ -23,6 +24,7 @@ async def create_db_proxy_endpoint(control: ControlClient, given: Fields) -> Fie
     proxy = proxy_named(proxies, given["DBProxyName"])
     if given.get("TargetRole", "READ_WRITE") not in ("READ_WRITE", "READ_ONLY"):
         raise invalid("TargetRole must be READ_WRITE or READ_ONLY")
+    check_proxy_guards(given, {})
     record = await new_record(control, inventory, PROXY_ENDPOINT, given[_NAME])
     own = {
         _NAME: _free_name(proxies, given[_NAME]),
@@ -50,6 +52,7 @@ async def describe_db_proxy_endpoints(control: ControlClient, given: Fields) -> 
 async def modify_db_proxy_endpoint(control: ControlClient, given: Fields) -> Fields:
     _, proxies = await read_proxies(control)
     proxy, record = _find(proxies, given[_NAME])
+    check_proxy_guards(given, record.fields)
     record = record.with_fields(pick(given, "VpcSecurityGroupIds"))
     if (name := str(given.get("NewDBProxyEndpointName", given[_NAME]))).lower() != record.fields[_NAME]:
         record = record.with_fields({_NAME: _free_name(proxies, name)})

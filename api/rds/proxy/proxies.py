@@ -7,6 +7,7 @@ from api.arns import new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_combination
 from api.rds.descriptions import VPC_ID
+from api.rds.guards import check_proxy_guards
 from api.rds.protocol.listing import filtered, paged
 from api.rds.proxy.records import (
     DEFAULT,
@@ -132,6 +133,7 @@ def _free_name(proxies: dict[str, Proxy], identifier: str) -> str:
 
 def _changed(record: ApiRecord, given: Fields) -> ApiRecord:
     check_range(given, "IdleClientTimeout", 1, _IDLE_S_MAX)
+    check_proxy_guards(given, record.fields)
     fields = {name: value for name, value in given.items() if name not in _NOT_STORED}
     if "SecurityGroups" in given:
         fields["VpcSecurityGroupIds"] = given["SecurityGroups"]

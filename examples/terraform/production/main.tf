@@ -146,6 +146,7 @@ resource "aws_rds_cluster" "orders" {
   backup_retention_period         = 7
   apply_immediately               = true
   skip_final_snapshot             = true
+  tags                            = { "sixfold:unenforced" = "ActivityStream" }
   depends_on                      = [aws_cloudwatch_log_group.database]
 
   serverlessv2_scaling_configuration {
@@ -175,6 +176,7 @@ resource "aws_rds_cluster_endpoint" "analytics" {
   excluded_members            = [aws_rds_cluster_instance.orders[0].id]
 }
 
+# Sixfold audits nothing, and stores the stream only because the cluster's tag allows that.
 resource "aws_rds_cluster_activity_stream" "orders" {
   resource_arn = aws_rds_cluster.orders.arn
   mode         = "async"

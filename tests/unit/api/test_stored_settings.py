@@ -14,7 +14,7 @@ from api.records import put_records
 from api.secretsmanager import dispatch as secrets_api
 from clients.as_json import json_object
 from cluster.engine import EngineName
-from cluster.settings.stored_only import STORED_ONLY, stored_only_in
+from cluster.settings.stored_only import STORED_ONLY, UNENFORCED_TAG, stored_only_in
 from proto import clusters_pb2 as pb
 from sixfold.display.status_warnings import warnings
 from tests.unit.api.simulated_api import Api
@@ -31,6 +31,7 @@ REPORTED = {
         "EnableInternetAccessGateway": True,
         "EnableVPCNetworking": False,
         "EngineMode": "serverless",
+        "KmsKeyId": "key",
         "NetworkType": "DUAL",
         "ScalingConfiguration": {"AutoPause": True},
         "VpcSecurityGroupIds": ["sg-1"],
@@ -57,7 +58,6 @@ REPORTED = {
         "DebugLogging": True,
         "DefaultAuthScheme": "IAM_AUTH",
         "IdleClientTimeout": 60,
-        "RequireTLS": True,
         "SecurityGroups": ["sg-1"],
     },
     "ModifyDBProxyTargetGroup": {"ConnectionPoolConfig": {"MaxConnectionsPercent": 10}},
@@ -80,7 +80,7 @@ APPLIED = """
     NewDBInstanceIdentifier NewDBProxyEndpointName NewDBProxyName NewGlobalClusterIdentifier ParameterName
     ParameterValue Parameters PolicyName PolicyType Port PredefinedMetricSpecification PredefinedMetricType
     PreferredBackupWindow PromotionTier RecoveryWindowInDays RemoveFromVersionId ResetAllParameters ResourceARN
-    ResourceArn ResourceId ResourceName RestoreToTime RoleArn RotateImmediately RotateMasterUserPassword RotationRules
+    RequireTLS ResourceArn ResourceId ResourceName RestoreToTime RoleArn RotateImmediately RotateMasterUserPassword RotationRules
     ScalableDimension ScaleInCooldown ScaleOutCooldown ScheduleExpression SecondsUntilAutoPause
     SecretBinary SecretId SecretString ServerlessV2ScalingConfiguration ServiceNamespace SkipFinalSnapshot
     SnapshotIdentifier SourceBranchName SourceDBClusterIdentifier SourceDBClusterParameterGroupIdentifier
@@ -108,7 +108,7 @@ UNSEEN = {
         TargetDBParameterGroupDescription Type""",
     "They choose hardware, networks, keys and prices in AWS.": """
         AllocatedStorage AvailabilityZones AwsBackupRecoveryPointArn DBCapacityReservationIdentifier DBSubnetGroupName
-        EngineLifecycleSupport Iops KmsKeyId LicenseModel MasterUserSecretKmsKeyId PreSignedUrl RoleARN SourceRegion
+        EngineLifecycleSupport Iops LicenseModel MasterUserSecretKmsKeyId PreSignedUrl RoleARN SourceRegion
         StorageType SubnetIds TargetConnectionNetworkType VpcSubnetIds""",
     "They choose when a change happens. Sixfold makes each at once, and none unasked.": """
         ApplyImmediately ApplyMethod AutoMinorVersionUpgrade CertificateRotationRestart DBClusterGroupUpgradeWave
@@ -164,21 +164,26 @@ async def test_status_reports_each_setting_for_its_own_cluster(world):
     deployment, rds = await world.deploy(), Api(world)
     # CreateDBProxy refuses a deployment with machines, such as the simulated one.
     proxy = await new_record(rds.control, await read_inventory(rds.control), PROXY, "pool")
-    await put_records(
-        rds.control, proxy.with_fields({"DBProxyName": "pool", "EngineFamily": "POSTGRESQL"}).saved()
-    )
+    tags = [
+        {
+            "Key": UNENFORCED_TAG,
+            "Value": "ActivityStream DefaultAuthScheme IAMAuth KmsKeyId VpcSecurityGroupIds",
+        }
+    ]
+    fields = {"DBProxyName": "pool", "EngineFamily": "POSTGRESQL", "TagList": tags}
+    await put_records(rds.control, proxy.with_fields(fields).saved())
     others = CLONE | {"DBClusterIdentifier": "shop", "ResourceArn": arn("cluster", "shop"), "KmsKeyId": "key"}
     others |= {"DBInstanceIdentifier": "shop-1", "Engine": "aurora-postgresql", "RoleArn": ROLE}
-    others |= {"DBProxyName": "pool", "VpcSubnetIds": ["subnet-1"]}
+    others |= {"DBProxyName": "pool", "VpcSubnetIds": ["subnet-1"], "Tags": tags}
     others |= {"TargetGroupName": "default", "DBProxyEndpointName": "second"}
     for action, given in REPORTED.items():
         members = rds.model.operation_model(action).input_shape.members
-        await rds.must(action, **given, **{name: others[name] for name in others if name in members})
+        await rds.must(action, **{name: others[name] for name in others if name in members} | given)
     await rds.must("RegisterDBProxyTargets", DBProxyName="pool", DBClusterIdentifiers=["shop"])
 
     found = await reported(deployment, "shop")
     assert found.keys() == STORED_ONLY.keys() - set(ALSO_REPORTED.split())
-    assert (found["DBInstanceClass"], found["RequireTLS"]) == (["shop-1"], ["the proxy pool"])
+    assert (found["DBInstanceClass"], found["DebugLogging"]) == (["shop-1"], ["the proxy pool"])
     assert await reported(deployment, "main") == {}
     assert (
         "The API's setting LocalWriteForwardingStatus of shop has no effect: readers reject writes; send them to"
