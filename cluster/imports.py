@@ -98,3 +98,7 @@ class ImportStatus(NamedTuple):
     retained_bytes: int = 0
     """PostgreSQL only: the WAL that the source keeps for the import's slot."""
     error: str = ""
+    is_catching_up: bool = False
+    """True if the writer has not reached the source since its start. `lag_s` is then only a lower bound."""
+    unfollowed: tuple[str, ...] = ()
+    """PostgreSQL only: describes the data that `lag_s` does not cover, because only the cut-over copies it."""

@@ -29,6 +29,7 @@ from sixfold.clusters.clone_logins import LoginRefused, login_object, password_f
 from sixfold.clusters.isolation import isolation_line
 from sixfold.clusters.upgrades import upgrade_clone
 from sixfold.display.disabled import copy_object, print_disabled
+from sixfold.display.import_status import warn_of_unfollowed
 from sixfold.display.output import console, json_result, print_lines
 from sixfold.engines import writer_connection_lines
 from volume.errors import InvalidRequest, NotAllowed
@@ -141,6 +142,7 @@ class _Cloning:
         self._print_summary(time_us, found.expires_s)
         console.out(isolation_line(found, self._dir, self._control))
         print_disabled(status)
+        warn_of_unfollowed(client, self._options.source)
         fields = {"reused": time_us is None, "expires_s": found.expires_s or None, "isolated": found.isolated}
         return copy_object(name, time_us, status) | fields | self._report_connection(status)
 

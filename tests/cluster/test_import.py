@@ -17,6 +17,7 @@ from cluster.engine import EngineName
 from sixfold.testing.drivers import DRIVERS, rows
 from tests.harness.api_client import api_client
 from tests.harness.import_sources import PASSWORD, PASSWORD_PART, contents, execute, shop_source, writing
+from tests.harness.plain_servers import plain_server
 from tests.harness.waiting import wait_until
 from tests.harness.workers import operations_of, signal_worker, worker_pids
 
@@ -200,6 +201,33 @@ def test_errors_and_differences_stop_the_cut_over(shared_cluster, source, passwo
         assert rows(new, "SELECT DISTINCT status FROM information_schema.events") == [("ENABLED",)]
         assert rows(new, "SELECT user FROM mysql.user WHERE user = 'stranger'") == rows(new, _APPLIER) == []
         cluster.must("clusters", "delete", name)
+
+
+def test_a_writer_that_lacks_commits_has_not_caught_up(shared_cluster, source, password_file):
+    cluster, name = shared_cluster, f"late-{source.engine}"
+    cluster.must("import", name, "--from", source.url, "--password-file", password_file)
+    with source.connect() as old, _connect(cluster, source, name) as new:
+        cluster.until(lambda: _report(cluster, name)["is_catching_up"] is False)
+        execute(new, "BEGIN", "UPDATE orders SET total = 0 WHERE id = 7")
+        execute(old, "UPDATE orders SET total = -7 WHERE id = 7")
+        cluster.until(lambda: _report(cluster, name)["lag_s"] > 0)
+        execute(new, "ROLLBACK")
+        cluster.until(lambda: _report(cluster, name)["lag_s"] == 0)
+        assert rows(new, "SELECT total FROM orders WHERE id = 7") == [(-7,)]
+        if source.engine is EngineName.MYSQL:  # the replica does not receive this transaction
+            ((uuid,),) = rows(old, "SELECT uuid()")
+            execute(old, f"SET GLOBAL gtid_purged = '+{uuid}:1'")
+            cluster.until(lambda: _report(cluster, name)["lag_s"] > 0)
+    cluster.must("clusters", "delete", name)
+
+
+def test_a_mysql_source_that_does_not_log_the_database_is_refused(shared_cluster):
+    options = ("--log-bin", "--gtid-mode=ON", "--enforce-gtid-consistency", "--binlog-ignore-db=unlogged")
+    with plain_server(EngineName.MYSQL, *options) as url:
+        with DRIVERS[EngineName.MYSQL].connect(url) as session:
+            execute(session, "CREATE DATABASE unlogged")
+        refusal = _refusal(shared_cluster, "import", "none", "--from", f"{url.rpartition('/')[0]}/unlogged")
+    assert "does not log unlogged" in refusal and "--once" in refusal
 
 
 def test_an_administrator_cannot_act_as_the_account_of_a_mysql_import(shared_cluster, password_file):

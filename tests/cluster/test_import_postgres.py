@@ -58,9 +58,12 @@ class Move:
     def differences(self, *accepted):
         return {each["name"]: each["detail"] for each in self.cut_over(*accepted)["differences"]}
 
-    def error(self):
+    def report(self):
         status = json.loads(self.cluster.must("status", "--json", "--cluster", self.name))
-        return next(it["importing"]["error"] for it in status["instances"] if it["id"] == status["writer"])
+        return next(it["importing"] for it in status["instances"] if it["id"] == status["writer"])
+
+    def error(self):
+        return self.report()["error"]
 
     def assert_same(self, *queries):
         script = ";\n".join(queries)
@@ -155,7 +158,9 @@ def test_a_refused_or_cancelled_cut_over_changes_nothing(moving):
         before = psql(move.new, state)
         psql(
             move.old,
-            """ALTER TABLE audit ADD who text; INSERT INTO audit VALUES (1); INSERT INTO payments VALUES (1);
+            """ALTER TABLE audit ADD who text; DELETE FROM audit WHERE n = 1;
+            ALTER PUBLICATION warehouse SET (publish = 'insert'); DELETE FROM payments WHERE n = 1;
+            ALTER PUBLICATION warehouse SET (publish = 'insert, update, delete, truncate');
             REFRESH MATERIALIZED VIEW total; SELECT nextval('ids'), lo_unlink(5002), lo_put(5000, 0, 'C');
             SELECT lo_from_bytea(5001, repeat('long', 600000)::bytea); ALTER LARGE OBJECT 5001 OWNER TO app;
             GRANT SELECT ON LARGE OBJECT 5001 TO PUBLIC; COMMENT ON LARGE OBJECT 5001 IS 'it''s new'""",
@@ -204,7 +209,7 @@ def test_a_schema_change_during_the_cut_over_is_noticed(moving):
             _wait_for_blocked_session(move.old)
 
         move.start()
-        psql(move.old, "INSERT INTO t VALUES (2)")
+        psql(move.old, "UPDATE t SET n = 2")
         with psycopg.connect(move.old) as migration:
             migration.execute("CREATE FUNCTION one() RETURNS int RETURN 1")
             assert "still changing" in move.cluster.run("cut-over", move.name).stderr
@@ -278,6 +283,40 @@ def test_what_works_at_the_source_is_followed(moving):
 
         assert move.differences() == {}
         move.assert_same(paths, "TABLE notes", "TABLE links", "TABLE checked")
+
+
+@pytest.mark.parametrize("version", ["12", "17"])
+def test_status_and_clone_name_all_that_is_not_followed(moving, version):
+    schema = """CREATE TABLE orders (id int PRIMARY KEY); CREATE TABLE payments (id int, details json);
+      CREATE TABLE whole (id int, note varchar); CREATE TABLE unequal (details json);
+      CREATE TABLE codes (id int UNIQUE, of_order int REFERENCES orders);
+      ALTER TABLE whole REPLICA IDENTITY FULL; ALTER TABLE unequal REPLICA IDENTITY FULL; INSERT INTO codes VALUES (1);
+      CREATE UNLOGGED TABLE cache (id int PRIMARY KEY); CREATE MATERIALIZED VIEW total AS SELECT count(*) FROM orders"""
+    changes = """INSERT INTO payments VALUES (1, '{}'), (1, '{}'); INSERT INTO whole VALUES (1), (1), (2), (3);
+      UPDATE whole SET note = 'a' WHERE id = 1; DELETE FROM whole WHERE id = 2; INSERT INTO unequal VALUES ('1');
+      UPDATE unequal SET details = '2'; DELETE FROM codes; INSERT INTO codes VALUES (1); INSERT INTO cache VALUES (1);
+      CREATE TABLE later (id serial PRIMARY KEY); SELECT lo_create(5000); INSERT INTO orders VALUES (1)"""
+    expected = [
+        "UPDATE and DELETE in the tables public.payments, public.unequal",
+        "large objects",
+        "the materialized view public.total",
+        "the sequence public.later_id_seq",
+        "the tables public.cache, public.codes, public.later",
+    ]
+    with moving(schema, binaries(version)) as move:
+        move.start()
+        psql(move.old, changes)
+        move.cluster.until(lambda: psql(move.new, "TABLE orders") == "1")
+        move.assert_same_rows("payments", "whole")
+        wait_until(lambda: move.report()["unfollowed"] == expected, lambda: str(move.report()), 60)
+        for command in (("status",), ("clone", "partial")):
+            done = move.cluster.run(*command, "--cluster", move.name)
+            assert "; ".join(expected) in " ".join((done.stdout + done.stderr).split())
+        move.cluster.must("clusters", "delete", "partial")
+
+        psql(move.new, "SET ROLE postgres; CREATE TABLE later (id serial PRIMARY KEY)")
+        assert move.differences() == {}
+        move.assert_same_rows("payments", "whole", "unequal", "codes", "cache")
 
 
 @pytest.mark.parametrize("version", ["15", "16", "17", "18"])

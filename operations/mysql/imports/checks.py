@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
@@ -61,6 +62,16 @@ def inspect(session: "pymysql.Connection[Any]", source: ImportSource) -> SourceR
             f"the foreign keys {some_of(keys)} refer to another database, so their rows would stop replication:"
             " drop them"
         )
+    if "OFF" in (variables.get("log_replica_updates"), variables.get("log_slave_updates")) and _is_replica(
+        session
+    ):
+        follow_problems.append(
+            "the source does not log the changes that it replicates: set log_replica_updates=ON"
+        )
+    if _is_filtered(session, source.database):
+        follow_problems.append(
+            f"the source does not log {source.database}: change binlog-do-db or binlog-ignore-db"
+        )
     is_mariadb = "mariadb" in variables["version"].lower()
     problems = _lacking([each for each in missing if each not in _TO_FOLLOW], source)
     version = "" if is_mariadb else ".".join(variables["version"].split(".")[:2])
@@ -77,6 +88,26 @@ def inspect(session: "pymysql.Connection[Any]", source: ImportSource) -> SourceR
         if problems
         else [*inventory(session, source.database, objects, variables), *of_settings],
         unfit_versions=dict(_unfit_versions(objects, version)),
+    )
+
+
+def _first_answer(session: "pymysql.Connection[Any]", *spellings: str) -> list[tuple[Any, ...]]:
+    """Return no rows if the user lacks REPLICATION CLIENT."""
+    for statement in spellings:
+        with suppress(pymysql.ProgrammingError, pymysql.OperationalError):
+            return rows_of(session, statement)
+    return []
+
+
+def _is_replica(session: "pymysql.Connection[Any]") -> bool:
+    return bool(_first_answer(session, "SHOW REPLICA STATUS", "SHOW SLAVE STATUS"))
+
+
+def _is_filtered(session: "pymysql.Connection[Any]", database: str) -> bool:
+    rows = _first_answer(session, "SHOW BINARY LOG STATUS", "SHOW MASTER STATUS")
+    return any(
+        f",{database}," not in f",{only}," if only else f",{database}," in f",{ignored},"
+        for _, _, only, ignored, *_ in rows
     )
 
 

@@ -5,7 +5,6 @@ The worker makes the first copy, and finds its GTIDs. The writer replicates from
 """
 
 import random
-import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, nullcontext
@@ -73,30 +72,8 @@ EXCEPT SELECT concat(user, '@', host) FROM mysql.user
 """
 
 
-def _tls_of(source: ImportSource) -> dict[str, Any]:
-    if source.sslmode == "disable":
-        return {"ssl_disabled": True}
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = source.sslmode == "verify-full"
-    if source.sslmode.startswith("verify"):
-        context.load_verify_locations(cadata=source.authority)
-    else:
-        context.verify_mode = ssl.CERT_NONE
-    return {"ssl": context}
-
-
 def _connect_to_source(source: ImportSource) -> "pymysql.Connection[Any]":
-    def connect(tls: dict[str, Any]) -> "pymysql.Connection[Any]":
-        where: dict[str, Any] = {"host": source.host, "port": source.port, "database": source.database, **tls}
-        password = source.password.encode()
-        return mysql.connect(user=source.user, password=password, settings=_SESSION, **where)
-
-    try:
-        return connect(_tls_of(source))
-    except pymysql.OperationalError as error:
-        if source.sslmode != "prefer" or "SSL" not in str(error):
-            raise
-        return connect({"ssl_disabled": True})
+    return mysql.connect_to_source(source, settings=_SESSION, database=source.database)
 
 
 class MysqlImporter:

@@ -34,7 +34,17 @@ SELECT format('%I.%I', nspname, relname) AS name, pg_table_size(pg_class.oid) AS
             AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = indrelid AND attgenerated <> ''
                                AND (relreplident = 'f' OR attnum = ANY(indkey)))) AS has_key,
        pg_has_role(relowner, 'USAGE') AS is_owned,
-       relpersistence = 'p' AND pg_class.oid IN (SELECT conrelid FROM pg_constraint WHERE contype = 'f') AS refers
+       relpersistence = 'p' AND pg_class.oid IN (SELECT conrelid FROM pg_constraint WHERE contype = 'f') AS refers,
+       -- Without its DELETEs, the INSERTs of a table could violate such an index.
+       relpersistence = 'p' AND pg_class.oid NOT IN (SELECT indrelid FROM pg_index WHERE indisunique OR indisexclusion)
+         AS takes_any_row,
+       -- The subscription finds a row by comparing all its columns.
+       relpersistence = 'p' AND relreplident = 'f' AND NOT EXISTS (
+         SELECT FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
+          WHERE attrelid = pg_class.oid AND attnum > 0 AND NOT attisdropped AND (attgenerated <> '' OR NOT (
+            typtype = 'e' OR typname = 'varchar' OR atttypid < 16384 AND atttypid IN (
+              SELECT opcintype FROM pg_opclass JOIN pg_am ON pg_am.oid = opcmethod WHERE opcdefault AND amname = 'btree'))))
+         AND pg_class.oid NOT IN (SELECT indrelid FROM pg_index WHERE NOT indimmediate) AS has_full_identity
   FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace WHERE relkind = 'r' AND {IS_USERS} ORDER BY 1
 """
 
@@ -69,6 +79,18 @@ class SourceTable(NamedTuple):
     is_owned: bool
     refers: bool
     """Whether it is logged, and has a foreign key."""
+    takes_any_row: bool
+    """Whether it is logged, and has no unique index or exclusion constraint."""
+    has_full_identity: bool
+
+    @property
+    def is_followed(self) -> bool:
+        return self.has_key or (self.has_full_identity and self.is_owned)
+
+    @property
+    def follows_inserts(self) -> bool:
+        """Whether only INSERT and TRUNCATE are published, which need no replica identity."""
+        return self.takes_any_row and self.is_owned and not self.is_followed
 
 
 def tables_of(session: psycopg.Connection[Any]) -> list[SourceTable]:
@@ -136,7 +158,12 @@ def _follow_problems(server: Any, tables: list[SourceTable]) -> list[str]:
 
 def _follow_notices(server: Any, tables: list[SourceTable]) -> list[str]:
     notices = []
-    if unpublished := [each.name for each in tables if not each.has_key]:
+    if keyless := [each.name for each in tables if each.follows_inserts]:
+        notices.append(
+            "These tables have no key, so their INSERTs are followed, but an UPDATE or a DELETE arrives only at the"
+            f" cut-over: {some_of(keyless)}."
+        )
+    if unpublished := [each.name for each in tables if not (each.is_followed or each.follows_inserts)]:
         notices.append(
             "These tables have no usable key or are unlogged, so their changes arrive only at the cut-over:"
             f" {some_of(unpublished)}."

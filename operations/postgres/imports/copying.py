@@ -89,9 +89,14 @@ class Copier:
         tables = tables_of(self._sides.session)
         if job.follows:
             self._sides.release_source(job)
-            keyed = [each.name for each in tables if each.has_key]
-            referring = [each.name for each in tables if each.refers and each.is_owned and not each.has_key]
-            import_following.create_publications(self._sides.session, job.id, keyed, referring)
+            keyed = [each.name for each in tables if each.is_followed]
+            keyless = [each.name for each in tables if each.follows_inserts]
+            referring = [
+                it.name
+                for it in tables
+                if it.refers and it.is_owned and not (it.is_followed or it.follows_inserts)
+            ]
+            import_following.create_publications(self._sides.session, job.id, keyed, keyless, referring)
         return tables
 
     def _create_tables(

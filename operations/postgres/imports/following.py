@@ -13,7 +13,7 @@ from operations.text import some_of
 from runtime.sql.postgres import major_of
 
 TRUNCATE_SUFFIX: Final = "_truncate"
-"""Ends the name of the second publication. It carries only TRUNCATE, which needs no key."""
+"""Ends the name of the second publication. It carries only INSERT and TRUNCATE, which need no key."""
 
 _OF_USER: Final = (
     "NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (it.tableoid, it.oid, 'e'))"
@@ -77,12 +77,15 @@ def obstacles(source: Session, settings: Settings) -> Iterator[str]:
         )
 
 
-def create_publications(source: Session, id: str, keyed: Sequence[str], referring: Sequence[str]) -> None:
+def create_publications(
+    source: Session, id: str, keyed: Sequence[str], keyless: Sequence[str], referring: Sequence[str]
+) -> None:
     """The apply worker repeats a TRUNCATE without the writer's help only together with all tables that refer to the
-    table, even those without a key."""
+    table. So `referring` are published without their rows, if the source has row filters."""
+    filtered = [f"{each} WHERE (false)" for each in referring if major_of(source) >= 15]
     for name, tables, options in (
         (id, keyed, ""),
-        (id + TRUNCATE_SUFFIX, referring, "WITH (publish = 'truncate')"),
+        (id + TRUNCATE_SUFFIX, [*keyless, *filtered], "WITH (publish = 'insert, truncate')"),
     ):
         listed = ", ".join(f"ONLY {each}" for each in tables)
         source.execute(f"CREATE PUBLICATION {name} {listed and f'FOR TABLE {listed}'} {options}")

@@ -3,14 +3,17 @@
 The position is the volume's executed GTIDs, so every new writer continues where the last one has stopped.
 """
 
+import asyncio
 import re
-from typing import Final
+from typing import Any, Final
 
+import pymysql
 from pymysql.converters import escape_str
 
 from cluster.engines.mysql_definers import create_placeholder
 from cluster.imports import Import, ImportPhase, ImportSource, ImportStatus
 from db_instance.engines.engine import EngineError
+from db_instance.engines.import_lag import ImportLag
 from db_instance.engines.local_directory import LocalDirectory
 from db_instance.engines.mysql.configuration.accounts import Series
 from db_instance.engines.mysql.replication.import_applier import (
@@ -30,10 +33,12 @@ from db_instance.engines.mysql.replication.replica import FORGET_SOURCE, Replica
 from db_instance.engines.mysql.sessions import root_session
 from db_instance.engines.paths import IMPORT_AUTHORITY, LOCAL
 from runtime.clock import Clock
+from runtime.sql.mysql import connect_to_source
 from volume.limits import READER_STALL_S
 
 _RETRY_S: Final = 10.0
 _POLL_S: Final = 0.01
+_SOURCE_S_MAX: Final = 5
 
 _FAILURES: Final = """
 SELECT applying_transaction AS gtid, last_error_number AS number, last_error_message AS message
@@ -58,6 +63,8 @@ class MysqlFollower:
         """The accounts that exist only until the transaction with this GTID has been applied."""
         self._channel = Replication(self._session, clock, "", "")
         """Only reads the state of the channel."""
+        self._source: pymysql.Connection[Any] | None = None
+        self._lag = ImportLag[str]()
 
     def prepare(self, desired: Import | None) -> None:
         if desired is None:
@@ -71,19 +78,32 @@ class MysqlFollower:
             await self._restart(desired)
         await self._drop_placeholders(all=desired.phase is not ImportPhase.FOLLOWING)
         if desired.phase is not ImportPhase.FOLLOWING:
+            self._lag = ImportLag()
             return status
         state = await self._channel.state()
         if state.has_stopped and (
             await self._resolve_failure(desired.source.database) or await self._apply_with_definer(desired)
         ):
             await self._restart(desired)
-            return status._replace(lag_s=state.lag_s)
+            return await self._with_lag(status, desired.source)
         if state.has_stopped and self._clock.monotonic() > self._started_s + _RETRY_S:
             await self._restart(desired)  # the user may have removed the cause
         error = explained(state.error)
         if not error and state.silent_s > READER_STALL_S:
             error = f"the source has sent nothing for {state.silent_s:.0f} s"
-        return status._replace(lag_s=state.lag_s, error=error)
+        return await self._with_lag(status._replace(error=error), desired.source)
+
+    async def _with_lag(self, status: ImportStatus, source: ImportSource) -> ImportStatus:
+        """Ask the source, because a replica knows nothing of the transactions that it has not received."""
+        session, self._source = self._source, None  # after a cancellation, the thread still has it
+        try:
+            self._source, end = await asyncio.to_thread(_executed_gtids, session, source)
+        except (pymysql.Error, OSError) as error:
+            raise EngineError(status.error or f"cannot query the source: {error}") from error
+        return await self._lag.measure(status, end, self._clock.monotonic(), self._has_applied)
+
+    async def _has_applied(self, gtids: str) -> bool:
+        return bool(await self._session.value("gtid_subset(%s, @@gtid_executed)", gtids))
 
     async def _resolve_failure(self, database: str) -> bool:
         """Skip a failed statement that does not concern the database, or provide the definer that one needs.
@@ -141,7 +161,7 @@ class MysqlFollower:
 
     async def _drop_placeholders(self, *, all: bool) -> None:
         for account, gtid in list(self._placeholders.items()):
-            if all or await self._session.value("gtid_subset(%s, @@gtid_executed)", gtid):
+            if all or await self._has_applied(gtid):
                 await self._session.query("DROP USER IF EXISTS %s@%s", *account)
                 del self._placeholders[account]
 
@@ -163,6 +183,19 @@ class MysqlFollower:
 
     def close(self) -> None:
         self._session.close()
+        if self._source is not None:
+            self._source.close()
+            self._source = None
+
+
+def _executed_gtids(
+    session: "pymysql.Connection[Any] | None", source: ImportSource
+) -> tuple["pymysql.Connection[Any]", str]:
+    """This uses PyMySQL, because aiomysql continues without TLS if a server offers none."""
+    session = session or connect_to_source(source, connect_timeout=_SOURCE_S_MAX, read_timeout=_SOURCE_S_MAX)
+    with session.cursor() as cursor:
+        cursor.execute("SELECT @@global.gtid_executed")
+        return session, str(cursor.fetchall()[0][0])
 
 
 def _start_statements(source: ImportSource) -> list[str]:

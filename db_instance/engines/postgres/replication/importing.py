@@ -2,15 +2,16 @@
 password, monitors it, and removes it from copies."""
 
 import re
-from collections import deque
 from typing import Final
 
 import psycopg
 
 from cluster.imports import ID_PREFIX, UNDO_OVERRIDES, Import, ImportPhase, ImportStatus
 from db_instance.engines.engine import EngineError
+from db_instance.engines.import_lag import ImportLag
 from db_instance.engines.paths import IMPORT_AUTHORITY, IMPORT_PASSFILE
 from db_instance.engines.postgres.monitoring.monitor import MUST_LEAVE, Monitor
+from db_instance.engines.postgres.replication.import_gaps import unfollowed
 from db_instance.engines.postgres.replication.import_log import last_worker_error
 from db_instance.engines.postgres.replication.import_truncates import TruncateReconciler, refused_truncate
 from db_instance.engines.postgres.sandbox import PostgresSandbox
@@ -18,7 +19,8 @@ from db_instance.engines.postgres.sessions import APPLICATION, Sessions
 from runtime.clock import Clock
 from runtime.sql.postgres import AT_SOURCE, connect_async, disconnect
 
-_SAMPLES_MAX: Final = 3600
+_LISTING_SHARE: Final = 0.05
+"""The share of the time that the source may spend on listing what the import does not follow."""
 
 _RESTART: Final = "run `sixfold import` again with --restart"
 _ADVICE: Final = {
@@ -92,8 +94,10 @@ class PostgresFollower:
         self._truncates = TruncateReconciler(sessions)
         self._clock = clock
         self._source: psycopg.AsyncConnection | None = None
-        self._unreceived: deque[tuple[int, float]] = deque()
-        """Positions of the source's WAL that have not arrived yet, and when each was first seen."""
+        self._lag = ImportLag[int]()
+        self._unfollowed: tuple[str, ...] = ()
+        self._listed_at, self._next_listing_s = 0, 0.0
+        """The source's position at the last listing of `_unfollowed`, and the earliest time for the next one."""
         self._worker = 0
         self._error = ""
         self.prepare(None)  # a killed writer leaves the password behind, and may return as a reader
@@ -118,16 +122,20 @@ class PostgresFollower:
             raise EngineError(f"cannot query the source: {error}") from error
         status = status._replace(retained_bytes=max(0, retained_bytes))
         if desired.phase is ImportPhase.COPYING:
+            self._lag, self._listed_at, self._next_listing_s = ImportLag(), 0, 0.0
             return status
         row = await self._monitor.locked_query(_AT_TARGET, (desired.id,))
-        lag_s = self._lag_s(end, row.received or 0)
+
+        async def has_arrived(position: int) -> bool:
+            return position <= (row.received or 0)
+
+        status = status._replace(unfollowed=self._unfollowed)
+        status = await self._lag.measure(status, end, self._clock.monotonic(), has_arrived)
         if not row.is_enabled:
-            return status._replace(
-                lag_s=lag_s, error=f"the subscription {desired.id} is disabled or dropped: {_RESTART}"
-            )
+            return status._replace(error=f"the subscription {desired.id} is disabled or dropped: {_RESTART}")
         log = "\n".join(self._sandbox.log.last_lines())
         await self._truncates.reconcile(desired, refused_truncate(log))
-        return status._replace(lag_s=lag_s, error=self._worker_error(row.pid or 0, log))
+        return status._replace(error=self._worker_error(row.pid or 0, log))
 
     async def _ask_source(self, desired: Import) -> tuple[int, int]:
         source = desired.source
@@ -147,16 +155,10 @@ class PostgresFollower:
         ((end, retained_bytes),) = await (
             await self._source.execute(_SOURCE_POSITION, [desired.id])
         ).fetchall()
+        if end != self._listed_at and (began_s := self._clock.monotonic()) >= self._next_listing_s:
+            self._unfollowed, self._listed_at = await unfollowed(self._source, desired.id), end
+            self._next_listing_s = began_s + (self._clock.monotonic() - began_s) / _LISTING_SHARE
         return end, retained_bytes
-
-    def _lag_s(self, end: int, received: int) -> float:
-        now_s, waiting = self._clock.monotonic(), self._unreceived
-        if len(waiting) == _SAMPLES_MAX:
-            self._unreceived = waiting = deque(list(waiting)[::2])
-        waiting.append((end, now_s))
-        while waiting and waiting[0][0] <= received:
-            waiting.popleft()
-        return now_s - waiting[0][1] if waiting else 0.0
 
     def _worker_error(self, worker: int, log: str) -> str:
         """Return the apply worker's last error, until one worker has run for two calls in a row."""
