@@ -7,9 +7,9 @@ opened once four of six segments of every group exist.
 
 import asyncio
 import math
-import time
 from collections import Counter
 from contextlib import suppress
+from datetime import UTC, datetime
 from itertools import chain
 from typing import Final
 
@@ -163,4 +163,5 @@ class Forks:
 
 
 def format_restore_point(restore_point: RestorePoint) -> str:
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(restore_point.time_us / 1e6))
+    """The time has its UTC offset, because its readers may be in other time zones."""
+    return datetime.fromtimestamp(restore_point.time_us / 1e6, UTC).astimezone().isoformat(" ", "seconds")
