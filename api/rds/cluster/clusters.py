@@ -234,6 +234,8 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
         )
     if renamed:
         await rename_cluster(control, cluster.name, renamed)
+        if "Port" in given:  # on several machines, the new name has brought another one
+            await control.change(pb.ChangeClusterRequest(name=renamed.name, port=given["Port"]))
     name = renamed.name if renamed else cluster.name
     if series:
         await start_upgrade(control, name, series, label)

@@ -15,6 +15,7 @@ from api.records import ApiRecord, Fields, pick, put_records
 from cluster.engines.aurora_versions import RUNS_AS
 from proto import clusters_pb2 as pb
 from proto.control_pb2 import DeleteClusterRequest
+from volume.errors import VolumeError
 
 _KIND: Final = "cluster-snapshot"
 _EXISTS: Final = "DBClusterSnapshotAlreadyExistsFault"
@@ -61,15 +62,23 @@ async def make_final_snapshot(
 ) -> None:
     """Create the final snapshot. One left by an interrupted deletion is recreated, because the cluster may
     have changed since.
+
+    The cluster stops first, so that the snapshot has every acknowledged commit.
     """
     name = inventory.find(_KIND, identifier := new_name(identifier))
     if inventory.record(_KIND, name).fields.get("FinalOf") == cluster.number:
         await control.change(DeleteClusterRequest(name=name))
         inventory = await read_inventory(control)
     record = inventory.new_record(_KIND, identifier, _EXISTS)
-    await _make(
-        control, record, cluster, _fields_from_cluster(inventory, cluster, []) | {"FinalOf": cluster.number}
-    )
+    fields = _fields_from_cluster(inventory, cluster, []) | {"FinalOf": cluster.number}
+    if stops := bool(cluster.instance) and not cluster.stopped:
+        await control.change(pb.ChangeClusterRequest(name=cluster.name, stopped=True))
+    try:
+        await _make(control, record, cluster, fields)
+    except (ApiError, VolumeError):
+        if stops:
+            await control.change(pb.ChangeClusterRequest(name=cluster.name, stopped=False))
+        raise
 
 
 async def copy_db_cluster_snapshot(control: ControlClient, given: Fields) -> Fields:
