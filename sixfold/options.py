@@ -56,15 +56,17 @@ def resolve_cluster_name(context: typer.Context, name: str) -> str:
     dir, control = _target_of(context)
     if name in ("", MAIN_VOLUME) or context.resilient_parsing:
         return name
+    resolved = name
     if not control:
-        if not DataDirectory(dir).exists():
+        if not DataDirectory(dir).exists() or (spec := DataDirectory(dir).load()).instances_of(name):
             return name
-        spec = DataDirectory(dir).load()
-        if spec.instances_of(name) or spec.resolve_cluster(name) != name:
-            return spec.resolve_cluster(name)
+        resolved = spec.resolve_cluster(name)
     with suppress(VolumeError), connect(dir, control) as client:
-        check_cluster_exists(client, name)
-    return name
+        if resolved == name:
+            check_cluster_exists(client, name)
+        elif name in cluster_names(client) + snapshot_names(client):  # earlier releases allowed that
+            return name
+    return resolved
 
 
 def _target_of(context: typer.Context) -> tuple[Path, str | None]:

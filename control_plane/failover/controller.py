@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from cluster.engine import EngineName
+from cluster.regions import cluster_option
 from control_plane.failover.instance_health import InstanceHealth
 from control_plane.failover.lease_check import check_writer_lease
 from control_plane.failover.replacement_rules import begin_replacement, finish_replacement, replaceable
@@ -360,7 +361,8 @@ class FailoverController:
             raise InvalidRequest(f"cannot fail over to {to}: there is no instance of that name")
         if not others:
             raise VolumeBusy(
-                "cannot fail over: there is no other instance; add one with `sixfold instances add`"
+                "cannot fail over: there is no other instance; add one with"
+                f" `sixfold instances add{cluster_option(self._cluster)}`"
             )
         if not eligible:
             why = f"{to} is not responding" if to else "no other instance is responding"

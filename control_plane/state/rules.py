@@ -292,12 +292,18 @@ def _next_id(state: State) -> VolumeId:
 
 
 def check_name_unused(state: State, name: str, action: str) -> None:
+    _check_no_volume(state, name, action)
+    if name == state.shared.name != MAIN_VOLUME:
+        raise InvalidRequest(f"{action}: {name!r} is the name under which {MAIN_VOLUME} was restored")
+
+
+def _check_no_volume(state: State, name: str, action: str) -> None:
     if state.has_volume(name):
         raise InvalidRequest(f"{action}: {name!r} is already the name of a cluster or snapshot")
 
 
 def rename(state: State, old: str, new: str) -> State:
-    check_name_unused(state, new, f"cannot rename {old}")
+    _check_no_volume(state, new, f"cannot rename {old}")
     return change_volume(state, state.volume(old).id, name=new)
 
 

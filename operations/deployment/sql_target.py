@@ -5,6 +5,7 @@ import socket
 
 from cluster.engine import EngineName, Login, parse_engine_name
 from cluster.instance_state import InstanceState, state_of
+from cluster.regions import cluster_option
 from cluster.states import MachineState, ProcessState
 from launcher import pids
 from launcher.data_directory import DataDirectory
@@ -53,7 +54,8 @@ def status_and_address(
             status = _status_after_resume(data_dir, cluster, None, with_readers=with_readers)
         except OlderCluster:
             status = ClusterStatus(instances=ask_instances(data_dir, cluster))
-        endpoint, addresses = spec.endpoint_of(cluster), {each.id: each.sql for each in spec.instances}
+        members = spec.instances if cluster == MAIN_VOLUME else spec.instances_of(cluster)
+        endpoint, addresses = spec.endpoint_of(cluster), {each.id: each.sql for each in members}
         if not reader:
             _check_listener(data_dir, status, cluster, instance)
         status.engine = spec.engine_of(cluster)
@@ -68,11 +70,15 @@ def status_and_address(
                 return status, each.report.sql_address
         if len(status.instances) > 1:
             raise CommandFailed("no reader is available now: `sixfold status` shows why")
-        raise CommandFailed("no reader is available: add one with `sixfold instances add`")
+        raise CommandFailed(
+            f"no reader is available: add one with `sixfold instances add{cluster_option(cluster)}`"
+        )
     if instance is None:
         return status, endpoint
     if instance not in addresses:
-        raise CommandFailed(f"no instance is named {instance!r}; choose one of {', '.join(addresses)}")
+        raise CommandFailed(
+            f"no instance is named {instance!r} in {cluster}; choose one of {', '.join(addresses)}"
+        )
     return status, addresses[instance]
 
 

@@ -6,6 +6,7 @@ from typing import Annotated, Final
 
 import typer
 
+from cluster.regions import cluster_option
 from control_plane.state.volumes.fork_points import ANY_LSN
 from operations.clusters.catch_up import catch_up
 from operations.deployment.control_client import SLOW_S_MAX, ControlClient
@@ -98,9 +99,7 @@ def configure_backup(
         raise CommandFailed(no_such_cluster(cluster))
     has_schedules = bool(changed_schedules(client, cluster, schedules).backup_schedule)  # validates them
     if has_schedules and request is None and not before.backup.url:
-        raise CommandFailed(
-            f"{cluster} has no backup configured: start one with `sixfold backups enable URL`"
-        )
+        raise _no_backup(cluster)
     if request is not None and request.take_over:
         take_over_backup(client, request)
     elif request is not None:
@@ -141,4 +140,9 @@ def _wait_until_uploaded(client: ControlClient, cluster: str) -> None:
             print_progress(backup_line(found).plain)
             printed_s = now_s
         time.sleep(_POLL_S)
-    raise CommandFailed(f"{cluster} has no backup configured: start one with `sixfold backups enable URL`")
+    raise _no_backup(cluster)
+
+
+def _no_backup(cluster: str) -> CommandFailed:
+    how = f"sixfold backups enable URL{cluster_option(cluster)}"
+    return CommandFailed(f"{cluster} has no backup configured: start one with `{how}`")

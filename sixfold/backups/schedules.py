@@ -13,6 +13,7 @@ from operations.deployment.control_client import ControlClient
 from operations.errors import CommandFailed
 from operations.times import parse_duration
 from proto.clusters_pb2 import BackupSchedule, ChangeClusterRequest
+from sixfold.display.output import confirm
 
 _PANEL: Final = "Schedules"
 _SNAPSHOT_AT: Final = "cron(0 3 * * ? *)"
@@ -79,13 +80,27 @@ def changed_schedules(client: ControlClient, cluster: str, options: ScheduleOpti
     """Return the request that applies the options. A new schedule is due at once."""
     request = ChangeClusterRequest(name=cluster)
     if options._replace(verify_every=None) != NO_CHANGES:
-        stored = (it for it in described(client, cluster).backup_schedule if it.job == Job.BACKUP_SNAPSHOT)
-        old = next(stored, BackupSchedule(next_s=time.time()))
-        request.backup_schedule.append(_snapshot_schedule(old, options))
+        request.backup_schedule.append(_snapshot_schedule(_stored_schedule(client, cluster), options))
     if every := options.verify_every:
         expression = "" if every == _OFF else every
         request.backup_schedule.add(job=Job.BACKUP_VERIFY, expression=expression, next_s=time.time())
     return request
+
+
+def confirm_expiry(client: ControlClient, cluster: str, options: ScheduleOptions, *, yes: bool) -> None:
+    """Ask before the schedule begins to expire snapshots that the backup has kept so far."""
+    if yes or (options.daily, options.weekly, options.monthly) == (None, None, None):
+        return
+    old = _stored_schedule(client, cluster)
+    new = _snapshot_schedule(old, options)
+    is_lower = new.daily < old.daily or new.weekly < old.weekly or new.monthly < old.monthly
+    if new.expression and is_lower:
+        confirm("Scheduled snapshots beyond the new numbers will be deleted from the backup.", yes=yes)
+
+
+def _stored_schedule(client: ControlClient, cluster: str) -> BackupSchedule:
+    stored = (it for it in described(client, cluster).backup_schedule if it.job == Job.BACKUP_SNAPSHOT)
+    return next(stored, BackupSchedule(next_s=time.time()))
 
 
 def _snapshot_schedule(old: BackupSchedule, options: ScheduleOptions) -> BackupSchedule:

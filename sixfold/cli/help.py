@@ -1,10 +1,12 @@
 """The commands and groups of the tree, and the layout of their help: plain text that ends with an example."""
 
 import inspect
+import os
 import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from typer import BadParameter
 from typer._click import Context, HelpFormatter, Parameter
 from typer._click.shell_completion import CompletionItem
 from typer.core import TyperCommand, TyperGroup
@@ -14,6 +16,8 @@ Summaries = Mapping[str, Mapping[str, str]]
 
 _SHARED_OPTIONS: Final = ("--json", "--dir", "--cluster", "--control", "--help")
 _SHARED_HEADING: Final = "Common options"
+_NAMES: Final = {"NAME", "ID", "OLD", "NEW", "CLONE", "[SNAPSHOT] NEW", "MACHINE", "REGION", "HOST:PORT"}
+"""The metavars of values that say what a command acts on."""
 
 
 def _split_examples(docstring: str) -> tuple[str, list[str]]:
@@ -52,6 +56,13 @@ def _description(parameter: Parameter) -> str:
     return " ".join(str(each) for each in notes if each)
 
 
+def _is_empty_name(parameter: Parameter, given: object) -> bool:
+    """An unset variable of the shell gives an empty name, which must not select a default such as `main`."""
+    if given is None and parameter.envvar == "SIXFOLD_CLUSTER":
+        given = os.environ.get(parameter.envvar)
+    return parameter.metavar in _NAMES and "" in (given if isinstance(given, list | tuple) else [given])
+
+
 class Command(TyperCommand):
     """A verb. Its docstring ends with a paragraph `Example:`, which has one command on each line."""
 
@@ -60,6 +71,13 @@ class Command(TyperCommand):
         self.help, self.examples = _split_examples(self.help or "")
         self.summary = re.split(r"(?<=\.)\s", self.help)[0].removesuffix(".")
         self.visible = [each for each in self.params if not getattr(each, "hidden", False)]
+
+    def parse_args(self, ctx: Context, args: list[str]) -> list[str]:
+        given, _, _ = self.make_parser(ctx).parse_args(list(args))
+        for each in self.params if not (ctx.resilient_parsing or "help" in given) else ():
+            if _is_empty_name(each, given.get(each.name or "")):
+                raise BadParameter("it is empty: give a name, or leave it out", ctx, each)
+        return super().parse_args(ctx, args)
 
     def collect_usage_pieces(self, ctx: Context | None = None) -> list[str]:
         pieces = []

@@ -27,6 +27,7 @@ from sixfold.backups.schedules import (
     ScheduleOptions,
     SnapshotAt,
     VerifyEvery,
+    confirm_expiry,
 )
 from sixfold.backups.snapshots import delete_snapshot, list_snapshots
 from sixfold.backups.takeover import TakeOver
@@ -77,7 +78,7 @@ def show(
         sixfold backups show --wait
     """
     with connect(dir, control) as client:
-        _print(*configure_backup(client, cluster, None, NO_CHANGES, wait=wait), as_json=as_json)
+        _print(*configure_backup(client, cluster, None, NO_CHANGES, wait=wait), cluster, as_json=as_json)
 
 
 def enable(
@@ -114,12 +115,13 @@ def enable(
         take_over=take_over,
     )
     with connect(dir, control) as client:
-        if keep and not yes and keep < client.status(cluster).backup.keep_s:
+        if keep and not yes and (take_over or keep < client.status(cluster).backup.keep_s):
             confirm(
                 f"Restore points older than {format_duration(keep)} will be deleted from the backup.", yes=yes
             )
+        confirm_expiry(client, cluster, schedules, yes=yes)
         before, after = configure_backup(client, cluster, request, schedules, wait=wait)
-    _print(before, after, as_json=as_json, begun_for="" if wait else cluster)
+    _print(before, after, cluster, as_json=as_json, has_begun=not wait)
 
 
 def set_(
@@ -129,6 +131,7 @@ def set_(
     snapshot_at: SnapshotAt = None,
     verify_every: VerifyEvery = None,
     wait: Wait = False,
+    yes: Yes = False,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
@@ -146,7 +149,8 @@ def set_(
     if schedules == NO_CHANGES:
         raise typer.BadParameter("specify a schedule to change, such as --keep-daily 7")
     with connect(dir, control) as client:
-        _print(*configure_backup(client, cluster, None, schedules, wait=wait), as_json=as_json)
+        confirm_expiry(client, cluster, schedules, yes=yes)
+        _print(*configure_backup(client, cluster, None, schedules, wait=wait), cluster, as_json=as_json)
 
 
 def disable(
@@ -164,23 +168,24 @@ def disable(
     if as_json and added:
         print_json(json_object(after) | added)
     else:
-        _print(before, after, as_json=as_json)
+        _print(before, after, cluster, as_json=as_json)
 
 
-def _print(before: pb.BackupStatus, after: pb.BackupStatus, *, as_json: bool, begun_for: str = "") -> None:
-    """`begun_for` names the cluster if its backup has only just begun."""
+def _print(
+    before: pb.BackupStatus, after: pb.BackupStatus, cluster: str, *, as_json: bool, has_begun: bool = False
+) -> None:
     if as_json:
         print_json(json_object(after) if after.url else None)
         return
     if before.url not in ("", after.url):
         console.out(f"Stopped the backup to {before.url}. Its data was not deleted.")
-    if begun_for:
+    if has_begun:
         console.out(
-            f"Started the continuous backup of {begun_for} to {after.url}. `sixfold status` shows its progress."
+            f"Started the continuous backup of {cluster} to {after.url}. `sixfold status` shows its progress."
         )
         console.out(f"The backup's retention period is {format_duration(after.keep_s)}.")
     else:
-        console.print(backup_line(after), soft_wrap=True)
+        console.print(backup_line(after, cluster), soft_wrap=True)
 
 
 def verify_(

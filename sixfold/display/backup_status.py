@@ -7,6 +7,7 @@ from datetime import datetime
 
 from rich.text import Text
 
+from cluster.regions import cluster_option
 from operations.text import counted
 from operations.times import format_time
 from proto.archive_pb2 import BackupStatus
@@ -17,10 +18,11 @@ def encryption_label(master_id: str) -> str:
     return f"encrypted (master key {master_id})" if master_id else "encrypted"
 
 
-def backup_line(backup: BackupStatus) -> Text:
+def backup_line(backup: BackupStatus, cluster: str = "") -> Text:
     if not backup.url:
         return Text(
-            "No backup is configured. Replication does not replace one: run `sixfold backups enable URL`.",
+            "No backup is configured. Replication does not replace one: run"
+            f" `sixfold backups enable URL{cluster_option(cluster)}`.",
             style="yellow",
         )
     parts = [f"backup {backup.url}", *([encryption_label(backup.master_key)] if backup.master_key else [])]

@@ -46,7 +46,7 @@ def print_status(status: pb.ClusterStatus) -> None:
         console.print("The control plane is down. This status comes from pid files and the instances.")
     if status.HasField("volume"):
         console.out(volume_size_line(status.volume))
-        console.print(backup_line(status.backup), soft_wrap=True)
+        console.print(backup_line(status.backup, status.cluster), soft_wrap=True)
     if status.allowed_networks:
         console.out(f"The endpoints admit clients from {', '.join(status.allowed_networks)}.")
     if status.generated_key_file:

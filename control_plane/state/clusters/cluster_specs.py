@@ -10,6 +10,7 @@ from typing import Any, Final
 from cluster.assignment import Assignment
 from cluster.instance_names import check_not_reserved
 from cluster.phase import STOPPED_PHASES, Phase, Transition
+from cluster.regions import cluster_option
 from cluster.routing.endpoint import BUILT_IN_ENDPOINTS, READER_ENDPOINT, domain_of, label_of
 from cluster.settings.parameters import ClusterParameters, Sibling
 from control_plane.state.clusters.global_clusters import global_endpoints
@@ -147,8 +148,10 @@ def change_instance(state: State, id: str, **fields: Any) -> State:
 
 
 def begin_removal(state: State, id: str, *, only_reader: bool) -> State:
-    if only_reader and state.writer_of(state.instance(id).cluster) == id:
-        raise InvalidRequest(f"cannot remove {id}: it is the writer; run `sixfold failover` first")
+    if only_reader and state.writer_of(cluster := state.instance(id).cluster) == id:
+        raise InvalidRequest(
+            f"cannot remove {id}: it is the writer; run `sixfold failover{cluster_option(cluster)}` first"
+        )
     return change_instance(state, id, leaving=True)
 
 

@@ -1,5 +1,7 @@
 """The rules for prepared clones, resets and importing clusters."""
 
+from dataclasses import replace
+
 import pytest
 
 from clients.instance import assignment_from, assignment_message
@@ -39,6 +41,13 @@ def cloned(state, source, name, lsn, **fields):
 MAIN = rules.create_volume(State(), "main", 1)
 STAGED = cloned(MAIN, "main", "staging", 10, is_staging=True)
 MASKED = rules.delete_volume(cloned(STAGED, "staging", "masked", 20, prepare_script=""), "staging")
+
+
+def test_no_cluster_gets_the_other_name_of_main():
+    state = replace(MASKED, shared=replace(MASKED.shared, name="shop"))
+    for take in (lambda: rename_cluster(state, "masked", "shop"), lambda: forked(state, "main", "shop", 30)):
+        with pytest.raises(InvalidRequest, match="under which main was restored"):
+            take()
 
 
 def test_a_prepared_clone_and_its_copies_have_no_history_before_the_script():
