@@ -297,18 +297,11 @@ class Compactor:
 
     async def _make_image(self, segment: SegmentStore, wanted: Plan) -> None:
         timeline = segment.chain.timeline
-        format = self._image_format(segment)
-        with segment.layers.folder.new_layer(KIND_IMAGE, wanted.lsn_from, wanted.lsn_to, format) as writer:
-            if (
-                await self._write(writer, segment, wanted)
-                and segment.chain.timeline is timeline
-                and format <= self._image_format(segment)
-            ):
+        with segment.layers.folder.new_layer(
+            KIND_IMAGE, wanted.lsn_from, wanted.lsn_to, BLOCKS_FORMAT
+        ) as writer:
+            if await self._write(writer, segment, wanted) and segment.chain.timeline is timeline:
                 await layer_changes.finish(segment, wanted, writer)
-
-    def _image_format(self, segment: SegmentStore) -> int:
-        """Return the best format that all members can read. A member may join while an image is being written."""
-        return min(BLOCKS_FORMAT, self._host.formats.readable_in(segment.group_slot))
 
     async def _writers_wait(self) -> bool:
         """Return whether a volume with a writer needs a step."""

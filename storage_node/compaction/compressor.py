@@ -22,7 +22,7 @@ from storage_node.compaction.cold_chunks import (
     reads_through,
     seems_colder,
 )
-from storage_node.layers.compressed_file import COMPRESSED_FORMAT, CompressedWriter, chunks_of, original_of
+from storage_node.layers.compressed_file import CompressedWriter, chunks_of, original_of
 from storage_node.layers.coverage import Identity, LayerInfo
 from storage_node.layers.layer_file import LOG_FORMAT
 from storage_node.mixed_disk import disk_of
@@ -142,12 +142,8 @@ class Compressor:
         return True
 
     def _may_compress(self, segment: SegmentStore) -> bool:
-        """Return whether all members can read the format, and no restore is running. During a restore, peers request
-        layers by name, so names must not change."""
-        return (
-            not segment.layers.remote
-            and self._host.formats.readable_in(segment.group_slot) >= COMPRESSED_FORMAT
-        )
+        """During a restore, peers request layers by name, so names must not change."""
+        return not segment.layers.remote
 
     def _is_promising(self, holders: list[LayerHolder]) -> bool:
         """A cheap test before the search for cold chunks. Raises CorruptPage."""

@@ -7,7 +7,7 @@ from itertools import groupby
 from typing import Final, cast
 
 from storage_node.layers.compaction import Plan
-from storage_node.layers.layer_file import BLOCKS_FORMAT, LayerReader, LayerWriter
+from storage_node.layers.layer_file import LayerReader, LayerWriter
 from storage_node.layers.layer_map import LayerMap
 from storage_node.layers.layer_scan import LayerScan
 from storage_node.layers.native_search import pack_natively
@@ -15,9 +15,9 @@ from storage_node.layers.page_search import PageSearch
 from volume.ids import LSN_ZERO, PageNumber
 from volume.limits import READ_PAGES_MAX
 from volume.packed_pages import PackedPages
-from volume.page import PACKED_ZEROS, ZERO_PAGE
+from volume.page import ZERO_PAGE
 from volume.page_block import BLOCK_PAGES, PageVersion, block_header, block_of, masks_of, pack_block
-from volume.page_parts import PageParts, as_image
+from volume.page_parts import PageParts
 from volume.timeline import Timeline
 
 _BLOCKS_PER_STEP: Final = 8
@@ -33,7 +33,7 @@ def write_image(
     """Write the layer of an "images" or "merge" plan. Yield after every few pages, so that the caller can throttle."""
     scan = scan or LayerScan(layers.folder.cache)
     among = wanted.inputs if all(info.kind == "image" for info in wanted.inputs) else None
-    lsn, write = wanted.lsn_to, _write_blocks if writer.format == BLOCKS_FORMAT else _write_pages
+    lsn = wanted.lsn_to
 
     def read_singly(pages: list[PageNumber]) -> Mapping[PageNumber, PageParts]:
         return layers.search(pages, lsn, timeline, among=among).packed_singly(pages).singles
@@ -49,12 +49,12 @@ def write_image(
     merged = _MergedPages([layers.reader(info.name) for info in wanted.inputs])
     while pages := (yield from scan.run(merged.take)):
         for many in _portions(pages, READ_PAGES_MAX):
-            if writer.format == BLOCKS_FORMAT and (yield from scan.run(partial(write_natively, many))):
+            if (yield from scan.run(partial(write_natively, many))):
                 yield
                 continue
             for few in _portions(many, _BLOCKS_PER_STEP * BLOCK_PAGES):
                 found = yield from scan.run(partial(layers.search, few, lsn, timeline, among=among))
-                write(writer, few, found, wanted)
+                _write_blocks(writer, few, found, wanted)
                 yield
     writer.finish()
     writer.commit = max(layers.deltas.last_commit(info, timeline) for info in wanted.inputs)
@@ -92,13 +92,6 @@ def _portions(pages: list[PageNumber], size: int) -> Iterator[list[PageNumber]]:
         end = len(pages) if at + size >= len(pages) else bisect_left(pages, block_of(pages[at + size]))
         yield pages[at:end]
         at = end
-
-
-def _write_pages(writer: LayerWriter, pages: list[PageNumber], found: PageSearch, wanted: Plan) -> None:
-    for page in pages:
-        parts = as_image(page, found.parts(page))
-        if parts.image and not (parts.image == PACKED_ZEROS and _omits_empty(wanted) and writer.pages):
-            writer.add(page, parts.lsn, parts.image)
 
 
 def _write_blocks(writer: LayerWriter, pages: list[PageNumber], found: PageSearch, wanted: Plan) -> None:

@@ -3,7 +3,7 @@
 Four times a second, and less often while that yields nothing, a node asks one random peer about the segments that both
 host. The request carries the node's SCLs. The reply carries log above them, a newer timeline, a newer membership or a
 higher VDL. It omits log for segments to which a writer is streaming. While replies bring progress, the node asks again
-immediately. Requests and replies also state which layer formats their sender can read (peer_formats.py).
+immediately.
 
 If both host more segments than one request can name, it names those that are known to lack log or receive some, and asks
 for a digest of the others (digests.py). The next requests name the segments that may differ.
@@ -104,12 +104,8 @@ class Gossip:
 
     def _choose(self, peers: list[tuple[str, str]]) -> tuple[str, str]:
         """Choose a peer, usually one that responded last time: asking a failed zone wastes time while a client may be
-        waiting.
-
-        Peers whose formats are unknown come first.
-        """
+        waiting."""
         answering = [peer for peer in peers if peer not in self._unresponsive]
-        answering = [peer for peer in answering if not self._host.formats.has_heard(peer[0])] or answering
         return self._rng.choice(
             answering if answering and self._rng.random() > _UNRESPONSIVE_SHARE else peers
         )
@@ -186,14 +182,12 @@ class Gossip:
             )
             for segment in segments
         ]
-        if not asks and not wants_digest and self._host.formats.has_heard(node):
+        if not asks and not wants_digest:
             return False, False
         request = pb.GossipRequest(
             ask=asks, node=self._host.id, layer_format=LAYER_FORMAT, wants_digest=wants_digest
         )
         reply = await self._call(address, request)
-        self._made_progress |= not self._host.formats.has_heard(node)
-        self._host.formats.hear(node, reply.layer_format)
         if wants_digest:
             differing = self._digests.differing(node, reply.digest[:], set(segments))
             self._may_differ[node] = [each.key for each in differing if self._takes_log(each)]
@@ -243,12 +237,6 @@ class Gossip:
         elif answer.frames:
             await self._host.take_from_peer(segment, split_frames(answer.frames))
         return bool(answer.frames) and segment.chain.scl > before
-
-    def on_peer_request(self, node: str, layer_format: int) -> None:
-        """Learn a peer's format from its request. A peer that started after us counts as
-        unresponsive, so we rarely ask it."""
-        if self._digests.common_with(node):
-            self._host.formats.hear(node, layer_format)
 
     async def answer(self, request: pb.GossipRequest) -> pb.GossipReply:
         """Answer a peer's request. The first segments get as much log as fits into the reply, and

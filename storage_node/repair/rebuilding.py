@@ -171,8 +171,7 @@ class Rebuilder:
         if not _fill(inputs, info, segment):
             raise CorruptPage(f"rebuild layer {info.name}: the other layers do not cover its range")
         wanted, synced = Plan("images", inputs, info.lsn_from, info.lsn_to), 0
-        format = min(BLOCKS_FORMAT, self._host.formats.readable_in(segment.group_slot))
-        with layers.folder.new_layer(KIND_IMAGE, info.lsn_from, info.lsn_to, format) as writer:
+        with layers.folder.new_layer(KIND_IMAGE, info.lsn_from, info.lsn_to, BLOCKS_FORMAT) as writer:
             for _ in write_image(writer, layers, wanted, timeline):
                 await asyncio.sleep(0)
                 if writer.file.size - synced >= _SYNC_BYTES:

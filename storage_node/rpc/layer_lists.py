@@ -14,17 +14,15 @@ from proto import storage_pb2 as pb
 from runtime.uninterrupted import uninterrupted
 from storage_node.layers.compressed_file import CompressedFile
 from storage_node.layers.coverage import LayerInfo
-from storage_node.layers.layer_file import LAYER_FORMAT
 from storage_node.node import StorageNode
 from storage_node.repair.layer_selection import all_layers, current_layers, deltas_after
-from storage_node.store.peer_formats import check_can_copy
 from storage_node.store.segment_store import SegmentStore
 from volume.errors import InvalidRequest, NotYetComplete
 from volume.ids import GroupId, Lsn, VolumeId
 
 ORIGINAL: Final = "#original"
 """The suffix of the name under which a backup requests the uncompressed original of a compressed layer. The backup then
-does not store the layer twice, and releases that do not know the format can restore it."""
+does not store the layer twice."""
 
 _HOLD_S: Final = 300.0
 """Held layers stay on disk for this long, even if they are replaced. The peer must start to copy within this time."""
@@ -56,8 +54,6 @@ class LayerListService:
                 # An older release would never get the history.
                 raise NotYetComplete(f"list layers of {segment.id}: its history is still being copied")
             reply, infos = _select(segment, request)
-        if request.layer_format < LAYER_FORMAT:
-            check_can_copy(request.layer_format, (segment.layers.reader(it.name).file_format for it in infos))
         if request.scope != request.UNPAGED:
             return self._add_page(reply, infos, 0)
         _hold(segment, infos)  # an older release starts again if one is missing

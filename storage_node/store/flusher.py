@@ -131,7 +131,7 @@ class Flusher:
 
     async def flush(self, segment: SegmentStore) -> None:
         """Write the segment's log from memory to a layer."""
-        await self._host.guard(segment, segment.flush(lambda: self._host.end_bulk_file(segment)))
+        await self._host.guard(segment, segment.flush(lambda: self._host.log.end_bulk_file(segment.key)))
         self._flushed_at[segment] = self._host.clock.monotonic()
         self._size_since.pop(segment, None)
         self._count(segment, 0)

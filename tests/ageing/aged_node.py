@@ -12,7 +12,7 @@ from proto import storage_pb2 as pb
 from runtime.clock import Clock
 from runtime.files.disk import Disk
 from storage_node.layers.coverage import NEWEST, LayerInfo
-from storage_node.layers.layer_file import KIND_DELTA, KIND_IMAGE, LAYER_FORMAT, LayerWriter
+from storage_node.layers.layer_file import KIND_DELTA, KIND_IMAGE, LayerWriter
 from storage_node.metrics import registry_of
 from storage_node.node import StorageNode
 from storage_node.rpc.log_search import _look_back
@@ -53,8 +53,6 @@ class AgedNode:
     def __init__(self, disk: Disk, clock: Clock, deltas: int, records: int = 65_536) -> None:
         self._disk, self._deltas, self._records = disk, deltas, records
         self.node = StorageNode("n", "az1", disk, cast(Any, None), clock, random.Random(1))
-        for member in MEMBERSHIP.members:
-            self.node.host.formats.hear(member.node, LAYER_FORMAT)
 
     @property
     def segment(self) -> SegmentStore:

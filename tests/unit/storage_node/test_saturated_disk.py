@@ -12,7 +12,7 @@ from storage_node.compaction import policy
 from storage_node.layers import layer_scan
 from storage_node.layers.compaction import Plan
 from storage_node.layers.image_writing import write_image
-from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, PAGES_FORMAT
+from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE
 from storage_node.metrics import registry_of
 from storage_node.rpc.status_report import StatusReport
 from storage_node.store.disk_share import REQUEST_BYTES
@@ -106,10 +106,8 @@ async def test_direct_reads_return_the_same_bytes(tmp_path, is_encrypted):
                 assert await file.read_direct(at, size) == data[at : at + size]
 
 
-@pytest.mark.parametrize(
-    ("format", "windows"), [(BLOCKS_FORMAT, 160), (BLOCKS_FORMAT, 1), (PAGES_FORMAT, 160)]
-)
-def test_interrupted_searches_write_the_same_image(format, windows, monkeypatch):
+@pytest.mark.parametrize("windows", [160, 1])
+def test_interrupted_searches_write_the_same_image(windows, monkeypatch):
     monkeypatch.setattr(SimFile, "is_cached", lambda *_: False)
     monkeypatch.setattr(layer_scan, "_WINDOW_BYTES", 3000)
     monkeypatch.setattr(layer_scan, "_WINDOWS_MAX", windows)
@@ -122,10 +120,10 @@ def test_interrupted_searches_write_the_same_image(format, windows, monkeypatch)
             Plan("images", layers.layers, 0, log.lsn),
             layer_scan.LayerScan(layers.folder.cache, lambda: True),
         )
-        with layers.folder.new_layer(KIND_IMAGE, 0, log.lsn, format) as writer:
+        with layers.folder.new_layer(KIND_IMAGE, 0, log.lsn, BLOCKS_FORMAT) as writer:
             for _ in write_image(writer, layers, plan, log.timeline, scan):
                 loaded += await scan.load()
-        with image_of(layers, plan, log.timeline, format) as plain:
+        with image_of(layers, plan, log.timeline) as plain:
             assert loaded and (writer.crc, writer.pages) == (plain.crc, 166)
 
     with_node(work)

@@ -12,8 +12,6 @@ from proto import storage_pb2 as pb
 from storage_node.compaction import compactor, compressor
 from storage_node.compaction.cold_chunks import LayerHolder
 from storage_node.layers import native_search
-from storage_node.layers.compressed_file import COMPRESSED_FORMAT
-from storage_node.layers.layer_file import LAYER_FORMAT, LOG_FORMAT
 from storage_node.log import bulk_file
 from storage_node.node import StorageNode
 from storage_node.repair import rebuilding
@@ -24,16 +22,12 @@ from storage_node.store.segment_store import SegmentStore
 from tests.harness.waiting import wait_until_async
 from tests.simulation.sim_disk import SimDisk
 from tests.unit.storage_node.branches import Branch, compact, node_on, with_source
-from tests.unit.volume.quorum_model import quorum_set
 from tests.unit.volume_client.volume_world import GROUP, VOLUME, World, in_world
-from volume.errors import UnknownFormat
-from volume.ids import LSN_ZERO, Epoch
+from volume.ids import LSN_ZERO
 from volume.page import checksum
 
 
 async def _compress(node: StorageNode) -> None:
-    for peer in "bcdef":
-        node.host.formats.hear(peer, LAYER_FORMAT)
     await asyncio.sleep(compressor._PLAN_EVERY_S)
     while await node.compactor.compress():
         pass
@@ -77,27 +71,6 @@ def test_history_that_an_instance_may_be_reading_stays_as_it_is(reader: str) -> 
             await source.fork(back=4)
         await _compress(source.node)
         assert _cold(source.segment) == [0, 0, 1, 1, 0]
-
-    with_source(work)
-
-
-def test_nothing_is_compressed_until_the_groups_of_all_holders_can_read_it() -> None:
-    async def work(disk: SimDisk, source: Branch) -> None:
-        await source.write(4)
-        fork = await source.fork()
-        await source.node.compactor.compact(
-            source.segment
-        )  # the fork links the image, and still has the deltas
-        await fork.segment.join(quorum_set("n b c d e old", epoch=2), Epoch(0))
-        source.node.host.formats.hear("old", LOG_FORMAT)
-        await _compress(source.node)
-        assert not any(_cold(source.segment))
-        source.node.host.formats.hear("old", COMPRESSED_FORMAT)
-        await _compress(source.node)
-        assert (_cold(fork.segment), fork.own(), source.own()) == ([1, 1, 1, 1, 0], [], [])
-        request = pb.ListLayersRequest(volume=source.volume, layer_format=LOG_FORMAT)
-        with pytest.raises(UnknownFormat, match="upgrade that node"):
-            await LayerListService(source.node).list_layers(request)
 
     with_source(work)
 

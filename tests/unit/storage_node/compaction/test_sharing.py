@@ -7,11 +7,9 @@ from hypothesis import strategies as st
 from storage_node.compaction import compactor, policy
 from storage_node.compaction.sharing import image_fits
 from storage_node.layers import compaction
-from storage_node.layers.layer_file import LAYER_FORMAT
 from tests.simulation.sim_disk import SimDisk
 from tests.unit.storage_node.branches import Branch, compact, node_on, with_source
 from tests.unit.storage_node.log_model import framed
-from tests.unit.volume.quorum_model import quorum_set
 from volume.ids import Epoch, Lsn
 
 
@@ -80,22 +78,6 @@ def test_a_fork_of_the_past_makes_its_own_image_only_once_reads_have_paid_for_it
         await compact(source.node)
         assert fork.searched() == ["image"]
         fork.check()
-
-    with_source(work)
-
-
-def test_an_image_waits_until_the_group_of_the_fork_can_read_its_format() -> None:
-    async def work(disk: SimDisk, source: Branch) -> None:
-        await source.write(4)
-        fork = await source.fork()
-        await fork.segment.join(quorum_set("n b c d e old", epoch=2), Epoch(0))
-        for peer in "bcdef":
-            source.node.host.formats.hear(peer, LAYER_FORMAT)
-        await compact(source.node)
-        assert (source.searched(), fork.searched()) == (["image"], 4 * ["delta"])
-        source.node.host.formats.hear("old", LAYER_FORMAT)
-        await compact(source.node)
-        assert fork.searched() == ["image"]
 
     with_source(work)
 

@@ -47,7 +47,7 @@ class LayeredLog:
         """Avoids the case of test_an_image_that_ends_at_an_annulled_lsn_is_no_loss."""
         self.pins: frozenset[Lsn] = frozenset()
         self.formats = cycle([BLOCKS_FORMAT, BLOCKS_FORMAT, PAGES_FORMAT])
-        """Changes as a member of an older release joins and leaves."""
+        """Stored histories have images of both formats."""
 
     def _counts(self, wanted: Plan) -> bool:
         return self.log.timeline.counts(wanted.lsn_to)

@@ -7,13 +7,11 @@ from typing import Any, cast
 
 import pytest
 
-from proto import storage_pb2 as pb
 from runtime.system.disk_load import DiskUse
 from storage_node.compaction import compactor
-from storage_node.layers.layer_file import LAYER_FORMAT, LOG_FORMAT, PAGES_FORMAT
+from storage_node.layers.layer_file import LOG_FORMAT, PAGES_FORMAT
 from storage_node.log import bulk_file
 from storage_node.node import StorageNode
-from storage_node.rpc.layer_lists import LayerListService
 from storage_node.segment import chain
 from storage_node.store import segment_reads
 from storage_node.store.segment_store import SegmentStore
@@ -25,7 +23,6 @@ from tests.unit.storage_node.reading import read
 from tests.unit.volume.quorum_model import quorum_set
 from tests.unit.volume_client.volume_world import World, in_world
 from volume.disk_state import DiskState
-from volume.errors import UnknownFormat
 from volume.ids import LSN_ZERO, SegmentId
 from volume.limits import PIN_S
 from volume.redo_record import FLAG_WHOLE_PAGE
@@ -52,8 +49,6 @@ class LoadedNode:
         await self.node.create_segment(VOLUME, SegmentId(GROUP, 0), quorum_set("n b c d e f"))
         self.segment = self.node.host.segment(VOLUME, GROUP)
         await self.segment.install(self.log.timeline, LSN_ZERO)
-        for peer in "bcdef":
-            self.node.host.formats.hear(peer, LAYER_FORMAT)
 
     async def write(self, pages: Iterable[int]) -> None:
         records = [self.log.write(page) for page in pages]
@@ -223,26 +218,6 @@ def test_a_file_with_many_records_of_the_same_pages_does_not_become_a_layer() ->
         await loaded.write([*range(1, 20), *range(1, 15)])
         await loaded.flush()
         assert _formats(loaded.segment) == [PAGES_FORMAT]
-
-    _with_node(work)
-
-
-def test_a_member_of_an_older_release_gets_no_layer_that_it_cannot_read() -> None:
-    async def work(loaded: LoadedNode) -> None:
-        service, old = LayerListService(loaded.node), pb.ListLayersRequest(volume=VOLUME, group=GROUP)
-        await loaded.write(range(1, 20))
-        loaded.node.host.formats.hear("f", 0)
-        await loaded.flush()
-        await loaded.write(range(20, 40))
-        assert loaded.disk.list("hot")[-1] == "00000002.log"
-        assert len((await service.list_layers(old)).layer) == 1
-        loaded.node.host.formats.hear("f", LAYER_FORMAT)
-        await loaded.write(range(40, 60))
-        await loaded.flush()
-        assert _formats(loaded.segment) == [LOG_FORMAT, PAGES_FORMAT]
-        loaded.check()
-        with pytest.raises(UnknownFormat, match="upgrade"):
-            await service.list_layers(old)
 
     _with_node(work)
 

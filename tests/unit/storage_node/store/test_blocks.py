@@ -1,4 +1,4 @@
-"""Blocks of pages in image layers and in replies, also between releases."""
+"""Blocks of pages in image layers and in replies."""
 
 import asyncio
 
@@ -7,7 +7,7 @@ import pytest
 from proto import storage_pb2 as pb
 from runtime.rpc.storage_messages import pages_message, pages_of
 from storage_node.layers.compaction import DELTAS_MAX
-from storage_node.layers.layer_file import BLOCKS_FORMAT, PAGES_FORMAT
+from storage_node.layers.layer_file import BLOCKS_FORMAT
 from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.log_model import GROUP, VOLUME
 from tests.unit.storage_node.served_node import ServedNode, Writer
@@ -16,19 +16,16 @@ from volume.ids import Lsn, PageNumber
 from volume.packed_pages import PackedPages
 from volume.page import checksum
 from volume.page_block import pack_block
-from volume.page_parts import PageParts, assemble
 
 _ASKED = [PageNumber(page) for page in (6, 2, 3, 2, 4, 9, 40)]
 _TWO = PageNumber(2)
 _BLOCK = pack_block({_TWO: (Lsn(7), b"page" * 1024)})
 
 
-async def _compacted(new_peers: str) -> ServedNode:
-    """A node with an image, and a record of page 3 above it. The other peers run release 0.1.0."""
+async def _compacted() -> ServedNode:
+    """A node with an image, and a record of page 3 above it."""
     wired = ServedNode()
     await wired.start()
-    for peer in new_peers:
-        await wired.ask("Gossip", pb.GossipRequest(node=peer, layer_format=BLOCKS_FORMAT))
     writer = Writer(wired)
     for _ in range(DELTAS_MAX):
         await writer.tell(pages=(1, 2, 3, 5, 6, 9))
@@ -43,10 +40,10 @@ async def _compacted(new_peers: str) -> ServedNode:
     return wired
 
 
-async def _answer(wired: ServedNode, *, takes_blocks: bool) -> pb.ReadPagesReply:
+async def _answer(wired: ServedNode) -> pb.ReadPagesReply:
     stream = wired.client.open_stream("n:1", "/sixfold.storage.Storage/ReadPages")
     request = pb.ReadPagesRequest(
-        volume=VOLUME, group=GROUP, read_lsn=wired.log.lsn, page=_ASKED, takes_blocks=takes_blocks
+        volume=VOLUME, group=GROUP, read_lsn=wired.log.lsn, page=_ASKED, takes_blocks=True
     )
     await stream.send(request.SerializeToString())
     reply = pb.ReadPagesReply.FromString(await stream.receive() or b"")
@@ -54,38 +51,18 @@ async def _answer(wired: ServedNode, *, takes_blocks: bool) -> pb.ReadPagesReply
     return reply
 
 
-@pytest.mark.parametrize(
-    ("new_peers", "format", "blocks"), [("bcdef", BLOCKS_FORMAT, 3), ("bcde", PAGES_FORMAT, 0)]
-)
-def test_images_have_blocks_only_if_all_members_can_read_them(
-    new_peers: str, format: int, blocks: int
-) -> None:
+def test_images_and_replies_have_blocks() -> None:
     async def main() -> None:
-        wired = await _compacted(new_peers)
+        wired = await _compacted()
         image = wired.segment.layers.layers[0]
         reader = wired.segment.layers.reader(image.name)
-        assert (image.kind, reader.format, image.page_count) == ("image", format, 6)
+        assert (image.kind, reader.format, image.page_count) == ("image", BLOCKS_FORMAT, 6)
         assert [list(reader.page_list(number)) for number in (0, 1)] == [[1, 2, 3, 5, 6, 9], []]
-        reply = await _answer(wired, takes_blocks=True)
-        assert len(reply.block) == blocks
+        reply = await _answer(wired)
+        assert len(reply.block) == 3
         assert pages_of(reply, _ASKED).unpack(_ASKED) == [
             wired.log.page_at(page, wired.log.lsn) for page in _ASKED
         ]
-
-    run(main())
-
-
-def test_an_older_instance_gets_single_pages_in_the_order_of_its_request() -> None:
-    async def main() -> None:
-        wired = await _compacted("bcdef")
-        reply = await _answer(wired, takes_blocks=False)
-        assert not reply.block and not reply.page
-        rest = reply.parts
-        columns = reply.page_lsn, reply.image_size, reply.image_crc, reply.records_size
-        for page, lsn, image, crc, records in zip(_ASKED, *columns, strict=True):
-            parts = PageParts(lsn, rest[:image], crc, rest[image : image + records])
-            rest = rest[image + records :]
-            assert (lsn, assemble(page, parts)) == wired.log.page_at(page, wired.log.lsn)
 
     run(main())
 
