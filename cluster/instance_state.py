@@ -4,8 +4,6 @@ from enum import StrEnum
 from typing import Final, NamedTuple, Protocol
 
 DOWNLOADING_TEXT: Final = "downloading: "
-MISMATCH_TEXT: Final = "stopped serving, because a schema change had another result"
-"""These two begin the texts of their states. They must not change, because older releases look for them."""
 
 
 class InstanceState(StrEnum):
@@ -53,17 +51,11 @@ _BY_VALUE: Final = {each.value: each for each in InstanceState}
 
 
 class ReportsState(Protocol):
-    """The fields of an instance's report that hold its state."""
+    """The field of an instance's report that holds the kind of its state."""
 
-    state: str
     state_kind: str
 
 
 def state_of(report: ReportsState) -> InstanceState:
     """Return the kind of a reported state, or UNKNOWN for one that this release does not know."""
-    return _BY_VALUE.get(report.state_kind or _kind_in(report.state), InstanceState.UNKNOWN)
-
-
-def _kind_in(text: str) -> str:
-    """Older releases report only the text. Most of their texts begin with the kind and a colon."""
-    return InstanceState.MISMATCH if text.startswith(MISMATCH_TEXT) else text.partition(":")[0]
+    return _BY_VALUE.get(report.state_kind, InstanceState.UNKNOWN)

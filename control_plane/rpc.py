@@ -120,8 +120,7 @@ class ControlServer:
     async def _message_of(
         self, volume: PlacedVolume, request: pb.OpenVolumeRequest | pb.GetVolumeRequest | pb.AddGroupRequest
     ) -> pb.Volume:
-        known = request.known_layout if request.HasField("known_layout") else None
-        message = volume_message(await self._metadata.state(), volume, known)
+        message = volume_message(await self._metadata.state(), volume, request.known_layout)
         message.clock_s = self._volumes.clock.now()
         return message
 

@@ -90,7 +90,7 @@ class VolumeControl:
         groups = self._known  # a concurrent request may replace it
         request.known_layout = groups.version
         volume = await CONTROL.ask(self.transport, self._address, request, control_pb2.Volume, timeout_s)
-        if not volume.layout_version or volume.layout_version != groups.version:
+        if volume.layout_version != groups.version:
             groups = self._known = _groups_of(volume)
         return layout_of(volume, groups)
 
@@ -113,12 +113,6 @@ def layout_of(volume: control_pb2.Volume, known: _Groups | None = None) -> Volum
 
 def _groups_of(volume: control_pb2.Volume) -> _Groups:
     """Raises InvalidRequest if the reply is inconsistent."""
-    if not volume.layout_version:  # an older release
-        members = {
-            GroupId(it.group): membership_of(it.membership_epoch, it.member, f"read members of pg{it.group}")
-            for it in volume.group
-        }
-        return _Groups(b"", members, tuple(map(_ancestor, volume.ancestor)))
     try:
         layout = control_pb2.Layout.FromString(volume.layout)
         distinct = list(map(_membership, layout.membership))

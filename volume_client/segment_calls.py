@@ -108,7 +108,7 @@ class SegmentCalls:
     ) -> pb.SegmentAnswers | None:
         """Send one request for the segments. Return None if they must be asked one by one.
 
-        A node of an older release needs that. For a single segment it costs the same, and needs no new format.
+        For a single segment, that costs the same.
         """
         if len(segments) == 1:
             return None
@@ -120,10 +120,7 @@ class SegmentCalls:
                 filling=member.filling,
                 wanted_scl=wanted_scl,
             )
-        try:
-            reply = await self._node(segments[0].member.address).ask(request, pb.SegmentAnswers)
-        except InvalidRequest:
-            return None
+        reply = await self._node(segments[0].member.address).ask(request, pb.SegmentAnswers)
         if len(reply.answer) != len(segments):
             raise InvalidRequest(f"ask {len(segments)} segments: the reply has {len(reply.answer)} answers")
         return reply

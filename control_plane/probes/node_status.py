@@ -1,8 +1,7 @@
 """Asks a storage node for the changes of its status, and applies them to its last report."""
 
 import asyncio
-from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cache
 from itertools import chain, islice
@@ -45,7 +44,7 @@ class NodeStatus:
             if len(some) < _SEGMENTS_AT_ONCE:
                 break
             await asyncio.sleep(0)
-        for each in reply.volume if reply.cursor else _volume_statuses(reply.segment):
+        for each in reply.volume:
             if (id := VolumeId(each.volume)) in volumes:
                 volumes[id] = _with_status(volumes[id], each)
         self._last = reply.cursor, volumes
@@ -75,22 +74,6 @@ def _with_status(report: VolumeReport, status: pb.VolumeStatus) -> VolumeReport:
     ):
         return report
     return replace(report, window_from=window_from, hears_writer=hears, writer_is_overdue=is_overdue)
-
-
-def _volume_statuses(segments: Iterable[pb.SegmentStatus]) -> Iterator[pb.VolumeStatus]:
-    """Derive what a node of an older release reports only with each segment."""
-    by_volume: dict[int, list[pb.SegmentStatus]] = defaultdict(list)
-    for each in segments:
-        by_volume[each.volume].append(each)
-    for volume, (first, *others) in by_volume.items():
-        yield pb.VolumeStatus(
-            volume=volume,
-            hears_writer=first.hears_writer,
-            writer_is_overdue=first.writer_is_overdue,
-            window_from=first.window_from
-            if all(it.window_from == first.window_from for it in others)
-            else None,
-        )
 
 
 def _segment_report(message: Any) -> SegmentReport:

@@ -29,8 +29,6 @@ class MembershipAck:
     scl: Lsn
     timeline_epoch: Epoch
     promised: Epoch
-    keeps_lease: bool = False
-    """Its node can take over a lease. Those of older releases cannot."""
 
 
 RESTART_S: Final = 60.0

@@ -161,9 +161,7 @@ class RpcClients:
         )
         address = nodes[member.node].address
         reply = await self._node(address).ask(request, pb.SetMembershipReply)
-        return MembershipAck(
-            Lsn(reply.scl), Epoch(reply.timeline_epoch), Epoch(reply.promised), reply.keeps_lease
-        )
+        return MembershipAck(Lsn(reply.scl), Epoch(reply.timeline_epoch), Epoch(reply.promised))
 
     async def drop_segment(self, volume: VolumeId, group: Group, address: str) -> None:
         request = pb.DropSegmentRequest(

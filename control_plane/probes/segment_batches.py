@@ -1,11 +1,9 @@
 """The control plane's RPCs about many segments of one volume on one node: to search, create or drop them.
 
-A node of an older release refuses these RPCs, and gets one request for each segment instead. So does a node with a single
-segment, for which that costs the same.
+A node with a single segment gets the request for one segment instead, which costs the same.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from typing import Any, Final, TypeVar
 
 from google.protobuf.message import Message
@@ -52,11 +50,8 @@ class SegmentBatches:
     async def tails(self, groups: Sequence[GroupId]) -> dict[GroupId, SegmentTail]:
         """Return the log tails of the segments that answer, for `end_of_log`. Raises VolumeError."""
         found: dict[GroupId, SegmentTail] = {}
-        while len(groups) > 1 and (
-            reply := await self._ask(
-                pb.TellTailsRequest(volume=self._volume, group=groups), pb.TellTailsReply
-            )
-        ):
+        while len(groups) > 1:
+            reply = await self._ask(pb.TellTailsRequest(volume=self._volume, group=groups), pb.TellTailsReply)
             vdl, timeline = Lsn(reply.known_vdl), Timeline.decode(reply.timeline)
             with collector_paused():
                 for group, slot, scl in _rows(reply.group, reply.slot, reply.scl):
@@ -85,9 +80,8 @@ class SegmentBatches:
         )
         found: dict[GroupId, CommitLookup] = {}
         epoch, address = timeline.epoch, self._node.address
-        while len(groups) > 1 and (
-            reply := await self._ask(pb.LookBackAllRequest(search=search, group=groups), pb.LookBackAllReply)
-        ):
+        while len(groups) > 1:
+            reply = await self._ask(pb.LookBackAllRequest(search=search, group=groups), pb.LookBackAllReply)
             with collector_paused():
                 for group, slot, scl, promised, retained in _rows(
                     reply.group, reply.slot, reply.scl, reply.promised, reply.retained
@@ -125,8 +119,6 @@ class SegmentBatches:
                 reply = await self._ask(self._create_request(volume, batch, nodes), pb.CreateAllReply)
             except VolumeError as error:
                 return on_created(sorted(left), error)
-            if reply is None:
-                break
             if created := sorted(left.intersection(reply.created)):
                 left.difference_update(created)
                 on_created(created, None)
@@ -151,17 +143,14 @@ class SegmentBatches:
             request.membership_index.append(index)
         return request
 
-    async def drop_volume(self) -> bool:
-        """Drop many or all segments of a deleted volume. Return False if the node runs an older release."""
-        return await self._ask(pb.DropVolumeRequest(volume=self._volume), pb.DropVolumeReply) is not None
+    async def drop_volume(self) -> None:
+        """Drop many or all segments of a deleted volume."""
+        await self._ask(pb.DropVolumeRequest(volume=self._volume), pb.DropVolumeReply)
 
-    async def _ask(self, request: Message, reply: type[Reply]) -> Reply | None:
-        """Return None if the node does not know the method."""
-        with suppress(InvalidRequest):
-            answer = await self._clients.ask_node(self._node.address, request, reply)
-            self._on_progress()
-            return answer
-        return None
+    async def _ask(self, request: Message, reply: type[Reply]) -> Reply:
+        answer = await self._clients.ask_node(self._node.address, request, reply)
+        self._on_progress()
+        return answer
 
     async def _ask_each(
         self, groups: Sequence[GroupId], ask: Callable[[GroupId], Awaitable[T]]

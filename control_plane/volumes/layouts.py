@@ -14,8 +14,8 @@ from proto import control_pb2 as pb
 from volume.read_point import Ancestor
 
 
-def volume_message(state: State, volume: PlacedVolume, known_layout: bytes | None) -> pb.Volume:
-    """`known_layout` is the version that the instance has, or None if it runs an older release."""
+def volume_message(state: State, volume: PlacedVolume, known_layout: bytes = b"") -> pb.Volume:
+    """`known_layout` is the version that the instance has."""
     nodes, ancestors = {node.id: node for node in state.nodes}, ancestors_of(state, volume)
     message = pb.Volume(
         volume=volume.id,
@@ -25,10 +25,6 @@ def volume_message(state: State, volume: PlacedVolume, known_layout: bytes | Non
         segment_size=volume.segment_size,
         first_opened_us=volume.first_opened_us,
     )
-    if known_layout is None:
-        message.ancestor.extend(map(_ancestor_message, ancestors))
-        message.group.extend(_group_message(group, nodes, group.id) for group in volume.groups)
-        return message
     message.layout_version, layout = volume.placement.cached(
         "layout", [nodes, ancestors], lambda: _encode(volume.placement, nodes, ancestors)
     )
@@ -56,10 +52,8 @@ def _encode(
     return blake2b(layout, digest_size=16).digest(), layout
 
 
-def _group_message(group: Group, nodes: Mapping[NodeId, Node], number: int = 0) -> pb.Group:
-    return pb.Group(
-        group=number, membership_epoch=group.membership_epoch, member=member_messages(group, nodes)
-    )
+def _group_message(group: Group, nodes: Mapping[NodeId, Node]) -> pb.Group:
+    return pb.Group(membership_epoch=group.membership_epoch, member=member_messages(group, nodes))
 
 
 def _ancestor_message(ancestor: Ancestor) -> pb.Ancestor:

@@ -23,18 +23,17 @@ async def drop_orphans(
     for each in orphans:
         held[each.volume, each.node].append(each)
     chosen, by_id = sorted(held, reverse=True)[:at_once], {node.id: node for node in nodes}
-    await asyncio.gather(
-        *(_drop(clients, by_id[node], held[volume, node], at_once // len(chosen)) for volume, node in chosen)
-    )
+    await asyncio.gather(*(_drop(clients, by_id[node], held[volume, node]) for volume, node in chosen))
 
 
-async def _drop(
-    clients: RpcClients, node: Node, segments: Sequence[OrphanSegment], requests_max: int
-) -> None:
+async def _drop(clients: RpcClients, node: Node, segments: Sequence[OrphanSegment]) -> None:
     volume = segments[0].volume
     try:
-        if len(segments) == 1 or not await SegmentBatches(clients, volume, node).drop_volume():
-            for each in segments[:requests_max]:
-                await clients.drop_segment(volume, Group(each.group, each.drop_epoch, ()), node.address)
+        if len(segments) > 1:
+            await SegmentBatches(clients, volume, node).drop_volume()
+        else:
+            await clients.drop_segment(
+                volume, Group(segments[0].group, segments[0].drop_epoch, ()), node.address
+            )
     except VolumeError as error:
         events.info("segment.not_dropped", node=node.id, volume=volume, reason=str(error))

@@ -293,11 +293,7 @@ class RepairController:
         volume, group, new = step.volume, step.group, step.replacement
         # Before the new member gets a vote, it takes over the epoch promises and the lease that the group has
         # granted.
-        acks = await self._rpc_clients.set_membership(
-            volume, group, new, nodes, step.promised, step.lease_left_s
-        )
-        if step.lease_left_s and not acks.keeps_lease:
-            return  # a later round finishes, when the lease has expired
+        await self._rpc_clients.set_membership(volume, group, new, nodes, step.promised, step.lease_left_s)
         after = (await self._end_change(step, keep_new=True)).volume(volume.name)
         events.info(f"{new.reason}.done", volume=volume.name, group=group.id, slot=new.slot, node=new.node)
         await self._send_membership(after, after.groups[group.id], nodes, step.awaited)

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from cluster.assignment import Assignment
-from cluster.instance_state import MISMATCH_TEXT, SERVING, DescribedState, InstanceState
+from cluster.instance_state import SERVING, DescribedState, InstanceState
 from cluster.writer_group import MemberState, majority_of
 from db_instance.engines.engine import Engine, EngineError, GroupView, MemberEngine
 from db_instance.roles.role import InstanceContext, events
@@ -172,7 +172,8 @@ class MemberWriter(Writer):
         # The member stays in the group, because the others may need it for their majority.
         first = self.assignment.peers[0].id
         return InstanceState.MISMATCH.with_text(
-            f"{MISMATCH_TEXT} than on {first}: {view.mismatch}. Replace that table with a copy on {first}"
+            f"stopped serving, because a schema change had another result than on {first}:"
+            f" {view.mismatch}. Replace that table with a copy on {first}"
         )
 
     def _publish(self, view: GroupView) -> None:

@@ -47,7 +47,6 @@ class _Listing(NamedTuple):
     source: Member
     layers: list[pb.Layer]
     coverage: Coverage
-    takes_offset: bool
 
 
 class Copier:
@@ -113,9 +112,9 @@ class Copier:
         await segment.materialize()
         before = segment.chain.scl
         listed = await self._list(source, segment, _Scope.DELTAS, LSN_ZERO)
-        for layer in listed.layers if listed.takes_offset else ():  # an older release lists all layers
+        for layer in listed.layers:
             progress = self._begin(listed, is_throttled=False)
-            copied = await self.transfer.stage(source, segment, [layer], progress, resumes=True)
+            copied = await self.transfer.stage(source, segment, [layer], progress)
             del self.transfer.staged[segment]
             after, end = Lsn(layer.lsn_from), Lsn(layer.lsn_to)
             if not await layer_changes.append_delta(segment, copied, after, end, listed.coverage):
@@ -183,7 +182,7 @@ class Copier:
         while page.cursor:
             page = await client.ask(pb.ListLayersRequest(cursor=page.cursor), pb.ListLayersReply)
             layers += page.layer
-        return _Listing(source, layers, _coverage_of(first), first.takes_offset)
+        return _Listing(source, layers, _coverage_of(first))
 
     def _begin(self, listed: _Listing, *, is_throttled: bool, is_history: bool = False) -> CopyProgress:
         now_s = asyncio.get_running_loop().time()
@@ -193,9 +192,7 @@ class Copier:
         self, segment: SegmentStore, listed: _Listing, *, is_throttled: bool = True, is_history: bool = False
     ) -> dict[str, LayerAttributes]:
         progress = self._begin(listed, is_throttled=is_throttled, is_history=is_history)
-        copied = await self.transfer.stage(
-            listed.source, segment, listed.layers, progress, resumes=listed.takes_offset
-        )
+        copied = await self.transfer.stage(listed.source, segment, listed.layers, progress)
         events.info(
             "segment.layers_copied",
             segment=str(segment.id),

@@ -99,24 +99,18 @@ class Transfer:
             raise CorruptPage(f"copy layer {info.name} of {segment.id}: checksum differs")
 
     async def stage(
-        self,
-        source: Member,
-        segment: SegmentStore,
-        layers: Sequence[pb.Layer],
-        progress: CopyProgress,
-        *,
-        resumes: bool,
+        self, source: Member, segment: SegmentStore, layers: Sequence[pb.Layer], progress: CopyProgress
     ) -> dict[str, LayerAttributes]:
         """Copy or link the layers that are not staged yet, each under a new name. Return the names of all.
 
-        Other staged files are removed. A partial file is continued if the peer `resumes`. Raises VolumeError, OSError.
+        Other staged files are removed. A partial file is continued. Raises VolumeError, OSError.
         """
         if segment.deferral is not None:
             await segment.deferral.materialize()  # which clears the directory
         staged = self.staged.setdefault(segment, Staged())
         wanted = await _by_identity(layers)
         await self._remove(segment, [id for id in staged.names if id not in wanted])
-        if staged.partial is not None and not (resumes and staged.partial.id in wanted):
+        if staged.partial is not None and staged.partial.id not in wanted:
             self._remove_partial(segment)
         here = self._host.local_layers(segment.id.group, segment)
         to_link = [id for id in wanted if id in here and id not in staged.names]

@@ -17,7 +17,7 @@ from storage_node.layers.coverage import LayerInfo
 from storage_node.node import StorageNode
 from storage_node.repair.layer_selection import all_layers, current_layers, deltas_after
 from storage_node.store.segment_store import SegmentStore
-from volume.errors import InvalidRequest, NotYetComplete
+from volume.errors import InvalidRequest
 from volume.ids import GroupId, Lsn, VolumeId
 
 ORIGINAL: Final = "#original"
@@ -50,17 +50,8 @@ class LayerListService:
         with segment.condition.detecting_corruption():
             if request.for_backup:
                 return _list_for_backup(segment, Lsn(request.up_to))
-            if request.scope == request.UNPAGED and self._node.gossip.refusals.refuses(segment, None):
-                # An older release would never get the history.
-                raise NotYetComplete(f"list layers of {segment.id}: its history is still being copied")
             reply, infos = _select(segment, request)
-        if request.scope != request.UNPAGED:
-            return self._add_page(reply, infos, 0)
-        _hold(segment, infos)  # an older release starts again if one is missing
-        for at in range(0, len(infos), _PAGE_LAYERS):
-            reply.layer.extend(map(_message_of, infos[at : at + _PAGE_LAYERS]))
-            await asyncio.sleep(0)
-        return reply
+        return self._add_page(reply, infos, 0)
 
     async def _prepared(self, request: pb.ListLayersRequest) -> SegmentStore:
         segment = self._node.host.segment(VolumeId(request.volume), GroupId(request.group))

@@ -100,8 +100,6 @@ def test_a_replacement_refuses_the_history_that_it_lacks_also_after_a_restart() 
         assert (answer.frames, answer.log_start) == (b"", 0), "the peer keeps its own history"
         with pytest.raises(NotYetComplete):  # a backup
             await client.ask(pb.GossipRequest(ask=[ask]), pb.GossipReply)
-        with pytest.raises(NotYetComplete):  # an older release
-            await client.ask(pb.ListLayersRequest(volume=VOLUME, layer_format=99), pb.ListLayersReply)
         await asyncio.sleep(15)
         (answer,) = (await client.ask(pb.GossipRequest(ask=[ask], node="a"), pb.GossipReply)).answer
         assert answer.log_start > old, "no other member may be left"

@@ -57,7 +57,7 @@ def log_joins_a_sync_that_has_begun() -> None:
 
 
 def _ask_segments_one_by_one() -> None:
-    """Let writers behave as in older releases, so that every recovery reaches a bug in those requests."""
+    """Let writers ask each segment by itself, so that every recovery reaches a bug in those requests."""
     from volume_client.segment_calls import SegmentCalls
 
     SegmentCalls._ask_together = lambda self, request, segments: asyncio.sleep(0)  # type: ignore[method-assign]

@@ -8,23 +8,6 @@ from storage_node.node import StorageNode
 _PROMISE_ALL = STORAGE.method(pb.PromiseAllRequest)
 _PROMISE = STORAGE.method(pb.PromiseRequest)
 _INSTALL_ALL = STORAGE.method(pb.InstallAllRequest)
-_NEWER = {
-    STORAGE.method(each)
-    for each in (
-        pb.PromiseAllRequest,
-        pb.InstallAllRequest,
-        pb.TellTailsRequest,
-        pb.LookBackAllRequest,
-        pb.CreateAllRequest,
-        pb.DropVolumeRequest,
-    )
-}
-
-
-def of_older_release(handlers: Handlers) -> Handlers:
-    """Return the handlers of a node that answers only for one segment at a time."""
-    unary = {name: each for name, each in handlers.unary.items() if name not in _NEWER}
-    return Handlers(unary, handlers.stream)
 
 
 def _has_epochs(node: StorageNode, key: tuple[int, int], promised: int, installed: int) -> bool | None:

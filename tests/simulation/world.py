@@ -28,7 +28,7 @@ from tests.simulation.nodes import has_fast_paths, start_node, tiny_budget
 from tests.simulation.open_files import OpenFiles
 from tests.simulation.process import Process
 from tests.simulation.programs import Model, Programs
-from tests.simulation.promise_checker import PromiseChecker, of_older_release
+from tests.simulation.promise_checker import PromiseChecker
 from tests.simulation.sim_append import SimAppend
 from tests.simulation.sim_cache import LeftoverCaches
 from tests.simulation.sim_clock import SimClock
@@ -69,8 +69,6 @@ class Node:
     acknowledged: dict[tuple[VolumeId, GroupId], tuple[Lsn, Epoch]] = field(default_factory=dict)
     """What its segments had acknowledged when it stopped, and in which timeline."""
     promises: PromiseChecker = field(default_factory=PromiseChecker)
-    is_older: bool = False
-    """Whether its next process lacks the requests about several segments, as before a rolling upgrade."""
 
     def start_scrub(self) -> None:
         if self.process is not None and self.service is not None:
@@ -202,7 +200,6 @@ class World:
         self.nodes = {name: Node(name, SimDisk(self.rng)) for name in self.zones}
         for name, node in self.nodes.items():
             self.watch.attach(name, node.disk)
-            node.is_older = has_many_groups and self.rng.random() < 0.25
         self.writers: list[Writer] = []
         """The live writers, in the order of their start."""
         self.openings = 0
@@ -383,8 +380,7 @@ class World:
         else:
             node.check_acknowledged()
             if host.handlers is not None:
-                host.handlers = (of_older_release if node.is_older else node.promises.watching)(host.handlers)
-            node.is_older = False
+                host.handlers = node.promises.watching(host.handlers)
             for task in node.service._tasks:
                 task.add_done_callback(lambda task: self._on_ended(task) if process.alive else None)
 

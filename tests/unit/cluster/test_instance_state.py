@@ -1,29 +1,9 @@
 """The kind of an instance's state is understood between releases, and stays out of `--json`."""
 
-import pytest
-
 from clients.as_json import json_object
 from cluster.instance_state import InstanceState, state_of
 from proto.instance_pb2 import StatusReply
 from proto.status_pb2 import Instance
-
-
-@pytest.mark.parametrize(
-    ("text", "kind"),
-    [
-        ("ok", InstanceState.OK),
-        ("stalled: pg0 has no write quorum", InstanceState.STALLED),
-        ("downloading: postgresql 16", InstanceState.DOWNLOADING),
-        (
-            "stopped serving, because a schema change had another result than on db1: t",
-            InstanceState.MISMATCH,
-        ),
-        ("joining the other writers", InstanceState.UNKNOWN),
-        ("", InstanceState.UNKNOWN),
-    ],
-)
-def test_the_text_of_an_older_release_is_understood(text, kind):
-    assert state_of(StatusReply(state=text)) is kind
 
 
 def test_a_reported_kind_counts_whatever_the_text_is():

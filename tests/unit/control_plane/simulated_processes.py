@@ -228,6 +228,7 @@ class SimInstance:
             instance=self.id,
             role=self.role,
             state="ok" if self.serves else "starting",
+            state_kind="ok" if self.serves else "",
             serves=self.serves,
             term=self._assignment.term,
             version=self._version,

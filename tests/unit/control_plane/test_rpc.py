@@ -90,11 +90,16 @@ async def control(tmp_path: Path) -> AsyncIterator[Control]:
     await metadata.close()
 
 
+def _groups(volume: pb.Volume) -> list[pb.Group]:
+    layout = pb.Layout.FromString(volume.layout)
+    return [pb.Group.FromString(layout.membership[at]) for at in layout.membership_of]
+
+
 async def test_a_writer_opens_the_volume_and_learns_where_it_is(control: Control) -> None:
     request = pb.OpenVolumeRequest(instance="w1").SerializeToString()
     volume = pb.Volume.FromString(await control.ask("OpenVolume", request))
     assert (volume.volume, volume.name, volume.epoch, volume.writer) == (1, "main", 1, "w1")
-    (group,) = volume.group
+    (group,) = _groups(volume)
     assert [(each.slot, each.node, each.az) for each in group.member] == [
         (0, "s1", "az1"),
         (1, "s2", "az1"),
@@ -115,7 +120,7 @@ async def test_a_group_is_added_by_the_writer(control: Control) -> None:
     await control.ask("OpenVolume", pb.OpenVolumeRequest(instance="w1").SerializeToString())
     request = pb.AddGroupRequest(group=1, epoch=1).SerializeToString()
     volume = pb.Volume.FromString(await control.ask("AddGroup", request))
-    assert [group.group for group in volume.group] == [0, 1]
+    assert len(_groups(volume)) == 2
 
 
 async def test_a_writer_is_confirmed_while_it_is_the_newest(control: Control) -> None:
@@ -135,7 +140,7 @@ async def test_the_membership_includes_filling_members(control: Control) -> None
         rules.begin_change, "main", GroupId(0), Epoch(1), 5, NodeId("s7"), Reason.MOVE
     )
     volume = pb.Volume.FromString(await control.ask("GetVolume", b""))
-    (group,) = volume.group
+    (group,) = _groups(volume)
     assert group.membership_epoch == 2
     assert [(each.slot, each.node, each.filling) for each in group.member][-2:] == [
         (5, "s6", False),

@@ -72,7 +72,7 @@ def test_a_segment_that_has_missed_its_last_log_catches_up_without_a_writer(peer
     async def scenario(world: World) -> None:
         volume, lagging = await _written(world)
         for node in () if peers_send_digests else world.nodes.values():
-            node.gossip.digest_for = lambda request: []  # as in an older release
+            node.gossip.digest_for = lambda request: []  # a malformed digest
         await asyncio.sleep(10.0)
         world.cut("a", "w")
         await _write(volume, [lagging.id.group])
@@ -109,7 +109,7 @@ def test_a_new_writer_does_not_make_a_node_report_idle_segments() -> None:
     in_world(scenario)
 
 
-def test_rows_report_the_same_as_the_messages_for_older_releases() -> None:
+def test_rows_report_the_same_as_the_messages() -> None:
     async def scenario(world: World) -> None:
         (volume, last), node = await _written(world), world.nodes["a"]
         await node.flusher.flush(last)

@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 from storage_node.repair import gossip
-from tests.simulation.promise_checker import of_older_release
 from tests.unit.volume_client import volume_world
 from tests.unit.volume_client.volume_world import (
     GROUP,
@@ -18,7 +17,6 @@ from tests.unit.volume_client.volume_world import (
     scl,
     soon,
 )
-from volume.errors import StaleEpoch
 from volume.limits import PAGE_SIZE_BYTES
 from volume_client import opening, segment_calls
 from volume_client.volume import Volume
@@ -136,23 +134,5 @@ def test_gossip_prefers_the_segment_that_a_recovery_waits_for(monkeypatch: pytes
         node = world.nodes["a"]
         assert node.gossip._next_request("b")[0][0] is node.host.segment(VOLUME, GROUP)
         await again.close()
-
-    in_world(scenario)
-
-
-def test_nodes_of_an_older_release_are_asked_for_each_segment() -> None:
-    async def scenario(world: World) -> None:
-        for name in "abcd":
-            host = world.network.listening(f"{name}:1")
-            host.handlers = of_older_release(host.handlers)
-        old = await _written(world, 3)
-        new = await world.open("w2", alone=False)
-        assert [name for name, disk in world.disks.items() if disk.exists("epochs")] == list("efg")
-        with pytest.raises(StaleEpoch):
-            await world.commit(old)
-        await world.commit(new)
-        assert await new.read([1 + 2 * PER_GROUP]) == [page("2")]
-        await old.close()
-        await new.close()
 
     in_world(scenario)

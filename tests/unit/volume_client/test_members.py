@@ -289,7 +289,7 @@ def test_pages_are_read_from_the_present_members() -> None:
         await world.begin(5, "g")
         await world.tell()
         await world.commit(volume)
-        await soon(lambda: scl(volume).get("g") == volume.vdl)
+        await soon(lambda: scl(volume).get("g") == volume.vdl, 30.0)  # an idle node gossips rarely
         await world.end(5)
         await world.tell()
         await soon(lambda: members(volume).epoch == 3)
@@ -452,8 +452,11 @@ def test_an_invalid_membership_is_refused(slots: list[int]) -> None:
     told = [
         storage_pb2.Member(slot=slot, node=f"n{i}", address="n:1", az="az1") for i, slot in enumerate(slots)
     ]
-    group = control_pb2.Group(group=0, membership_epoch=1, member=told)
-    volume = control_pb2.Volume(volume=1, name="main", segment_size=1 << 24, group=[group])
+    group = control_pb2.Group(membership_epoch=1, member=told)
+    layout = control_pb2.Layout(membership=[group.SerializeToString()], membership_of=[0]).SerializeToString()
+    volume = control_pb2.Volume(
+        volume=1, name="main", segment_size=1 << 24, layout_version=b"1", layout=layout
+    )
 
     async def open_volume_(_: bytes) -> bytes:
         return volume.SerializeToString()
@@ -463,7 +466,7 @@ def test_an_invalid_membership_is_refused(slots: list[int]) -> None:
         control = network.host("control", Process("control"))
         await control.serve(CONTROL, Handlers({"/sixfold.control.Control/OpenVolume": open_volume_}))
         client = VolumeControl(network.host("w", Process("w")), CONTROL, "w")
-        with pytest.raises(InvalidRequest, match="read members of pg0"):
+        with pytest.raises(InvalidRequest, match="read the members of a group"):
             await client.open_volume()
 
     run(main())

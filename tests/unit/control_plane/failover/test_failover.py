@@ -68,7 +68,12 @@ class FakeInstance:
         if self.hangs:
             await asyncio.Event().wait()
         return instance_pb2.StatusReply(
-            instance=self.id, role=self.role, state="ok", serves=self.can_serve, term=self.term, version=1
+            instance=self.id,
+            role=self.role,
+            state_kind="ok",
+            serves=self.can_serve,
+            term=self.term,
+            version=1,
         )
 
     def die(self) -> None:
@@ -101,13 +106,11 @@ class Network:
         if method == NODE_STATUS:
             self.asked_storage += 1
             await self.storage_answers.wait()
-            segment = storage_pb2.SegmentStatus(
-                volume=1,
-                state=storage_pb2.SegmentStatus.OK,
-                hears_writer=address in self.hearing,
-                writer_is_overdue=address in self.overdue,
+            segment = storage_pb2.SegmentStatus(volume=1, state=storage_pb2.SegmentStatus.OK)
+            volume = storage_pb2.VolumeStatus(
+                volume=1, hears_writer=address in self.hearing, writer_is_overdue=address in self.overdue
             )
-            return storage_pb2.NodeStatusReply(segment=[segment]).SerializeToString()
+            return storage_pb2.NodeStatusReply(segment=[segment], volume=[volume]).SerializeToString()
         if address in self.silent:
             raise DeadlineExceeded(f"{address} is silent")
         instance = self.instances[address]

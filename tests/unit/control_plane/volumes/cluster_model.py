@@ -79,8 +79,6 @@ class Machine:
     """No segment can be created on it."""
     cramped: bool = False
     """A segment can be created on it, but has no space for a peer's layers."""
-    keeps_lease: bool = True
-    """False for older releases."""
     lease_until_s: float = 0.0
     """When the leases that it has taken over expire."""
     segments: dict[GroupId, Segment] = field(default_factory=dict)
@@ -308,10 +306,10 @@ class Cluster:
         if segment is None:
             raise UnknownSegment(f"join pg{group.id} at {member.node}")
         joined = segment.join(self.members_of(group), promised)
-        if machine.keeps_lease and lease_left_s:
+        if lease_left_s:
             machine.lease_until_s = max(machine.lease_until_s, self.now_s + lease_left_s)
         self._answers(member.node)
-        return replace(joined, keeps_lease=machine.keeps_lease)
+        return joined
 
     async def drop_segment(self, volume: VolumeId, group: Group, address: str) -> None:
         await asyncio.sleep(0)

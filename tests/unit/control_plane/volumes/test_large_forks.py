@@ -10,7 +10,6 @@ from control_plane.state.volumes.fork_points import ANY_LSN, Bound
 from control_plane.volumes.deletion_rules import orphan_segments
 from control_plane.volumes.orphans import drop_orphans
 from storage_node.rpc import log_search
-from tests.simulation.promise_checker import of_older_release
 from tests.simulation.sim_clock import SimClock
 from tests.unit.volume_client.volume_world import SEGMENT_BYTES, VOLUME, World, in_world, page, soon
 from volume.limits import PAGE_SIZE_BYTES
@@ -74,12 +73,8 @@ def test_each_step_of_a_fork_is_one_request_for_each_node() -> None:
     in_world(scene)
 
 
-@pytest.mark.parametrize("older", ["", "abcd"])
-def test_forks_of_forks_outlive_their_sources_and_restarts(older: str) -> None:
+def test_forks_of_forks_outlive_their_sources_and_restarts() -> None:
     async def scene(world: World) -> None:
-        for name in older:
-            host = world.network.listening(f"{name}:1")
-            host.handlers = of_older_release(host.handlers)
         await _write(world, "old")
         await world.forks.fork("main", "copy")
         await _write(world, "later")

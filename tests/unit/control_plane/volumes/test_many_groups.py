@@ -117,12 +117,11 @@ def test_a_layout_is_sent_again_only_after_a_change() -> None:
     in_world(scenario)
 
 
-def test_a_layout_takes_little_space_unless_an_older_instance_asks() -> None:
+def test_a_layout_takes_little_space() -> None:
     state = placed()
     message = volume_message(state, state.volume("main"), b"")
     assert GROUPS < message.ByteSize() < 2 * GROUPS
     assert not volume_message(state, state.volume("main"), message.layout_version).layout
-    assert [it.group for it in volume_message(state, state.volume("main"), None).group] == list(range(GROUPS))
 
 
 def test_every_kind_of_irregular_segment_is_found_until_it_recovers() -> None:
@@ -166,8 +165,8 @@ def test_a_full_status_has_every_segment(monkeypatch) -> None:
         brief, full = [
             await CONTROL.ask(host, "control:1", StatusRequest(brief=it), StatusReply) for it in (True, False)
         ]
-        assert (len(brief.status.segments), brief.json) == (6 * (1 + LAST_GROUPS), "")
-        listed = [(it["group"], it["state"]) for it in json.loads(full.json)["segments"]]
+        assert len(brief.status.segments) == 6 * (1 + LAST_GROUPS)
+        listed = [(it.group, it.state) for it in full.status.segments]
         assert listed == [(group, "ok") for group in range(12) for _ in SIX]
 
     in_world(scenario)

@@ -1,6 +1,5 @@
 """Storage nodes join, move, are drained and scrubbed, and report their health."""
 
-import json
 import random
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
@@ -200,7 +199,7 @@ async def test_a_scrub_starts_on_all_nodes_and_unreachable_ones_are_named(store:
 async def test_a_scrub_of_some_nodes_leaves_the_others_alone(store: Metadata) -> None:
     rpc_clients = ScriptedRpcClients()
     edge = server(store, rpc_clients)
-    assert list(json.loads((await edge.scrub(pb.ScrubRequest(start=False, node=["s4"]))).json)) == ["s4"]
+    assert list((await edge.scrub(pb.ScrubRequest(start=False, node=["s4"]))).node) == ["s4"]
     assert rpc_clients.started == {"h:3": 0}
     with pytest.raises(InvalidRequest, match="scrub s99: "):
         await edge.scrub(pb.ScrubRequest(start=True, node=["s4", "s99"]))

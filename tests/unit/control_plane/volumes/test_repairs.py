@@ -190,22 +190,6 @@ def test_a_replacement_takes_over_the_lease_and_need_not_wait_for_its_end() -> N
     _with_cluster(scenario, _NINE)
 
 
-def test_a_restarted_control_plane_waits_for_a_lease_that_an_older_node_does_not_take_over() -> None:
-    async def scenario(cluster: Cluster) -> None:
-        cluster.machines[NodeId("i")].keeps_lease = False
-        _down(cluster, "f")
-        await _pass(cluster, TIMEOUTS.unreachable_s + 1)
-        cluster.restart_control()
-        for _ in range(5):
-            cluster.gossip()
-        await _pass(cluster, LEASE_S)
-        assert await cluster.describe() == ["a b c d e f+i"], "it does not know yet when the fence was made"
-        await _pass(cluster, LEASE_S + 1)
-        assert await cluster.describe() == ["a b c d e i"]
-
-    _with_cluster(scenario, _NINE)
-
-
 def test_a_replacement_that_fails_before_it_is_confirmed_does_not_block_its_slot() -> None:
     async def scenario(cluster: Cluster) -> None:
         _down(cluster, "f")
