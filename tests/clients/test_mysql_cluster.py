@@ -189,7 +189,9 @@ def test_a_killed_writer_loses_nothing_and_copies_take_new_gtids(mysql) -> None:
     assert _ask(mysql.connect, "SELECT @@server_uuid") == uuid
 
     ((abandoned,),) = _ask(mysql.connect, "SELECT @@gtid_executed")
+    undone_file = _ask(mysql.connect, "SHOW BINARY LOGS")[-1][0]
     assert "Disabled replication to earlier replicas" in mysql.must("backtrack", early)
+    assert undone_file not in [each[0] for each in _ask(mysql.connect, "SHOW BINARY LOGS")]
     assert "purged required binary logs" in _read_binary_log(mysql, abandoned).stderr
     ((present,),) = _ask(mysql.connect, "SELECT @@gtid_executed")
     assert _read_binary_log(mysql, present).returncode == 0

@@ -156,6 +156,7 @@ class Mysql:
         self.follower: Final = MysqlFollower(self._sandbox.folder, binaries.version.series, clock)
         self._offline: Mapping[str, str] = {}
         self._log_end = 0
+        self._is_staging = self._purges_logs = False
         self._replication: Replication | None = None
         self._applier: ApplierWatch | None = None
         self._gate = StatementGate(root_session(self._sandbox.folder), self._to_source)
@@ -234,7 +235,7 @@ class Mysql:
         is_empty = not await self._data.replica_password()
         await self._aurora_defaults.load(is_empty=is_empty, requested=desired.aurora_defaults)
         self._offline = {"offline_mode": "ON"} if desired.is_staging or desired.clone_login else {}
-        self._log_end = desired.log_end
+        self._log_end, self._is_staging = desired.log_end, desired.is_staging
         self._parameters.prepare(self._with_permitted(desired))
         self.gateway_support.take(desired)
 
@@ -295,6 +296,7 @@ class Mysql:
             await self._data.take_new_uuid()
             if self._has_new_history:
                 await copies.abandon_replicas(self._data)
+                await self._data.skip_binary_log_numbers()
             await self._data.write_marker(_IDENTITY, f"{owner} {histories_used}")
 
     async def _is_new_copy(self, owner: int, histories_used: int) -> bool:
@@ -314,7 +316,11 @@ class Mysql:
         passwords = [] if commits_wait else self._password_statements(self._env)
         refusal = await copies.refusing_old_replicas(self._data)
         self._refuses_replicas = self._has_new_history and bool(refusal)
-        await self._server.open([FORGET_SOURCE, *refusal, *passwords, *proxy_statements(proxy_host())])
+        purge = await copies.purging_staged_logs(self._data, is_staging=self._is_staging)
+        self._purges_logs = bool(purge)
+        await self._server.open(
+            [FORGET_SOURCE, *purge, *refusal, *passwords, *proxy_statements(proxy_host())]
+        )
         self._server.run_in_background(self._built_indexes.run())
 
     async def _prefetch(self) -> None:
@@ -421,6 +427,8 @@ class Mysql:
         else:
             await self._name_case.learn_from_start(self._server)
             await upgrading.forget_upgrade(self._data)
+            if self._purges_logs:
+                await copies.note_logs_purged(self._data)
             if self._replication is None:
                 await self._recover_indexes()
                 self._server.run_in_background(allow_listing(root_session(self._sandbox.folder)))

@@ -1,5 +1,7 @@
 """MySQL's data directory, as its instance reads and changes it."""
 
+import re
+import secrets
 import shlex
 import struct
 import uuid
@@ -14,6 +16,7 @@ _EVENT: Final = struct.Struct("<IB4xI6x")
 """The header of an event in a binary log: the second in which its statement began, its type, and its size."""
 _COMMIT: Final = 16
 _LAST_LOG_NUMBER: Final = 2**31 - 1
+_GAP_MAX: Final = 2**20
 
 
 def repair_script(data: str) -> str:
@@ -39,6 +42,19 @@ class MysqlData(EngineDataDirectory):
         """Make the next server's first binary log get the last possible number. Use this only in a reader's local
         overlay."""
         await self.run(f": > binlog.{_LAST_LOG_NUMBER - 1}")
+
+    async def skip_binary_log_numbers(self) -> None:
+        """Make the next server's binary logs get names that no abandoned history has used.
+
+        A replica that follows such a history by file and position then gets error 1236. The gap is random, because
+        several histories may begin at the same point. MySQL continues after the highest number in the directory, and
+        leading zeros distinguish the empty file with that number from the logs.
+        """
+        index = (await self.read("binlog.index")).decode(errors="replace")
+        number = max(map(int, re.findall(r"binlog\.(\d+)", index)), default=0)
+        most = min(_GAP_MAX, (_LAST_LOG_NUMBER - number) // 1024)
+        number += most // 16 + secrets.randbelow(most + 1)
+        await self.run(f"rm -f binlog.{'?' * 12} && : > binlog.{number:012d} && sync .")
 
     async def cut_binary_log(self, position: int) -> None:
         """Discard the binary log from this position on, so that recovery rolls back the transactions there.

@@ -1,7 +1,7 @@
 """Detaches a clone, a restored cluster or a backtracked cluster from the servers that its source talks to."""
 
 import uuid
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -12,6 +12,20 @@ from db_instance.engines.mysql.sessions import SqlError, SqlSession
 _PURGED: Final = "purged-gtid"
 """A marker file with a GTID that is in no binary log. A replica of the abandoned history lacks it, so MySQL refuses
 that replica with error 1236. Otherwise the replica would keep the undone rows and continue without an error."""
+
+_GROUP: Final = "group"
+"""A marker file with the identity of the multi-writer group, and with its purged GTID if it began with a backtrack."""
+
+_STAGED: Final = "staged"
+"""A marker file that a staging clone leaves to its copies: the logs have the values that its script has replaced."""
+
+_PURGE_LOGS: Final = (
+    "PURGE BINARY LOGS BEFORE now() + INTERVAL 1 YEAR",
+    "SET sql_log_bin = OFF",
+    "TRUNCATE mysql.general_log",
+    "TRUNCATE mysql.slow_log",
+    "SET sql_log_bin = ON",
+)
 
 _IDLE_EVENTS: Final = """(SELECT count(*) FROM information_schema.events
   WHERE status = 'ENABLED' AND @@event_scheduler <> 'ON')"""
@@ -65,11 +79,38 @@ def purging(gtid: str) -> list[str]:
 
     They add a new one with it, because replicas still have the first if RESET BINARY LOGS AND GTIDS has removed it.
     """
-    missing = f"+{gtid},{uuid.uuid4()}:1"
+    return _purging(gtid, f"{gtid},{uuid.uuid4()}:1")
+
+
+def _purging(gtid: str, added: str) -> list[str]:
     return [
-        f"SET GLOBAL gtid_purged = if(gtid_subset('{gtid}', @@global.gtid_executed), '+', '{missing}')",
+        f"SET GLOBAL gtid_purged = if(gtid_subset('{gtid}', @@global.gtid_executed), '+', '+{added}')",
         "FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS",  # the next reader must find the GTID on the volume
     ]
+
+
+async def refusing_replicas_of_old_group(data: MysqlData, identity: str) -> list[str]:
+    """Like `refusing_old_replicas`, for a member of a multi-writer group. A backtrack changes the group's `identity`.
+
+    The GTID derives from that, because the group rejects a member with a GTID of its own.
+    """
+    known, _, gtid = (await data.read_marker(_GROUP)).partition(" ")
+    if known != identity:
+        gtid = known and f"{uuid.uuid5(uuid.NAMESPACE_OID, f'before {identity}')}:1"
+        await data.write_marker(_GROUP, f"{identity} {gtid}")
+    return _purging(gtid, gtid) if gtid else []
+
+
+async def purging_staged_logs(data: MysqlData, *, is_staging: bool) -> Sequence[str]:
+    """Return the statements that remove the logs of a staging clone from its copy, before that admits clients."""
+    if is_staging:
+        await data.write_marker(_STAGED, "yes")
+        return ()
+    return _PURGE_LOGS if await data.read_marker(_STAGED) else ()
+
+
+async def note_logs_purged(data: MysqlData) -> None:
+    await data.write_marker(_STAGED, "")
 
 
 async def disabled_in_copy(
