@@ -47,18 +47,19 @@ def test_the_version_selects_the_binaries_once(cluster, rds):
         DBClusterIdentifier="v16-copy", SnapshotIdentifier="v16-kept", Engine=NEW["Engine"]
     )
     assert reported(rds, "v16-copy") == "16.4"
-    rds.modify_db_cluster(DBClusterIdentifier="v16-copy", EngineVersion="15.4")
+    with refused("InvalidParameterCombination", "v16-copy runs 16"):
+        rds.modify_db_cluster(DBClusterIdentifier="v16-copy", EngineVersion="15.4")
     status = start(cluster, rds, "v16-copy")
     assert status["instances"][0]["engine_version"].startswith("16.")
-    assert reported(rds, "v16-copy") == status["api_engine_version"] == "15.4"
     cluster.must("clusters", "delete", "v16-copy")
     cluster.must("snapshots", "delete", "v16-kept")
     cluster.must("clusters", "delete", "v16")
 
 
 @pytest.mark.long
-def test_a_real_version_that_is_not_offered_runs_the_default(cluster, rds):
-    rds.create_db_cluster(DBClusterIdentifier="v13", EngineVersion="13.12", **NEW)
+def test_a_real_version_that_is_not_offered_runs_the_default_on_request(cluster, rds):
+    tags = [{"Key": "sixfold:unenforced", "Value": "EngineVersion"}]
+    rds.create_db_cluster(DBClusterIdentifier="v13", EngineVersion="13.12", Tags=tags, **NEW)
     assert start(cluster, rds, "v13")["instances"][0]["engine_version"].startswith("17.")
     assert "EngineVersion 13.12, but this cluster runs 17." in cluster.must("status", "--cluster", "v13")
     assert reported(rds, "v13") == "13.12"
@@ -68,8 +69,6 @@ def test_a_real_version_that_is_not_offered_runs_the_default(cluster, rds):
 @pytest.mark.long
 def test_iam_authentication_never_breaks_a_version_that_cannot_check_tokens(cluster, rds):
     tokens = {"EnableIAMDatabaseAuthentication": True}
-    rds.create_db_cluster(DBClusterIdentifier="iam", EngineVersion="16.4", **tokens, **NEW)
-    assert start(cluster, rds, "iam")["instances"][0]["engine_version"].startswith("17.")
     cluster.must("clusters", "create", "plain", "--engine-version", "16")
     with refused("InvalidParameterCombination", "IAM"):
         rds.modify_db_cluster(DBClusterIdentifier="plain", **tokens)
@@ -79,8 +78,7 @@ def test_iam_authentication_never_breaks_a_version_that_cannot_check_tokens(clus
     cluster.must("clusters", "start", "plain")
     cluster.until(lambda: "without LDAP" in cluster.must("status", "--json", "--cluster", "plain"))
     cluster.must("sql", "--cluster", "plain", "SELECT 1")
-    for name in ("iam", "plain"):
-        cluster.must("clusters", "delete", name)
+    cluster.must("clusters", "delete", "plain")
 
 
 @pytest.mark.long

@@ -19,7 +19,8 @@ from api.rds.descriptions import cluster_answer, cluster_fields, window_s_of
 from api.rds.engine.engines import ENGINES, check_takes_tokens, engine_named, version_for_new_cluster
 from api.rds.engine.parameter_groups import CLUSTER_GROUPS, INSTANCE_GROUPS
 from api.rds.engine.upgrades import start_upgrade, upgrade_target
-from api.rds.engine.versions import checked_series, label_fields, running_series
+from api.rds.engine.versions import check_release, checked_series, label_fields, running_series
+from api.rds.guards import check_cluster_guards, encrypts_all, needs_own_encryption
 from api.rds.inventory import CLUSTER_EXISTS, Inventory, create, read_inventory
 from api.rds.protocol.listing import filtered, paged
 from api.rds.protocol.model import fields_to_store
@@ -28,9 +29,11 @@ from api.rds.serverless import SCALING, capacity_change
 from api.rds.subnet_groups import subnet_group
 from api.rds.tags import ISOLATED, isolation_in, tags_in
 from api.records import ApiRecord, Fields, pick, put_records
+from api.unenforced import Unenforced
 from cluster.engines.aurora_versions import RUNS_AS
 from cluster.regional_names import GLOBAL_CLUSTER
 from cluster.security.protection import PROTECTION, check_unprotected
+from cluster.settings.guards import guards_in
 from proto import clusters_pb2 as pb
 from volume.errors import ImportRuns
 from volume.ids import MAIN_VOLUME
@@ -72,8 +75,9 @@ async def _create_empty(
     engine = engine_named(given["Engine"])
     series = checked_series(engine, given["EngineVersion"]) if given.get("EngineVersion") else ""
     new_cluster(inventory, given, None)  # an invalid request starts no download
+    check_release(engine, given.get("EngineVersion", ""), accepted := Unenforced(given))
     version = await version_for_new_cluster(
-        control, engine, series, needs_tokens=given.get("EnableIAMDatabaseAuthentication", False)
+        control, engine, series, accepted, needs_tokens=given.get("EnableIAMDatabaseAuthentication", False)
     )
     request = new_cluster(inventory, given, None, version=version)
     request.record.extend(records)
@@ -94,9 +98,13 @@ def new_cluster(
     engine = engine_named(given.get("Engine") or ENGINES[source.engine if source else ""])
     if source is not None and engine != source.engine:
         raise invalid(f"{source.name} has the engine {ENGINES[source.engine]}, and so has each copy")
+    accepted = Unenforced(given)
     inherited = _inherited(inventory, source) if source else {RUNS_AS: version} if version else {}
     if source is not None:
-        inherited |= label_fields(source, given)
+        inherited |= label_fields(source, inherited, given, accepted)
+    encrypts = source is None and needs_own_encryption(inventory, given)
+    is_encrypted = source.encrypted if source else encrypts or encrypts_all(inventory)
+    check_cluster_guards(inventory, given, {}, is_encrypted=is_encrypted)
     record = _changed(inventory, record.with_fields(inherited), given)
     user = source.options.admin.user or _FIRST_ADMIN if source else given.get("MasterUsername", "")
     password, records = password_change(record, None, user, given)
@@ -119,8 +127,11 @@ def new_cluster(
         request.options.settings.update(
             CLUSTER_GROUPS.attach(inventory, given["DBClusterParameterGroupName"], engine, request)
         )
+    elif source is not None:
+        request.options.settings.update(guards_in(source.options.settings.items()))
     if source is None:
         request.engine, request.engine_version = engine, version
+        request.encrypted = encrypts
         request.options.admin.CopyFrom(_admin(given | {"MasterUserPassword": password}))
     else:
         request.source = source.name
@@ -198,7 +209,9 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
             given["EngineVersion"],
             {key: it for key, it in given.items() if key != "EngineVersion"},
         )
-    record = _changed(inventory, record.with_fields(label_fields(cluster, given)), given)
+    check_cluster_guards(inventory, given, record.fields, is_encrypted=cluster.encrypted)
+    relabelled = label_fields(cluster, record.fields, given, Unenforced(record.fields))
+    record = _changed(inventory, record.with_fields(relabelled), given)
     secret = await secret_of(control, record)
     password, records = password_change(record, secret, cluster.options.admin.user or _FIRST_ADMIN, given)
     if password:

@@ -11,12 +11,15 @@ from api.rds.cluster.renaming import new_instance_record, rename_instance, renam
 from api.rds.descriptions import ZONES, cluster_fields, instance_answer, instance_fields
 from api.rds.engine.engines import ENGINES, engine_named
 from api.rds.engine.parameter_groups import INSTANCE_GROUPS
+from api.rds.engine.versions import check_runs
+from api.rds.guards import check_keys
 from api.rds.inventory import Inventory, create, read_inventory
 from api.rds.protocol.listing import filtered, paged
 from api.rds.protocol.model import fields_to_store
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields
 from api.retries import may_retry
+from api.unenforced import Unenforced
 from launcher.local_instances import INSTANCES_MAX
 from proto import clusters_pb2 as pb
 from volume.errors import InvalidRequest
@@ -59,7 +62,7 @@ async def create_db_instance(control: ControlClient, given: Fields) -> Fields:
         raise invalid_cluster_state(f"{cluster.name} is not currently in the available state")
     if len(cluster.instance) >= INSTANCES_MAX:
         raise ApiError("InstanceQuotaExceeded", f"a cluster can have at most {INSTANCES_MAX} instances")
-    _check_shared(cluster_fields(inventory, cluster), given)
+    _check_with_cluster(inventory, cluster, {}, given)
     record = _changed(inventory, record, given).with_fields(
         {"InstanceCreateTime": time.time(), "TagList": tags_in(given)}
     )
@@ -74,6 +77,14 @@ async def create_db_instance(control: ControlClient, given: Fields) -> Fields:
         request.settings.update(INSTANCE_GROUPS.attach(inventory, group, cluster.engine, request))
     await create(control, request)
     return await instance_answer(control, record.name)
+
+
+def _check_with_cluster(inventory: Inventory, cluster: pb.Cluster, before: Fields, given: Fields) -> None:
+    described = cluster_fields(inventory, cluster)
+    _check_shared(described, given)
+    accepted = Unenforced(given, before, described)
+    check_keys(given, described | before, accepted, is_encrypted=cluster.encrypted)
+    check_runs(cluster, described["EngineVersion"], given.get("EngineVersion", ""), accepted)
 
 
 def _check_shared(cluster: Fields, given: Fields) -> None:
@@ -129,7 +140,7 @@ async def modify_db_instance(control: ControlClient, given: Fields) -> Fields:
     inventory = await read_inventory(control)
     cluster, instance = inventory.instance(given["DBInstanceIdentifier"])
     renamed = renamed_instance(inventory, cluster, instance, given)
-    _check_shared(cluster_fields(inventory, cluster), given)
+    _check_with_cluster(inventory, cluster, inventory.record("db", instance.name).fields, given)
     record = _changed(inventory, inventory.record("db", instance.name), given)
     request = pb.ChangeInstanceRequest(
         name=instance.name, tier=given.get("PromotionTier"), record=[record.saved()]

@@ -8,10 +8,12 @@ from api.errors import ApiError, invalid
 from api.rds.descriptions import VPC_ID, cluster_fields, license_of, with_encryption
 from api.rds.engine.engines import ENGINES
 from api.rds.engine.versions import version_of
+from api.rds.guards import check_keys
 from api.rds.inventory import Inventory, create, is_automated, read_inventory
 from api.rds.protocol.listing import filtered, matches, paged
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, pick, put_records
+from api.unenforced import Unenforced
 from cluster.engines.aurora_versions import RUNS_AS
 from proto import clusters_pb2 as pb
 from proto.control_pb2 import DeleteClusterRequest
@@ -86,6 +88,7 @@ async def copy_db_cluster_snapshot(control: ControlClient, given: Fields) -> Fie
     source = inventory.snapshot(given["SourceDBClusterSnapshotIdentifier"])
     record = inventory.new_record(_KIND, new_name(given["TargetDBClusterSnapshotIdentifier"]), _EXISTS)
     old = _fields(inventory, source)
+    check_keys(given, {}, Unenforced(given), is_encrypted=source.encrypted)
     fields = pick(old, *_OF_THE_CLUSTER) | {
         "SourceDBClusterSnapshotArn": inventory.arn(_KIND, source.name),
         "TagList": tags_in(given) or (old["TagList"] if given.get("CopyTags") else []),

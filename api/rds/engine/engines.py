@@ -2,14 +2,17 @@
 
 import asyncio
 import json
+import re
+import subprocess
 import sys
 from pathlib import Path
 from typing import Final
 
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_combination
+from api.unenforced import Unenforced
 from cluster.engine import EngineName
-from cluster.engines.software import DEFAULT_SERIES, OFFERED, WITHOUT_ICU_AND_LDAP
+from cluster.engines.software import DEFAULT_SERIES, OFFERED, WITHOUT_ICU_AND_LDAP, series_of
 from cluster.settings.aurora_parameters import translate
 from cluster.settings.formulas import size_on_machine
 from cluster.settings.parameters import validate_settings
@@ -53,22 +56,44 @@ async def fetch_programs(control: ControlClient, engine: EngineName) -> None:
 
 
 async def version_for_new_cluster(
-    control: ControlClient, engine: EngineName, series: str, *, needs_tokens: bool
+    control: ControlClient, engine: EngineName, series: str, accepted: Unenforced, *, needs_tokens: bool
 ) -> str:
     """Download the series, and return it. Return "" for the default binaries.
 
-    They also stand in for a series that Sixfold does not offer, cannot download, or that lacks what the
-    cluster needs. The user's own binaries always do. `sixfold status` reports the difference.
+    Raises ApiError if the series cannot run, unless the user has accepted that the default binaries stand in.
     """
     folder = DataDirectory(control.folder.parent)
     needs_icu = folder.exists() and folder.load().locale not in ("", "C")
-    fits = series in OFFERED[engine] and not (series in WITHOUT_ICU_AND_LDAP and (needs_tokens or needs_icu))
-    if fits and series != DEFAULT_SERIES[engine] and not _bindir(control, engine):
+    if bindir := _bindir(control, engine):
+        if series and (own := await _series_in(engine, bindir)) != series:
+            accepted.refuse(
+                "EngineVersion", f"this deployment runs the binaries in {bindir}, of version {own}"
+            )
+    elif series and series not in OFFERED[engine]:
+        accepted.refuse("EngineVersion", f"Sixfold offers {', '.join(OFFERED[engine])}, and not {series}")
+    elif series in WITHOUT_ICU_AND_LDAP and (needs_tokens or needs_icu):
+        lacks = "IAM authentication" if needs_tokens else "the deployment's locale"
+        accepted.refuse("EngineVersion", f"{engine.label} {series} lacks {lacks}; choose 17 or later")
+    elif series and series != DEFAULT_SERIES[engine]:
         if not (problem := await _fetch(package_of(engine, series))):
             return series  # the first instance waits for a slow download
+        accepted.refuse("EngineVersion", f"{engine.label} {series} cannot be downloaded: {problem}")
         events.warning("engine.not_downloaded", engine=engine, series=series, reason=problem)
     await fetch_programs(control, engine)
     return ""
+
+
+async def _series_in(engine: EngineName, bindir: str) -> str:
+    """Return the series of the user's own binaries."""
+    server = Path(bindir, "mysqld" if engine is EngineName.MYSQL else "postgres")
+    try:
+        ran = await asyncio.to_thread(
+            subprocess.run, [server, "--version"], capture_output=True, text=True, timeout=_WAIT_S
+        )
+    except (OSError, subprocess.TimeoutExpired):
+        return "unknown"
+    found = re.search(r"(?:\)|Ver) +(\d+(?:\.\d+)*)", ran.stdout)
+    return series_of(engine, found[1]) if found else "unknown"
 
 
 def check_takes_tokens(control: ControlClient, engine: EngineName, series: str) -> None:

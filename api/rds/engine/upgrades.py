@@ -2,9 +2,10 @@
 
 from api.control_client import ControlClient
 from api.errors import invalid_combination
-from api.rds.engine.versions import checked_series, running_series, version_of
+from api.rds.engine.versions import check_release, checked_series, running_series, version_of
 from api.rds.inventory import read_inventory
 from api.records import Fields, put_records
+from api.unenforced import Unenforced
 from cluster.engine import EngineName
 from cluster.engines.aurora_versions import RUNS_AS
 from cluster.engines.software import OFFERED, version_key
@@ -25,6 +26,7 @@ def upgrade_target(cluster: pb.Cluster, record: Fields, given: Fields) -> str:
         return ""
     if series not in OFFERED[engine]:
         raise invalid_combination(f"Cannot upgrade to {label}: Sixfold offers {', '.join(OFFERED[engine])}")
+    check_release(engine, label, Unenforced(record))
     if cluster.has_regions:
         raise invalid_combination(
             f"Cannot upgrade to {label}: regions cannot replicate across major versions. Remove the secondary"

@@ -5,6 +5,7 @@ from typing import Final
 from api.errors import invalid_combination
 from api.rds.engine.engines import ENGINES
 from api.records import Fields
+from api.unenforced import Unenforced
 from cluster.engine import EngineName
 from cluster.engines.aurora_versions import RUNS_AS, reported_version, series_in
 from cluster.engines.software import DEFAULT_SERIES, OFFERED, series_of
@@ -33,6 +34,27 @@ def checked_series(engine: EngineName, label: str) -> str:
     return series
 
 
+def check_release(engine: EngineName, label: str, accepted: Unenforced) -> None:
+    """Refuse a label that promises more than the newest release of its series."""
+    series, _, minor = label.partition(".")
+    if label.endswith("-limitless"):
+        accepted.refuse("EngineVersion", "Sixfold does not shard a database")
+    elif engine is EngineName.POSTGRES and series in _POSTGRES_MINORS and minor:
+        newest = _POSTGRES_MINORS[series][-1]
+        if int(minor) > newest:
+            accepted.refuse("EngineVersion", f"the newest release that Sixfold has is {series}.{newest}")
+
+
+def check_runs(cluster: pb.Cluster, reported: str, label: str, accepted: Unenforced) -> None:
+    """Refuse a new label for an existing database, unless that runs the label's series."""
+    if label and label != reported:
+        engine = EngineName(cluster.engine)
+        if checked_series(engine, label) != (series := running_series(cluster)):
+            why = f"{cluster.name} runs {series}, and only an upgrade with ModifyDBCluster changes that"
+            accepted.refuse("EngineVersion", why)
+        check_release(engine, label, accepted)
+
+
 def running_series(cluster: pb.Cluster) -> str:
     engine = EngineName(cluster.engine)
     return series_of(engine, cluster.engine_version) or DEFAULT_SERIES[engine]
@@ -43,9 +65,9 @@ def version_of(cluster: pb.Cluster, record: Fields) -> str:
     return reported_version(EngineName(cluster.engine), record, cluster.engine_version)
 
 
-def label_fields(cluster: pb.Cluster, given: Fields) -> Fields:
+def label_fields(cluster: pb.Cluster, record: Fields, given: Fields, accepted: Unenforced) -> Fields:
     """Return the fields with which a request changes the label of a cluster or of its copy. Raises ApiError."""
     if not (label := given.get("EngineVersion")):
         return {}
-    checked_series(EngineName(cluster.engine), label)
+    check_runs(cluster, version_of(cluster, record), label, accepted)
     return {"EngineVersion": label, RUNS_AS: running_series(cluster)}

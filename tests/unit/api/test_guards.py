@@ -1,0 +1,142 @@
+"""A field that promises protection or a version takes effect, or is refused."""
+
+import pytest
+
+from api.arns import arn
+from api.errors import ApiError
+from api.rds.guards import check_proxy_guards
+from cluster.settings.stored_only import UNENFORCED_TAG
+from proto import clusters_pb2 as pb
+from runtime.network.addresses import host_and_port
+from tests.unit.api.simulated_api import Api
+from tests.unit.control_plane.simulated_deployment import simulated
+
+REFUSED = "InvalidParameterCombination"
+CLONE = {"DBClusterIdentifier": "copy", "SourceDBClusterIdentifier": "main", "UseLatestRestorableTime": True}
+NEW = {"DBClusterIdentifier": "shop", "MasterUsername": "keeper", "MasterUserPassword": "a password"}
+
+
+def accepting(*names):
+    return [{"Key": UNENFORCED_TAG, "Value": " ".join(names)}]
+
+
+async def check_refused(api, action, field, code=REFUSED, **given):
+    assert await api(action, **given) == code
+    assert f"{UNENFORCED_TAG}={field}" in api.message
+
+
+@simulated
+async def test_a_cluster_on_several_machines_refuses_what_it_cannot_enforce(world):
+    await world.deploy()
+    rds = Api(world)
+    asked = {"KmsKeyId": "key", "VpcSecurityGroupIds": ["sg-1"], "PerformanceInsightsKMSKeyId": "key"}
+    for name, value in asked.items():
+        await check_refused(rds, "RestoreDBClusterToPointInTime", name, **CLONE, **{name: value})
+    await rds.must("RestoreDBClusterToPointInTime", **CLONE, **asked, Tags=accepting(*asked))
+    copy, stream = {"DBClusterIdentifier": "copy"}, {"Mode": "sync", "KmsKeyId": "key"}
+    await rds.must("RemoveTagsFromResource", ResourceName=arn("cluster", "copy"), TagKeys=[UNENFORCED_TAG])
+    await rds.must("ModifyDBCluster", **copy, VpcSecurityGroupIds=["sg-1"])  # it has that value already
+    await check_refused(rds, "ModifyDBCluster", "VpcSecurityGroupIds", **copy, VpcSecurityGroupIds=["sg-2"])
+    await check_refused(
+        rds, "StartActivityStream", "ActivityStream", ResourceArn=arn("cluster", "copy"), **stream
+    )
+    secret = {"ManageMasterUserPassword": True, "MasterUserSecretKmsKeyId": "key"}
+    await check_refused(rds, "ModifyDBCluster", "MasterUserSecretKmsKeyId", **copy, **secret)
+    await rds.must("CreateDBClusterSnapshot", **copy, DBClusterSnapshotIdentifier="one")
+    names = {"SourceDBClusterSnapshotIdentifier": "one", "TargetDBClusterSnapshotIdentifier": "two"}
+    await check_refused(rds, "CopyDBClusterSnapshot", "KmsKeyId", **names, KmsKeyId="other")
+
+
+@simulated
+async def test_machines_without_a_shared_key_refuse_an_encrypted_cluster(world):
+    deployment = await world.deploy()
+    with pytest.raises(Exception, match=f"share no master key.*{UNENFORCED_TAG}=StorageEncrypted"):
+        await deployment.ask(pb.MakeClusterRequest(name="shop", encrypted=True))
+
+
+@pytest.mark.parametrize(
+    ("engine", "given"),
+    [
+        ("aurora-postgresql", {"EngineVersion": "13.12"}),
+        ("aurora-postgresql", {"EngineVersion": "17.29"}),
+        ("aurora-postgresql", {"EngineVersion": "16.4-limitless"}),
+        ("aurora-postgresql", {"EngineVersion": "16.4", "EnableIAMDatabaseAuthentication": True}),
+        ("aurora-mysql", {"EngineVersion": "5.7.mysql_aurora.2.11.2"}),
+    ],
+)
+def test_a_version_that_would_not_run_is_refused(engine, given):
+    @simulated
+    async def check(world):
+        await world.deploy()
+        await check_refused(Api(world), "CreateDBCluster", "EngineVersion", **NEW, Engine=engine, **given)
+
+    check()
+
+
+@simulated
+async def test_a_database_gets_no_label_of_another_series(world):
+    await world.deploy()
+    rds, main = Api(world), {"DBClusterIdentifier": "main"}
+    await check_refused(rds, "ModifyDBCluster", "EngineVersion", **main, EngineVersion="15.4")
+    await rds.must("CreateDBClusterSnapshot", **main, DBClusterSnapshotIdentifier="kept")
+    copy = {"DBClusterIdentifier": "copy", "Engine": "aurora-postgresql"}
+    restore = copy | {"SnapshotIdentifier": "kept"}
+    await check_refused(rds, "RestoreDBClusterFromSnapshot", "EngineVersion", **restore, EngineVersion="18.1")
+    await rds.must("RestoreDBClusterFromSnapshot", **restore, EngineVersion="17.5")
+    instance = copy | {"DBInstanceIdentifier": "copy-1", "DBInstanceClass": "db.serverless"}
+    await check_refused(rds, "CreateDBInstance", "EngineVersion", **instance, EngineVersion="16.4")
+
+
+@simulated
+async def test_a_restore_without_a_parameter_group_keeps_only_the_guards(world):
+    deployment, rds = await world.deploy(), Api(world)
+    settings = {"rds.force_ssl": "1", "work_mem": "8MB"}
+    await deployment.ask(pb.ChangeClusterRequest(name="main", settings={"all": settings}))
+    await rds.must("RestoreDBClusterToPointInTime", **CLONE)
+    (copy,) = (each for each in await rds.control.describe() if each.name == "copy")
+    assert dict(copy.options.settings) == {"rds.force_ssl": "1"}
+
+
+@simulated
+async def test_on_several_machines_the_reader_endpoint_never_names_the_writer(world):
+    await world.deploy()
+    rds = Api(world)
+    found = (await rds.must("RestoreDBClusterToPointInTime", **CLONE))["DBCluster"]
+    assert host_and_port(found["ReaderEndpoint"]) == (found["Endpoint"], found["Port"] + 1)
+    listed = (await rds.must("DescribeDBClusterEndpoints", DBClusterIdentifier="copy"))["DBClusterEndpoints"]
+    assert {each["EndpointType"]: each["Endpoint"] for each in listed} == {
+        "WRITER": found["Endpoint"],
+        "READER": found["ReaderEndpoint"],
+    }
+
+
+@simulated
+async def test_a_parameter_that_only_aurora_enforces_is_refused(world):
+    await world.deploy()
+    rds, group = Api(world), {"DBClusterParameterGroupName": "strict"}
+    await rds.must(
+        "CreateDBClusterParameterGroup",
+        **group,
+        DBParameterGroupFamily="aurora-postgresql17",
+        Description="-",
+    )
+    name = "rds.restrict_password_commands"
+    parameters = [{"ParameterName": name, "ParameterValue": "1", "ApplyMethod": "immediate"}]
+    await check_refused(rds, "ModifyDBClusterParameterGroup", name, **group, Parameters=parameters)
+
+
+@simulated
+async def test_a_secret_refuses_a_key_and_a_policy_that_denies(world):
+    await world.deploy()
+    secrets, code = Api(world, "secretsmanager"), "InvalidParameterException"
+    await check_refused(secrets, "CreateSecret", "KmsKeyId", code, Name="a", KmsKeyId="key")
+    await secrets.must("CreateSecret", Name="a", KmsKeyId="key", Tags=accepting("KmsKeyId"))
+    policy = {"SecretId": "a", "ResourcePolicy": '{"Statement": [{"Effect": "Deny"}]}'}
+    await check_refused(secrets, "PutResourcePolicy", "ResourcePolicy", code, **policy)
+
+
+@pytest.mark.parametrize("given", [{"Auth": [{"IAMAuth": "REQUIRED"}]}, {"DefaultAuthScheme": "IAM_AUTH"}])
+def test_a_proxy_cannot_require_iam_tokens(given):
+    with pytest.raises(ApiError, match="accepts passwords"):
+        check_proxy_guards(given, {})
+    check_proxy_guards(given, given)
