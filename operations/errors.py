@@ -10,10 +10,6 @@ class CommandFailed(Exception):
     """A valid command failed. The message is all that the user sees."""
 
 
-class OlderCluster(CommandFailed):
-    """The deployment still runs an older release, which does not support the request."""
-
-
 class Interrupted(CommandFailed):
     """The work has lost a connection, and may succeed if it is repeated. A stored operation does that by itself."""
 

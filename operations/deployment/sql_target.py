@@ -13,7 +13,7 @@ from operations.deployment.access import connect
 from operations.deployment.cluster_status import ask_instances, status_of
 from operations.deployment.engines import login_of
 from operations.deployment.readiness import is_paused_or_resuming, is_secondary, resume_and_wait
-from operations.errors import CommandFailed, OlderCluster
+from operations.errors import CommandFailed
 from proto.status_pb2 import ClusterStatus
 from runtime.network.addresses import host_and_port
 from volume.ids import MAIN_VOLUME
@@ -50,10 +50,7 @@ def status_and_address(
         spec = data_dir.load()
         if not any(pids.find(data_dir, each.id) for each in spec.processes):
             raise CommandFailed("the deployment is not running: start it with `sixfold up`")
-        try:
-            status = _status_after_resume(data_dir, cluster, None, with_readers=with_readers)
-        except OlderCluster:
-            status = ClusterStatus(instances=ask_instances(data_dir, cluster))
+        status = _status_after_resume(data_dir, cluster, None, with_readers=with_readers)
         members = spec.instances if cluster == MAIN_VOLUME else spec.instances_of(cluster)
         endpoint, addresses = spec.endpoint_of(cluster), {each.id: each.sql for each in members}
         if not reader:

@@ -133,7 +133,7 @@ def _missing_copies(status: pb.ClusterStatus) -> Iterator[str]:
     degraded = sorted((count, group) for group, count in copies.items() if count < COPIES)
     if degraded:
         count, group = degraded[0]
-        total = total or len(degraded)  # an older control plane lists all groups instead
+        total = total or len(degraded)  # only a status of the control plane has the total
         others = f" ({total} groups lack copies)" if total > 1 else ""
         commits = "Commits continue" if count >= WRITE_QUORUM else f"Commits wait for {WRITE_QUORUM}"
         yield f"Degraded: {count} of {COPIES} copies of pg{group} are available{others}. {commits}."

@@ -89,7 +89,7 @@ PROTO_EDGES: Final = {
     "volume_client/control_client.py",
     "control_plane/rpc.py",
     "control_plane/clusters/volume_rpc.py",
-    "control_plane/clusters/legacy_rpc.py",
+    "control_plane/clusters/control_rpc.py",
     "control_plane/capacity/rpc.py",
     "control_plane/faults/rpc.py",
     "control_plane/clusters/rpc.py",
@@ -136,7 +136,6 @@ PROTO_EDGES: Final = {
     "control_plane/status/cluster_status.py",
     "control_plane/status/way_back.py",
     "runtime/rpc/log_messages.py",
-    "runtime/rpc/socket_transport.py",
     "runtime/rpc/storage_messages.py",
 }
 """Where messages of proto/ are made or translated, besides clients/, the API and the command line, which show them."""
