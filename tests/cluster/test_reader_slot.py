@@ -12,7 +12,7 @@ from db_instance.engines.engine import DesiredParameters, EngineError
 from db_instance.engines.postgres.binaries import find_binaries
 from db_instance.engines.postgres.replication import reader_slot
 from db_instance.engines.programs import package_of
-from proto.instance_pb2 import GetReadPointRequest, ReadPoint
+from proto.instance_pb2 import GetReadPointRequest, ReadPoint, StatusReply, StatusRequest
 from runtime.rpc.socket_transport import SocketTransport
 from tests.harness.engine_host import EngineHost, nothing
 from tests.harness.real_cluster import Cluster
@@ -187,6 +187,28 @@ async def test_the_slot_exists_before_a_new_reader_gets_its_read_point(cluster):
         assert writer.execute("SELECT slot_name FROM pg_replication_slots").fetchall() == [
             ("sixfold_readers",)
         ]
+
+
+async def test_a_new_reader_gets_the_start_of_a_record_that_is_only_partly_durable(cluster):
+    """A reader streams from the start of its snapshot's last record, even if that is several files back."""
+    transport, address = SocketTransport(), cluster.spec().process("db1").address
+    request = GetReadPointRequest(reader="db9")
+    try:
+        with psycopg.connect(cluster.dsn, autocommit=True) as writer:
+            ((first,),) = writer.execute("SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
+            writer.execute("SELECT pg_logical_emit_message(false, 'load', repeat('x', 14000000))")
+
+            async def has_seen_a_part():
+                point = await INSTANCE.ask(transport, address, request, ReadPoint, 30)
+                return point.position - point.redo > 8 * MIB
+
+            await wait_until_async(has_seen_a_part)
+            await INSTANCE.ask(transport, address, request, ReadPoint, 30)
+            await INSTANCE.ask(transport, address, StatusRequest(fresh=True), StatusReply, 30)
+            writer.execute("CHECKPOINT")
+            assert writer.execute("SELECT FROM pg_ls_waldir() WHERE name = %s", [first]).rowcount
+    finally:
+        await transport.close()
 
 
 @pytest.mark.timeout(600)

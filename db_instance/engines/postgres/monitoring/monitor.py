@@ -210,7 +210,8 @@ class Monitor:
             busy_with=row.busy_with,
             is_active=row.is_active,
             received_bytes=row.position,
-            needs_log_from=max(row.position, row.received),
+            # A new connection asks for the whole of a record that was received in part.
+            needs_log_from=max(row.position, row.received) if row.held_up else row.position,
             holds_vacuum_s=self._holds_vacuum_s(row, now_s, lags=lag_bytes > 0),
             sessions=row.sessions,
             forbids_skipping=row.forbids_skipping,

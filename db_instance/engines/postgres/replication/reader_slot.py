@@ -91,11 +91,15 @@ class ReaderSlot:
             return activity
         self._had_readers, self._has_changed, slots = bool(self.needed), False, self._monitor.slots
         needed = () if activity.refuses_readers else self.needed
+        # A new slot starts at the latest checkpoint, whose position may not be durable yet.
+        is_pending = slots.state is SlotState.VALID and slots.kept_from > activity.position
         try:
             self._report(await self._reconcile(needed, activity.position))
         except psycopg.Error as error:
             if error.sqlstate and not error.sqlstate.startswith(_INTERRUPTED):
                 self._report(f"PostgreSQL refuses to change {READER_SLOT}: {error.diag.message_primary}")
+            else:
+                is_pending = True
         redo = activity.position - activity.redo_bytes
         kept_bytes = max(0, redo - slots.kept_from) if slots.state is SlotState.VALID else 0
         if kept_bytes > _BACKLOG_BYTES:
@@ -106,7 +110,10 @@ class ReaderSlot:
             self._has_backlog, self._checkpoint = False, asyncio.create_task(self._server.checkpoint())
         self._position = activity.position
         return activity._replace(
-            reader_log_bytes=kept_bytes, reader_log_problem=self._problem, has_spare_slot=slots.has_spare
+            reader_log_bytes=kept_bytes,
+            reader_log_is_pending=is_pending or (self._has_changed and not self._problem),
+            reader_log_problem=self._problem,
+            has_spare_slot=slots.has_spare,
         )
 
     def _report(self, problem: str) -> None:
