@@ -20,6 +20,7 @@ import stat
 import sys
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
@@ -144,6 +145,7 @@ def _init(launch: Launch) -> NoReturn:
         _keep_open(launch.device)
     if merged := launch.merged:
         merged.watch(signal.SIGCHLD)
+    _choose_next_pid()
     engine = os.fork()
     if engine == 0:
         # Not in init, which could not exit while it is blocked on the mount. The device would then stay open
@@ -151,6 +153,17 @@ def _init(launch: Launch) -> NoReturn:
         _make_root(launch)
         _exec_engine(launch)
     os._exit(_supervise(engine, merged.refresh if merged else lambda: None))
+
+
+def _choose_next_pid() -> None:
+    """Continue this namespace's PIDs at a random number, where the kernel allows it.
+
+    Some drivers cancel a query with pg_cancel_backend() over a new connection, which may reach another server. If
+    all servers counted from 2, that would often end the query of another client.
+    """
+    with suppress(OSError):
+        limit = int(Path("/proc/sys/kernel/pid_max").read_text())
+        Path("/proc/sys/kernel/ns_last_pid").write_text(str(int.from_bytes(os.urandom(4)) % limit))
 
 
 def _keep_open(device: int) -> None:

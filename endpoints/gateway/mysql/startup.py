@@ -28,7 +28,7 @@ from runtime.rpc.transport import Transport
 
 _FIRST_ID: Final = 1 << 30
 """The lowest connection ID that the gateway assigns. A client is greeted before it has a server, so its ID
-lies far above those that a server reaches.
+lies above those at which a server starts (native/preload/connection_ids.c).
 """
 _GREETING_S: Final = 1.0
 
@@ -46,7 +46,9 @@ class MysqlStartupHandler:
         self._sessions: dict[int, ClientSession] = {}
 
     async def serve(self, client: Connection) -> None:
-        login_exchange, id = LoginExchange(client), _FIRST_ID + secrets.randbelow(_FIRST_ID)
+        login_exchange, id = LoginExchange(client), 0
+        while not id or id in self._sessions:
+            id = _FIRST_ID + secrets.randbelow(_FIRST_ID)
         try:
             greeting = Greeting(self._server or await self._read_greeting(client), id, new_nonce())
             async with asyncio.timeout(LOGIN_S):
