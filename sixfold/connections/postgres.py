@@ -13,7 +13,6 @@ from cluster.engine import Login
 from db_instance.engines.programs import POSTGRES
 from operations.client_programs import client_program, program_command
 from operations.postgres.dumps import WHY_IN_PLACE, DumpAdapter, makes_tablespace_elsewhere
-from operations.postgres.locales import asks_for_byte_order, byte_order_warnings
 from operations.postgres.script_parts import Script
 from operations.reporting import notice
 from runtime.network.addresses import host_and_port
@@ -71,38 +70,28 @@ def run(address: str, login: Login, bindir: str, statement: str | None, *, read_
     if read_only:
         options = f"{os.environ.get('PGOPTIONS', '')} -c default_transaction_read_only=on"
         environment["PGOPTIONS"] = options.strip()
-    by_bytes: list[bytes] = []
     if statement is not None:
-        status = _run_statement(psql, environment, statement, by_bytes)
+        status = _run_statement(psql, environment, statement)
     elif not sys.stdin.isatty():
         args = [*psql, "--no-psqlrc", "-v", "ON_ERROR_STOP=1", "-f", "-"]
-        status = run_script(args, environment, lambda chunks: _adapted(chunks, login, by_bytes))
+        status = run_script(args, environment, lambda chunks: _adapted(chunks, login))
     else:
         status = subprocess.run(psql, env=environment, check=False).returncode
     if status == _BAD_CONNECTION and not read_only:
         notice(f"if the connection was lost after the login, {OUTCOME_UNKNOWN}")
-    for warning in byte_order_warnings(address, login, by_bytes):
-        notice(warning)
     return status == 0
 
 
-def _run_statement(
-    psql: list[str], environment: dict[str, str], statement: str, by_bytes: list[bytes]
-) -> int:
-    """Return the exit status, and add the database to `by_bytes` if the statement creates one that should sort by bytes."""
+def _run_statement(psql: list[str], environment: dict[str, str], statement: str) -> int:
+    """Return the exit status."""
     args = [*psql, "--no-psqlrc", "-c", statement]
     status = subprocess.run(args, env=environment, check=False).returncode
-    parts = list(Script([os.fsencode(statement)]).parts())
-    if status == 0:
-        by_bytes += filter(None, map(asks_for_byte_order, parts))
-    elif any(map(makes_tablespace_elsewhere, parts)):
+    if status and any(map(makes_tablespace_elsewhere, Script([os.fsencode(statement)]).parts())):
         notice(f"{WHY_IN_PLACE}; use LOCATION '' to create the tablespace inside the volume")
     return status
 
 
-def _adapted(chunks: Iterable[bytes], login: Login, by_bytes: list[bytes]) -> Iterator[bytes]:
+def _adapted(chunks: Iterable[bytes], login: Login) -> Iterator[bytes]:
     adapter = DumpAdapter(login.user.encode(), login.database.encode(), notice)
     for part in Script(chunks, os.environb.get(b"PGCLIENTENCODING", b"")).parts():
-        if database := asks_for_byte_order(part):
-            by_bytes.append(database)
         yield adapter.adapted(part)
