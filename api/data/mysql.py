@@ -14,10 +14,10 @@ from typing import Any, Final
 
 from pymysql.constants import CLIENT
 
-from api.data.mysql_types import cast_of, column, literal
+from api.data.mysql_types import Bits, cast_of, column, literal
 from api.data.parameters import Parameter, Parameters
 from api.data.placeholders import for_mysql
-from api.data.results import MAX_MESSAGE_BYTES, Result, Rows, row_too_large
+from api.data.results import MAX_MESSAGE_BYTES, Column, Result, Rows, row_too_large
 from api.data.session import Account, connection_lost, unavailable, without_password
 from api.errors import database_error
 from api.mysql_tls import with_tls_if_required
@@ -99,7 +99,8 @@ class MysqlSession:
         self._account = account
         self._in_transaction = False
         self._in_statement = False
-        self._prepared = ""
+        self._prepared: tuple[object, ...] = ()
+        """The text and the parameters' types of the prepared statement. MySQL would convert other types to these."""
 
     @property
     def usable(self) -> bool:
@@ -110,19 +111,40 @@ class MysqlSession:
         await self._execute("SET autocommit = 0", Rows())
 
     async def run(self, sql: str, parameters: Parameters, rows: Rows, *, describe: bool = False) -> Result:
+        result = await self._run(sql, parameters, rows)
+        for place, each in enumerate(columns := result.columns or []):
+            read, values = each.read, (row[place] or b"" for row in result.rows)
+            if (
+                isinstance(read, Bits)
+                and any(map(read.is_ambiguous, values))
+                and await self._is_of_view(each)
+            ):
+                columns[place] = each._replace(read=read._replace(is_stored=False))
+        return result
+
+    async def _is_of_view(self, column: Column) -> bool:
+        schema, name = (literal(Parameter(column.metadata[key])) for key in ("schemaName", "tableName"))
+        query = (
+            f"SELECT 1 FROM information_schema.views WHERE table_schema = {schema} AND table_name = {name}"
+        )
+        return bool((await self._execute(f"{query} LIMIT 1", Rows())).rows)
+
+    async def _run(self, sql: str, parameters: Parameters, rows: Rows) -> Result:
         casts = {name: kind for name, each in parameters.items() if (kind := cast_of(each))}
         text, names = for_mysql(sql, parameters, casts)
         if not names:
+            self._prepared = ()  # it would keep the database and the settings that this statement may change
             return await self._execute(sql, rows)
         variables = {name: f"@data_api_{number}" for number, name in enumerate(dict.fromkeys(names))}
         values = ", ".join(
             f"{variable} = {literal(parameters[name])}" for name, variable in variables.items()
         )
-        if text != self._prepared:
-            self._prepared = ""
+        wanted = text, [(type(parameters[name].value), parameters[name].hint) for name in names]
+        if wanted != self._prepared:
+            self._prepared = ()
             await self._execute(f"SET @data_api = {literal(Parameter(text))}", Rows())
             await self._execute("PREPARE data_api FROM @data_api", Rows())
-            self._prepared = text
+            self._prepared = wanted
         await self._execute(f"SET {values}", Rows())
         return await self._execute(
             f"EXECUTE data_api USING {', '.join(variables[name] for name in names)}", rows

@@ -7,19 +7,54 @@ from typing import Any, Final, NamedTuple
 
 from api.data.parameters import Parameter
 from api.data.results import Column
-from api.errors import bad_request
+from api.errors import ApiError, bad_request
 
 _NOT_NULL, _UNSIGNED, _BINARY, _AUTO_INCREMENT = 1, 32, 128, 512
 _NO_CHARSET: Final = 63
 
 
 def _text(data: bytes) -> str:
-    return data.decode(errors="replace")
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        raise ApiError(
+            "UnsupportedResultException",
+            "The result is not in UTF-8. Do not change the session's character set.",
+        ) from None
 
 
 def _boolean(data: bytes) -> bool | int:
     """Read a BOOLEAN, which is TINYINT(1) and can hold other numbers too."""
     return bool(int(data)) if data in (b"0", b"1") else int(data)
+
+
+class Bits(NamedTuple):
+    """The parser of a BIT column.
+
+    MySQL sends a stored value as bytes, but the result of COALESCE, GREATEST and a few others as digits, and
+    describes both alike.
+    """
+
+    width: int
+    is_stored: bool
+
+    def __call__(self, data: bytes) -> bool | int:
+        if self.is_ambiguous(data) and not self.is_stored:
+            raise ApiError(
+                "UnsupportedResultException",
+                "MySQL sends this BIT value in a form that has two meanings. Cast it to UNSIGNED.",
+            )
+        number = int.from_bytes(data) if self._may_be_bytes(data) else int(data)
+        return bool(number) if self.width == 1 else number
+
+    def is_ambiguous(self, data: bytes) -> bool:
+        may_be_digits = data.isdigit() and data == b"%d" % int(data)
+        return may_be_digits and self._may_be_bytes(data)
+
+    def _may_be_bytes(self, data: bytes) -> bool:
+        return not data.isdigit() or (
+            len(data) == (self.width + 7) // 8 and not int.from_bytes(data) >> self.width
+        )
 
 
 class _Type(NamedTuple):
@@ -44,7 +79,7 @@ _TYPES: Final = {
     11: _Type("TIME", 92),
     12: _Type("DATETIME", 93),
     13: _Type("YEAR", 91),
-    16: _Type("BIT", -7, int.from_bytes),
+    16: _Type("BIT", -7),
     245: _Type("JSON", -1),
     246: _Type("DECIMAL", 3, lambda data: Decimal(data.decode())),
     255: _Type("GEOMETRY", -2, bytes),
@@ -54,8 +89,7 @@ _STRINGS: Final = {
     254: (_Type("CHAR", 1), _Type("BINARY", -2, bytes)),
 }
 _LONG_STRINGS: Final = (_Type("TEXT", -1), _Type("BLOB", -4, bytes))
-_SHORT: Final = {1: _Type("BIT", -7, _boolean), 16: _Type("BIT", -7, any)}
-"""The types that are booleans when their length is 1."""
+_TINYINT, _BIT = 1, 16
 
 
 def literal(parameter: Parameter) -> str:
@@ -99,8 +133,10 @@ def column(field: Any) -> Column:
     code, unsigned = field.type_code, bool(field.flags & _UNSIGNED)
     is_string, is_binary = code not in _TYPES, field.charsetnr == _NO_CHARSET
     kind = _STRINGS.get(code, _LONG_STRINGS)[is_binary] if is_string else _TYPES[code]
-    if field.length == 1:
-        kind = _SHORT.get(code, kind)
+    if code == _BIT:
+        kind = kind._replace(read=Bits(field.length, is_stored=bool(field.db and field.org_table)))
+    elif (code, field.length) == (_TINYINT, 1):
+        kind = _Type("BIT", -7, _boolean)
     is_number = kind.read in (int, float) or kind.name == "DECIMAL"
     precision = field.length // 4 if is_string and not is_binary else field.length
     if kind.name == "DECIMAL":

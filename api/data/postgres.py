@@ -144,6 +144,9 @@ class PostgresSession:
         if self._in_transaction and self._libpq.transaction_status == TransactionStatus.IDLE:
             await self.begin()  # the previous statement was a COMMIT or ROLLBACK
         end = await self._execute(without_nul(text), values, rows)
+        if self._libpq.parameter_status(b"client_encoding") != b"UTF8":
+            await self._execute(b"SET client_encoding = UTF8", (), Rows())
+            raise bad_request("The Data API uses UTF-8, and has set client_encoding to it again.")
         updated = end.command_tuples or 0 if (end.command_status or b"").startswith(_CHANGES) else 0
         if end.status != ExecStatus.TUPLES_OK:
             return Result(updated=updated)

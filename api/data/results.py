@@ -19,6 +19,8 @@ MAX_MESSAGE_BYTES: Final = 16 * 1024 * 1024 - 2
 _LENGTH_BYTES: Final = 4
 """A fixed cost for each value and each row, so that rows of nulls reach the limit too."""
 
+_HAS_RUN: Final = "A statement that changes data may have taken effect."
+
 _LISTS: Final = {bool: "booleanValues", int: "longValues", float: "doubleValues", str: "stringValues"}
 _FIELDS: Final = {bool: "booleanValue", int: "longValue", float: "doubleValue", str: "stringValue"}
 
@@ -87,7 +89,7 @@ class Result(NamedTuple):
 def row_too_large() -> ApiError:
     return ApiError(
         "UnsupportedResultException",
-        f"Packet for query is too large: a row may have {MAX_ROW_BYTES // 1024} KiB. Read long values in parts.",
+        f"Packet for query is too large: a row may have {MAX_ROW_BYTES // 1024} KiB. Read long values in parts. {_HAS_RUN}",
     )
 
 
@@ -95,7 +97,7 @@ def _result_too_large(max_bytes: int) -> ApiError:
     """Build the error. Clients search for one of these two sentences, and then read in pages."""
     return bad_request(
         "Database response exceeded size limit. Database returned more than the allowed response size limit"
-        f" of {max_bytes >> 20} MiB: use LIMIT or a cursor."
+        f" of {max_bytes >> 20} MiB: use LIMIT or a cursor. {_HAS_RUN}"
     )
 
 

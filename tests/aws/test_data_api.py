@@ -155,6 +155,34 @@ def test_a_json_parameter_is_a_document_in_mysql(mysql):
     assert found == [[1, '[{"x": 1}, null, "{}"]']]
 
 
+def test_a_bit_has_its_value_or_is_refused_in_mysql(mysql):
+    mysql.execute("CREATE TABLE bits (b bit(1), w bit(16), digits bit(16))")
+    mysql.execute("INSERT INTO bits VALUES (0, 7, '12')")
+    mysql.execute("CREATE VIEW same AS SELECT coalesce(digits, w) AS d, ifnull(w, w) AS w FROM bits")
+    columns = "b, coalesce(b, b), ifnull(b, b), if(w, b, b), greatest(w, w), nullif(w, 1), digits"
+    assert mysql.rows(f"SELECT {columns} FROM bits") == [[False, False, False, False, 7, 7, 0x3132]]
+    assert mysql.rows("TABLE same") == [[0x3132, 7]]
+    mysql.execute("UPDATE bits SET w = 12")
+    for sql in ("SELECT coalesce(w, w) FROM bits", "TABLE same"):
+        with refused("UnsupportedResultException", "UNSIGNED"):
+            mysql.rows(sql)
+
+
+def test_a_statement_does_not_keep_the_types_of_its_earlier_parameters(db):
+    inside = db.begin()
+    for value in (1.5, 2**53 + 1, "x", None, 7):
+        assert inside.rows("SELECT :a", a=value) == [[value]]
+    inside.rollback()
+
+
+def test_text_in_another_encoding_is_refused(db):
+    inside = db.begin()
+    with pytest.raises(ClientError, match="UTF-8"):
+        inside.execute("SET NAMES 'latin1'")
+        inside.rows("SELECT :a", a="é")
+    inside.rollback()
+
+
 def test_mysql_specific_behaviour(mysql):
     db = mysql
     db.execute("CREATE TABLE keyed (id serial, name varchar(9) COLLATE utf8mb4_unicode_ci)")
