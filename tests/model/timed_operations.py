@@ -280,9 +280,13 @@ def _switch(
 
 def _note_way_back(world: World, cluster: BusyCluster, result: Result, rows: Bounds) -> None:
     """If the command was interrupted before it printed the way back, `clusters show` has it."""
-    printed = result.stdout or world.primary.succeed("clusters", "show", cluster.name)
-    if not (arguments := way_back_in(printed)):
-        raise Violation("no way back is printed", f"after `{' '.join(result.args)}`: {printed}")
+    arguments = way_back_in(result.stdout)
+    if not result.stdout:
+        shown = eventually("show fails", lambda: world.primary.json("clusters", "show", cluster.name))
+        if stored := shown.get("way_back"):
+            arguments = ["backtrack", named_time(stored["time_s"]).text, "--cluster", cluster.name]
+    if not arguments:
+        raise Violation("no way back is printed", f"after `{' '.join(result.args)}`: {result.stdout}")
     cluster.way_back = WayBack(arguments, rows)
 
 
