@@ -26,6 +26,7 @@ from endpoints.gateway.listener import GatewayListener
 from endpoints.gateway.metrics import registry_of
 from endpoints.relay import RegionRelay, Relay
 from endpoints.relay_threads import RelayThreads
+from endpoints.tls_requirement import TlsRequirement
 from runtime import logs
 from runtime.clock import RealClock
 from runtime.deployment import add_deployment_option
@@ -170,6 +171,7 @@ class Endpoints:
                 partial(self._prepare_for_client, endpoint),
                 partial(self.gateways.client_filter.admits, endpoint.cluster),
                 self._threads,
+                partial(self._tls_requirement, endpoint),
                 is_for_reads=kind is Relay and not is_for_writes(endpoint),
             )
         try:
@@ -179,6 +181,11 @@ class Endpoints:
         self._not_open.pop(endpoint, None)
         self._relays[endpoint] = relay
         log.info("endpoint.open", endpoint=endpoint.name, address=endpoint.address)
+
+    def _tls_requirement(self, endpoint: Endpoint) -> TlsRequirement | None:
+        proxy = self.gateways.proxies.get(endpoint.cluster)
+        needs_tls = proxy and proxy.needs_tls_at(endpoint.address)
+        return TlsRequirement(endpoint.engine) if needs_tls else None
 
     def _note_not_open(self, endpoint: Endpoint, error: OSError) -> None:
         now_s = asyncio.get_running_loop().time()

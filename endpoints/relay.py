@@ -11,6 +11,7 @@ from typing import Any, Final
 from cluster.routing.endpoint import Target
 from endpoints.cancel_routing import Session, StartupParser, prefer_awaited
 from endpoints.relay_threads import RelayThreads
+from endpoints.tls_requirement import TlsRequirement
 from native import core
 from runtime.logs import get_logger
 from runtime.loops import cancel_and_wait, poll_until
@@ -135,6 +136,7 @@ class _ClientConnection(_Connection):
     def __init__(self, relay: "Relay") -> None:
         super().__init__()
         self.startup = StartupParser()
+        self.tls_requirement: TlsRequirement | None = None
         self.host = ""
         self.target: Target | None = None
         """The instance that the client is connected or connecting to."""
@@ -161,6 +163,11 @@ class _ClientConnection(_Connection):
             data = self.startup.receive(data)
             if self.startup.cancel_request:
                 self._relay.on_cancel_request(self)
+        if self.tls_requirement:
+            data = self.tls_requirement.receive(data)
+            if self.tls_requirement.refusal and not self.transport.is_closing():
+                self.transport.write(self.tls_requirement.refusal)
+                self.transport.close()
         if data:
             super().data_received(data)
 
@@ -198,6 +205,7 @@ class Relay:
         resume_cluster: Callable[[str, Callable[[], Awaitable[object]]], Awaitable[None]] | None = None,
         admits: Callable[[asyncio.BaseTransport], bool] = lambda _: True,
         threads: RelayThreads | None = None,
+        tls_requirement: Callable[[], TlsRequirement | None] = lambda: None,
         *,
         is_for_reads: bool = False,
     ) -> None:
@@ -206,6 +214,7 @@ class Relay:
         """
         self._resume_cluster = resume_cluster
         self._admits = admits
+        self._tls_requirement = tls_requirement
         self._timeout_s = _READER_TIMEOUT_S if is_for_reads else _TIMEOUT_S
         self._threads = threads
         self.connections: Counter[str] = Counter()
@@ -238,6 +247,7 @@ class Relay:
 
     def on_client(self, client: _ClientConnection) -> None:
         self._clients.setdefault(client.host, set()).add(client)
+        client.tls_requirement = self._tls_requirement()
         if self._admits(client.transport):
             self._start_for(client, self._connect(client))
         else:

@@ -14,6 +14,7 @@ from typing import Any, Final, Protocol
 from cluster.routing.endpoint import ClusterRoute, Target
 from endpoints.gateway.connection import Connection
 from runtime.logs import get_logger
+from runtime.network.addresses import host_and_port
 from volume.errors import VolumeError
 
 events = get_logger("endpoints")
@@ -94,6 +95,9 @@ class ClusterProxy:
         self._ticks = False
         self._hold_end: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
+
+    def needs_tls_at(self, address: str) -> bool:
+        return host_and_port(address)[0] in self.route.tls_hosts
 
     def count(self, pin_state: PinState) -> int:
         return len(self._sessions[pin_state])
@@ -241,7 +245,7 @@ class ClusterProxy:
 class StartupHandler(Protocol):
     """The startup handler of one engine's protocol, for one cluster."""
 
-    async def serve(self, client: Connection) -> None:
+    async def serve(self, client: Connection, *, needs_tls: bool = False) -> None:
         """Handle a new client. The connection stays open after a return, and is closed after OSError or
         cancellation.
         """

@@ -49,7 +49,7 @@ class GatewayListener:
     async def _serve(self, client: Connection) -> None:
         try:
             enable_keepalive(client.transport)
-            await self._startup_handler.serve(client)
+            await self._startup_handler.serve(client, needs_tls=self._proxy.needs_tls_at(self._address))
         except OSError:  # includes timeouts
             client.close()
         except BaseException:

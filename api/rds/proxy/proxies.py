@@ -88,7 +88,9 @@ async def modify_db_proxy(control: ControlClient, given: Fields) -> Fields:
     record = _changed(proxy.record, given)
     if (name := given.get("NewDBProxyName", proxy.name)).lower() != proxy.name:
         record = record.with_fields({"DBProxyName": _free_name(proxies, name)})
-    await put_records(control, record.saved())
+    # The route is stored too, so that this fails if the target changes meanwhile.
+    route = [proxy.route.saved()] if proxy.route.cluster else []
+    await save(control, proxy.route.cluster, record.saved(), *route)
     return {"DBProxy": proxy_fields(record)}
 
 

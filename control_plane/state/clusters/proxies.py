@@ -4,8 +4,21 @@ from collections.abc import Iterator
 
 from cluster.routing.endpoint import WRITER_ENDPOINT, BalancingPolicy, Endpoint
 from cluster.routing.proxy_routes import PROXY_ROUTE_PREFIX, parse_proxy_route
+from control_plane.state.api_records import fields_of, kind_and_name
 from control_plane.state.state import State
 from runtime.network.addresses import address_at, host_and_port
+
+
+def tls_hosts(state: State) -> dict[str, tuple[str, ...]]:
+    """Return, by cluster, the hosts of its proxies with RequireTLS and of their further endpoints."""
+    found: dict[str, tuple[str, ...]] = {}
+    for key, record in state.api_records.items():
+        kind, id = kind_and_name(key)
+        route = state.api_records.get(PROXY_ROUTE_PREFIX + id) if kind == "db-proxy" else None
+        if route and fields_of(record).get("RequireTLS"):
+            writers, readers = parse_proxy_route(route.json)
+            found[route.cluster] = (*found.get(route.cluster, ()), *writers, *readers)
+    return found
 
 
 def proxy_endpoints(state: State) -> Iterator[Endpoint]:

@@ -24,6 +24,7 @@ from endpoints.gateway.mysql.login import (
 from endpoints.gateway.mysql.packets import AUTOCOMMIT, Refused, mysql_error
 from endpoints.gateway.mysql.session import ClientSession
 from endpoints.gateway.tls import GatewayTls
+from endpoints.tls_requirement import MYSQL_REFUSAL
 from runtime.rpc.transport import Transport
 
 _FIRST_ID: Final = 1 << 30
@@ -45,7 +46,7 @@ class MysqlStartupHandler:
         """The server properties from the writer's latest greeting."""
         self._sessions: dict[int, ClientSession] = {}
 
-    async def serve(self, client: Connection) -> None:
+    async def serve(self, client: Connection, *, needs_tls: bool = False) -> None:
         login_exchange, id = LoginExchange(client), 0
         while not id or id in self._sessions:
             id = _FIRST_ID + secrets.randbelow(_FIRST_ID)
@@ -53,6 +54,9 @@ class MysqlStartupHandler:
             greeting = Greeting(self._server or await self._read_greeting(client), id, new_nonce())
             async with asyncio.timeout(LOGIN_S):
                 hello, proof = await self._hello_of(login_exchange, greeting)
+            if needs_tls and not client.has_tls:
+                login_exchange.send(MYSQL_REFUSAL.payload)
+                return client.close()
             change = await self._run(login_exchange, hello, proof, greeting)
             while change:
                 hello = handshake.read_change_of_user(change, hello)

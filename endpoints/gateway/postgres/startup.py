@@ -24,6 +24,7 @@ from endpoints.gateway.postgres.messages import (
 from endpoints.gateway.postgres.session import PostgresSession
 from endpoints.gateway.postgres.shared_state import SharedState, send_cancel
 from endpoints.gateway.tls import GatewayTls
+from endpoints.tls_requirement import POSTGRES_REFUSAL
 from runtime.rpc.transport import Transport
 from runtime.tls.layer import FIRST_BYTE
 
@@ -37,14 +38,17 @@ class PostgresStartupHandler:
         self._proxy = proxy
         self._shared_state = SharedState(proxy, tls, transport)
 
-    async def serve(self, client: Connection) -> None:
+    async def serve(self, client: Connection, *, needs_tls: bool = False) -> None:
         try:
             async with asyncio.timeout(CLIENT_S):
-                packet = await self._first_packet(client)
+                packet = await self._first_packet(client, needs_tls=needs_tls)
             if packet is None:
                 await self._pass_through(client)
             elif OPENING.unpack_from(packet)[1] == CANCEL:
                 await self._cancel(packet[OPENING.size :], client.host)
+                client.close()
+            elif needs_tls and not client.has_tls:
+                client.write(POSTGRES_REFUSAL)
                 client.close()
             else:
                 startup = startup_of(packet)
@@ -53,7 +57,7 @@ class PostgresStartupHandler:
             client.write(fatal("08P01", str(problem)))
             client.close()
 
-    async def _first_packet(self, client: Connection) -> bytes | None:
+    async def _first_packet(self, client: Connection, *, needs_tls: bool) -> bytes | None:
         """Negotiate encryption, and return the next packet. Return None if only the writer itself can
         negotiate with the client.
         """
@@ -68,6 +72,10 @@ class PostgresStartupHandler:
                 return await client.read(size)
             if code in asked or client.has_tls:
                 raise BadMessage("the client has asked for encryption twice")
+            if needs_tls and code == ASKS_FOR_GSS:  # if the writer declined, a login without TLS could follow
+                await client.read(size)
+                client.write(b"N")
+                continue
             rules = await self._shared_state.refresh()
             if rules and rules.is_users_own and (rules.has_tls or code == ASKS_FOR_GSS) and not asked:
                 return None
