@@ -85,10 +85,10 @@ async def version_for_new_cluster(
 
 async def _series_in(engine: EngineName, bindir: str) -> str:
     """Return the series of the user's own binaries."""
-    server = Path(bindir, "mysqld" if engine is EngineName.MYSQL else "postgres")
+    command = [f"{bindir}/{'mysqld' if engine is EngineName.MYSQL else 'postgres'}", "--version"]
     try:
         ran = await asyncio.to_thread(
-            subprocess.run, [server, "--version"], capture_output=True, text=True, timeout=_WAIT_S
+            lambda: subprocess.run(command, capture_output=True, text=True, timeout=_WAIT_S, check=False)
         )
     except (OSError, subprocess.TimeoutExpired):
         return "unknown"
@@ -110,7 +110,7 @@ async def _fetch(package: Package) -> str | None:
     if package.is_in(package.installed):
         return ""
     if package not in _fetches:
-        _fetches[package] = asyncio.create_task(_stderr_on_failure(*package.fetch_command()))
+        _fetches[package] = asyncio.create_task(_stderr_on_failure(package.fetch_command(), ""))
     task = _fetches[package]
     await asyncio.wait([task], timeout=_WAIT_S)
     if not task.done():

@@ -4,7 +4,9 @@ import pytest
 
 from api.arns import arn
 from api.errors import ApiError
+from api.rds.engine.engines import _series_in
 from api.rds.guards import check_proxy_guards
+from cluster.engine import EngineName
 from cluster.settings.stored_only import UNENFORCED_TAG
 from proto import clusters_pb2 as pb
 from runtime.network.addresses import host_and_port
@@ -71,6 +73,20 @@ def test_a_version_that_would_not_run_is_refused(engine, given):
         await check_refused(Api(world), "CreateDBCluster", "EngineVersion", **NEW, Engine=engine, **given)
 
     check()
+
+
+@pytest.mark.parametrize(
+    ("engine", "printed", "series"),
+    [
+        (EngineName.POSTGRES, "postgres (PostgreSQL) 16.4 (Debian 16.4-1)", "16"),
+        (EngineName.MYSQL, "/usr/sbin/mysqld  Ver 8.0.36 for Linux on x86_64", "8.0"),
+    ],
+)
+async def test_the_series_of_the_users_own_binaries_is_read_from_them(tmp_path, engine, printed, series):
+    for name in ("postgres", "mysqld"):
+        (tmp_path / name).write_text(f"#!/bin/sh\necho '{printed}'\n")
+        (tmp_path / name).chmod(0o755)
+    assert await _series_in(engine, str(tmp_path)) == series
 
 
 @simulated
