@@ -4,14 +4,9 @@ import json
 import re
 from typing import Final
 
+from cluster.security.secret_settings import MAY_BE_SECRET, REDACTED
 from proto import clusters_pb2 as pb
 
-_REDACTED: Final = "****"
-_MAY_BE_SECRET: Final = re.compile(
-    r"^(?!(rds|auto_explain|pg_stat_statements)\.).*\.|(command|conninfo|password|pwd|secret|token|init.connect)$",
-    re.IGNORECASE,
-)
-"""The names of applications' and extensions' own parameters, and of those that hold credentials or commands."""
 _PARAMETER_GROUP: Final = re.compile(r"arn:aws:rds:[^:]*:[^:]*:(cluster-)?pg:")
 
 
@@ -21,7 +16,7 @@ def redacted(method: str, reply: bytes) -> bytes:
         clusters = pb.DescribeReply.FromString(reply)
         for cluster in clusters.cluster:
             settings = cluster.options.settings
-            settings.update(dict.fromkeys(filter(_MAY_BE_SECRET.search, settings), _REDACTED))
+            settings.update(dict.fromkeys(filter(MAY_BE_SECRET.search, settings), REDACTED))
         return clusters.SerializeToString()
     if method == "Clusters/GetRecords":
         records = pb.GetRecordsReply.FromString(reply)
@@ -33,5 +28,5 @@ def redacted(method: str, reply: bytes) -> bytes:
 
 
 def _without_value(fields: dict[str, object]) -> dict[str, object]:
-    is_secret = "ParameterValue" in fields and _MAY_BE_SECRET.search(str(fields["ParameterName"]))
-    return fields | {"ParameterValue": _REDACTED} if is_secret else fields
+    is_secret = "ParameterValue" in fields and MAY_BE_SECRET.search(str(fields["ParameterName"]))
+    return fields | {"ParameterValue": REDACTED} if is_secret else fields

@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from cluster.security.clone_login import refusal_text
+from cluster.security.secret_settings import without_secrets
 from cluster.settings.aurora_parameters import Settings
 from db_instance.engines.engine import (
     AppliedParameters,
@@ -137,7 +138,7 @@ class ParameterApplier:
             problem="; ".join(filter(None, problems)),
             without_effect=desired.without_effect + applied.without_effect,
         )
-        if applied != self.applied:
+        if (applied := self._redacted(applied)) != self.applied:
             events.info("options.applied", **applied._asdict())
         self._report(applied)
         return True
@@ -149,7 +150,12 @@ class ParameterApplier:
             self._checked = settings, *await asyncio.to_thread(split_valid, self._check, settings)
         return self._checked[1:]
 
+    def _redacted(self, applied: AppliedParameters) -> AppliedParameters:
+        """Every viewer sees the problem in `status`."""
+        return applied._replace(problem=without_secrets(applied.problem, self.desired.parameters.settings))
+
     def _report(self, applied: AppliedParameters) -> None:
+        applied = self._redacted(applied)
         if applied != self.applied:
             self.applied = applied
             self._on_change()

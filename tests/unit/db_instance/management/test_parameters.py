@@ -3,6 +3,7 @@
 import pytest
 
 from cluster.engine import EngineName
+from cluster.security.secret_settings import without_secrets
 from cluster.settings.parameters import new_admin, validate_settings
 from db_instance.engines.engine import EngineError
 from db_instance.engines.postgres.configuration.access import HbaRules, tightened
@@ -60,6 +61,15 @@ def test_only_the_bad_settings_are_left_out():
     good, refusals = split_valid(check, (("a", "1"), ("b", "bad"), ("c", "3"), ("d", "bad"), ("e", "5")))
     assert good == (("a", "1"), ("c", "3"), ("e", "5"))
     assert refusals == ["b is ignored: no good", "d is ignored: no good"]
+
+
+def test_an_error_in_status_quotes_no_secret():
+    settings = (("pgaudit.log", "hunter2"), ("init_connect", "DO 'it'"), ("work_mem", "lots"))
+    message = """invalid value "hunter2"; can't be set to 'DO 'it''; invalid value "lots"."""
+    assert (
+        without_secrets(message, settings)
+        == """invalid value "****"; can't be set to '****'; invalid value "lots"."""
+    )
 
 
 def test_options_tighten_a_users_rules_and_open_no_address():
