@@ -14,12 +14,14 @@ from clients.pki import with_tls_renewal
 from runtime import logs
 from runtime.aws.signature import KEY_FILE, AccessKey, ensure_access_key, read_access_key
 from runtime.deployment import add_deployment_option
+from runtime.encryption.master_key import add_encryption_option, load_data_key
 from runtime.lifecycle import run
 from runtime.network.addresses import address_argument, host_and_port
 from runtime.rpc.leader_discovery import control_argument
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.sql.environment import drop_libpq_variables
 from runtime.tls.directory import Tls, add_tls_option
+from volume.errors import VolumeError
 
 
 async def serve(
@@ -73,13 +75,15 @@ def main() -> int:
     )
     add_tls_option(parser)
     add_deployment_option(parser)
+    add_encryption_option(parser)
     found = parser.parse_args()
     drop_libpq_variables()
     logs.configure(found.dir / "log" / f"{found.id}.log")
     try:
+        logs.encrypt_with(load_data_key(found.encryption))  # the Data API's errors may quote rows
         ensure_access_key(found.dir / KEY_FILE)
         keys, listener = read_access_key(found.dir / KEY_FILE), _listen(found.listen)
-    except (OSError, ValueError) as error:
+    except (OSError, ValueError, VolumeError) as error:
         print(f"sixfold: {error}", file=sys.stderr)
         return 1
     service = partial(serve, listener, found.control, found.dir, keys, found.tls, found.deployment)

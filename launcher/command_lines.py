@@ -37,7 +37,7 @@ def command_line(folder: DataDirectory, spec: DeploymentSpec, process: ProcessSp
     words, machine = _base_command(folder, MODULES[process.role], process.id), spec.machine
     control = ["--control", str(folder.control_planes_file) if machine else spec.control.address]
     listening = ["--listen", process.address, "--metrics", process.metrics]
-    if folder.is_encrypted and process.role in ("control", "storage", "instance"):
+    if folder.is_encrypted and process.role in ("control", "storage", "instance", "api"):
         words += ["--encryption", str(folder.encryption_file)]
     elif process.encrypted:
         words += ["--encryption", str(folder.cluster_key_file)]

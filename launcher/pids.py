@@ -192,7 +192,7 @@ def start(folder: DataDirectory, id: str, words: list[str], run: Run = run) -> C
         process = run(words, folder.path, stderr.fileno())
     try:
         write_pid(folder, id, process.pid)
-        if folder.encryption_file.exists():
+        if folder.key_file:
             with suppress(ProcessLookupError):
                 disable_core_dumps(process.pid)
     except BaseException:

@@ -15,7 +15,7 @@ def log_decrypter(folder: DataDirectory, on_error: Callable[[str], None]) -> Cal
     @cache
     def cipher() -> LogCipher:
         try:
-            return LogCipher(load_data_key(folder.encryption_file if folder.is_encrypted else None))
+            return LogCipher(load_data_key(folder.key_file))
         except VolumeError as error:
             on_error(f"Parts of these logs stay encrypted: {error}")
             return LogCipher()

@@ -97,7 +97,7 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job inherits SIG_IGN
     operation: Operation = typed(Operation, work["operation"])
     dir, control = Path(work["dir"]), work["control"]
-    if DataDirectory(dir).encryption_file.exists():
+    if DataDirectory(dir).key_file:
         sys.excepthook = _print_without_message
     arguments = json.loads(operation.arguments) | json.loads(work["secrets"] or "{}")
     with connect(dir, control) as client:

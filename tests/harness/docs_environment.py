@@ -116,6 +116,8 @@ _NOT_READ: Final = frozenset(
         "PGPORT",
         "PGUSER",
         "TTY_COMPATIBLE",
+        "LAUNCH",
+        "LD_PRELOAD",
     )
 )
 """Strings that the search finds in vain: other upper-case words, and variables that are only set for child processes."""
