@@ -2,7 +2,7 @@
 
 import gzip
 import os
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from pathlib import Path
 
 import psycopg
@@ -128,6 +128,10 @@ def test_mysql_keeps_its_data_and_password(tmp_path: Path, user: str) -> None:
             assert rows(session, "TABLE t") == [(1,), (2,)]
             with pytest.raises(pymysql.OperationalError, match="denied"):
                 rows(session, "DELETE FROM mysql.global_grants")
+            rows(session, "CREATE TABLE own (n int)")
+            for statement in ("CREATE DATABASE my_shop", "CREATE USER other", "TABLE mysql.user"):
+                with nullcontext() if user == "sixfold" else pytest.raises(pymysql.Error, match="denied"):
+                    rows(session, statement)
         box.cluster.run("clusters", "create", "other", "--engine", "postgres")
         with pytest.raises(psycopg.OperationalError, match="password"):
             psycopg.connect(
