@@ -192,7 +192,12 @@ def format_rows() -> Rows:
         ("credentials for object stores", "`object-keys.json`", keyring, "_FORMAT"),
         ("TLS policy and revocations", "`tls/policy.json`", tls_directory, "POLICY_FORMAT"),
         ("encrypted file", "each file of an encrypted `s1/`", encrypted_disk, "ENCRYPTED_FORMAT"),
-        ("wrapped key", "`encryption.json`; `key` in a backup", master_key, "KEY_FORMAT"),
+        (
+            "wrapped key",
+            "`encryption.json`, `cluster-encryption.json`; `key` in a backup",
+            master_key,
+            "KEY_FORMAT",
+        ),
         ("stream", "network", stream_format, "STREAM_FORMAT"),
         ("messages of `proto/`", "network", socket_transport, "PROTOCOL"),
     ):

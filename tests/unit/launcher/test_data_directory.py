@@ -73,8 +73,8 @@ def test_command_lines(tmp_path: Path) -> None:
     spec = replace(SPEC, postgres="/opt/pg/bin", settings=("work_mem=8MB", "a.b=x y"))
     lines = {each.id: command_line(folder, spec, each)[1:] for each in spec.processes}
     assert lines["s3"] == (
-        f"-P -m storage_node --id s3 --dir {tmp_path}/s3 --listen 127.0.0.1:7013"
-        " --metrics 127.0.0.1:7033 --az az2"
+        f"-P -m storage_node --id s3 --dir {tmp_path}/s3 --cluster-key {tmp_path}/cluster-encryption.json"
+        " --listen 127.0.0.1:7013 --metrics 127.0.0.1:7033 --az az2"
     ).split(" ")
     assert lines["db1"][:-2] == (
         f"-P -m db_instance --id db1 --dir {tmp_path}/db1 --listen 127.0.0.11:7020 --metrics 127.0.0.11:7040"
@@ -84,8 +84,8 @@ def test_command_lines(tmp_path: Path) -> None:
     ).split(" ")
     assert lines["db1"][-2:] == ["--settings-from", f"{tmp_path}/cluster.json"]
     assert lines["control"] == (
-        f"-P -m control_plane --id control --dir {tmp_path}/control --listen 127.0.0.1:7010"
-        f" --metrics 127.0.0.1:7030 --local-cluster {tmp_path}"
+        f"-P -m control_plane --id control --dir {tmp_path}/control --cluster-key {tmp_path}/cluster-encryption.json"
+        f" --listen 127.0.0.1:7010 --metrics 127.0.0.1:7030 --local-cluster {tmp_path}"
     ).split(" ")
     assert command_line(folder, SPEC, SPEC.control)[0] == sys.executable
 

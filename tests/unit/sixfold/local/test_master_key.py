@@ -86,7 +86,7 @@ def test_a_change_keeps_the_clusters_key_and_can_be_repeated(tmp_path, folder, o
 
 def test_a_backup_keeps_the_newest_master_key(tmp_path, folder, old) -> None:
     objects, new = DirectoryObjectStore(tmp_path / "backup"), KeySource(str(tmp_path / "new.key"))
-    encryption = BackupEncryption(load_data_key(folder.encryption_file))
+    encryption = BackupEncryption(load_data_key(folder.encryption_file), {})
     asyncio.run(encryption.claim(objects, "identity", "main"))
     access = backup_access(objects.url, old)
     rotate_key(tmp_path / "new.key", old_key_file=tmp_path / "old.key", backup=objects.url)
@@ -98,10 +98,10 @@ def test_a_backup_keeps_the_newest_master_key(tmp_path, folder, old) -> None:
 
 async def test_another_cluster_does_not_replace_the_key_of_a_backup(tmp_path, folder, old) -> None:
     objects, other = DirectoryObjectStore(tmp_path / "backup"), DataDirectory(tmp_path / "other")
-    await BackupEncryption(key := load_data_key(folder.encryption_file)).claim(objects, "one", "main")
+    await BackupEncryption(key := load_data_key(folder.encryption_file), {}).claim(objects, "one", "main")
     use_master_key(other, old)
     with pytest.raises(InvalidRequest, match="another cluster"):
-        await BackupEncryption(load_data_key(other.encryption_file)).claim(objects, "two", "main")
+        await BackupEncryption(load_data_key(other.encryption_file), {}).claim(objects, "two", "main")
     assert await stored_key(objects) == key.wrapped()
 
 
