@@ -46,9 +46,18 @@ class _Metadata(Metadata):
     newest_epoch = 0
 
     async def change(self, rule, /, *args, **kwargs):
-        state = await super().change(rule, *args, **kwargs)
-        if rule is rules.grant_epoch:
-            self.newest_epoch = state.volume(args[0]).epoch
+        granted = []
+
+        def noting(old):
+            new = rule(old, *args, **kwargs)
+            epochs = (
+                (it.volume.epoch, old.records.get(id, it).volume.epoch) for id, it in new.records.items()
+            )
+            granted.extend(epoch for epoch, before in epochs if epoch > before)
+            return new
+
+        state = await super().change(noting)
+        self.newest_epoch = granted[-1] if granted else self.newest_epoch
         return state
 
 
