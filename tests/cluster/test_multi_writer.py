@@ -146,7 +146,12 @@ def test_a_backtrack_takes_all_members_back_and_forward(group):
     group.write("db1", "before")
     moment = str(datetime.now(UTC))
     group.write("db1", "after")
+    with group.fresh("db1") as session:
+        ((abandoned,),) = session.execute("SELECT @@gtid_executed").fetchall()
     back = re.search(r"backtrack '(.*)'", group.must("backtrack", moment))[1]
+    for id in MEMBERS:  # MySQL refuses a replica that lacks a purged GTID
+        with group.fresh(id) as session:
+            assert session.execute(f"SELECT gtid_subset(@@gtid_purged, '{abandoned}')").fetchall()[0][0] == 0
     group.write("db3", "another history")
     assert all(_notes(group.fresh(id)) & {"before", "after"} == {"before"} for id in MEMBERS)
     group.must("backtrack", back)

@@ -26,6 +26,7 @@ from db_instance.engines.mysql.replication.shipping import session_with
 from db_instance.engines.mysql.replication.table_comparison import TableComparison
 from db_instance.engines.mysql.server import Mysql
 from db_instance.engines.mysql.sessions import SqlError, root_session
+from db_instance.engines.mysql.startup.copies import refusing_replicas_of_old_group
 from runtime.clock import Clock
 from runtime.logs import get_logger
 from runtime.network.addresses import address_at
@@ -126,9 +127,11 @@ class MysqlMember(Mysql):
         self._server.run_in_background(self._prefetch())
         await self._server.start(self._settings, {"plugin_load": "group_replication.so", **fixed})
         await alone()
+        refusal = await refusing_replicas_of_old_group(self._data, self._assignment.identity)
+        self._refuses_replicas = bool(refusal)
         # Each member sets the password for itself, because the group rejects a member with a transaction of its own.
         await self._server.open(
-            [FORGET_SOURCE, "SET sql_log_bin = OFF", *self._password_statements(self._env)]
+            [FORGET_SOURCE, *refusal, "SET sql_log_bin = OFF", *self._password_statements(self._env)]
         )
 
     async def ready(self) -> None:
