@@ -14,6 +14,7 @@ from cluster.states import Step
 from control_plane.machines.operations import ClusterStartOptions
 from control_plane.state import rules
 from control_plane.state.clusters import cluster_specs, upgrades
+from control_plane.state.clusters.isolation import isolate_copy
 from control_plane.state.models.upgrades import Upgrade
 from control_plane.state.state import State
 from control_plane.state.volumes.ways_back import FencedLog, record_departure
@@ -49,7 +50,7 @@ async def _create_clone(context: UpgradeContext, state: State, upgrade: Upgrade)
     name = f"{upgrade.cluster[:_NAME_PREFIX_MAX]}-rehearsal-{state.highest_volume_id + 1}"
 
     def finish(state: State) -> State:
-        state = cluster_specs.set_ttl(state, name, _REHEARSAL_TTL_S, context.clock.now())
+        state = cluster_specs.set_ttl(isolate_copy(state, name), name, _REHEARSAL_TTL_S, context.clock.now())
         return upgrades.advance(state, upgrade, rehearsal=name)
 
     await context.clusters.create(upgrade.cluster, name, None, ClusterStartOptions(finish=finish))
