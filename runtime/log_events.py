@@ -235,6 +235,7 @@ MESSAGES: Final = {
     "volume.not_open_yet": "The writer could not open the volume, and will try again.",
     "volume.opened": "The writer opened the volume with a new epoch, and recovered the end of its log.",
     "volume.stays": "A volume from before a backtrack could not be deleted yet.",
+    "wal.full_pages": "The writer turned the default of `full_page_writes` on, because its WAL leaves the deployment.",
     "window.short": "The storage nodes keep less history than the retention window asks for.",
     "warnings.not_stored": "Warnings could not be added to the events in the metadata.",
     "writer.appointed": "The control plane assigned the writer role to an instance.",

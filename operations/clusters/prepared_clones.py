@@ -95,7 +95,9 @@ def _staging_clone(run: Run, source: str, time_us: int, script: str) -> Iterator
         run.advance(OperationStep.PREPARING)
         with activity("running the script"):
             in_client = partial(run.run_script, staging.name) if run.run_script else None
-            unchanged = prepare(_server(run, status, staging.name), script, in_client)
+            server = _server(run, status, staging.name)
+            with _erasing_old_values(server, is_worker=not in_client):
+                unchanged = prepare(server, script, in_client)
         if unchanged:
             change = "USE" if parse_engine_name(status.engine) is EngineName.MYSQL else r"\connect"
             remark(
@@ -114,13 +116,43 @@ def _server(run: Run, status: ClusterStatus, name: str) -> Server:
     return Server(engine, address, login_of(status.instances), client_bindir(data_dir, status))
 
 
+@contextmanager
+def _erasing_old_values(server: Server, *, is_worker: bool) -> Iterator[None]:
+    """Remove what the block has replaced from PostgreSQL's files. A copy of MySQL purges its own logs when it starts."""
+    if server.engine is not EngineName.POSTGRES:
+        yield
+        return
+    from operations.postgres import old_values, staging  # the driver is slow to import
+
+    with _inspecting(staging.ERROR, is_worker=is_worker):
+        before = old_values.changes(server)
+    yield
+    try:
+        old_values.erase(server, before)
+    except staging.ERROR as error:
+        raise CommandFailed(
+            f"cannot remove the old values after the script, so nothing was changed: {error}"
+        ) from error
+
+
+@contextmanager
+def _inspecting(errors: type[Exception], *, is_worker: bool) -> Iterator[None]:
+    """Report a failure before the script. The command may succeed where a worker cannot connect."""
+    try:
+        yield
+    except errors as error:
+        if is_worker:
+            raise Declined(f"the worker cannot inspect the clone ({error})") from error
+        raise CommandFailed(f"the script has failed to start, so nothing was changed: {error}") from error
+
+
 def prepare(server: Server, script: str, in_client: Callable[[str], bool] | None = None) -> list[str]:
     """Run the script, and return the databases in which it has changed no table.
 
     The engine is asked for those, because a script's text does not show what its procedures and included files do.
     """
     staging = import_module(module_name(f"operations.{server.engine}.staging"))
-    try:
+    with _inspecting(staging.ERROR, is_worker=not in_client):
         if count := staging.roll_back_prepared(server):
             notice(
                 f"the clone omits the source's prepared transactions ({count}), whose rows no script can see"
@@ -130,10 +162,6 @@ def prepare(server: Server, script: str, in_client: Callable[[str], bool] | None
         creates_it = database and (
             replaces_database(server.engine, text, database) or not staging.has_database(server, database)
         )
-    except staging.ERROR as error:
-        if not in_client:
-            raise Declined(f"the worker cannot inspect the clone ({error})") from error
-        raise CommandFailed(f"the script has failed to start, so nothing was changed: {error}") from error
     script = text if creates_it else script  # it then begins in the default database
     if not (in_client(with_commits(server.engine, script)) if in_client else run_as_sql(server, script)):
         raise CommandFailed("the script has failed, so nothing was changed")

@@ -35,7 +35,7 @@ _EXIT_S_MAX: Final = 10.0
 
 
 def has_database(server: Server, name: str) -> bool:
-    with _connect_to_any(server) as session:
+    with connect_to_any(server) as session:
         return bool(session.execute("SELECT FROM pg_database WHERE datname = %s::name", [name]).rowcount)
 
 
@@ -52,7 +52,7 @@ def roll_back_prepared(server: Server) -> int:
 def fingerprints(server: Server) -> dict[str, str]:
     """For each database that may have tables, return a value that changes when a statement changes one of them."""
     found = {}
-    for name, session in _databases(server):
+    for name, session in databases(server):
         if session is None:
             found[name] = f"{name} admits no connections"
             continue
@@ -67,18 +67,18 @@ def fingerprints(server: Server) -> dict[str, str]:
 
 def renew_statistics(server: Server) -> None:
     """Replace the planner's statistics, because `pg_stats` shows sampled values."""
-    for _, session in _databases(server):
+    for _, session in databases(server):
         if session is not None:
             session.execute(_FORGET)
             for (table,) in session.execute(_TABLES):
                 session.execute(f"ANALYZE {table}")
-    with _connect_to_any(server) as last:
+    with connect_to_any(server) as last:
         last.execute("CHECKPOINT")  # also makes the script's asynchronous commits durable
 
 
-def _databases(server: Server) -> Iterator[tuple[str, psycopg.Connection[Any] | None]]:
+def databases(server: Server) -> Iterator[tuple[str, psycopg.Connection[Any] | None]]:
     """Yield each database, with a session if it admits one."""
-    with _connect_to_any(server) as first:
+    with connect_to_any(server) as first:
         found = first.execute(_DATABASES).fetchall()
     for name, is_open in found:
         if is_open:
@@ -88,7 +88,7 @@ def _databases(server: Server) -> Iterator[tuple[str, psycopg.Connection[Any] | 
             yield name, None
 
 
-def _connect_to_any(server: Server) -> psycopg.Connection[Any]:
+def connect_to_any(server: Server) -> psycopg.Connection[Any]:
     """The script may have dropped or renamed the default database."""
     try:
         return connect(server)

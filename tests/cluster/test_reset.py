@@ -8,6 +8,8 @@ from datetime import UTC, datetime
 import pytest
 
 from cluster.engine import EngineName
+from db_instance.engines.mysql.binaries import find_binaries as mysql_binaries
+from db_instance.engines.postgres.binaries import find_binaries as postgres_binaries
 from operations.deployment.access import connect
 from proto.operations_pb2 import ScheduleRefreshRequest
 from sixfold.testing.drivers import DRIVERS, rows
@@ -101,6 +103,50 @@ def test_nobody_sees_the_data_before_the_script(cluster, tmp_path):
     assert _query(cluster, "masked") == ["masked"] * 3
     assert _names(cluster) == set()
     cluster.must("clusters", "delete", "masked")
+
+
+def _replicated_bytes(cluster, name, folder):
+    """Everything that a replication account can read: a base backup and all WAL files, or all binary logs."""
+    host, port = cluster.spec().endpoint_of(name).split(":")
+    folder.mkdir()
+    if cluster.engine is EngineName.POSTGRES:
+        program = postgres_binaries(None).program("pg_basebackup")
+        words = ["-h", host, "-p", port, "-U", "sixfold", "--checkpoint=fast", "--no-sync", "-D", folder]
+        logs = _query(
+            cluster, name, "SELECT pg_read_binary_file('pg_wal/' || name, 0, size, true) FROM pg_ls_waldir()"
+        )
+    else:
+        with cluster.writer_of(name)() as session:
+            first = session.execute("SHOW BINARY LOGS").fetchall()[0][0]
+        program = mysql_binaries(None).folder / "mysqlbinlog"
+        words = ["--no-defaults", "-R", "--raw", "-t", f"-h{host}", f"-P{port}", "-usixfold", first]
+        logs = _query(cluster, name, "SELECT argument FROM mysql.general_log")
+    subprocess.run([program, *words], check=True, cwd=folder)
+    return b"".join(
+        [*filter(None, logs), *(each.read_bytes() for each in folder.rglob("*") if each.is_file())]
+    )
+
+
+def test_the_logs_and_tables_of_a_masked_clone_have_no_original_value(cluster, tmp_path):
+    _set_emails(cluster, "original-a", "original-a", "original-b")
+    cluster.must(
+        "sql",
+        "CREATE TABLE cards (id int PRIMARY KEY, code text); INSERT INTO cards VALUES (1, 'original-c')",
+    )
+    if cluster.engine is EngineName.POSTGRES:  # leave values in the statistics, and in a recycled WAL file
+        load = "CREATE TABLE gone AS SELECT 'original-d' FROM generate_series(1, 200000); DROP TABLE gone"
+        cluster.must("sql", f"ANALYZE people; {load}; CHECKPOINT")
+    (script := tmp_path / "mask.sql").write_text(
+        "UPDATE people SET email = 'masked'; ALTER TABLE cards DROP code;"
+    )
+    cluster.must("clone", "masked", "--prepare", str(script))
+    try:
+        assert b"original-" in _replicated_bytes(cluster, "main", tmp_path / "main")
+        assert b"original-" not in _replicated_bytes(cluster, "masked", tmp_path / "masked")
+        assert _query(cluster, "masked") == ["masked"] * 3
+    finally:
+        cluster.must("clusters", "delete", "masked")
+        cluster.must("sql", "DROP TABLE cards")
 
 
 def test_only_administrators_reach_the_script_and_a_cancellation_leaves_nothing(cluster, tmp_path):

@@ -150,7 +150,7 @@ class Postmaster:
         if self.fault_queries and self.parameters.aurora_defaults.are_on:
             self.on_exit.callback(self.fault_queries.serve(folder, env.owner).cancel)
         if env.identity is not None:
-            self.run_in_background(env.identity.keep_written(folder.write, self._reload))
+            self.run_in_background(env.identity.keep_written(folder.write, self.reload))
 
     def _own_extensions(self) -> tuple[str, str] | None:
         """Return the installation's directory of extensions, if its place is known, and Sixfold's."""
@@ -165,7 +165,8 @@ class Postmaster:
         serving.add_done_callback(lambda _: os.close(listener))
         self.on_exit.callback(serving.cancel)
 
-    async def _reload(self) -> None:
+    async def reload(self) -> None:
+        """Make the server read its configuration again, once it has started."""
         while not self.ended.done() and await self.data.status() not in ("ready", "standby"):
             await self.clock.sleep(_ASK_AGAIN_S)
         if self._process is not None and not self.ended.done():

@@ -15,7 +15,7 @@ from db_instance.engines.engine import (
     UntilSoleWriter,
 )
 from db_instance.engines.postgres.configuration.admin import set_own_password
-from db_instance.engines.postgres.configuration.settings import WRITER, implied
+from db_instance.engines.postgres.configuration.settings import STAGING, WRITER, implied
 from db_instance.engines.postgres.files import copies
 from db_instance.engines.postgres.files.start import (
     StartPlan,
@@ -30,10 +30,12 @@ from db_instance.engines.postgres.monitoring.idleness import Idleness
 from db_instance.engines.postgres.monitoring.monitor import Monitor
 from db_instance.engines.postgres.postmaster import Postmaster
 from db_instance.engines.postgres.replication.database_copies import unsafe_copy
+from db_instance.engines.postgres.replication.full_page_writes import FullPageWrites
 from db_instance.engines.postgres.replication.shipping import DELETE_SLOTS_OF_USERS
 from db_instance.engines.postgres.sessions import RESTORE_LOGIN, NoLoginAccepted, has_rows
 from db_instance.engines.postgres.startup.creating import create_database
 from db_instance.engines.postgres.startup.recovery_check import RecoveryCheck
+from db_instance.engines.postgres.startup.recycled_wal import delete_recycled_wal
 from db_instance.engines.postgres.startup.replay_prefetch import prefetch_catalogs, prefetch_for_replay
 from db_instance.engines.postgres.startup.sequences import advance_sequences
 from db_instance.engines.postgres.startup.single_user import run_single_user
@@ -59,6 +61,8 @@ class Primary:
     def __init__(self, server: Postmaster, takeover: Takeover, monitor: Monitor) -> None:
         self.log_end = 0
         """See `DesiredParameters.log_end`."""
+        self.is_staging = False
+        self.full_page_writes: Final = FullPageWrites(server, monitor)
         self._server = server
         self._data = server.data
         self._clock = server.clock
@@ -104,6 +108,10 @@ class Primary:
         await self._recovery.find_last_record(await self._server.control(), histories_used)
         if is_new_copy:
             await self._takeover.leave_source(chosen)
+        if is_new_copy and self.is_staging:
+            await delete_recycled_wal(
+                self._data, int((await self._server.control())["Bytes per WAL segment"])
+            )
         if not histories_used:
             return
         await self._takeover.note_backtrack()
@@ -161,8 +169,15 @@ class Primary:
         last = await self._data.last_timeline(control)
         follows = {"recovery_target_timeline": str(last)} if self._begins_timeline else {}
         no_jobs = copies.WITHOUT_CRON if self._takeover.new_owner else {}
+        staging = STAGING if self.is_staging else {}
         await self._server.start(
-            {**WRITER, **implied(self._server.settings, await self._data.altered()), **follows, **no_jobs},
+            {
+                **WRITER,
+                **implied(self._server.settings, await self._data.altered()),
+                **follows,
+                **no_jobs,
+                **staging,
+            },
             as_primary=True,
             stops_subscriptions=self._takeover.stops_subscriptions,
         )
@@ -221,6 +236,7 @@ class Primary:
     async def activity(self) -> Activity:
         ask = self._monitor.of_writer
         activity = await (self._idleness.observe(ask) if self._idleness else ask())
+        await self.full_page_writes.update()
         limits = self._monitor.checkpoints
         self._recovery_time.note_checkpoint(activity.position - activity.redo_bytes)
         self._recovery_time.start_if_due(

@@ -10,10 +10,11 @@ from db_instance.engines.engine import buffer_mib
 from db_instance.engines.listening import proxy_host
 from db_instance.engines.local_directory import LocalDirectory
 from db_instance.engines.owner import Owner
-from db_instance.engines.paths import DATA, LOCAL
+from db_instance.engines.paths import DATA, LOCAL, VOLUME
 from db_instance.engines.postgres.configuration.access import HbaRules, tightened, usual_rules
 from db_instance.engines.postgres.configuration.settings import (
     DEFAULTS,
+    FULL_PAGES_FILE,
     HOLD_FILE,
     PARAMETERS_FILE,
     configuration,
@@ -64,7 +65,8 @@ class PostgresLocalDirectory(LocalDirectory):
         remote = not all(ip_address(address).is_loopback for address in addresses)
         defaults = configuration({**DEFAULTS, "shared_buffers": f"{buffer_mib(self.memory_bytes)}MB"})
         defaults += "".join(
-            configuration({"include_if_exists": name}) for name in (PARAMETERS_FILE, HOLD_FILE)
+            configuration({"include_if_exists": name})
+            for name in (f"{VOLUME}/{FULL_PAGES_FILE}", PARAMETERS_FILE, HOLD_FILE)
         )
         # The file on the volume contains what `initdb` has detected, such as the time zone.
         self.write("postgresql.conf", f"include = '{DATA}/postgresql.conf'\n{defaults}".encode())

@@ -2,7 +2,7 @@
 
 Their sources, from the lowest precedence to the highest:
 
-1. DEFAULTS, in this instance's postgresql.conf.
+1. DEFAULTS, in this instance's postgresql.conf, and then FULL_PAGES_FILE.
 2. The cluster's parameters, in PARAMETERS_FILE.
 3. ALTER SYSTEM, which is stored on the volume.
 4. --set, among the server's arguments (private_arguments.py). It refuses the settings of FIXED.
@@ -60,6 +60,19 @@ WITHOUT_SCHEDULERS: Final[Mapping[str, str]] = {
 }
 """The fixed settings of an isolated cluster, which stop the background workers that change tables on a schedule.
 A copy disables the jobs of pg_cron one by one (files/copies.py)."""
+
+STAGING: Final[Mapping[str, str]] = {
+    "archive_mode": "off",
+    "autovacuum": "off",
+    "track_counts": "on",
+    "wal_keep_size": "0",
+    "wal_recycle": "off",
+}
+"""The fixed settings of a staging clone. With them, the old values can be removed after its script
+(operations/postgres/old_values.py)."""
+
+FULL_PAGES_FILE: Final = "full-pages.conf"
+"""The file in VOLUME that turns the default of `full_page_writes` on (replication/full_page_writes.py)."""
 
 HOLD_FILE: Final = "hold.conf"
 """The file in LOCAL with the setting that makes commits wait for another region."""

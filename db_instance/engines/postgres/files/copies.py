@@ -18,6 +18,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from db_instance.engines.engine import DisabledLink
+from db_instance.engines.postgres.configuration.settings import FULL_PAGES_FILE
 
 DELETE_EMPTY_HISTORY: Final = "find pg_wal -name '*.history' -empty -delete"
 
@@ -34,7 +35,7 @@ _OF_SOURCE: Final = (
 """The name prefixes of the settings that a clone does not inherit."""
 
 LEAVE_SOURCE: Final = (
-    f"{DELETE_EMPTY_HISTORY} && {DELETE_SLOTS} && "
+    f"{DELETE_EMPTY_HISTORY} && {DELETE_SLOTS} && rm -f ../{FULL_PAGES_FILE} && "
     # Release 0.1.0 leaves the empty path behind if a clone fails.
     f"sed -i -E \"/^({'|'.join(_OF_SOURCE)}|dynamic_library_path = ''$)/Id\" postgresql.auto.conf"
 )
