@@ -17,13 +17,13 @@ import pymysql
 from psycopg.conninfo import make_conninfo
 
 from bench.databases import pgbench, sysbench
+from bench.databases.cluster_state import Cluster, until
 from bench.databases.mysql_side import Connection, SixfoldMySql, ask, connect, fetched_server
 from bench.databases.side import PROGRAMS
 from bench.databases.sixfold_side import REPOSITORY, SixfoldSide
 from bench.harness.commands import failure_line, run, start
 from bench.harness.errors import BenchFailed
 from bench.harness.script import data_folder, positive
-from bench.operations.failover import Cluster, until
 from bench.throughput.postgres import POSTGRES_PORT_STEP
 from bench.throughput.sustained import third_mib
 from cluster.engine import Login

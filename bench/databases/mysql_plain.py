@@ -12,13 +12,13 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Final
 
+from bench.databases.cluster_state import until
 from bench.databases.mysql_side import MySqlSide, first_answer, gtid_replication
 from bench.databases.peers import Peer
 from bench.databases.side import HOST
 from bench.harness.commands import run, start
 from bench.harness.lag import Replication
 from bench.harness.processes import ProcessClass
-from bench.operations.failover import until
 from runtime.network.addresses import host_and_port
 
 _SHARED: Final = (

@@ -10,13 +10,13 @@ from typing import Any, Final, Protocol
 
 import pymysql
 
+from bench.databases.cluster_state import Cluster
 from bench.databases.side import HOST
 from bench.databases.sixfold_side import ANSWER_S_MAX, POLL_EVERY_S, REPOSITORY, SixfoldSide
 from bench.harness.commands import run
 from bench.harness.errors import BenchFailed
 from bench.harness.lag import Replication
 from bench.harness.sample import ObservedDatabase
-from bench.operations.failover import Cluster
 from cluster.engine import Login
 from db_instance.engines import programs
 from runtime.network.addresses import host_and_port

@@ -14,6 +14,7 @@ import pymysql
 
 from bench.databases import killed_writer
 from bench.databases.busy import BusyDatabase, Clients, clients
+from bench.databases.cluster_state import Cluster, until
 from bench.databases.sixfold_side import ANSWER_S_MAX, POLL_EVERY_S
 from bench.databases.window import watch
 from bench.harness.errors import BenchFailed
@@ -22,7 +23,6 @@ from bench.harness.script import say
 from bench.harness.tables import TextTable
 from bench.harness.turns import stratified_delays
 from bench.operations.clone_phases import phases
-from bench.operations.failover import Cluster, until
 from launcher import pids
 
 COLUMNS: Final = (

@@ -14,13 +14,13 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from bench.databases.busy import Ask, BusyDatabase, Clients, busy_databases, clients
+from bench.databases.cluster_state import Cluster, until
 from bench.harness.errors import BenchFailed
 from bench.harness.rounds import spread
 from bench.harness.script import parser_of, positive, report, say
 from bench.harness.tables import TextTable
 from bench.harness.turns import order
 from bench.operations.busy_recovery import BusyRecovery
-from bench.operations.failover import Cluster, until
 from db_instance.engines.postgres.primary import SHARE_OF_TIMEOUT
 
 COLUMNS: Final = (

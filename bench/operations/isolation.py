@@ -17,13 +17,16 @@ from bench.harness.commands import run
 from bench.harness.processes import CpuMeter, ProcessClass, until_idle
 from bench.harness.script import parser_of, positive, report, say
 from bench.harness.tables import TextTable
-from bench.throughput.many_tables import CREATE
 from sixfold.testing import Cluster, Database
 from sixfold.testing.commands import Commands
 from sixfold.testing.database import Template
 from sixfold.testing.prepared import Preparation
 from sixfold.testing.suite import own_deployment
 
+_CREATE: Final = [
+    f"CREATE TABLE table_{n} (id int PRIMARY KEY, amount int); INSERT INTO table_{n} VALUES (1, 1)"
+    for n in range(200)
+]
 _ROWS_PER_MB: Final = 5800
 _FILL: Final = (
     "INSERT INTO filler SELECT n, md5(n::text) || repeat('x', 100) FROM generate_series(1, %s) AS n"
@@ -58,7 +61,7 @@ def _template_cost(cluster: Cluster, pids: Sequence[int], tests: int) -> str:
 def _measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> None:
     schema = settings.schema or folder / "schema.sql"
     if settings.schema is None:
-        schema.write_text(";\n".join(CREATE))
+        schema.write_text(";\n".join(_CREATE))
     with (
         own_deployment(Preparation(("--copies", settings.copies))) as suite,
         postgres_side(folder / "plain", settings.base_port, "128MB") as side,

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.databases import sysbench
+from bench.databases.cluster_state import Cluster, until
 from bench.databases.mysql_plain import PlainMySql, plain_mysql, settings_of
 from bench.databases.mysql_side import MySqlSide, SixfoldMySql, fetched_server, first_answer
 from bench.databases.peers import MYSQL_PEERS, Peer
@@ -37,7 +38,6 @@ from bench.harness.script import (
     say,
 )
 from bench.harness.turns import take_turns
-from bench.operations.failover import Cluster, until
 from bench.throughput import mysql_waits, sustained
 from bench.throughput.comparison import Comparison
 from runtime.network.addresses import host_and_port

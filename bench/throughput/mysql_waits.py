@@ -5,11 +5,11 @@ from datetime import datetime
 from typing import Final
 
 from bench.databases import killed_writer
+from bench.databases.cluster_state import Cluster, until
 from bench.databases.mysql_side import MySqlSide, SixfoldMySql, ask, connect, first_answer
 from bench.databases.sixfold_side import ANSWER_S_MAX
 from bench.harness.errors import BenchFailed
 from bench.harness.processes import until_idle
-from bench.operations.failover import Cluster, until
 from runtime.network.addresses import host_and_port
 
 POLL_EVERY_S: Final = 0.01

@@ -5,15 +5,12 @@ objects that remain then fill an object store, on which the real pruning and res
 """
 
 import asyncio
-import gc
 import sys
-import time
 from bisect import bisect_right, insort
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from functools import partial
-from importlib import import_module
 from itertools import pairwise
 from pathlib import Path
 from typing import Final
@@ -42,7 +39,6 @@ from control_plane.state.clock_history import ClockHistory
 from control_plane.state.models.core import Backup
 from control_plane.state.volumes.backups import BackupSchedule
 from tests.simulation.sim_clock import SimClock
-from tests.simulation.virtual_loop import run
 from volume.errors import ObjectExists, ObjectMissing
 from volume.limits import MIB
 from volume.timeline import EMPTY_TIMELINE
@@ -285,22 +281,3 @@ async def lines_of(work: Awaitable[object], store: StandInStore) -> Cost:
         return await cost_of(work, store, lambda: lines)
     finally:
         sys.settrace(before)
-
-
-def longest_step_s(days: float = 35, chunk_sizes: tuple[int, ...] = (BUSY, MODERATE, LIGHT)) -> float:
-    """Return the CPU time of the longest step in an hourly pruning, or in the planning of a restore."""
-
-    async def measure(chunk_bytes: int) -> float:
-        aged = AgedBackup(days, chunk_bytes)
-        await aged.fill()
-        await aged.upload_for_an_hour()
-        import_module("structlog")  # otherwise the first log event would
-        gc.collect()
-        gc.freeze()  # a real store's objects are not in the control plane's memory
-        try:
-            works = (aged.prune, aged.uploader.measure, aged.plan_longest_restore)
-            return max([(await cost_of(it(), aged.store, time.thread_time)).longest_step for it in works])
-        finally:
-            gc.unfreeze()
-
-    return max(run(measure(each), None) for each in chunk_sizes)

@@ -6,7 +6,6 @@ The layers have different ranges in the map, and share one small file.
 import asyncio
 import gc
 import sys
-import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -25,11 +24,6 @@ _DELTAS_PER_IMAGE: Final = 32
 _SCRUBBED_LAYERS: Final = 200
 
 Meter = Callable[[], float]
-
-
-def repair_step_times(layers: int) -> dict[str, float]:
-    """Return the CPU seconds of the longest step of each kind of work."""
-    return longest_steps(layers, time.thread_time)
 
 
 def repair_step_lines(layers: int) -> dict[str, float]:
