@@ -508,8 +508,15 @@ def test_the_page_has_every_note_of_a_result():
 
 
 def test_every_name_of_make_bench_is_recorded_as_that_name():
-    makefile = (REPOSITORY / "Makefile").read_text()
-    for name, module in re.findall(r"^bench\.(\S+) = (\S+)", makefile, re.MULTILINE):
+    def make(*words):
+        return subprocess.check_output(
+            ["make", "-s", "-o", ".venv/dev-ready", *words], cwd=REPOSITORY, text=True
+        )
+
+    names = re.findall(r"^NAME=(\S+)", make("help", "NAME=bench"), re.MULTILINE)
+    assert {"postgres", "all", "page", "cloud", "many-groups", "first-minute"} <= set(names)
+    for name in names:
+        module = make("-n", "bench", f"NAME={name}").split()[-1]
         assert find_spec(module), module
         assert command_of(module, []) == f"make bench NAME={name}".removesuffix(" NAME=postgres")
 
