@@ -8,20 +8,18 @@ No GTID may name two transactions.
 
 import argparse
 import random
-import shutil
-import tempfile
 import time
 from contextlib import nullcontext
 from itertools import pairwise
-from pathlib import Path
 from typing import Final
 
 from tests.cluster.restore_loop import TimedLedger, as_typed, under_load
-from tests.harness.dialects import Contents, add_engine_option, contents, differences
+from tests.harness.dialects import Contents, contents, differences
 from tests.harness.ledger import until_acknowledged
 from tests.harness.many_groups import add_many_groups_option, up
 from tests.harness.real_cluster import Cluster
 from tests.harness.small_cache import add_small_cache_option, small_caches
+from tests.harness.stress_rounds import run_rounds
 from volume.ids import MAIN_VOLUME
 
 _WIDE_ROWS: Final = 2_000
@@ -155,32 +153,18 @@ class Forks:
         self._positions |= {position} - {""}
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    add_engine_option(parser)
-    add_small_cache_option(parser)
-    add_many_groups_option(parser)
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seed", type=int, default=random.randrange(10**6))
-    given = parser.parse_args()
-    folder = Path(tempfile.mkdtemp(prefix="sixfold-forks-"))
-    print(f"seed {given.seed}; {folder} stays after a failure", flush=True)
-    cluster = Cluster(folder, engine=given.engine)
-    try:
-        up(cluster, "--readers", "1", many_groups=given.many_groups)
-        with small_caches(cluster) if given.small_cache else nullcontext():
-            forks = Forks(cluster, random.Random(given.seed))
-            for number in range(1, given.rounds + 1):
-                forks.run_round()
-                print(f"round {number}: {forks.compared} rows compared so far", flush=True)
-    finally:
-        cluster.down()
+def _run(cluster: Cluster, given: argparse.Namespace, rng: random.Random) -> None:
+    up(cluster, "--readers", "1", many_groups=given.many_groups)
+    with small_caches(cluster) if given.small_cache else nullcontext():
+        forks = Forks(cluster, rng)
+        for number in range(1, given.rounds + 1):
+            forks.run_round()
+            print(f"round {number}: {forks.compared} rows compared so far", flush=True)
     print(
         f"{5 * given.rounds} clones, {given.rounds} snapshots, {5 * given.rounds} backtracks: no row differs;"
         f" readers equal; {cluster.dialect.CHECKER} clean"
     )
-    shutil.rmtree(folder)
 
 
 if __name__ == "__main__":
-    main()
+    run_rounds(_run, __doc__, 5, add_small_cache_option, add_many_groups_option)

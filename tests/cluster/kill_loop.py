@@ -11,33 +11,30 @@ writer at a random time of its start.
 
 import argparse
 import random
-import shutil
 import sys
-import tempfile
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
-from pathlib import Path
 from typing import Final
 
 from cluster.engine import EngineName
 from launcher import pids
 from tests.harness import postgres_churn
-from tests.harness.dialects import DIALECTS, add_engine_option, add_version_option
+from tests.harness.dialects import DIALECTS
 from tests.harness.large_table import LargeTable
 from tests.harness.ledger import Ledger, Verdict, run_clients
 from tests.harness.many_groups import add_many_groups_option, up
 from tests.harness.real_cluster import Cluster
 from tests.harness.schema_builder import SchemaBuilder
 from tests.harness.small_cache import add_small_cache_option, small_caches
+from tests.harness.stress_rounds import DEADLINE_S, run_rounds
 from tests.harness.waiting import wait_until
 
 _CLIENTS: Final = 4
 _LOAD_S: Final = (0.3, 1.5)
 _START_S: Final = (0.0, 1.2)
 _ACKNOWLEDGED_MIN: Final = 20
-_DEADLINE_S: Final = 240.0
 _ROUNDS_WITHOUT_CHECK: Final = 10
 
 
@@ -80,7 +77,7 @@ def _epoch(cluster: Cluster) -> int:
 
 def _kill_successor(cluster: Cluster, epoch: int, rng: random.Random) -> None:
     """After several failures in a row, the control plane backs off, and the same instance may be the next writer."""
-    wait_until(lambda: _epoch(cluster) > epoch, "the next writer", _DEADLINE_S, 0.01)
+    wait_until(lambda: _epoch(cluster) > epoch, "the next writer", DEADLINE_S, 0.01)
     victims = _victims(cluster, "instance", rng)
     time.sleep(rng.uniform(*_START_S))
     cluster.kill_at_once(victims())
@@ -93,13 +90,7 @@ def start(cluster: Cluster) -> None:
     cluster.until(cluster.answers)
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.cluster.kill_loop", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=50)
-    add_engine_option(parser)
-    add_version_option(parser)
-    add_small_cache_option(parser)
-    add_many_groups_option(parser)
+def _add_options(parser: argparse.ArgumentParser) -> None:
     processes = [kind for dialect in DIALECTS.values() for kind in dialect.PROCESSES]
     parser.add_argument(
         "--kill",
@@ -108,8 +99,9 @@ def main() -> int:
         help="default: %(default)s",
     )
     parser.add_argument("--readers", type=int, help="default: none with PostgreSQL, one with MySQL")
-    parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
-    found = parser.parse_args()
+
+
+def _run(cluster: Cluster, found: argparse.Namespace, rng: random.Random) -> int:
     dialect = DIALECTS[found.engine]
     kinds = [kind for kind in ("all", "instance", *dialect.PROCESSES) if found.kill in (kind, "any")]
     readers = dialect.READERS if found.readers is None else found.readers
@@ -118,21 +110,18 @@ def main() -> int:
         kinds, readers = ["twice", "instance", "instance"], max(2, readers)
         options.append("--local-cache=4MiB")
     if not kinds:
-        parser.error(f"{found.engine.label} has no {found.kill}: choose the engine with --engine")
-    print(f"seed {found.seed}", flush=True)
-    folder = Path(tempfile.mkdtemp(prefix="sixfold-kill-loop-"))
-    cluster = Cluster(folder, _DEADLINE_S, found.engine, found.engine_version)
-    try:
-        options += ["--readers", str(readers), "--set", dialect.LEAST_MEMORY]
-        up(cluster, *options, many_groups=found.many_groups)
-        with small_caches(cluster) if found.small_cache else nullcontext():
-            status = _run_rounds(cluster, found.rounds, kinds, random.Random(found.seed))
-    finally:
-        cluster.down()
-        print(f"logs are in {folder}")
-    if status == 0:
-        shutil.rmtree(folder)
-    return status
+        sys.exit(f"{found.engine.label} has no {found.kill}: choose the engine with --engine")
+    up(
+        cluster,
+        *options,
+        "--readers",
+        str(readers),
+        "--set",
+        dialect.LEAST_MEMORY,
+        many_groups=found.many_groups,
+    )
+    with small_caches(cluster) if found.small_cache else nullcontext():
+        return _run_rounds(cluster, found.rounds, kinds, rng)
 
 
 def _run_rounds(cluster: Cluster, rounds: int, kinds: list[str], rng: random.Random) -> int:
@@ -150,8 +139,8 @@ def _run_rounds(cluster: Cluster, rounds: int, kinds: list[str], rng: random.Ran
         rewriting = pool.submit(large.until_cut_off, cluster.connect, random.Random(rng.random()))
         churning = churn and pool.submit(churn.until_cut_off, cluster.connect, random.Random(rng.random()))
         verdict = run_round(cluster, ledger, rng, kind)
-        building.result(_DEADLINE_S)
-        rewriting.result(_DEADLINE_S)
+        building.result(DEADLINE_S)
+        rewriting.result(DEADLINE_S)
         lost, half, ghosts = lost + len(verdict.lost), half + len(verdict.half), ghosts + len(verdict.ghosts)
         print(
             f"round {number}, {kind}: {verdict.rows} rows, lost={len(verdict.lost)} half={len(verdict.half)}"
@@ -164,7 +153,7 @@ def _run_rounds(cluster: Cluster, rounds: int, kinds: list[str], rng: random.Ran
             damaged += _count("builder", builder.wrong_tables(connection))
             damaged += _count("large table", large.wrong_rows(connection))
             if churn and churning:
-                churning.result(_DEADLINE_S)
+                churning.result(DEADLINE_S)
                 damaged += _count("churn", churn.wrong_rows(connection))
         unequal += _count("readers", cluster.unequal_readers())
         if cluster.dialect.CHECK_IS_QUICK or number % _ROUNDS_WITHOUT_CHECK == 0 or number == rounds:
@@ -175,7 +164,7 @@ def _run_rounds(cluster: Cluster, rounds: int, kinds: list[str], rng: random.Ran
         f" lost={lost} half={half} ghosts={ghosts} damaged={damaged} unequal={unequal}"
         f" rebases={logs.count('reader.rebased')} {time.monotonic() - started:.0f} s"
     )
-    return 1 if lost or half or ghosts or damaged or unequal else 0
+    return lost + half + ghosts + damaged + unequal
 
 
 def _count(checker: str, problems: list[str]) -> int:
@@ -186,4 +175,4 @@ def _count(checker: str, problems: list[str]) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    run_rounds(_run, __doc__, 50, add_small_cache_option, add_many_groups_option, _add_options)

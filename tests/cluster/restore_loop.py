@@ -7,18 +7,18 @@ either engine.
 import argparse
 import random
 import shutil
-import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from datetime import UTC, datetime
 from pathlib import Path
 
-from tests.harness.dialects import Connect, add_engine_option
+from tests.harness.dialects import Connect
 from tests.harness.ledger import Ledger, Load, read_transfers, until_acknowledged
 from tests.harness.many_groups import add_many_groups_option, add_nodes, up
 from tests.harness.real_cluster import Cluster
 from tests.harness.small_cache import add_small_cache_option, small_caches
+from tests.harness.stress_rounds import run_rounds
 
 
 class TimedLedger(Ledger):
@@ -129,8 +129,8 @@ def make_history(
     return periods
 
 
-def run(cluster: Cluster, folder: Path, given: argparse.Namespace) -> None:
-    rounds, times, rng = given.rounds, given.times, random.Random(given.seed)
+def _run(cluster: Cluster, given: argparse.Namespace, rng: random.Random) -> None:
+    rounds, times, folder = given.rounds, given.times, cluster.folder.path.parent
     up(cluster, *([] if given.many_groups else ["--segment-size", "32MiB"]), many_groups=given.many_groups)
     ledger = TimedLedger(cluster)
     ledger.set_up()
@@ -155,24 +155,9 @@ def run(cluster: Cluster, folder: Path, given: argparse.Namespace) -> None:
     )
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    add_engine_option(parser)
-    add_small_cache_option(parser)
-    add_many_groups_option(parser)
-    parser.add_argument("--rounds", type=int, default=20)
+def _add_times_option(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--times", type=int, default=12)
-    parser.add_argument("--seed", type=int, default=random.randrange(10**6))
-    given = parser.parse_args()
-    folder = Path(tempfile.mkdtemp(prefix="sixfold-restores-"))
-    print(f"seed {given.seed}; {folder} stays after a failure", flush=True)
-    cluster = Cluster(folder, engine=given.engine)
-    try:
-        run(cluster, folder, given)
-    finally:
-        cluster.down()
-    shutil.rmtree(folder)
 
 
 if __name__ == "__main__":
-    main()
+    run_rounds(_run, __doc__, 20, add_small_cache_option, add_many_groups_option, _add_times_option)

@@ -9,16 +9,13 @@ switch starts the next round from the old version.
 import argparse
 import os
 import random
-import shutil
 import signal
 import subprocess
 import sys
-import tempfile
 import time
 from collections import Counter
 from contextlib import suppress
 from itertools import product
-from pathlib import Path
 from typing import Final
 
 from cluster.engines.software import DEFAULT_SERIES, OFFERED, series_of
@@ -27,15 +24,14 @@ from launcher.data_directory import SUPERVISOR
 from operations.deployment.access import connect
 from proto.upgrades_pb2 import GetUpgradeRequest, StartUpgradeRequest, Upgrade
 from sixfold.display.upgrade_status import is_running
-from tests.harness.dialects import add_engine_option
 from tests.harness.engine_processes import engine_programs
 from tests.harness.ledger import Ledger, Load, until_acknowledged
 from tests.harness.real_cluster import Cluster
+from tests.harness.stress_rounds import DEADLINE_S, run_rounds
 from tests.harness.waiting import wait_until
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 
-_DEADLINE_S: Final = 240.0
 _REST_S: Final = 0.02
 _STEPS: Final = ("preparing", "rehearsing", "stopping", "upgrading", "starting")
 _VICTIMS: Final = ("command", "control", "writer", "engine", "reader", "storage", "all")
@@ -55,7 +51,7 @@ def _until_step(cluster: Cluster, step: str, since_s: float) -> None:
         found = _upgrade(cluster)
         return found.started_s > since_s and found.step not in _STEPS[: _STEPS.index(step)]
 
-    wait_until(has_reached, f"the step {step}", _DEADLINE_S, 0.01)
+    wait_until(has_reached, f"the step {step}", DEADLINE_S, 0.01)
 
 
 def _victims(
@@ -95,7 +91,7 @@ def _interrupted_upgrade(cluster: Cluster, version: str, step: str, kind: str, r
         cluster.must("up", "--detach")
     cluster.until(lambda: _upgrade(cluster).step in ("done", "failed"))
     if command:
-        command.wait(_DEADLINE_S)
+        command.wait(DEADLINE_S)
     return _upgrade(cluster)
 
 
@@ -145,42 +141,28 @@ def run_round(cluster: Cluster, step: str, kind: str, rng: random.Random) -> tup
     return upgrade, problems
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.cluster.upgrade_loop", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=30)
+def _add_first_option(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--first", type=int, default=1, help="the first round, to continue a run with its seed"
     )
-    parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
-    add_engine_option(parser)
-    found = parser.parse_args()
-    print(f"seed {found.seed}", flush=True)
-    rng, plan = random.Random(found.seed), list(product(_STEPS, _VICTIMS))
-    rng.shuffle(plan)
-    folder, outcomes = Path(tempfile.mkdtemp(prefix="sixfold-upgrade-loop-")), Counter[str]()
-    cluster = Cluster(folder, _DEADLINE_S, found.engine)
-    try:
-        cluster.up("--readers", "1")
-        for number in range(found.first, found.first + found.rounds):
-            began, (step, kind) = time.monotonic(), plan[(number - 1) % len(plan)]
-            upgrade, problems = run_round(cluster, step, kind, rng)
-            outcomes.update([upgrade.step, *["violations"] * len(problems)])
-            outcome = f"{upgrade.step} {upgrade.problem}".strip()
-            print(
-                f"round {number}, {kind} while {step}: {outcome}, {time.monotonic() - began:.1f} s",
-                flush=True,
-            )
-            print("".join(f"  {each}\n" for each in problems), end="")
-    finally:
-        cluster.down()
-        print(f"logs are in {folder}")
+
+
+def _run(cluster: Cluster, given: argparse.Namespace, rng: random.Random) -> int:
+    rng.shuffle(plan := list(product(_STEPS, _VICTIMS)))
+    outcomes = Counter[str]()
+    cluster.up("--readers", "1")
+    for number in range(given.first, given.first + given.rounds):
+        began, (step, kind) = time.monotonic(), plan[(number - 1) % len(plan)]
+        upgrade, problems = run_round(cluster, step, kind, rng)
+        outcomes.update([upgrade.step, *["violations"] * len(problems)])
+        outcome = f"{upgrade.step} {upgrade.problem}".strip()
+        print(f"round {number}, {kind} while {step}: {outcome}, {time.monotonic() - began:.1f} s", flush=True)
+        print("".join(f"  {each}\n" for each in problems), end="")
     print(
         f"upgraded={outcomes['done']} not upgraded={outcomes['failed']} violations={outcomes['violations']}"
     )
-    if not outcomes["violations"]:
-        shutil.rmtree(folder)
-    return 1 if outcomes["violations"] else 0
+    return outcomes["violations"]
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    run_rounds(_run, __doc__, 30, _add_first_option)
