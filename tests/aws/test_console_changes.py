@@ -1,5 +1,6 @@
 """The console finds a change and shows it, in Chromium."""
 
+import re
 import time
 
 import pytest
@@ -29,6 +30,7 @@ def test_a_deletion_is_found_and_shown(cluster, tmp_path):
         browser.type("#when-sql", "SELECT count(*), min(note) FROM lost", Keys.ENTER)
         browser.sees("#changes", f"7, {MARKUP}")
         browser.sees("#changes", f"4, {MARKUP}")
+        assert not re.search(r"[+-]\d\d:\d\d", browser.one("#changes table").text)  # the browser's time zone
         browser.screenshot("when")
         browser.press("Show what changed")
         browser.sees("#changes", "public.lost 0 0 3")

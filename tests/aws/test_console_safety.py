@@ -3,6 +3,8 @@
 import json
 import re
 import time
+from datetime import UTC, datetime, timedelta, timezone
+from functools import partial
 
 import pytest
 from selenium.webdriver import Keys
@@ -36,6 +38,14 @@ def enter(page, link):
     page.driver.get("about:blank")  # otherwise only the fragment of the URL would change
     page.driver.get(link)
     page.one("#link.good")
+
+
+def in_browser(time_s):
+    """The browser adds the date to the times of other days."""
+    shown, now = (
+        datetime.fromtimestamp(each, timezone(timedelta(hours=5.75))) for each in (time_s, time.time())
+    )
+    return f"{shown:%H:%M:%S}" if shown.date() == now.date() else f"{shown:%Y-%m-%d %H:%M:%S}"
 
 
 def typed(page):
@@ -180,6 +190,31 @@ def test_the_table_browser_reads_again(cluster, page):
     page.open_page("Tables")
     page.sees("#table-content", "fresh")
     page.screenshot("tables")
+
+
+def test_the_way_back_outlasts_the_session(cluster, page):
+    sql = partial(cluster.must, "sql", "--cluster", "rewound")
+    cluster.must("clone", "rewound")
+    sql("CREATE TABLE orders AS SELECT 1 AS id")
+    before = datetime.now(UTC)
+    sql("INSERT INTO orders VALUES (2)")
+    done = json.loads(cluster.must("backtrack", before.isoformat(), "--cluster", "rewound", "--json"))
+    assert count(cluster, "orders", "rewound") == 1
+
+    enter(page, link_of(cluster))
+    page.choose("rewound")
+    page.sees("#way-back", f"as of {in_browser(done['way_back']['time_s'])}")
+    page.sees("#failovers", f"backtrack to {in_browser(done['time_s'])}")
+    page.driver.execute_script("arguments[0].scrollIntoView()", page.one("#slider"))
+    page.screenshot("way-back")
+    page.press("Return to it")
+    assert not page.confirm()
+    cluster.until(
+        lambda: (
+            "n=2" in cluster.run("sql", "--cluster", "rewound", "SELECT 'n=' || count(*) FROM orders").stdout
+        )
+    )
+    cluster.must("clusters", "delete", "rewound")
 
 
 def test_a_time_in_the_future_enables_nothing(page):

@@ -17,7 +17,7 @@ export function toast(text, { bad = false, stays = bad } = {}) {
 }
 
 /** Open the dialog. `send` gets the form's values and returns the text of a toast. Its error stays in the dialog. */
-function ask({ title, text, fields = [], verb, destroys = false, stays = false }, send) {
+function ask({ title, text, fields = [], verb, destroys = false }, send) {
   const dialog = byId("dialog");
   const problem = h("p", { class: "notice bad", role: "alert" });
   const cancel = h("button", { type: "button", autofocus: !fields.length, onclick: () => dialog.close() }, "Cancel");
@@ -30,7 +30,7 @@ function ask({ title, text, fields = [], verb, destroys = false, stays = false }
     if (confirm.ariaDisabled) return;
     [confirm.ariaDisabled, confirm.textContent, cancel.textContent, problem.textContent] = ["true", "Working…", "Hide", ""];
     try {
-      toast(await send(Object.fromEntries(new FormData(form))), { stays });
+      toast(await send(Object.fromEntries(new FormData(form))));
       if (isShown()) dialog.close();
     } catch (error) {
       if (isShown()) problem.textContent = error.message;
@@ -108,9 +108,9 @@ export function remove(cluster) {
 export function backtrack(cluster, time_s) {
   const text = "Clients must reconnect. Later changes are kept for the retention window, so another backtrack can undo this one.";
   const title = `Backtrack ${cluster} to ${moment(time_s)}?`;
-  ask({ title, text, verb: "Backtrack", destroys: true, stays: true }, async () => {
-    const done = await act("backtrack", { cluster, time_s });
-    return `Backtracked ${cluster} to ${moment(time_s)}. A backtrack to ${moment(done.left_s)} undoes this.`;
+  ask({ title, text, verb: "Backtrack", destroys: true }, async () => {
+    await act("backtrack", { cluster, time_s });
+    return `Backtracked ${cluster} to ${moment(time_s)}. Point-in-time recovery shows the way back.`;
   });
 }
 

@@ -2,7 +2,7 @@
 
 import * as actions from "./actions.js";
 import { clearChanges, compare, findChange } from "./changes.js";
-import { byId } from "./dom.js";
+import { byId, h, show } from "./dom.js";
 import { look } from "./server.js";
 import { length, localTime, moment } from "./words.js";
 
@@ -22,6 +22,17 @@ export function drawPast(newest) {
     clearChanges();
   }
   draw();
+  drawWayBack(state.cluster.name, state.status);
+}
+
+function drawWayBack(cluster, { way_back, way_back_lost_s }) {
+  const what = "The state before the last backtrack, reset or upgrade";
+  show(byId("way-back"),
+    way_back && [
+      h("p", { class: "small" }, `${what}, as of ${moment(way_back.time_s)}, is kept until ${moment(way_back.expires_s)}.`),
+      h("button", { "data-needs": "operate", onclick: () => actions.backtrack(cluster, way_back.time_s) }, "Return to it"),
+    ],
+    way_back_lost_s > 0 && h("p", { class: "notice" }, `${what} was deleted at ${moment(way_back_lost_s)}, because a disk was nearly full.`));
 }
 
 function draw() {
