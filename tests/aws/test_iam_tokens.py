@@ -138,3 +138,9 @@ def test_main_accepts_tokens_without_a_restart(cluster, rds):
     with pytest.raises(psycopg.OperationalError):
         psycopg.connect(user="tom", **place)
     rds.modify_db_cluster(DBClusterIdentifier="main", EnableIAMDatabaseAuthentication=False)
+
+
+@pytest.mark.long
+def test_an_isolated_engine_still_checks_tokens(own, cluster):
+    cluster.must("clusters", "set", own.name, "--isolated")
+    assert _admits(own, user="jane", password=_token(own))

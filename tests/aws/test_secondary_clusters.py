@@ -74,6 +74,8 @@ def test_switchover_failover_and_failback_under_load(cluster, aws, rds, engine):
     made = rds.create_global_cluster(**named, Engine=engine, DatabaseName="shop")
     global_host = made["GlobalCluster"]["Endpoint"]
     one = Member(rds, name, engine, MasterUsername="keeper", MasterUserPassword=OLD_PASSWORD)
+    isolated = {"Key": "sixfold:isolated", "Value": "true"}  # regions replicate nevertheless
+    rds.add_tags_to_resource(ResourceName=one.arn, Tags=[isolated])
     one.add_instance()
     two = Member(aws("rds", region_name="eu-west-1"), name, engine, SourceRegion="us-west-2")
     one.sql("CREATE TABLE numbers (n int PRIMARY KEY)", password=OLD_PASSWORD)

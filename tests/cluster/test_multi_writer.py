@@ -158,6 +158,13 @@ def test_a_backtrack_takes_all_members_back_and_forward(group):
     assert all(_notes(group.fresh(id)) & {"after", "another history"} == {"after"} for id in MEMBERS)
 
 
+def test_isolated_members_form_their_group(group):
+    group.must("clusters", "set", "--isolated")
+    group.until_all_write()
+    group.write("db2", "isolated")
+    assert "isolated" in _notes(group.fresh("db3"))
+
+
 def test_a_member_whose_log_is_gone_begins_as_a_clone_and_the_backup_continues(group, tmp_path):
     group.must("backups", "enable", str(tmp_path / "backup"), "--wait")
     west = "--dir", str(tmp_path / "west"), "--base-port", str(free_ports(42))

@@ -67,8 +67,11 @@ def _damage(file: Path) -> None:
 def test_restored_clusters_and_their_clones_outlive_the_backup(empty: Cluster, backup: Path) -> None:
     restore(empty, backup)
     empty.must("clone", "copy")
-    restored = json.loads(empty.must("restore", "--from", str(backup), "monday", "old", "--json"))
-    assert (restored["cluster"], restored["disabled"]) == ("old", [])
+    restored = json.loads(
+        empty.must("restore", "--from", str(backup), "monday", "old", "--no-isolated", "--json")
+    )
+    assert (restored["cluster"], restored["disabled"], restored["isolated"]) == ("old", [], False)
+    assert json.loads(empty.must("clusters", "show", "--json"))["isolated"]
     assert "already the name" in empty.run("restore", "--from", str(backup), "copy").stderr
     empty.kill_everything()
     empty.up()
