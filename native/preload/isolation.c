@@ -14,8 +14,8 @@
 #include "preload/sockets.h"
 
 #define ISOLATION_SOCKET SOCKETS "isolation"
-#define REFUSAL                                                                                                        \
-    "Sixfold has refused an outgoing connection, because this cluster is isolated."                                    \
+#define REFUSAL                                                                     \
+    "Sixfold has refused an outgoing connection, because this cluster is isolated." \
     " To allow it: sixfold clusters set NAME --no-isolated\n"
 
 /* The C libraries declare these functions with different types, so ours get their names from the assembler. */
@@ -57,16 +57,16 @@ static int is_own_address(int own, const struct sockaddr *to, socklen_t size) {
 static int is_allowed(int own, const struct sockaddr *to, socklen_t size) {
     struct sockaddr_un path = {0};
     switch (to->sa_family) {
-    case AF_UNSPEC:
-    case AF_NETLINK:
-        return 1;
-    case AF_UNIX:
-        return size <= sizeof path && is_in_sockets(memcpy(&path, to, size));
-    case AF_INET:
-    case AF_INET6:
-        return is_own_address(own, to, size) || instance_allows(to, size);
-    default:
-        return 0;
+        case AF_UNSPEC:
+        case AF_NETLINK:
+            return 1;
+        case AF_UNIX:
+            return size <= sizeof path && is_in_sockets(memcpy(&path, to, size));
+        case AF_INET:
+        case AF_INET6:
+            return is_own_address(own, to, size) || instance_allows(to, size);
+        default:
+            return 0;
     }
 }
 
