@@ -20,6 +20,7 @@ _TABLE = (
     "CREATE TABLE t (id int AUTO_INCREMENT PRIMARY KEY, s varchar(40), d datetime)",
     "INSERT t VALUES (1, 'about this', '2021-01-03 01:00')",
 )
+_IN_TOKYO = "SET time_zone = '+09:00'"
 _SEARCH = "SELECT id FROM t WHERE MATCH (s) AGAINST ('about' IN BOOLEAN MODE)"
 
 
@@ -113,6 +114,20 @@ def test_status_names_the_generated_columns_that_may_differ_on_a_reader(mysql) -
     _write(mysql, "ALTER TABLE `é%s``` MODIFY third double", "DROP TABLE t")
     mysql.cluster.until(lambda: not named())
     assert "generated columns" not in mysql.cluster.must("status")
+
+
+def test_a_reader_restarts_only_for_a_generated_column_that_it_would_compute_differently(mysql) -> None:
+    sale = "INSERT sales (sold) VALUES ('2026-03-01 02:00:00')"
+    with _reader(mysql) as session:
+        _write(
+            mysql, *_TABLE, "CREATE TABLE sales (id serial, sold timestamp, day date AS (date(sold)) STORED)"
+        )
+        _write(mysql, *[sale] * 200, _IN_TOKYO, sale)
+        mysql.until_reader_is_current()
+        assert list(session.execute("TABLE sales").fetchall()) == mysql.ask("TABLE sales")
+    _write(mysql, _IN_TOKYO, "BEGIN", "DELETE FROM t", sale, "COMMIT")
+    assert mysql.ask_reader("TABLE sales") == mysql.ask("TABLE sales")
+    assert "generated column" in _status(mysql)["fell_behind"]
 
 
 def test_a_reader_never_numbers_rows_itself(mysql) -> None:

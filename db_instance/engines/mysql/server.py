@@ -361,7 +361,10 @@ class Mysql:
         statements = self._replication.first_statements
         if self._is_reader:
             await self._data.exhaust_binary_log_numbers()
-            *configure, start = statements
+            configure, start = (
+                statements[:-1],
+                self._replication.start_receiver,
+            )  # the gate starts the applier
             statements = [DISABLE_REDO_LOG, *configure, *RESTRICT_APPLIER, start, CLOSE_BINARY_LOG]
         else:
             statements = statements[:-1]  # `shipping` decides whether replication starts

@@ -1,7 +1,7 @@
 """The instance's own connections to MySQL servers."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Final
 
 from cluster.settings.mysql_sessions import OF_ROOT
@@ -58,6 +58,23 @@ class SqlSession:
 
     async def value(self, expression: str, *values: object) -> Any:
         return (await self.query(f"SELECT {expression} AS value", *values))[0]["value"]
+
+    async def stream(
+        self, setup: str, command: int, argument: bytes, silence_s: float
+    ) -> AsyncIterator[bytes]:
+        """Run a statement, send a command, and yield the packets of its endless response. Raises SqlError."""
+        try:
+            async with asyncio.timeout(silence_s):
+                await self.query(setup)
+                await self._connection._execute_command(command, argument)
+            while True:
+                async with asyncio.timeout(silence_s):
+                    packet = await self._connection._read_packet()
+                if packet.is_eof_packet():
+                    raise SqlError(0, "the server has ended the stream")
+                yield packet.get_all_data()
+        except (aiomysql.Error, OSError) as error:
+            raise SqlError(0, str(error) or "the server is silent") from error
 
     def close(self) -> None:
         if self._connection is not None:

@@ -4,6 +4,7 @@ from contextlib import closing
 from typing import Final
 
 from cluster.engines.mysql_names import quote_name
+from cluster.engines.table_name import TableName
 from db_instance.engines.engine import SessionDependentColumn
 from db_instance.engines.mysql.replication.generated_columns import session_dependent
 from db_instance.engines.mysql.replication.replay_check import RUNNING_SCHEMA_CHANGES
@@ -59,15 +60,23 @@ class GeneratedColumnWatch:
             self._changes, self._is_settled = changes, changes == self._changes
 
     async def _read(self) -> tuple[SessionDependentColumn, ...]:
-        found = []
-        for table in await query_client_text(self._session, _TABLES):
-            quoted = quote_name(*table.values())
-            try:
-                (row,) = await query_client_text(self._session, f"SHOW CREATE TABLE {quoted}")
-            except SqlError as error:
-                if error.number in _WAS_DROPPED:
-                    continue
-                raise
-            for name, settings in session_dependent(row.get("Create Table", "")).items():
-                found.append(SessionDependentColumn(table["db"], table["name"], name, tuple(settings)))
-        return tuple(found[:_COLUMNS_MAX])
+        return tuple(
+            SessionDependentColumn(*table, name, tuple(settings))
+            for table, _, found in await dependent_tables(self._session)
+            for name, settings in found.items()
+        )[:_COLUMNS_MAX]
+
+
+async def dependent_tables(session: SqlSession) -> list[tuple[TableName, str, dict[str, list[str]]]]:
+    """Return each table with such columns, its SHOW CREATE TABLE, and the settings of these columns."""
+    tables = []
+    for table in await query_client_text(session, _TABLES):
+        try:
+            (row,) = await query_client_text(session, f"SHOW CREATE TABLE {quote_name(*table.values())}")
+        except SqlError as error:
+            if error.number in _WAS_DROPPED:
+                continue
+            raise
+        if found := session_dependent(definition := row.get("Create Table", "")):
+            tables.append((TableName(*table.values()), definition, found))
+    return tables

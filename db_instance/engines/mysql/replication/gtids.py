@@ -24,7 +24,7 @@ def without(gtids: str, uuid: str) -> str:
 
 
 def count(gtids: str) -> int:
-    return sum(last - first + 1 for _, first, last in _ranges(gtids))
+    return sum(last - first + 1 for _, first, last in ranges(gtids))
 
 
 def is_within(gtids: str, others: str) -> bool:
@@ -32,14 +32,15 @@ def is_within(gtids: str, others: str) -> bool:
 
     MySQL merges adjacent ranges, so each range must lie within a single one.
     """
-    wider = _ranges(others)
+    wider = ranges(others)
     return all(
         any(source == other and low <= first and last <= high for other, low, high in wider)
-        for source, first, last in _ranges(gtids)
+        for source, first, last in ranges(gtids)
     )
 
 
-def _ranges(gtids: str) -> list[tuple[str, int, int]]:
+def ranges(gtids: str) -> list[tuple[str, int, int]]:
+    """Return the source, with its tag if it has one, and the first and last number of each range."""
     found = []
     for part in gtids.split(",") if gtids != NONE else ():
         if not _OF_SERVER.fullmatch(part):

@@ -64,6 +64,10 @@ class Replication:
     def first_statements(self) -> list[str]:
         return [FORGET_SOURCE, *self._start_statements(self.address)]
 
+    @property
+    def start_receiver(self) -> str:
+        return self._start_statements(self.address, "IO_THREAD")[-1]
+
     def _start_statements(self, address: str, threads: str = "") -> list[str]:
         """Return statements that make the server replicate from this address. The password is stored in no table."""
         host, port = host_and_port(address)
@@ -86,9 +90,7 @@ class Replication:
     async def set_password(self, password: str) -> None:
         """Reconnect with this password. Raises SqlError."""
         self.password = password
-        await self._session.query(
-            f"STOP REPLICA IO_THREAD; {self._start_statements(self.address, 'IO_THREAD')[-1]}"
-        )
+        await self._session.query(f"STOP REPLICA IO_THREAD; {self.start_receiver}")
 
     async def start_if_stopped(self) -> None:
         """Start the replication threads, unless both run. Raises SqlError."""

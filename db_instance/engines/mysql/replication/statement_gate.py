@@ -3,6 +3,7 @@
 The applier may change rows and accounts, and lacks all other privileges. So MySQL stops it before each schema change,
 whether or not the instance is watching. If replay reproduces the statement (statements.py), the applier runs that one
 transaction with all privileges. Otherwise it stays stopped, and the reader needs a new read snapshot.
+While tables have generated columns that depend on the session, it runs only what generated_value_check.py has checked.
 """
 
 import asyncio
@@ -15,6 +16,7 @@ from typing import Final, NamedTuple
 from cluster.engines.mysql_names import quote_name
 from cluster.engines.table_name import TableName
 from db_instance.engines.mysql.replication import gtids
+from db_instance.engines.mysql.replication.generated_value_check import GeneratedValueCheck, ValuesDiffer
 from db_instance.engines.mysql.replication.source_tables import SourceTables
 from db_instance.engines.mysql.replication.statements import (
     Hazard,
@@ -85,7 +87,7 @@ async def check_restriction(session: SqlSession) -> None:
 
 
 class StatementGate:
-    """Continues the applier after each statement that it may run. `session` is for this class alone."""
+    """Starts the applier, and continues it after each statement that it may run. `session` is for this class alone."""
 
     def __init__(self, session: SqlSession, to_source: Callable[[], SqlSession]) -> None:
         self.hazard: Hazard | None = None
@@ -94,6 +96,7 @@ class StatementGate:
         """Why else the applier has stopped permanently."""
         self._session = session
         self._source = SourceTables(session, to_source)
+        self._values = GeneratedValueCheck(session, to_source)
         self._controlling = asyncio.Lock()
         """Held by whoever stops or starts the applier."""
         self._delay_changes = 0
@@ -102,14 +105,29 @@ class StatementGate:
         """Return when the applier cannot continue."""
         with closing(self._session):
             try:
+                await self._values.read_catalog()
                 while not (self.hazard or self.error):
-                    changes = self._delay_changes
-                    status = await self._until_stopped()
-                    async with self._controlling:
-                        if changes == self._delay_changes:  # else `set_delay` may have stopped it
-                            await self._handle_stop(status)
+                    await self._apply(await self._values.next_gtid() if self._values.is_needed else "")
             except SqlError as error:
                 self.error = str(error)
+            except ValuesDiffer:
+                self.hazard = Hazard.GENERATED
+            finally:
+                await self._values.close()
+
+    async def _apply(self, last: str) -> None:
+        """Run the applier up to this GTID, or with an empty one up to the next schema change."""
+        until = f" UNTIL SQL_AFTER_GTIDS = '{last}'" if last else ""
+        while True:
+            async with self._controlling:
+                changes = self._delay_changes
+                await self._session.query(f"START REPLICA SQL_THREAD{until}")
+            status = await self._until_stopped()
+            async with self._controlling:
+                if last and gtids.is_within(last, gtids.text_of(status["Executed_Gtid_Set"])):
+                    return
+                if changes == self._delay_changes:  # else `set_delay` may have stopped it
+                    return await self._handle_stop(status)
 
     async def set_delay(self, session: SqlSession, delay_s: int) -> None:
         """Make the applier wait this long after each commit. One that has stopped at a statement stops there again.
@@ -120,9 +138,7 @@ class StatementGate:
             if not (self.hazard or self.error):
                 try:
                     await session.query(
-                        "STOP REPLICA SQL_THREAD; CHANGE REPLICATION SOURCE TO SOURCE_DELAY = %s;"
-                        " START REPLICA SQL_THREAD",
-                        delay_s,
+                        "STOP REPLICA SQL_THREAD; CHANGE REPLICATION SOURCE TO SOURCE_DELAY = %s", delay_s
                     )
                 finally:
                     self._delay_changes += 1
@@ -149,11 +165,12 @@ class StatementGate:
             of_workers = await query_client_text(self._session, _ERRORS_OF_WORKERS)
             self.error = of_workers[0]["error"] if of_workers else error
         else:
-            if any(map(may_store_expressions, (transaction.statement, *definitions.values()))):
+            if stores := any(map(may_store_expressions, (transaction.statement, *definitions.values()))):
                 await self._source.learn_new_tables()
+            if stores or self._values.is_needed:
+                await self._values.read_catalog()
             await self._session.query("; ".join(_RESTRICT))
             await check_restriction(self._session)
-            await self._session.query("START REPLICA SQL_THREAD")
 
     async def _until_stopped(self) -> Row:
         while True:

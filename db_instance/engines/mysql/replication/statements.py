@@ -30,6 +30,7 @@ class Hazard(Enum):
     ROW_NUMBERS = "numbers existing rows"
     FULL_TEXT = "may build a full-text index with its session's stopwords"
     EXPRESSION = "computes values that may depend on its session"
+    GENERATED = "stores a generated column that the reader may compute differently"
     EVENT = "defines an event, which replication disables"
     REWRITTEN = "the binary log may not record exactly"
     STORAGE_ENGINE = "uses a storage engine other than InnoDB"
