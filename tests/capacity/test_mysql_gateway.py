@@ -63,6 +63,7 @@ _STAYS = [
     "DO lock_it()",
     "LOCK TABLES place READ",
     "HANDLER place OPEN",
+    "SET rand_seed1 = 1, rand_seed2 = 2",
     "SET @text = 'SELECT 1'; PREPARE p FROM @text",
 ]
 

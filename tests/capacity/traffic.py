@@ -129,7 +129,8 @@ def _fetch(portal=b"", rows=0):
 
 
 POSTGRES_SCHEMA = """
-DROP SCHEMA public CASCADE; CREATE SCHEMA public;
+DROP SCHEMA public CASCADE; CREATE SCHEMA public; ALTER ROLE sixfold RESET ALL;
+ALTER ROLE sixfold SET lock_timeout = '99s'; ALTER ROLE sixfold SET shop.region = 'north';
 CREATE TABLE grows AS SELECT 1 AS a; CREATE TABLE goes AS SELECT 1 AS a; CREATE TABLE stays AS SELECT 1 AS a;
 CREATE TABLE shrinks AS SELECT 1 AS a, 2 AS b; CREATE TABLE copied (a int); CREATE SEQUENCE one; CREATE SEQUENCE two;
 CREATE TABLE accounts AS SELECT 10 AS debit, 999 AS credit; CREATE TABLE narrow (a numeric(5, 1), b int)
@@ -194,6 +195,12 @@ POSTGRES_CASES = {
         ],
         [_use() + SYNC, _use(b"s") + SYNC, "EXECUTE p"],
         "ALTER TABLE accounts DROP debit, ADD debit int DEFAULT 10",
+    ),
+    "the role gets other defaults": Case(
+        ["SELECT 1"],
+        ["SHOW lock_timeout", "SHOW shop.region", "SHOW bytea_output"],
+        "ALTER ROLE sixfold RESET lock_timeout; ALTER ROLE sixfold SET shop.region = 'south';"
+        " ALTER ROLE sixfold SET bytea_output = escape",
     ),
     "a column gets another scale": Case(
         ["PREPARE p AS SELECT a FROM narrow"], ["EXECUTE p"], "ALTER TABLE narrow ALTER a TYPE numeric(5, 2)"

@@ -72,6 +72,8 @@ class Backend:
         """Whether the server has lost that statement's diagnostics, apart from the counts that the gateway
         restored.
         """
+        self.has_seed = False
+        """Whether the session has seeded RAND(). The server does not reveal that state."""
         self.idle_ticks = 0
         self.is_busy = False
         self.disconnected_by: Target | None = None
@@ -207,6 +209,8 @@ class Backend:
         try:
             if not self.statements.can_move:
                 raise CannotMove("a prepared statement that is in use, or too long")
+            if self.has_seed:
+                raise CannotMove("a seed for random numbers")
             details = await state.inspect(server, self._transport)
             self.has_lost_diagnostics = True
             context, self._counts = await state.context_of(server)

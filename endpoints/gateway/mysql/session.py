@@ -197,6 +197,7 @@ class ClientSession:
         if is_whole and sql_patterns.REPEATABLE.match(text):  # a plain COMMIT needs no other pattern
             return backend.note_change(b"" if (await self._exchange(server, start)).failed else text)
         bare = sql_patterns.without_comments(text)
+        backend.has_seed |= b"rand_seed" in bare.lower()
         if is_whole and (kill := sql_patterns.KILL.match(bare)):
             start = self._kill(int(kill[2]), only_query=bool(kill[1])) or start
         elif is_whole and (marking := sql_patterns.TOKEN_ACCOUNT.match(bare)):

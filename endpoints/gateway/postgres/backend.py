@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from cluster.routing.endpoint import Target
 from endpoints.gateway.cluster_proxy import WRITER_TIMEOUT_S, NoWriter, PinState, VolumeReplaced
 from endpoints.gateway.connection import Connection, connect_to_engine
+from endpoints.gateway.postgres.defaults import Defaults, defaults_of, defaults_query, keeping_query
 from endpoints.gateway.postgres.login import (
     TOO_MANY,
     ClientLogin,
@@ -90,7 +91,8 @@ class Backend:
         self._last_state = SessionState()
         """The last captured state. Its sequences include those of earlier servers."""
         self._unnamed: Prepared | None = None
-        """The unnamed statement at the last capture."""
+        self._defaults = Defaults()
+        """Both are those of the last capture."""
 
     async def attach(self, who: str, *, is_first: bool) -> LoginResult | None:
         """Log in at the writer, and restore the captured state. Return None if the session must be passed
@@ -169,6 +171,10 @@ class Backend:
         assert state is not None
         if query := restore_query(state):
             await self._query_or_close(query)
+        if self._defaults.listed:
+            present = defaults_of(await self._query_or_close(defaults_query(self._defaults)))
+            if query := keeping_query(self._defaults, present):
+                await self._query_or_close(query)
         self.exchange.has_placeholders = False
         unnamed = [self._unnamed] if self._unnamed and self.exchange.unnamed else []
         await self._prepare([*state.statements, *unnamed])
@@ -260,6 +266,9 @@ class Backend:
 
     async def _state(self) -> SessionState:
         hints = self.exchange.hints
+        if (answer := await self._query(defaults_query(self._defaults))).error:
+            return SessionState(field(answer.error, b"M").decode(errors="replace"))
+        self._defaults = defaults_of(answer.value)
         captured = (each.encode() for each in self._last_state.settings if each.isascii())
         answer = await self._query(capture_query({*hints.names, *hints.guesses, *captured}))
         if answer.error:
