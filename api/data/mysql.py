@@ -119,7 +119,7 @@ class MysqlSession:
                 and any(map(read.is_ambiguous, values))
                 and await self._is_of_view(each)
             ):
-                columns[place] = each._replace(read=read._replace(is_stored=False))
+                columns[place] = each._replace(read=Bits(read.width, is_stored=False))
         return result
 
     async def _is_of_view(self, column: Column) -> bool:

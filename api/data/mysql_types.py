@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Callable
+from dataclasses import dataclass
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
@@ -28,7 +29,8 @@ def _boolean(data: bytes) -> bool | int:
     return bool(int(data)) if data in (b"0", b"1") else int(data)
 
 
-class Bits(NamedTuple):
+@dataclass(frozen=True)
+class Bits:
     """The parser of a BIT column.
 
     MySQL sends a stored value as bytes, but the result of COALESCE, GREATEST and a few others as digits, and

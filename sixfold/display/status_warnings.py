@@ -201,9 +201,10 @@ def _session_dependent_columns(status: pb.ClusterStatus) -> Iterator[Text]:
     if names and (len(status.instances) > 1 or len(status.regions.members) > 1):
         more = " and more" if len(names) > INDEXES_SHOWN_MAX else ""
         yield Text(
-            "Replicas compute generated columns without the writing session's settings, and may hold other values in"
-            f" {', '.join(names[:INDEXES_SHOWN_MAX])}{more}. Change these settings only as parameters of the cluster,"
-            " never in a session, or use ordinary columns that a trigger fills.",
+            "Replicas compute generated columns without the writing session's settings:"
+            f" {', '.join(names[:INDEXES_SHOWN_MAX])}{more}. If a value differs, a reader restarts, and another region"
+            " or writer keeps the wrong one. Change these settings only as parameters of the cluster, never in a"
+            " session, or use ordinary columns that a trigger fills.",
             style="yellow",
         )
 

@@ -109,6 +109,10 @@ async def test_a_time_zone_that_the_log_has_passes_and_does_not_reach_the_next_t
     ("table", "change"),
     [
         (f"{_TIMES}; CREATE TABLE u (n int)", f"{_IN_TOKYO}; BEGIN; INSERT u VALUES (1); {_NIGHT}; COMMIT"),
+        (
+            "CREATE TABLE u (n int); CREATE TABLE t (s text, at datetime AS (s) STORED)",
+            f"{_IN_TOKYO}; BEGIN; INSERT u VALUES (1); INSERT t (s) VALUES ('2026-03-01 02:00:00+01:00'); COMMIT",
+        ),
         (_THIRDS, "INSERT /*+ SET_VAR(div_precision_increment = 12) */ t (n) VALUES (1)"),
         (
             "CREATE TABLE u (d date, w int AS (extract(week FROM d)) STORED); RENAME TABLE u TO t",

@@ -5,6 +5,7 @@ prevents that (Rows_log_event::unpack_current_row). It lacks the session's div_p
 block_encryption_mode and default_week_format, and has its time_zone only if the transaction's first statement used it.
 """
 
+import re
 from collections.abc import Iterator, Mapping
 from itertools import pairwise
 from typing import Final, NamedTuple
@@ -25,6 +26,8 @@ _OF_FUNCTIONS: Final = {
     "AES_DECRYPT": "block_encryption_mode",
     "FROM_UNIXTIME": _TIME_ZONE,
 }
+_OF_TIMES: Final = re.compile("DATE|TIME|YEAR|QUARTER|MONTH|WEEK|DAY|HOUR|MINUTE|SECOND")
+_OF_TEXT: Final = re.compile("CHAR|TEXT|JSON")
 
 
 class _Column(NamedTuple):
@@ -51,6 +54,8 @@ def _of_element(element: Tokens, columns: dict[str, _Column]) -> Iterator[tuple[
     if expression := next((it.inner for before, it in pairwise(element) if before.key == "AS"), ()):
         name, type = element[0].text, element[1].key
         settings = frozenset(_of_value(type, expression, columns))
+        if _parses_time(type, expression, columns):
+            settings |= {_TIME_ZONE}
         columns[name.lower()] = _Column(type, settings)
         if " STORED " in keys(element):
             yield name, settings
@@ -65,6 +70,20 @@ def _of_element(element: Tokens, columns: dict[str, _Column]) -> Iterator[tuple[
 
 def _column(token: Token, columns: Mapping[str, _Column]) -> _Column:
     return columns.get(token.text.lower(), _Column()) if token.key == QUOTED else _Column()
+
+
+def _parses_time(type: str, expression: Tokens, columns: Mapping[str, _Column]) -> bool:
+    """Return True if it reads a time from text, which may have an offset that MySQL converts."""
+    tokens = list(_flattened(expression))
+    used = " ".join(_column(each, columns).type for each in tokens)
+    words = " ".join((type, *(each.key for each in tokens)))
+    return bool(_OF_TEXT.search(used) and _OF_TIMES.search(words) and not _OF_TIMES.search(used))
+
+
+def _flattened(tokens: Tokens) -> Iterator[Token]:
+    for each in tokens:
+        yield each
+        yield from _flattened(each.inner)
 
 
 def _of_value(type: str, expression: Tokens, columns: Mapping[str, _Column]) -> Iterator[str]:

@@ -6,7 +6,14 @@ from db_instance.engines.mysql.replication.generated_columns import session_depe
 
 
 def _found(*elements):
-    columns = ("`n` int", "`f` double", "`Ts` timestamp NULL", "`dt` datetime", "`d` int DEFAULT ((`n` / 2))")
+    columns = (
+        "`n` int",
+        "`doc` json",
+        "`f` double",
+        "`Ts` timestamp NULL",
+        "`dt` datetime",
+        "`d` int DEFAULT ((`n` / 2))",
+    )
     return session_dependent(f"CREATE TABLE `t` ({', '.join((*columns, *elements))}) ENGINE=InnoDB")
 
 
@@ -18,6 +25,7 @@ def _found(*elements):
         ("int", "extract(week from `dt`)", "default_week_format"),
         ("date", "cast(`ts` as date)", "time_zone"),
         ("datetime", "`Ts`", "time_zone"),
+        ("int", "hour(json_unquote(`doc`))", "time_zone"),
         ("timestamp", "`dt`", "time_zone"),
         ("datetime", "from_unixtime(`n`)", "time_zone"),
         ("double", "(`f` / 3)", None),
