@@ -183,6 +183,7 @@ MESSAGES: Final = {
     "replication.mismatch": "A MySQL schema change had another result here than on the primary region or the first member.",
     "replication.mismatch_repaired": "All tables equal those of the primary region or the first member again.",
     "replication.not_compared": "A MySQL table cannot be compared after a schema change. The comparison will be retried.",
+    "replication.values_not_checked": "A MySQL reader cannot read the log to check its generated columns. It will retry.",
     "request.failed": "A request to the API or the console failed with an internal error.",
     "restore.begun": "A restore from a backup began.",
     "restore.complete": "The restore is complete, and the cluster no longer reads from the backup.",
