@@ -18,6 +18,8 @@ _BASE_PORTS: Final = range(13_000, 20_000, 50)
 """These lie below the kernel's ephemeral ports. All ports of one deployment fit between two of them."""
 
 _PREFIX: Final = "sixfold-temporary-"
+_KEY_SUFFIX: Final = "-key"
+"""The master key of encrypted clusters is beside the data directory, in a directory with this suffix."""
 
 KEPT_FILE: Final = "kept"
 """This file has the seconds for which a deployment outlives its owner. Deleting the file ends them."""
@@ -27,10 +29,10 @@ if [ -e "$0/{KEPT_FILE}" ]; then
     exec 2>/dev/null; read -r left <"$0/{KEPT_FILE}"
     while [ -e "$0/{KEPT_FILE}" ] && [ $((left -= 1)) -ge 0 ]; do sleep 1; done
 fi
-"$@" down --dir "$0" && rm -rf -- "$0"
+"$@" down --dir "$0" && rm -rf -- "$0{_KEY_SUFFIX}" "$0"
 """
 """A shell script that waits for a line or EOF, then stops the deployment in the directory $0 and
-deletes it.
+deletes it, with the master key that an encrypted cluster has created.
 """
 
 
@@ -114,6 +116,8 @@ def _remove_abandoned() -> None:
     or a cancelled CI job.
     """
     for folder in Path(tempfile.gettempdir()).resolve().glob(f"{_PREFIX}*"):
+        if folder.name.endswith(_KEY_SUFFIX):  # it has no lock of its own
+            continue
         with suppress(OSError), _opened(folder) as lock:
             # An empty directory may be new, and not locked yet.
             if os.fstat(lock).st_uid == os.geteuid() and os.listdir(lock):
