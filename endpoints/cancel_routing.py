@@ -21,10 +21,10 @@ from endpoints.gateway.postgres.messages import ASKS_FOR_GSS, ASKS_FOR_TLS, CANC
 _CANCEL_SIZES: Final = range(16, 12 + 256 + 1)
 """A key has 4 bytes; since PostgreSQL 18 up to 256."""
 
-_ASKS_FOR_ENCRYPTION: Final = (OPENING.pack(8, ASKS_FOR_TLS), OPENING.pack(8, ASKS_FOR_GSS))
+ASKS_FOR_ENCRYPTION: Final = (OPENING.pack(8, ASKS_FOR_TLS), OPENING.pack(8, ASKS_FOR_GSS))
 """SSLRequest and GSSENCRequest. If the server declines, the client continues in plain text."""
 
-_TLS_HANDSHAKE: Final = b"\x16"
+TLS_HANDSHAKE: Final = b"\x16"
 
 SLOW_S: Final = 0.1
 """Shorter waits do not affect routing, so that logins and quick queries do not disturb load balancing."""
@@ -55,7 +55,7 @@ class StartupParser:
         """Return the bytes to forward. A cancel request, or a possible prefix of one, is withheld."""
         data, self._has_begun = self._held + data, True
         at = 0
-        while data.startswith(_ASKS_FOR_ENCRYPTION, at):
+        while data.startswith(ASKS_FOR_ENCRYPTION, at):
             at += OPENING.size
         self._held = data[at:]
         if len(self._held) < OPENING.size:
@@ -63,7 +63,7 @@ class StartupParser:
         size, code = OPENING.unpack_from(self._held)
         if code != CANCEL or size not in _CANCEL_SIZES:
             self.is_over, self._held = True, b""
-            self.hides_cancel_requests = data.startswith(_TLS_HANDSHAKE, at)
+            self.hides_cancel_requests = data.startswith(TLS_HANDSHAKE, at)
             return data
         if len(self._held) >= size:
             self.is_over, self.cancel_request = True, self._held[:size]

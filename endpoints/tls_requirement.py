@@ -3,16 +3,15 @@
 from typing import Final
 
 from cluster.engine import EngineName
+from endpoints.cancel_routing import ASKS_FOR_ENCRYPTION, TLS_HANDSHAKE
 from endpoints.gateway.mysql.handshake import TLS, TLS_REQUEST_BYTES
 from endpoints.gateway.mysql.packets import mysql_error
-from endpoints.gateway.postgres.messages import ASKS_FOR_GSS, ASKS_FOR_TLS, OPENING, fatal
-from runtime.tls.layer import FIRST_BYTE
+from endpoints.gateway.postgres.messages import OPENING, fatal
 
 _REASON: Final = "this proxy requires TLS: connect with TLS, or turn RequireTLS off"
 POSTGRES_REFUSAL: Final = fatal("28000", _REASON)
 MYSQL_REFUSAL: Final = mysql_error(3159, "HY000", _REASON)
 
-_ASKS_FOR_ENCRYPTION: Final = (OPENING.pack(8, ASKS_FOR_TLS), OPENING.pack(8, ASKS_FOR_GSS))
 _MYSQL_TLS_HEADER: Final = TLS_REQUEST_BYTES.to_bytes(3, "little") + b"\1"
 _MYSQL_FLAGS: Final = slice(4, 8)
 
@@ -37,9 +36,9 @@ class TlsRequirement:
 
     def _of_postgres(self, data: bytes) -> bytes:
         at = 0
-        while data.startswith(_ASKS_FOR_ENCRYPTION, at):
+        while data.startswith(ASKS_FOR_ENCRYPTION, at):
             at += OPENING.size
-        if at < len(data) and data[at] != FIRST_BYTE:
+        if at < len(data) and not data.startswith(TLS_HANDSHAKE, at):
             self.refusal = POSTGRES_REFUSAL
             return b""
         self.is_met = at < len(data)
