@@ -1,5 +1,6 @@
-"""Generates the chart, the throughput tables and the deviations of docs/reference/benchmarks.md from bench/results/.
+"""Generates the chart and the throughput tables of docs/reference/benchmarks.md from bench/results/.
 
+It also lists the deviations in bench/README.md.
 It replaces the text between `<!-- bench: NAME -->` and the next `<!-- end -->`. A row without a result is left out.
 """
 
@@ -17,6 +18,7 @@ from bench.harness.tables import TextTable, rows_of
 
 _DOCS: Final = Path(__file__).resolve().parents[1] / "docs"
 PAGE: Final = _DOCS / "reference/benchmarks.md"
+README: Final = Path(__file__).resolve().with_name("README.md")
 CHART: Final = _DOCS / "benchmarks.svg"
 
 Results = Mapping[str, str]
@@ -108,13 +110,13 @@ def with_section(page: str, name: str, text: str) -> str:
     table."""
     found = re.search(f"<!-- bench: {re.escape(name)} -->\n(.*?)<!-- end -->", page, re.DOTALL)
     if found is None:
-        raise BenchFailed(f"{PAGE.name} has no section {name!r}. Restore its markers.")
+        raise BenchFailed(f"The markers of the section {name!r} are missing. Restore them.")
     text = text or "None is recorded.\n"
     return f"{page[: found.start(1)]}\n{text}\n{page[found.end(1) :]}"
 
 
 def generated(results: Results) -> dict[Path, str]:
-    """Return the contents of the page and of the chart."""
+    """Return the contents of the page, the README and the chart."""
     (cloud, cloud_bars), (local, bars) = three_machines(results), one_machine(results)
     panels = (
         Panel(
@@ -129,10 +131,11 @@ def generated(results: Results) -> dict[Path, str]:
         ),
     )
     page = PAGE.read_text()
-    for name, text in (("cloud", cloud), ("one-machine", local), ("deviations", deviations(results))):
+    for name, text in (("cloud", cloud), ("one-machine", local)):
         page = with_section(page, name, text)
     return {
         PAGE: page,
+        README: with_section(README.read_text(), "deviations", deviations(results)),
         CHART: svg(
             "Sixfold's throughput, as a ratio to replicated PostgreSQL or MySQL (higher is better)", panels
         ),

@@ -496,7 +496,7 @@ def test_the_page_and_the_chart_show_the_recorded_results():
 
 
 def test_the_page_names_every_recorded_result():
-    patterns = re.findall(r"`([a-z][\w*-]*)`", page.PAGE.read_text().partition("## Deviations")[0])
+    patterns = re.findall(r"`([a-z][\w*-]*)`", page.PAGE.read_text())
     assert [name for name in read_results() if not any(fnmatch(name, each) for each in patterns)] == []
 
 
