@@ -1,4 +1,8 @@
-"""A TCP relay that listens at an endpoint and forwards bytes between each client and an instance."""
+"""A TCP relay that listens at an endpoint and forwards bytes between each client and an instance.
+
+Every machine relays, at the cost of one more network hop. A connection string that lists instances would be
+outdated when an instance moves, and most MySQL clients accept no such list.
+"""
 
 import asyncio
 import time

@@ -3,6 +3,9 @@
 A volume is divided into protection groups. A protection group has six segments, two in each of three availability
 zones. The numeric identifiers are plain integers at run time and distinct types to the type checker, so an LSN cannot
 be passed as a page number.
+
+Only instances know page numbers of more than 32 bits. Wider numbers in records, layers and backups would
+change every stored format, and make each record longer.
 """
 
 from dataclasses import dataclass

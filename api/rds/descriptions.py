@@ -1,5 +1,8 @@
 """The RDS descriptions of clusters and instances: defaults, overridden by the API record, overridden by
 observed state.
+
+The record keeps every request parameter for which the response has a field, so Terraform finds no drift.
+Statuses are computed, never stored.
 """
 
 import hashlib

@@ -3,6 +3,9 @@ with `read_inventory`.
 
 A `name` is a stored name (cluster/regional_names.py). An `identifier` is what a client has sent: an ARN, or a name
 in the request's region. A `kind` is the resource type of an ARN.
+
+A lookup never falls back to another region, because a retried deletion would then reach a resource of the
+same name.
 """
 
 from collections.abc import Collection, Iterable

@@ -2,6 +2,10 @@
 
 Methods and request fields are listed, so a new one is refused until it is added here. The handlers of changes repeat
 the checks under the cluster's lock, because a name may pass to another cluster while a request waits.
+
+The control plane gives no process a clone token's access key, which excludes the API, the console and IAM
+logins in one place. The instance sets a clone's password at each start, because the source's password would
+otherwise be valid again after a backtrack.
 """
 
 import math

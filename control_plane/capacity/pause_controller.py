@@ -1,6 +1,9 @@
 """Auto-pauses idle clusters, and resumes them (control_plane/clusters/capacity_rules.py).
 
 A pause is stored before any process stops, so control_plane/clusters/controller.py completes one that an earlier leader has started.
+
+No process of a paused cluster remains. A sleeping instance would answer slightly sooner, but cost 20 MiB for
+each clone.
 """
 
 import asyncio

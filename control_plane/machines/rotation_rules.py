@@ -1,6 +1,8 @@
 """Rules for the rotation of the CAs or of the generated passwords. Pure.
 
 A step is complete when every machine has confirmed it. All progress is in the metadata, so any leader continues it.
+
+Cross-signing the new CA would need fewer steps, but the old key would remain trusted.
 """
 
 import hashlib

@@ -1,4 +1,8 @@
-"""Accumulates each cluster's usage by month. Pure."""
+"""Accumulates each cluster's usage by month. Pure.
+
+An instance counts from its own start, and the meter stores its sums together with the counter values that
+they include. So the meter can save rarely, and a new control plane neither loses a count nor adds one twice.
+"""
 
 import math
 from collections import Counter

@@ -1,4 +1,8 @@
-"""Tracks the gateways of all machines in memory: their reports, and the client holds requested of them."""
+"""Tracks the gateways of all machines in memory: their reports, and the client holds requested of them.
+
+Before a planned stop of the writer, the gateways hold new statements and detach their sessions from it. Both
+sides release a hold after a timeout, and no data depends on it.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterator

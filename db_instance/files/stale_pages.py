@@ -2,6 +2,9 @@
 
 Storage nodes keep this content until the writer zeroes the pages (db_instance/management/space_reclamation.py). The highest
 pages come first: files take low pages, so new content may soon overwrite the old there.
+
+A volume keeps its protection groups when they become empty. Such a group is six small files, so removing it
+would save nothing, and every recovery would have to know that its log is not lost.
 """
 
 from collections.abc import Iterable

@@ -2,6 +2,9 @@
 
 A bad setting never keeps the engine from starting. The engine's own check filters out most of them. If a start
 fails anyway, the next one uses the settings of the last successful start, and the one after that uses none.
+
+The settings are kept on local disk. ALTER SYSTEM would store an invalid value on the volume, where it stops
+every instance.
 """
 
 import asyncio

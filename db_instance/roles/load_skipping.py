@@ -1,6 +1,10 @@
 """Decides when a reader without clients skips a bulk load of the writer, and when it returns. Pure.
 
 Replaying a load costs CPU and fills the reader's local overlay. A new read snapshot contains the load without either.
+
+The reader leaves the endpoints first, and stays in service if a client has connected by then. The reader
+endpoint never falls back to the writer, so a relay calls such a reader back when a client has no other
+instance.
 """
 
 from collections import deque

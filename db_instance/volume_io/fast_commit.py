@@ -6,6 +6,9 @@ to the windows before it, sends each protection group's frame to its chosen stor
 acknowledged. Only one commit is in flight at a time.
 
 A request that does not fit stops the run. The general path serves it, and completes a commit that is in flight.
+
+The confirmations of heartbeats do not end a run, and Python gets them afterwards. A lease counts from the
+sending of its heartbeat, so that delay cannot lengthen it.
 """
 
 from contextlib import suppress

@@ -1,4 +1,9 @@
-"""The process that runs one stored operation, and then exits. control_plane/operations/workers.py starts it."""
+"""The process that runs one stored operation, and then exits. control_plane/operations/workers.py starts it.
+
+A source's snapshot ends with the session that holds it, so a worker outlives its leader, and reports to
+whichever control plane leads. For the same reason, the list of finished tables is not stored: it is of no use
+to another worker.
+"""
 
 import json
 import os

@@ -2,6 +2,9 @@
 
 A new connection is always accepted. At the limit, the host with the most pending connections loses its oldest one. A
 flood therefore evicts only its own connections, and a client on another host has time for its handshake.
+
+Refusing new connections could lock out members, because a member and an attacker look the same before the
+handshake.
 """
 
 import asyncio

@@ -1,4 +1,8 @@
-"""Raises the CPU priority of processes for a while. That needs root, CAP_SYS_NICE or an RLIMIT_NICE."""
+"""Raises the CPU priority of processes for a while. That needs root, CAP_SYS_NICE or an RLIMIT_NICE.
+
+The writer and the storage nodes keep their normal priority while they serve, because a higher one lowers the
+throughput.
+"""
 
 import asyncio
 import os

@@ -3,6 +3,9 @@
 Instances read a segment's newest state, or an LSN that they have pinned. A layer that none of these reads searches is
 entirely cold. A bulk delta is searched for as long as it has no image, but its overwritten pages are cold: about half
 of a load is the engine's log, whose files are soon reused. Everything else is hot, so a scan never waits for zstd.
+
+Compressing live pages too would save a fifth of their space for random text, but add about 1.2 ms of CPU time
+to each MB of a scan.
 """
 
 from bisect import bisect_left

@@ -8,6 +8,9 @@
 
 Only cold chunks are compressed, and only if that makes them smaller. A reader gets the original's bytes, so the original's
 index and checksums apply unchanged.
+
+A backup gets the original, so that it does not store the layer again. A peer gets the compressed file, so
+that a replacement needs no more space than its source.
 """
 
 import struct

@@ -5,6 +5,9 @@ file, which turns it into a delta layer (format 5 in layers/layer_file.py). Bulk
 
 The index points to a record inside its frame if that is the page's only record. The records of all other pages, and
 records that are not in the file, are appended before the index.
+
+Only a bulk load gets such a file, because small commits to it miss the fast path, and their syncs need the
+file system's journal.
 """
 
 from collections.abc import Awaitable, Callable

@@ -3,6 +3,8 @@
 A segment wakes when it is added, when log arrives or becomes durable, and with every other change of its state. That puts
 it on the work list of each task, which drops it again when nothing is left to do. Work that becomes due without a change,
 such as the removal of expired history, is found by a sweep, which visits a fixed number of segments in each round.
+
+A timer for each kind of due work would keep history forever if one kind were overlooked.
 """
 
 from collections.abc import Callable, Mapping

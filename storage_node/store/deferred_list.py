@@ -1,6 +1,9 @@
 """A file deferred/<volume>-<n>, which lists the deferred segments (deferral.py) that one request has created.
 
 The list only shrinks, and the file is removed with its last entry. A segment's manifest overrides its entry.
+
+A list has two copies of its content. If both are damaged, the node starts without those segments, and the
+control plane replaces them.
 """
 
 import asyncio

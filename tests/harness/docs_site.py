@@ -16,7 +16,7 @@ from mkdocs.structure.pages import Page
 from mkdocs.utils import get_relative_url
 
 _ROOT: Final = Path(__file__).resolve().parents[2]
-_PUBLISHED: Final = ("*.md", "docs/**/*.*", "tests/stored/README.md")
+_PUBLISHED: Final = ("*.md", "docs/**/*.*", "bench/README.md", "tests/README.md", "tests/stored/README.md")
 _MERMAID: Final = Path(sys.prefix) / "mermaid.min.js"
 """The Makefile downloads it. Without it, the theme loads Mermaid from unpkg.com."""
 

@@ -91,4 +91,4 @@ def test_the_paths_in_the_architecture_exist() -> None:
 
 def test_every_test_folder_is_described() -> None:
     folders = {f"{_name(file.parent)}/" for file in ROOT.glob("tests/*/*.py")}
-    assert folders - set(inline_code(ROOT / "docs/internals/testing.md")) == set()
+    assert folders - set(inline_code(ROOT / "tests/README.md")) == set()

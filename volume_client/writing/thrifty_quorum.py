@@ -4,6 +4,9 @@ A commit first goes to all six nodes. The four that acknowledge it first receive
 others receive them every BATCH_S. The four are chosen again after a second, after an idle period, and when a
 commit is not durable in time. An isolated commit therefore reaches every node immediately, and a slow node is
 soon replaced among the four.
+
+A commit counts as late after a multiple of the mean latency. A fixed limit would be exceeded most often on a
+saturated machine, where the cost of sending to all nodes makes further commits late.
 """
 
 import asyncio

@@ -1,5 +1,9 @@
 """Lookups that a gateway cannot make with a client's own privileges: a session's state, and the validity of an IAM
-token."""
+token.
+
+Accounts with IAM authentication share a password that no person knows, and the instance exchanges a valid
+token for it. A server plugin would need a build for each MySQL version.
+"""
 
 import asyncio
 import json

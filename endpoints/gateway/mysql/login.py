@@ -2,6 +2,8 @@
 
 The gateway cannot verify a password. It obtains the password as a server with an empty cache would, and the
 server verifies it. native_login.py has the alternative for accounts with mysql_native_password.
+
+The gateway keeps the password for the session, because a proof of caching_sha2_password cannot be used twice.
 """
 
 import secrets

@@ -1,6 +1,9 @@
 """The queries that capture a session's state on one server and restore it on another. Pure.
 
 db_instance/engines/postgres/clients/session_state.py has the SQL functions.
+
+The gateway cannot infer the state from statements, because a function can change any setting. So only a
+session that has run nothing since the last capture survives a crash.
 """
 
 import json

@@ -4,6 +4,9 @@ polled again.
 The Python wrapper polls each instance ten times a second. If such a session is closed, the wrapper never opens
 another one to the same host. So a reader must announce its promotion before it restarts as the writer. The
 functions raise psycopg.Error.
+
+Two other kinds of session look like a searcher, and cause the same delay: one that is just logging in, and
+one from the last minute that has just committed.
 """
 
 from typing import Final

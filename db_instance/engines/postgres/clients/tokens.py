@@ -2,6 +2,9 @@
 
 This is an LDAP server on loopback that supports one request, the simple bind (RFC 4511, 4.2). It answers only the
 engine's user.
+
+The client thus logs in as an ordinary role. Verifying tokens in a gateway would need a second password for
+each role.
 """
 
 import asyncio

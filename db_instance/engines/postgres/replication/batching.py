@@ -3,6 +3,10 @@
 Batching begins under load, and continues while the writer keeps sending although WAL is held back. Otherwise the
 load is over or clients are waiting for the reader. WAL is then delivered at once until the next attempt, after a
 growing back-off.
+
+Holding WAL back needs the right to trace the engine, which a container has only with `--cap-add SYS_PTRACE`.
+Without it, the instance logs `reader.wal_not_batched`. A TCP relay in the instance would cost as much CPU as
+it saves, and delay every lone commit.
 """
 
 import asyncio

@@ -2,6 +2,8 @@
 
 PostgreSQL ends recovery without an error wherever its WAL seems to end. So the instance finds the last record
 itself before the start, and looks for it in the server's timeline history afterwards.
+
+Setting `recovery_target_lsn` instead would lose commits if the instance ever chose too early a record.
 """
 
 import asyncio

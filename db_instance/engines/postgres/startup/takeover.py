@@ -5,6 +5,9 @@
 
 Every step may be interrupted. Marker files on the volume say what remains to be done, and change only when it is
 done.
+
+The instance opens a session in each database to find these objects. A look at the catalog's files would not
+do, because an empty file does not prove an empty catalog after VACUUM FULL.
 """
 
 import asyncio

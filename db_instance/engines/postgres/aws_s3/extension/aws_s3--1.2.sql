@@ -1,4 +1,4 @@
--- Imports from S3 and exports to it. docs/internals/security.md explains the design.
+-- Imports from S3 and exports to it. ../__init__.py explains the design.
 --
 -- Everything that can run a user's code runs as the caller: queries, inserts, input and output functions, and all DDL.
 -- Anybody can call the functions with SECURITY DEFINER directly, so they trust no argument.
