@@ -2,7 +2,7 @@
 
 import re
 from dataclasses import asdict
-from typing import Final
+from typing import Any, Final
 
 from clients.as_json import json_object
 from clients.service import Service
@@ -34,7 +34,7 @@ async def meet(
     )
     reply = await REGIONS.ask(transport, region.control, request, pb.MeetReply, timeout_s)
     check_peer(f"the region {region.name}", reply.version or OLDEST_PEER)
-    facts = RegionFacts(reply.cluster, reply.lacks_backup)
+    facts = RegionFacts(reply.cluster, reply.lacks_backup, reply.authority)
     return topology_from(reply.topology), progress_from(reply.progress), facts
 
 
@@ -67,11 +67,13 @@ def topology_from(message: pb.GlobalTopology) -> GlobalTopology:
 
 def region_state_from(message: pb.RegionState) -> RegionState:
     topology = topology_from(message.topology) if message.HasField("topology") else None
-    return RegionState(message.own, topology, message.serial, message.pause, message.back_to_s)
+    authorities = tuple(sorted(message.authorities.items()))
+    return RegionState(message.own, topology, message.serial, message.pause, message.back_to_s, authorities)
 
 
 def region_state_message(region_state: RegionState) -> pb.RegionState | None:
-    return pb.RegionState(**asdict(region_state)) if region_state.topology else None
+    fields: dict[str, Any] = asdict(region_state) | {"authorities": dict(region_state.authorities)}
+    return pb.RegionState(**fields) if region_state.topology else None
 
 
 def progress_from(message: pb.Progress) -> Progress:

@@ -118,6 +118,12 @@ class RegionState:
     """While the primary has stopped writes for a switchover: the serial at which that began. Otherwise 0."""
     back_to_s: float = 0.0
     """If this region has commits that the primary lacks, they are later than this time."""
+    authorities: tuple[tuple[str, str], ...] = ()
+    """By region: the CA certificates of its engines, as PEM. A region on loopback has none."""
+
+    @property
+    def primary_authority(self) -> str:
+        return dict(self.authorities).get(self.topology.primary_term.primary, "") if self.topology else ""
 
     @property
     def follows(self) -> bool:
@@ -132,7 +138,8 @@ class RegionState:
         """The parts of the state whose change requires a restart of the region's writer engine."""
         topology = self.topology
         if topology and self.follows:
-            return topology.mark, topology.primary.sql, topology.user, topology.primary_term.is_undecided
+            source = topology.primary.sql, topology.user, self.primary_authority
+            return topology.mark, *source, topology.primary_term.is_undecided
         return topology.mark if topology and topology.primary_term.term > 1 else "", self.pause
 
     @property
@@ -147,10 +154,11 @@ NO_REGION_STATE: Final = RegionState()
 
 
 class RegionFacts(NamedTuple):
-    """What a region reports about itself besides its progress. RegionStatus in proto/regions.proto has the fields."""
+    """What a region reports about itself besides its progress. MeetReply in proto/regions.proto has the fields."""
 
     cluster: str = ""
     lacks_backup: bool = False
+    authority: str = ""
 
 
 class Progress(NamedTuple):

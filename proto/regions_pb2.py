@@ -24,43 +24,47 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13proto/regions.proto\x12\x0fsixfold.regions\"4\n\x06Region\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0b\n\x03sql\x18\x02 \x01(\t\x12\x0f\n\x07\x63ontrol\x18\x03 \x01(\t\"{\n\x0bPrimaryTerm\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\n\n\x02id\x18\x02 \x01(\t\x12\x0f\n\x07primary\x18\x03 \x01(\t\x12\x0f\n\x07since_s\x18\x04 \x01(\x01\x12\r\n\x05\x63ut_s\x18\x05 \x01(\x01\x12\r\n\x05\x62\x65gun\x18\x06 \x01(\x08\x12\x12\n\ndivergence\x18\x07 \x01(\t\"\xae\x01\n\x0eGlobalTopology\x12\n\n\x02id\x18\x01 \x01(\t\x12(\n\x07regions\x18\x02 \x03(\x0b\x32\x17.sixfold.regions.Region\x12\x33\n\rprimary_terms\x18\x03 \x03(\x0b\x32\x1c.sixfold.regions.PrimaryTerm\x12\x0c\n\x04user\x18\x04 \x01(\t\x12\x10\n\x08revision\x18\x05 \x01(\x04\x12\x11\n\tmax_lag_s\x18\x06 \x01(\x01\"\x7f\n\x0bRegionState\x12\x0b\n\x03own\x18\x01 \x01(\t\x12\x31\n\x08topology\x18\x02 \x01(\x0b\x32\x1f.sixfold.regions.GlobalTopology\x12\x0e\n\x06serial\x18\x03 \x01(\x04\x12\r\n\x05pause\x18\x04 \x01(\x04\x12\x11\n\tback_to_s\x18\x05 \x01(\x01\"\x8a\x02\n\x08Progress\x12\x0e\n\x06serves\x18\x01 \x01(\x08\x12\x10\n\x08position\x18\x02 \x01(\t\x12\x0f\n\x07problem\x18\x03 \x01(\t\x12\x12\n\ncomplete_s\x18\x04 \x01(\x01\x12\r\n\x05lag_s\x18\x05 \x01(\x01\x12\x11\n\tlag_bytes\x18\x06 \x01(\x04\x12\x10\n\x08\x64iverged\x18\x07 \x01(\x08\x12\x12\n\ndivergence\x18\x08 \x01(\t\x12\x15\n\rholds_commits\x18\t \x01(\x08\x12\x0e\n\x06paused\x18\n \x01(\x08\x12\x0f\n\x07reached\x18\x0b \x01(\x08\x12\x10\n\x08mismatch\x18\x0c \x01(\t\x12\x11\n\tunchecked\x18\r \x01(\t\x12\x12\n\nshuts_down\x18\x14 \x01(\x08\"q\n\x0bMeetRequest\x12\x31\n\x08topology\x18\x01 \x01(\x0b\x32\x1f.sixfold.regions.GlobalTopology\x12\x0e\n\x06region\x18\x02 \x01(\t\x12\x0e\n\x06\x61waits\x18\x03 \x01(\t\x12\x0f\n\x07version\x18\x04 \x01(\t\"\xa3\x01\n\tMeetReply\x12\x31\n\x08topology\x18\x01 \x01(\x0b\x32\x1f.sixfold.regions.GlobalTopology\x12+\n\x08progress\x18\x02 \x01(\x0b\x32\x19.sixfold.regions.Progress\x12\x14\n\x0clacks_backup\x18\x03 \x01(\x08\x12\x0f\n\x07\x63luster\x18\x04 \x01(\t\x12\x0f\n\x07version\x18\x05 \x01(\t\"q\n\x0bJoinRequest\x12\'\n\x06region\x18\x01 \x01(\x0b\x32\x17.sixfold.regions.Region\x12(\n\x07primary\x18\x02 \x01(\x0b\x32\x17.sixfold.regions.Region\x12\x0f\n\x07\x63luster\x18\x03 \x01(\t\"B\n\x11SwitchoverRequest\x12\n\n\x02to\x18\x01 \x01(\t\x12\x10\n\x08\x64\x61tabase\x18\x02 \x01(\t\x12\x0f\n\x07\x63luster\x18\x03 \x01(\t\"G\n\x0fLimitLagRequest\x12\x11\n\tmax_lag_s\x18\x01 \x01(\x01\x12\x10\n\x08\x64\x61tabase\x18\x02 \x01(\t\x12\x0f\n\x07\x63luster\x18\x03 \x01(\t\"0\n\x0ePromoteRequest\x12\r\n\x05\x66orce\x18\x01 \x01(\x08\x12\x0f\n\x07\x63luster\x18\x02 \x01(\t\"A\n\x0cLeaveRequest\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x10\n\x08\x64\x61tabase\x18\x02 \x01(\t\x12\x0f\n\x07\x63luster\x18\x03 \x01(\t\"!\n\x0e\x43\x61tchUpRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\"\xd5\x01\n\x0cGlobalStatus\x12\x0b\n\x03own\x18\x01 \x01(\t\x12\x0f\n\x07primary\x18\x02 \x01(\t\x12\x11\n\tmax_lag_s\x18\x03 \x01(\x01\x12.\n\x07members\x18\x04 \x03(\x0b\x32\x1d.sixfold.regions.RegionStatus\x12\x33\n\rprimary_terms\x18\x05 \x03(\x0b\x32\x1c.sixfold.regions.PrimaryTerm\x12\x0f\n\x07trouble\x18\x06 \x01(\t\x12\x0c\n\x04lost\x18\x07 \x03(\t\x12\x10\n\x08is_local\x18\x08 \x01(\x08\"\xfe\x01\n\x0cRegionStatus\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04role\x18\x02 \x01(\t\x12\x0b\n\x03sql\x18\x03 \x01(\t\x12\r\n\x05state\x18\x04 \x01(\t\x12\x12\n\x05lag_s\x18\x05 \x01(\x01H\x00\x88\x01\x01\x12\x16\n\tlag_bytes\x18\x06 \x01(\x04H\x01\x88\x01\x01\x12\x15\n\rholds_commits\x18\x07 \x01(\x08\x12\x0f\n\x07\x63ontrol\x18\x08 \x01(\t\x12\x14\n\x0clacks_backup\x18\t \x01(\x08\x12\x0f\n\x07\x63luster\x18\n \x01(\t\x12\x10\n\x08mismatch\x18\x0b \x01(\t\x12\x11\n\tunchecked\x18\x0c \x01(\tB\x08\n\x06_lag_sB\x0c\n\n_lag_bytes2\x85\x04\n\x07Regions\x12@\n\x04Meet\x12\x1c.sixfold.regions.MeetRequest\x1a\x1a.sixfold.regions.MeetReply\x12\x42\n\x04Join\x12\x1c.sixfold.regions.JoinRequest\x1a\x1c.sixfold.regions.RegionState\x12N\n\nSwitchover\x12\".sixfold.regions.SwitchoverRequest\x1a\x1c.sixfold.regions.RegionState\x12J\n\x08LimitLag\x12 .sixfold.regions.LimitLagRequest\x1a\x1c.sixfold.regions.RegionState\x12H\n\x07Promote\x12\x1f.sixfold.regions.PromoteRequest\x1a\x1c.sixfold.regions.RegionState\x12\x44\n\x05Leave\x12\x1d.sixfold.regions.LeaveRequest\x1a\x1c.sixfold.regions.RegionState\x12H\n\x07\x43\x61tchUp\x12\x1f.sixfold.regions.CatchUpRequest\x1a\x1c.sixfold.regions.RegionStateb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13proto/regions.proto\x12\x0fsixfold.regions\"4\n\x06Region\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0b\n\x03sql\x18\x02 \x01(\t\x12\x0f\n\x07\x63ontrol\x18\x03 \x01(\t\"{\n\x0bPrimaryTerm\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\n\n\x02id\x18\x02 \x01(\t\x12\x0f\n\x07primary\x18\x03 \x01(\t\x12\x0f\n\x07since_s\x18\x04 \x01(\x01\x12\r\n\x05\x63ut_s\x18\x05 \x01(\x01\x12\r\n\x05\x62\x65gun\x18\x06 \x01(\x08\x12\x12\n\ndivergence\x18\x07 \x01(\t\"\xae\x01\n\x0eGlobalTopology\x12\n\n\x02id\x18\x01 \x01(\t\x12(\n\x07regions\x18\x02 \x03(\x0b\x32\x17.sixfold.regions.Region\x12\x33\n\rprimary_terms\x18\x03 \x03(\x0b\x32\x1c.sixfold.regions.PrimaryTerm\x12\x0c\n\x04user\x18\x04 \x01(\t\x12\x10\n\x08revision\x18\x05 \x01(\x04\x12\x11\n\tmax_lag_s\x18\x06 \x01(\x01\"\xf7\x01\n\x0bRegionState\x12\x0b\n\x03own\x18\x01 \x01(\t\x12\x31\n\x08topology\x18\x02 \x01(\x0b\x32\x1f.sixfold.regions.GlobalTopology\x12\x0e\n\x06serial\x18\x03 \x01(\x04\x12\r\n\x05pause\x18\x04 \x01(\x04\x12\x11\n\tback_to_s\x18\x05 \x01(\x01\x12\x42\n\x0b\x61uthorities\x18\x06 \x03(\x0b\x32-.sixfold.regions.RegionState.AuthoritiesEntry\x1a\x32\n\x10\x41uthoritiesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x8a\x02\n\x08Progress\x12\x0e\n\x06serves\x18\x01 \x01(\x08\x12\x10\n\x08position\x18\x02 \x01(\t\x12\x0f\n\x07problem\x18\x03 \x01(\t\x12\x12\n\ncomplete_s\x18\x04 \x01(\x01\x12\r\n\x05lag_s\x18\x05 \x01(\x01\x12\x11\n\tlag_bytes\x18\x06 \x01(\x04\x12\x10\n\x08\x64iverged\x18\x07 \x01(\x08\x12\x12\n\ndivergence\x18\x08 \x01(\t\x12\x15\n\rholds_commits\x18\t \x01(\x08\x12\x0e\n\x06paused\x18\n \x01(\x08\x12\x0f\n\x07reached\x18\x0b \x01(\x08\x12\x10\n\x08mismatch\x18\x0c \x01(\t\x12\x11\n\tunchecked\x18\r \x01(\t\x12\x12\n\nshuts_down\x18\x14 \x01(\x08\"q\n\x0bMeetRequest\x12\x31\n\x08topology\x18\x01 \x01(\x0b\x32\x1f.sixfold.regions.GlobalTopology\x12\x0e\n\x06region\x18\x02 \x01(\t\x12\x0e\n\x06\x61waits\x18\x03 \x01(\t\x12\x0f\n\x07version\x18\x04 \x01(\t\"\xb6\x01\n\tMeetReply\x12\x31\n\x08topology\x18\x01 \x01(\x0b\x32\x1f.sixfold.regions.GlobalTopology\x12+\n\x08progress\x18\x02 \x01(\x0b\x32\x19.sixfold.regions.Progress\x12\x14\n\x0clacks_backup\x18\x03 \x01(\x08\x12\x0f\n\x07\x63luster\x18\x04 \x01(\t\x12\x0f\n\x07version\x18\x05 \x01(\t\x12\x11\n\tauthority\x18\x06 \x01(\t\"q\n\x0bJoinRequest\x12\'\n\x06region\x18\x01 \x01(\x0b\x32\x17.sixfold.regions.Region\x12(\n\x07primary\x18\x02 \x01(\x0b\x32\x17.sixfold.regions.Region\x12\x0f\n\x07\x63luster\x18\x03 \x01(\t\"B\n\x11SwitchoverRequest\x12\n\n\x02to\x18\x01 \x01(\t\x12\x10\n\x08\x64\x61tabase\x18\x02 \x01(\t\x12\x0f\n\x07\x63luster\x18\x03 \x01(\t\"G\n\x0fLimitLagRequest\x12\x11\n\tmax_lag_s\x18\x01 \x01(\x01\x12\x10\n\x08\x64\x61tabase\x18\x02 \x01(\t\x12\x0f\n\x07\x63luster\x18\x03 \x01(\t\"0\n\x0ePromoteRequest\x12\r\n\x05\x66orce\x18\x01 \x01(\x08\x12\x0f\n\x07\x63luster\x18\x02 \x01(\t\"A\n\x0cLeaveRequest\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x10\n\x08\x64\x61tabase\x18\x02 \x01(\t\x12\x0f\n\x07\x63luster\x18\x03 \x01(\t\"!\n\x0e\x43\x61tchUpRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\"\xd5\x01\n\x0cGlobalStatus\x12\x0b\n\x03own\x18\x01 \x01(\t\x12\x0f\n\x07primary\x18\x02 \x01(\t\x12\x11\n\tmax_lag_s\x18\x03 \x01(\x01\x12.\n\x07members\x18\x04 \x03(\x0b\x32\x1d.sixfold.regions.RegionStatus\x12\x33\n\rprimary_terms\x18\x05 \x03(\x0b\x32\x1c.sixfold.regions.PrimaryTerm\x12\x0f\n\x07trouble\x18\x06 \x01(\t\x12\x0c\n\x04lost\x18\x07 \x03(\t\x12\x10\n\x08is_local\x18\x08 \x01(\x08\"\xfe\x01\n\x0cRegionStatus\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04role\x18\x02 \x01(\t\x12\x0b\n\x03sql\x18\x03 \x01(\t\x12\r\n\x05state\x18\x04 \x01(\t\x12\x12\n\x05lag_s\x18\x05 \x01(\x01H\x00\x88\x01\x01\x12\x16\n\tlag_bytes\x18\x06 \x01(\x04H\x01\x88\x01\x01\x12\x15\n\rholds_commits\x18\x07 \x01(\x08\x12\x0f\n\x07\x63ontrol\x18\x08 \x01(\t\x12\x14\n\x0clacks_backup\x18\t \x01(\x08\x12\x0f\n\x07\x63luster\x18\n \x01(\t\x12\x10\n\x08mismatch\x18\x0b \x01(\t\x12\x11\n\tunchecked\x18\x0c \x01(\tB\x08\n\x06_lag_sB\x0c\n\n_lag_bytes2\x85\x04\n\x07Regions\x12@\n\x04Meet\x12\x1c.sixfold.regions.MeetRequest\x1a\x1a.sixfold.regions.MeetReply\x12\x42\n\x04Join\x12\x1c.sixfold.regions.JoinRequest\x1a\x1c.sixfold.regions.RegionState\x12N\n\nSwitchover\x12\".sixfold.regions.SwitchoverRequest\x1a\x1c.sixfold.regions.RegionState\x12J\n\x08LimitLag\x12 .sixfold.regions.LimitLagRequest\x1a\x1c.sixfold.regions.RegionState\x12H\n\x07Promote\x12\x1f.sixfold.regions.PromoteRequest\x1a\x1c.sixfold.regions.RegionState\x12\x44\n\x05Leave\x12\x1d.sixfold.regions.LeaveRequest\x1a\x1c.sixfold.regions.RegionState\x12H\n\x07\x43\x61tchUp\x12\x1f.sixfold.regions.CatchUpRequest\x1a\x1c.sixfold.regions.RegionStateb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.regions_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
+  _globals['_REGIONSTATE_AUTHORITIESENTRY']._loaded_options = None
+  _globals['_REGIONSTATE_AUTHORITIESENTRY']._serialized_options = b'8\001'
   _globals['_REGION']._serialized_start=40
   _globals['_REGION']._serialized_end=92
   _globals['_PRIMARYTERM']._serialized_start=94
   _globals['_PRIMARYTERM']._serialized_end=217
   _globals['_GLOBALTOPOLOGY']._serialized_start=220
   _globals['_GLOBALTOPOLOGY']._serialized_end=394
-  _globals['_REGIONSTATE']._serialized_start=396
-  _globals['_REGIONSTATE']._serialized_end=523
-  _globals['_PROGRESS']._serialized_start=526
-  _globals['_PROGRESS']._serialized_end=792
-  _globals['_MEETREQUEST']._serialized_start=794
-  _globals['_MEETREQUEST']._serialized_end=907
-  _globals['_MEETREPLY']._serialized_start=910
-  _globals['_MEETREPLY']._serialized_end=1073
-  _globals['_JOINREQUEST']._serialized_start=1075
-  _globals['_JOINREQUEST']._serialized_end=1188
-  _globals['_SWITCHOVERREQUEST']._serialized_start=1190
-  _globals['_SWITCHOVERREQUEST']._serialized_end=1256
-  _globals['_LIMITLAGREQUEST']._serialized_start=1258
-  _globals['_LIMITLAGREQUEST']._serialized_end=1329
-  _globals['_PROMOTEREQUEST']._serialized_start=1331
-  _globals['_PROMOTEREQUEST']._serialized_end=1379
-  _globals['_LEAVEREQUEST']._serialized_start=1381
-  _globals['_LEAVEREQUEST']._serialized_end=1446
-  _globals['_CATCHUPREQUEST']._serialized_start=1448
-  _globals['_CATCHUPREQUEST']._serialized_end=1481
-  _globals['_GLOBALSTATUS']._serialized_start=1484
-  _globals['_GLOBALSTATUS']._serialized_end=1697
-  _globals['_REGIONSTATUS']._serialized_start=1700
-  _globals['_REGIONSTATUS']._serialized_end=1954
-  _globals['_REGIONS']._serialized_start=1957
-  _globals['_REGIONS']._serialized_end=2474
+  _globals['_REGIONSTATE']._serialized_start=397
+  _globals['_REGIONSTATE']._serialized_end=644
+  _globals['_REGIONSTATE_AUTHORITIESENTRY']._serialized_start=594
+  _globals['_REGIONSTATE_AUTHORITIESENTRY']._serialized_end=644
+  _globals['_PROGRESS']._serialized_start=647
+  _globals['_PROGRESS']._serialized_end=913
+  _globals['_MEETREQUEST']._serialized_start=915
+  _globals['_MEETREQUEST']._serialized_end=1028
+  _globals['_MEETREPLY']._serialized_start=1031
+  _globals['_MEETREPLY']._serialized_end=1213
+  _globals['_JOINREQUEST']._serialized_start=1215
+  _globals['_JOINREQUEST']._serialized_end=1328
+  _globals['_SWITCHOVERREQUEST']._serialized_start=1330
+  _globals['_SWITCHOVERREQUEST']._serialized_end=1396
+  _globals['_LIMITLAGREQUEST']._serialized_start=1398
+  _globals['_LIMITLAGREQUEST']._serialized_end=1469
+  _globals['_PROMOTEREQUEST']._serialized_start=1471
+  _globals['_PROMOTEREQUEST']._serialized_end=1519
+  _globals['_LEAVEREQUEST']._serialized_start=1521
+  _globals['_LEAVEREQUEST']._serialized_end=1586
+  _globals['_CATCHUPREQUEST']._serialized_start=1588
+  _globals['_CATCHUPREQUEST']._serialized_end=1621
+  _globals['_GLOBALSTATUS']._serialized_start=1624
+  _globals['_GLOBALSTATUS']._serialized_end=1837
+  _globals['_REGIONSTATUS']._serialized_start=1840
+  _globals['_REGIONSTATUS']._serialized_end=2094
+  _globals['_REGIONS']._serialized_start=2097
+  _globals['_REGIONS']._serialized_end=2614
 # @@protoc_insertion_point(module_scope)

@@ -38,11 +38,17 @@ class Admin:
     verifier: str = field(repr=False)
     """The password's verifier (passwords.py). The writer sets the password only when this changes, so one that was
     set with SQL stays until then."""
+    keeps_password: bool = False
+    """True if the cluster has been a secondary region since it got `verifier`, so its data may have a newer password."""
 
     @property
     def mark(self) -> str:
         """A fingerprint that the engine stores with its accounts, to record which parameters they were created from."""
         return f"{_digest(f'{self.user} {self.database}')} {_digest(self.verifier)}"
+
+    def is_applied(self, mark: str) -> bool:
+        """Return True if an engine with this mark needs no change of the account."""
+        return mark.startswith(self.mark) or (self.keeps_password and self.was_created(mark))
 
     def was_created(self, mark: str) -> bool:
         """Return True if an engine with this mark has the account and the database, perhaps with another password."""

@@ -16,7 +16,7 @@ from control_plane.state import rules
 from control_plane.state.clusters import aurora, cluster_specs
 from control_plane.state.clusters.imports import set_import
 from control_plane.state.clusters.isolation import set_isolated
-from control_plane.state.clusters.local_regions import share_admin
+from control_plane.state.clusters.local_regions import local_members, share_admin
 from control_plane.state.clusters.s3_access import set_s3_access
 from control_plane.state.clusters.software import request_software
 from control_plane.state.state import State
@@ -29,6 +29,11 @@ def change_settings(state: State, request: pb.ChangeClusterRequest, now_s: float
     """Apply the settings that the request has, and keep the others. Raises InvalidRequest or RecordChanged."""
     name = request.name
     state = without_outlived_ttl(state, name, now_s)
+    has_own_admin = state.spec(name).options.admin and not local_members(state, name)
+    if request.HasField("password") and has_own_admin and state.region_state(name).follows:
+        raise InvalidRequest(
+            f"{name} is a secondary region, and has the passwords of its primary: change the password there"
+        )
     options = _changed_parameters(state.engine_of(name), state.spec(name).options, request)
     state = cluster_specs.set_parameters(state, name, options)
     state = share_admin(aurora.note_password(state, name, request.password), name)

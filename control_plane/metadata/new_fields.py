@@ -5,10 +5,14 @@ They are not stored while they have their defaults. A rule that sets one checks 
 
 from typing import Final
 
+from cluster.regions import RegionState
+from cluster.settings.parameters import Admin
 from control_plane.state.models.core import ClusterSpec, PlacedVolume
 from control_plane.state.state import VolumeRecord
 
 SINCE_FORMAT_15: Final[list[tuple[type, str]]] = [
+    (Admin, "keeps_password"),
+    (RegionState, "authorities"),
     (ClusterSpec, "is_isolated"),
     (PlacedVolume, "encrypted"),
     (VolumeRecord, "last_lsn"),

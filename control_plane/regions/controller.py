@@ -23,8 +23,14 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state.clusters import regions as rules
 from control_plane.state.clusters.local_regions import is_headless, local_members
+from control_plane.state.clusters.region_credentials import (
+    engine_authority,
+    keep_master_password,
+    with_authority,
+)
 from control_plane.state.event_log import with_warning
 from control_plane.state.models.core import Instance
+from control_plane.state.state import State
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, Signal, run_loop
@@ -131,9 +137,15 @@ class RegionController:
         return await uninterrupted(self._change(rule))
 
     async def _change(self, rule: Callable[[RegionState], RegionState]) -> RegionState:
-        state = await self._metadata.change(
-            lambda state: rules.with_region_state(state, self.cluster, rule(state.region_state(self.cluster)))
-        )
+        def changed(state: State) -> State:
+            before, is_local = state.region_state(self.cluster), local_members(state, self.cluster)
+            state = rules.with_region_state(state, self.cluster, after := rule(before))
+            takes_over = (
+                before.follows and not after.follows and not is_local
+            )  # local members share their admin
+            return keep_master_password(state, self.cluster) if takes_over else state
+
+        state = await self._metadata.change(changed)
         old, new = self.region_state, state.region_state(self.cluster)
         if new != old and (topology := new.topology):
             self.region_state, self._changed_s = new, self._clock.monotonic()
@@ -156,7 +168,7 @@ class RegionController:
             received, progress, self.facts[region.name] = await self._exchange(
                 region, self.region_state.topology, awaits
             )
-            await self.change(lambda own: rules.merge_topology(own, received))
+            await self.change(lambda own: self._with_authority(rules.merge_topology(own, received), region))
         except VolumeError as error:
             progress = Progress(problem=_problem_with(self.cluster, region, error))
             self.silent.add(region.name)
@@ -165,6 +177,14 @@ class RegionController:
             if received.mark != self.region_state.topology.mark:
                 return _UNKNOWN
         return self._record_progress(region.name, progress)
+
+    def _with_authority(self, own: RegionState, region: Region) -> RegionState:
+        """Only a token proves who has answered, because it pins the CA of that region's control plane."""
+        state = self._metadata.known
+        has_token = any(each.control == region.control for each in state.region_tokens)
+        if not (has_token or local_members(state, self.cluster)):
+            return own
+        return with_authority(state, own, region.name, self.facts[region.name].authority)
 
     async def _exchange(self, region: Region, topology: GlobalTopology, awaits: str) -> _Answer:
         if cluster := local_members(await self._metadata.state(), self.cluster).get(region.name):
@@ -180,9 +200,11 @@ class RegionController:
 
     async def note_own_facts(self) -> RegionFacts:
         """Update this region's entry in `facts`, and return it."""
-        backups = (await self._metadata.state()).backups
-        lacks_backup = not any(each.on and each.cluster == self.cluster for each in backups)
-        self.facts[self.region_state.own] = facts = RegionFacts(self.cluster, lacks_backup)
+        state = await self._metadata.state()
+        lacks_backup = not any(each.on and each.cluster == self.cluster for each in state.backups)
+        self.facts[self.region_state.own] = facts = RegionFacts(
+            self.cluster, lacks_backup, engine_authority(state)
+        )
         return facts
 
     async def survey(self, awaits: str = "") -> Progress:

@@ -42,6 +42,7 @@ def global_status(regions: RegionController, state: State, now_s: float) -> pb.G
 
 def _member(region: Region, regions: RegionController, now_s: float, *, follows: bool) -> pb.RegionStatus:
     seen = regions.progress_of(region.name)
+    facts = regions.facts.get(region.name, RegionFacts())
     found = pb.RegionStatus(
         name=region.name,
         role="follower" if follows else "primary",
@@ -51,7 +52,8 @@ def _member(region: Region, regions: RegionController, now_s: float, *, follows:
         holds_commits=seen.holds_commits,
         mismatch=seen.mismatch,
         unchecked=seen.unchecked,
-        **regions.facts.get(region.name, RegionFacts())._asdict(),
+        cluster=facts.cluster,
+        lacks_backup=facts.lacks_backup,
     )
     if follows and (lag_s := _lag_s(seen, now_s)) is not None:
         found.lag_s = lag_s

@@ -20,6 +20,7 @@ from control_plane.regions.local_secondaries import LocalSecondaries
 from control_plane.regions.report import global_status
 from control_plane.state.clusters import regions as rules
 from control_plane.state.clusters.local_regions import check_not_headless, check_same_place, local_members
+from control_plane.state.clusters.region_credentials import engine_authority
 from proto import regions_pb2 as pb
 from proto.clusters_pb2 import MakeClusterRequest, MakeSecondaryRequest
 from runtime.clock import Clock
@@ -67,7 +68,9 @@ class RegionHandlers:
 
         region_state = await regions.change(rule)
         await regions.until_serving("the primary does not retain its log yet")
-        return region_state_message(RegionState(region_state.others[-1].name, region_state.topology))
+        joined = RegionState(region_state.others[-1].name, region_state.topology)
+        authorities = ((region_state.own, engine_authority(self._metadata.known)),)
+        return region_state_message(replace(joined, authorities=tuple(it for it in authorities if it[1])))
 
     async def switchover(self, request: pb.SwitchoverRequest) -> pb.RegionState | None:
         region_state = self._region_state(request.database)

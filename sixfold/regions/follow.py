@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from backup.restore_plan import RestorePlan, plan_restore
 from backup.store import BackupStore
-from clients.regions import FIRST_REGION_STATE
+from clients.regions import FIRST_REGION_STATE, region_state_message
 from cluster.operations import Kind
 from cluster.regions import Region, RegionState
 from launcher.data_directory import DataDirectory, DeploymentSpec
@@ -95,7 +95,7 @@ def follow_primary(
         result.update(call.result)
 
     try:
-        write_privately(file, pb.RegionState(**asdict(region_state)).SerializeToString())
+        write_privately(file, (region_state_message(region_state) or pb.RegionState()).SerializeToString())
         if password:
             write_password(data_dir.password_file, password)
         restore_from(backup, MAIN_VOLUME, dir, settings, wait=join)

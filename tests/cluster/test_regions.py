@@ -8,11 +8,15 @@ from contextlib import chdir, contextmanager
 from pathlib import Path
 from urllib.request import urlopen
 
+import psycopg
 import pymysql
 import pytest
+from botocore.exceptions import ClientError
 
 from cluster.engine import EngineName
 from tests.cluster.region_loop import Rounds
+from tests.harness.api_client import api_client
+from tests.harness.dialects import ERRORS
 from tests.harness.real_regions import RealRegion, cut, global_database
 
 each_engine = pytest.mark.parametrize("engine", EngineName)
@@ -146,6 +150,40 @@ def _after_failovers(folder: Path, engine: EngineName):
         two.until_it_has({1, 2})
         two.until(lambda: two.follows(one))
         yield one, two
+
+
+def _set_master_password(region: RealRegion, password: str) -> None:
+    api_client(region).modify_db_cluster(DBClusterIdentifier="main", MasterUserPassword=password)
+
+
+def _accepts(region: RealRegion, password: str) -> bool:
+    login = {"host": "127.0.0.1", "port": region.port, "user": "admin", "password": password}
+    try:
+        is_mysql = region.engine is EngineName.MYSQL
+        (pymysql.connect(**login) if is_mysql else psycopg.connect(**login, dbname="main")).close()
+    except ERRORS:
+        return False
+    return True
+
+
+@pytest.mark.long
+@each_engine
+def test_a_new_primary_keeps_the_newest_master_password(tmp_path: Path, engine) -> None:
+    with global_database(tmp_path, 2, engine=engine) as (one, two):
+        _set_master_password(one, "the first one")
+        one.until(lambda: _accepts(one, "the first one"))
+        two.must("regions", "switchover")
+        _set_master_password(two, "the second one")
+        two.until(lambda: _accepts(two, "the second one"))
+        with pytest.raises(ClientError, match="has the passwords of its primary"):
+            _set_master_password(one, "without effect")
+
+        one.must("regions", "switchover")
+        one.must("clusters", "set", "main", "--set", "max_connections=99")  # applied after the accounts
+        one.until(lambda: api_client(one).describe_db_clusters()["DBClusters"][0]["Status"] == "available")
+        assert _accepts(one, "the second one") and not _accepts(one, "the first one")
+        _set_master_password(one, "the third one")
+        one.until(lambda: _accepts(one, "the third one"))
 
 
 @pytest.mark.long

@@ -1,6 +1,7 @@
 """A password with any printable character reaches other machines, readers and regions. So do keys and tokens from Windows."""
 
 import json
+import re
 import secrets
 from contextlib import suppress
 from functools import partial
@@ -10,6 +11,7 @@ import pymysql
 import pytest
 
 from runtime.network.addresses import host_and_port
+from runtime.tls.certificates import self_signed
 from tests.harness.waiting import wait_until
 from tests.machines.hosts import SQL_PORT, hosts, needs_root
 
@@ -97,3 +99,22 @@ def test_a_region_follows(tmp_path, engine):
         wait_until(
             lambda: "4711" in west.run("sql", "--reader", "SELECT n FROM t").stdout, "the row", interval_s=1.0
         )
+        _check_certificate_is_verified(east, west, engine, token, tmp_path)
+
+
+def _check_certificate_is_verified(east, west, engine, token, folder):
+    """The primary gets a certificate of another CA, which the region accepts only once a token proves who says so."""
+    names = ("ssl_key", "ssl_cert") if engine == "mysql" else ("ssl_key_file", "ssl_cert_file")
+    for name, text in zip(names, self_signed(), strict=True):
+        (folder / name).write_text(text)
+    east.must("down")
+    east.must("up", "--detach", *(f"--set={name}={folder / name}" for name in names))
+    east.must("sql", "INSERT INTO t VALUES (4712)")
+    wait_until(
+        lambda: re.search("(?i)certificate.verify.failed", west.must("logs")), "a refusal", interval_s=1.0
+    )
+    assert "4712" not in west.run("sql", "--reader", "SELECT n FROM t").stdout
+    west.must("regions", "token", "region1", stdin=token)
+    wait_until(
+        lambda: "4712" in west.run("sql", "--reader", "SELECT n FROM t").stdout, "the row", interval_s=1.0
+    )

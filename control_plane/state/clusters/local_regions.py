@@ -13,6 +13,7 @@ from cluster.routing.endpoint import WRITER_ENDPOINT
 from control_plane.state import rules
 from control_plane.state.clusters import regions
 from control_plane.state.clusters.cluster_specs import set_parameters
+from control_plane.state.clusters.region_credentials import engine_authority, with_authority
 from control_plane.state.state import State
 from control_plane.state.volumes.backups import backup_of
 from runtime.network.addresses import address_at, host_and_port
@@ -98,7 +99,10 @@ def add_secondary(state: State, cluster: str, region: str, primary: str, first: 
     new = Region(region, address_of(state, cluster), own.control)
     after = regions.joined(before if before.topology else first, new, own)
     state = regions.with_region_state(state, primary, after)
-    state = regions.with_region_state(state, cluster, RegionState(after.others[-1].name, after.topology))
+    joined = RegionState(after.others[-1].name, after.topology)
+    state = regions.with_region_state(
+        state, cluster, with_authority(state, joined, after.own, engine_authority(state))
+    )
     return _agreed(state, primary)
 
 

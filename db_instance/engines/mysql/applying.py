@@ -114,13 +114,13 @@ async def _ensure_admin(
 ) -> None:
     mark = await session.value(ADMIN_MARK) or ""
     if not desired.makes_accounts:
-        if not mark.startswith(admin.mark):
+        if not admin.is_applied(mark):
             raise NotYet("the writer's accounts have not arrived yet")
         return
     has_native = aurora_defaults and await session.value(HAS_NATIVE_PASSWORDS)
     native_verifier = desired.native_verifier if has_native else ""
     # A copy knows only the other verifier, and its admin keeps the method until it gets a new password.
-    if mark.startswith(admin.mark) if has_native else mark == admin.mark:
+    if admin.is_applied(mark) if has_native or admin.keeps_password else mark == admin.mark:
         return
     exists = await session.query("SELECT 1 FROM mysql.user WHERE user = %s AND host = '%%'", admin.user)
     is_new = not (exists and admin.was_created(mark))

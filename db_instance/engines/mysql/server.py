@@ -84,6 +84,7 @@ from db_instance.engines.mysql.startup.replay_prefetch import prefetch_for_repla
 from db_instance.engines.mysql.startup.table_name_case import SETTING, TableNameCase
 from db_instance.engines.mysql.upgrade import upgrading
 from db_instance.engines.mysql.upgrade.obstacles import check_upgraded, upgrade_obstacles
+from db_instance.engines.paths import LOCAL, PRIMARY_AUTHORITY
 from db_instance.engines.recovery_time import RecoveryTimeTarget
 from db_instance.engines.tokens import TokenCheck
 from runtime.clock import Clock
@@ -221,8 +222,8 @@ class Mysql:
 
     def _to_source(self) -> SqlSession:
         assert self._replication is not None
-        file = self._sandbox.folder.path / PurePath(self._authority).name
-        authority = file.read_text() if self._authority else ""
+        file = self._sandbox.folder.path / PurePath(self._replication.authority).name
+        authority = file.read_text() if self._replication.authority else ""
         return session_with(self._replication.address, self._replication.password, authority)
 
     def _password_statements(self, env: EngineEnvironment) -> list[str]:
@@ -353,6 +354,9 @@ class Mysql:
             password = self._env.replica_password or password
         await self._data.take_new_uuid()  # a source refuses a replica with its own UUID
         authority = self._authority if self._is_reader else ""
+        if source.authority:
+            self._sandbox.folder.write(PRIMARY_AUTHORITY, source.authority.encode())
+            authority = f"{LOCAL}/{PRIMARY_AUTHORITY}"
         self._replication = Replication(
             self._server.session, self._clock, source.address, password, authority
         )

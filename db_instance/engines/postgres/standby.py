@@ -17,7 +17,7 @@ from db_instance.engines.engine import (
     Upstream,
 )
 from db_instance.engines.identity import AUTHORITY
-from db_instance.engines.paths import LOCAL
+from db_instance.engines.paths import LOCAL, PRIMARY_AUTHORITY
 from db_instance.engines.postgres.clients.driver_sessions import (
     SEARCH_S_MAX,
     has_searchers,
@@ -107,7 +107,13 @@ class Standby:
         escaped = self._server.env.password.replace("\\", "\\\\").replace(":", "\\:")
         self._server.sandbox.folder.write("passfile", f"*:*:*:*:{escaped}\n".encode())
         slot = slot_of(region)
-        connection = self._connection(primary, slot, passfile=f"{LOCAL}/passfile")
+        self._server.sandbox.folder.write(PRIMARY_AUTHORITY, primary.authority.encode())
+        checks = (
+            {"sslmode": "verify-ca", "sslrootcert": f"{LOCAL}/{PRIMARY_AUTHORITY}"}
+            if primary.authority
+            else {}
+        )
+        connection = self._connection(primary, slot, passfile=f"{LOCAL}/passfile", **checks)
         source = {"primary_conninfo": connection, "primary_slot_name": slot}
         await self._server.start({**SECONDARY, **self._like_writer(control), **source})
 

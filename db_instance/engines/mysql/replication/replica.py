@@ -52,7 +52,7 @@ class Replication:
     def __init__(
         self, session: SqlSession, clock: Clock, address: str, password: str, authority: str = ""
     ) -> None:
-        self._authority = authority
+        self.authority = authority
         self.address = address
         self.password = password
         self._session = session
@@ -73,7 +73,7 @@ class Replication:
         host, port = host_and_port(address)
         return [
             f"CHANGE REPLICATION SOURCE TO SOURCE_HOST = {escape_str(host)}, SOURCE_PORT = {port}, SOURCE_SSL = 1,"
-            f" SOURCE_SSL_CA = {escape_str(self._authority)},"
+            f" SOURCE_SSL_CA = {escape_str(self.authority)},"
             " SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 0, SOURCE_HEARTBEAT_PERIOD = 0.5"
             + ("" if threads else ", SOURCE_AUTO_POSITION = 1"),
             f"START REPLICA {threads} USER = '{REPLICA}' PASSWORD = {escape_str(self.password)}",

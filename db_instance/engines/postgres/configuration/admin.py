@@ -51,7 +51,7 @@ _UNLOGGED: Final = (
 
 
 async def has_accounts(session: AsyncConnection, parameters: ClusterParameters) -> bool:
-    if parameters.admin and await _mark(session) != parameters.admin.mark:
+    if parameters.admin and not parameters.admin.is_applied(await _mark(session)):
         return False
     return not parameters.tokens or await _has_role(session, TOKEN_ROLE)
 
@@ -60,7 +60,7 @@ async def make_accounts(session: AsyncConnection, parameters: ClusterParameters)
     """Create or update the roles that the parameters ask for. After an interruption, call this again."""
     await _make_role(session, TOKEN_ROLE)
     admin = parameters.admin
-    if admin is None or (mark := await _mark(session)) == admin.mark:
+    if admin is None or admin.is_applied(mark := await _mark(session)):
         return
     await _make_role(session, ADMIN_ROLE)
     if not admin.was_created(mark) or not await _has_role(session, admin.user):
