@@ -218,7 +218,9 @@ class Backend:
             found = await state.capture(server, details, self.statements)
         except (CannotMove, Refused, VolumeError, ValueError) as error:
             if self._proxy.holds:
-                events.info("gateway.pinned", cluster=self._proxy.cluster, reason=str(error))
+                # The other errors may quote the value of a variable.
+                reason = str(error) if isinstance(error, CannotMove | VolumeError) else type(error).__name__
+                events.info("gateway.pinned", cluster=self._proxy.cluster, reason=reason)
             self._capture_attempted = True
             self.pin()
             return False
