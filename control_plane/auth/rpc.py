@@ -9,6 +9,7 @@ from control_plane.auth.audit import AuditLog
 from control_plane.metadata.metadata import Metadata
 from control_plane.state import access_tokens
 from control_plane.state.clusters.clone_tokens import new_scope, source_name
+from control_plane.state.clusters.clones import revoke_logins
 from control_plane.state.state import State
 from proto import rights_pb2 as pb
 from runtime.clock import Clock
@@ -39,7 +40,14 @@ class AccessHandlers:
         return pb.TokensReply(token=map(self._token_message, (await self._metadata.state()).tokens))
 
     async def revoke_token(self, request: pb.RevokeTokenRequest) -> pb.TokensReply:
-        state = await self._change(lambda known: access_tokens.with_revoked(known, request.name))
+        unknown_password = secrets.token_hex(20)
+
+        def rule(state: State) -> State:
+            state = replace(state, tokens=access_tokens.with_revoked(state.tokens, request.name))
+            revoked = access_tokens.find_tokens(state.tokens, request.name)
+            return revoke_logins(state, revoked, unknown_password)
+
+        state = await self._metadata.change(rule)
         return pb.TokensReply(
             token=map(self._token_message, access_tokens.find_tokens(state.tokens, request.name))
         )

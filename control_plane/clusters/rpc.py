@@ -122,7 +122,7 @@ class ClusterHandlers:
             state = clone_tokens.record_creator(state, who, name)
             state = _with_initial_spec(state, request)
             state = cluster_specs.set_parameters(state, name, options)
-            state = clones.set_login(state, name, clone_login_from(request.login))
+            state = clones.set_login(state, name, clone_login_from(request.login), who.key_id)
             state = request_software(state, name, software)
             state = aurora.note_password(state, name, request.options.admin.password)
             state = cluster_specs.set_ttl(state, name, ttl_s, self._clock.now())

@@ -14,6 +14,7 @@ SINCE_FORMAT_15: Final[list[tuple[type, str]]] = [
     (Admin, "keeps_password"),
     (RegionState, "authorities"),
     (ClusterSpec, "is_isolated"),
+    (ClusterSpec, "login_token"),
     (PlacedVolume, "encrypted"),
     (VolumeRecord, "last_lsn"),
     (VolumeRecord, "way_back_lost_s"),

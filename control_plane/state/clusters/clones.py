@@ -5,12 +5,15 @@ fork of the result. So a script that fails or is interrupted changes nothing.
 """
 
 import json
+from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from cluster.security.clone_login import CloneLogin, check_login
+from cluster.security.clone_login import CloneLogin, check_login, new_login
 from cluster.security.roles import Principal
+from cluster.versions import BEFORE_FORMAT_15
+from control_plane.state.access_tokens import AccessToken
 from control_plane.state.clusters import clone_tokens
 from control_plane.state.clusters.cluster_specs import check_not_idle, check_ttl, set_ttl
 from control_plane.state.rules import (
@@ -74,15 +77,38 @@ def finish_clone(state: State, name: str, source: str) -> State:
     return _hide_unprepared_history(state, name)
 
 
-def set_login(state: State, name: str, login: CloneLogin | None) -> State:
-    """Store the login, if there is one. A new version of the parameters makes the instances apply and confirm it."""
+def set_login(state: State, name: str, login: CloneLogin | None, token: str = "") -> State:
+    """Store the login, if there is one, and the ID of its token."""
     if login is None:
         return state
     if not (state.volume(name).origin or state.spec(name).source_number) or state.spec(name).is_staging:
         raise InvalidRequest(f"cannot set a login for {name}: it is not a clone that admits users")
     check_login(state.engine_of(name), login)
-    options = state.spec(name).options
-    return change_spec(state, name, login=login, options=replace(options, version=options.version + 1))
+    token = "" if state.machines_running(BEFORE_FORMAT_15) else token
+    return _with_login(state, name, login, token)
+
+
+def _with_login(state: State, name: str, login: CloneLogin, token: str) -> State:
+    """A new version of the parameters makes the instances apply and confirm it."""
+    options = replace(state.spec(name).options, version=state.spec(name).options.version + 1)
+    return change_spec(state, name, login=login, login_token=token, options=options)
+
+
+def revoke_logins(state: State, tokens: Collection[AccessToken], password: str) -> State:
+    """Replace the passwords that a holder of these tokens can derive with one that nobody knows.
+
+    The previous release has not recorded a login's token, so the name of the clone's creator decides then.
+    """
+    ids, names = {each.id for each in tokens}, {each.name for each in tokens}
+    for name, record in state.named().items():
+        spec = record.spec
+        is_derived = (
+            spec.login_token in ids if spec.login_token else spec.creator and spec.creator[0] in names
+        )
+        if spec.login and is_derived:
+            login = new_login(state.engine_of(name), spec.login.user, f"{password} {name}")
+            state = _with_login(state, name, login, "")
+    return state
 
 
 def renew(
@@ -106,7 +132,7 @@ def renew(
     elif is_chosen:  # `set_ttl` would also shorten the life of other users' copies of it
         check_ttl(ttl_s)
         state = change_spec(state, name, expires_s=now_s + ttl_s)
-    return set_login(state, name, login)
+    return set_login(state, name, login, who.key_id)
 
 
 def check_resettable(state: State, name: str) -> None:

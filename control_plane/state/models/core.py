@@ -138,6 +138,8 @@ class ClusterSpec:
     creator: tuple[str, int] | None = None
     """The name of the clone token that has created it, and the number of that token's source."""
     login: CloneLogin | None = None
+    login_token: str = ""
+    """The ID of the access token from which the password of `login` is derived."""
     importing: Import | None = None
     import_version: int = 0
     """Increases with each change of `importing`, and is 0 without one."""

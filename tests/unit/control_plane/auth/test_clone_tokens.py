@@ -229,3 +229,15 @@ async def test_a_scope_goes_with_the_role_clone(world):
 def test_a_password_depends_on_the_secret_and_the_clone_but_not_on_the_ca():
     assert clone_password_of("a.1", "pr") == clone_password_of("a.2", "pr")
     assert len({clone_password_of(token, clone) for token in "ab" for clone in ("pr1", "pr2")}) == 4
+
+
+@simulated
+async def test_a_revocation_ends_the_passwords_that_its_token_has_set(world):
+    deployment, old = await _with_clone(world)
+    await deployment.ask(_clone("renewed", login=_LOGIN), old)
+    await deployment.until_serving("renewed")
+    await deployment.ask(_renewal("renewed", login=_LOGIN), await _token(deployment))
+    await deployment.ask(rights_pb2.RevokeTokenRequest(name=key_id_of(old)))
+    await eventually(lambda: deployment.writer("pr").assignment.clone_login.verifier != _LOGIN.verifier)
+    await asyncio.sleep(10)
+    assert deployment.writer("renewed").assignment.clone_login.verifier == _LOGIN.verifier
