@@ -3,6 +3,10 @@
 The cluster keeps its volume while the writer's instance upgrades a fork of it. The cluster then switches to a fork of
 that fork, whose history begins with the finished upgrade. So no point in time of the cluster, and no part of its
 backup, contains half-upgraded data, and a failure only has to delete the forks.
+
+An interrupted attempt is discarded, because pg_upgrade cannot resume. The rehearsal is the same upgrade on a
+clone, because `pg_upgrade --check` misses failures in the restore of the schema. A clone has no replication
+slots, so the writer also checks its own database.
 """
 
 from contextlib import suppress

@@ -4,6 +4,9 @@ The engine loads a library (native/preload/admission.c), which sends the accepte
 Without an answer it resets the connection. Afterwards the client talks to the engine directly, unless a drill
 has made the instance take the connection over.
 An engine that has not loaded the library cannot start (`require_library`).
+
+A proxy in front of the engine would slow down every query. A trial login after the start, instead of
+`require_library`, would leave the engine unguarded until then.
 """
 
 import asyncio

@@ -3,6 +3,8 @@
 A member joins or leaves in one transaction, which changes the region states of all members. A secondary without
 instances is *headless*. Nothing replicates to it, so its volume is replaced with a new fork of the primary's
 before anything reads it.
+
+Replaying the log instead would keep six copies of it for a cluster that may never run.
 """
 
 from dataclasses import replace

@@ -3,6 +3,9 @@
 InnoDB also takes shared row locks that nobody has asked for: in each statement other than SELECT, such as CREATE
 TEMPORARY TABLE ... SELECT, and in serializable transactions. No setting prevents that at REPEATABLE READ. A reader
 leaves the endpoints while its applier waits for these implicit locks, and lets their session finish.
+
+READ COMMITTED as the readers' default would avoid only some of these locks, and would take the consistent
+snapshot from every transaction.
 """
 
 from contextlib import suppress

@@ -3,6 +3,9 @@
 - Blocks that the WAL destroys may be missing or outdated, because it has no full-page images. They get placeholders.
 - The init forks of new unlogged relations are created in advance, because recovery relies on their files.
 - The sequences that replay leaves behind are noted for sequences.py.
+
+PostgreSQL 17.10 replays a sequence's init fork only into a buffer, but resets an unlogged relation by copying
+that file.
 """
 
 import math
