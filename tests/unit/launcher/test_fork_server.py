@@ -10,6 +10,7 @@ import pytest
 
 from launcher import pids
 from launcher.fork_server import ForkedProcess, ForkServer
+from tests.harness.waiting import wait_until
 
 _ENDPOINTS = [sys.executable, "-P", "-m", "endpoints"]
 
@@ -24,8 +25,7 @@ class World:
         self.until_ready()
 
     def until_ready(self) -> None:
-        while not self.fork_server.is_ready():
-            self.fork_server.read_message(60.0)
+        wait_until(self.fork_server.is_ready, "the fork server", 60)
 
     def run(self, *words: str) -> ForkedProcess:
         with self.output.open("ab") as output:
