@@ -10,6 +10,7 @@ import random
 import re
 import signal
 import sys
+import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
@@ -41,6 +42,7 @@ class MachineUpgrade:
     """A deployment of the old release, and the steps of its upgrade."""
 
     def __init__(self, undoing: ExitStack, engine: EngineName) -> None:
+        self._started_s = time.monotonic()
         self.cluster = ThreeMachines(undoing, engine, ("--segment-size", "32MiB"), encrypted=True)
         self.keep_logs = self.cluster.keep_logs
         self._hosts, folder = self.cluster.hosts, self.cluster.hosts[0].home.parent
@@ -55,7 +57,11 @@ class MachineUpgrade:
         load, probe = Load(cluster, history, Gate(), ledger, random.Random()), WriteProbe(cluster.connect)
         self._hosts[0].must("backups", "enable", self._backup, "--wait")
         early = self._copy(self._hosts[0], ledger, "clone", "early")
-        self._store_settings(self._hosts[0], 1, "clone", "masked")
+        (script := self._hosts[0].home / "prepare.sql").write_text(
+            "CREATE TABLE prepared AS SELECT 4711 AS n;"
+        )
+        self._hosts[0].must("clone", "masked", "--prepare", str(script))
+        self._store_settings(self._hosts[0], 1)
         leader = cluster.leader()
         for host in sorted(self._hosts, key=lambda it: (it is leader) != leader_first):
             self._step(probe, f"upgrade {host.name}", partial(self._upgrade, host))
@@ -64,7 +70,8 @@ class MachineUpgrade:
         self._assert_keeps_settings(host, 3)
         assert "All machines run" in host.run("doctor").stdout
         self._assert_has(host, "early", early)
-        host.must("clusters", "reset", "early")
+        host.must("clusters", "reset", "masked")
+        assert "4711" in host.must("sql", "--cluster", "masked", "SELECT n FROM prepared")
         load.end()
         probe.stop()
         findings = [
@@ -84,7 +91,8 @@ class MachineUpgrade:
     def _step(self, probe: WriteProbe, title: str, action: Callable[[], None]) -> None:
         gap_s, leader = probe.gap_during(action), self.cluster.leader()
         leads = f"{leader.name} ({'new' if leader.code == ROOT else 'old'}) leads"
-        print(f"{title:24}{gap_s:5.1f} s without a commit; {leads}", flush=True)
+        at_s = time.monotonic() - self._started_s
+        print(f"{at_s:4.0f} s  {title:24}{gap_s:5.1f} s without a commit; {leads}", flush=True)
 
     def _upgrade(self, host: Host) -> None:
         """The steps of the manual for one machine."""
@@ -116,16 +124,14 @@ class MachineUpgrade:
             self._step(probe, f"elect {leader.name}", partial(self._elect, leader.code))
             self._step(probe, f"write on {leader.name}", partial(self._write_on, leader))
             self._assert_keeps_settings(old, number - 1)
-            self._store_settings(old, number, "clusters", "reset", "masked")
+            self._store_settings(old, number)
             self._assert_has(other, "mixed", self._copy(other, ledger, "clone", "mixed"))
             other.must("clusters", "delete", "mixed")
             other.must("backups", "show", "--wait")
             self._until_safe(new)
 
-    def _store_settings(self, old: Host, number: int, *prepare: str) -> None:
+    def _store_settings(self, old: Host, number: int) -> None:
         """Store the number in the metadata, with commands of the old release."""
-        (script := old.home / "prepare.sql").write_text(f"CREATE TABLE prepared AS SELECT {number}00 AS n;")
-        old.must(*prepare, "--prepare", str(script))
         old.must("endpoints", "set", "--allow", f"0.0.0.0/0,192.0.2.{number}")
         old.must("backups", "set", "--keep-daily", str(number))
 
@@ -133,8 +139,6 @@ class MachineUpgrade:
         status = host.status()
         assert f"192.0.2.{number}/32" in status["allowed_networks"]
         assert status["backup"]["snapshot_schedule"]["daily"] == number
-        host.must("clusters", "reset", "masked")
-        assert f"{number}00" in host.must("sql", "--cluster", "masked", "SELECT n FROM prepared")
 
     def _elect(self, code: Path) -> None:
         """Restart the leading control plane until one with this code leads."""
