@@ -313,9 +313,6 @@ class ControlServer:
         changed = await self._machines.set_wanted(request.target, DesiredState(request.wanted))
         return pb.SetWantedReply(process=changed)
 
-    async def report_machine(self, request: pb.ReportMachineRequest) -> pb.ReportMachineReply:
-        return await self._machines.report_machine(request)
-
     async def shutdown(self, request: pb.ShutdownRequest) -> pb.ShutdownReply:
         """Stop the deployment, even if the caller disconnects: half of it must not be left running."""
         return pb.ShutdownReply(warnings=await uninterrupted(self._stop_all()))

@@ -12,7 +12,7 @@ from control_plane.auth.interceptor import AuthInterceptor
 from control_plane.bootstrap import record_processes
 from control_plane.config import Config
 from control_plane.election.leadership import Leadership
-from control_plane.machines.containers import ContainerMachines
+from control_plane.machines.external import ExternalProcesses
 from control_plane.machines.loopback import LoopbackMachine
 from control_plane.machines.process_rules import managed_ids
 from control_plane.machines.registry import MachineRegistry
@@ -95,7 +95,7 @@ def _machine_registry(
     if config.machine:
         return MachineRegistry(metadata, clock, config.listen)
     if not config.local_cluster:
-        return ContainerMachines(metadata, clock)
+        return ExternalProcesses(metadata, clock)
     folder = DataDirectory(config.local_cluster)
     supervisor = ProcessSupervisor(folder, clock, random.Random(), fork_server=fork_server)
     return LoopbackMachine(metadata, clock, supervisor)

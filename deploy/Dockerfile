@@ -1,7 +1,6 @@
-# Three images, each for linux/amd64 and linux/arm64:
+# Two images, each for linux/amd64 and linux/arm64:
 #   cluster   a whole cluster in one container (docs/operate/container.md); the default
 #   machine   one machine of several, for Compose and Kubernetes (docs/operate/compose.md, docs/operate/kubernetes.md)
-#   process   one process of docker-compose.processes.yml: the command's first word says which
 ARG BASE=python:3.11-slim-bookworm
 
 # The libraries are installed again only when their list or the lock file changes, not with our code or the rest of pyproject.toml.
@@ -40,16 +39,13 @@ RUN if [ "$(uname -m)" = x86_64 ]; then /opt/venv/bin/python /tmp/programs.py --
     else apt-get update && apt-get install -y --no-install-recommends etcd-server \
         && install -D /usr/bin/etcd /opt/venv/etcd/bin/etcd; fi
 
-FROM programs AS process
+FROM programs AS commands
 COPY --from=wheel /wheel /tmp/
 # The wheel has the services below sixfold._parts (setup.py). With the links, `python -m storage_node` finds them.
 RUN /opt/venv/bin/python -m pip install --no-cache-dir --no-index /tmp/sixfold-*.whl && rm /tmp/sixfold-*.whl \
     && ln -s /opt/venv/lib/python3*/site-packages/sixfold/_parts/[a-z]* .
 WORKDIR /
 ENV PATH=/opt/venv/bin:$PATH PYTHONPATH=/opt/sixfold
-ENTRYPOINT ["python", "-P", "-m"]
-
-FROM process AS commands
 COPY deploy/container /opt/sixfold/deploy/container
 # Its imports must use the wheel's names too, or each module would be loaded twice.
 RUN cd /opt/sixfold && sed -i -E "s/^( *from )($(ls | paste -sd '|'))\b/\1sixfold._parts.\2/" deploy/container/*.py \

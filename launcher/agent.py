@@ -24,7 +24,7 @@ class Agent(ABC):
     """An agent reports its machine's processes, and applies the assignments in the responses.
 
     These are two loops, because a process may take seconds to exit, and a machine that does not report for so
-    long counts as unreachable. Subclasses supply the RPC: launcher/machine.py and launcher/__main__.py.
+    long counts as unreachable. launcher/machine.py supplies the RPC.
     """
 
     def __init__(self, processes: MachineProcesses) -> None:

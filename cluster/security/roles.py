@@ -155,7 +155,7 @@ _BY_ACTION: Final = {
         "Machines": "MakeJoinToken Leave ChangeSettings Rotate",
     },
     Action.SERVE: {
-        "Control": "OpenVolume GetVolume AddGroup ReportMachine",
+        "Control": "OpenVolume GetVolume AddGroup",
         "Trust": "Renew CertifyEngine GetPolicy",
         "Rights": "GetKey Note ActFor",
         "Machines": "Report",

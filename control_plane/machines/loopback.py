@@ -26,7 +26,6 @@ from launcher.assignment import with_local_fields
 from launcher.data_directory import DeploymentSpec
 from launcher.local_instances import INSTANCE_PORTS, check_zone, emptiest_zone, free_endpoint, next_instance
 from launcher.local_processes import ProcessSupervisor
-from proto import control_pb2 as pb
 from runtime.clock import Clock
 from runtime.network.addresses import host_and_port
 from runtime.network.endpoint_network import is_reached_by_host
@@ -96,9 +95,6 @@ class LoopbackMachine(MachineRegistry):
     def has(self, role: str, id: str) -> bool:
         """Also True for a node that `sixfold nodes add` has just listed, and after an interrupted removal."""
         return super().has(role, id) or self._supervisor.has(role, id)
-
-    async def report_machine(self, request: pb.ReportMachineRequest) -> pb.ReportMachineReply:
-        raise InvalidRequest("this deployment listens only on loopback, so no other machine can join it")
 
     # The address plan
 

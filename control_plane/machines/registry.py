@@ -26,7 +26,6 @@ from control_plane.state.state import State
 from launcher.data_directory import ProcessSpec
 from launcher.local_instances import check_instance_limit, next_name
 from launcher.local_processes import SETTLE_S_MAX, STOP_S_MAX
-from proto import control_pb2
 from proto import machines_pb2 as pb
 from runtime.clock import Clock
 from runtime.loops import NO_DEADLINE_S, ErrorLog, Signal, poll_until, wait_while
@@ -182,11 +181,6 @@ class MachineRegistry:
         return any(
             it.id == id and it.machine for it in (state.nodes if role == "storage" else state.instances)
         )
-
-    async def report_machine(
-        self, request: control_pb2.ReportMachineRequest
-    ) -> control_pb2.ReportMachineReply:
-        raise InvalidRequest("add machines to this deployment with `sixfold machines join`")
 
     # Assignments
 

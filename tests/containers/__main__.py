@@ -71,24 +71,16 @@ class Fault(NamedTuple):
     end: Callable[[Container], object]
 
 
-def has_machines() -> bool:
-    return compose("layout").strip() == "machines"
-
-
 def control_from_host() -> dict[str, str]:
     """The variables with which the command line on the host reaches the cluster."""
-    if not has_machines():
-        return {"SIXFOLD_CONTROL": "172.28.0.10:5450"}
     make = ("tokens", "create", "compose-test", "--role", "administer", "--lifetime", "1 hour", "--json")
     token = json.loads(compose("exec", "-T", "machine1", "sixfold", *make))["token"]
     return {"SIXFOLD_CONTROL": ",".join(_HOSTS), "SIXFOLD_TOKEN": token}
 
 
 def _signal(name: str, container: Container) -> None:
-    """To a whole machine. Else to the service, the only child of the container's first process, unless it has ended."""
-    whom = "-1" if has_machines() else "$(cat /proc/1/task/1/children)"
-    script = f"kill -{name} {whom} || true"
-    docker("exec", container.id, "sh", "-c", script)
+    """Send the signal to all processes of a machine."""
+    docker("exec", container.id, "sh", "-c", f"kill -{name} -1 || true")
 
 
 def _freeze(container: Container) -> None:
@@ -142,13 +134,13 @@ def all_serve() -> bool:
     return True
 
 
-def inject(ledger: Ledger, fault: Fault, rng: random.Random, *, whole_zone: bool) -> float:
+def inject(ledger: Ledger, fault: Fault, rng: random.Random) -> float:
     """Inject one fault under load, and wait for recovery. Returns the seconds from the fault to the next commit."""
     with connect() as connection:
         (row,) = connection.execute("SELECT host(inet_server_addr())").fetchall()
     running = containers()
     writer = next(each for each in running if each.address == row[0])
-    hit = [each for each in running if each.zone == writer.zone] if whole_zone else [writer]
+    hit = [each for each in running if each.zone == writer.zone]
     before = Load(ledger, rng)
     until_acknowledged(ledger, 20)
     time.sleep(_STEADY_LOAD_S)
@@ -186,16 +178,14 @@ def main() -> int:
     wrong = 0
     chosen = {found.fault: FAULTS[found.fault]} if found.fault else FAULTS
     for name, fault in [*chosen.items()] * found.rounds:
-        for whole_zone in (True,) if has_machines() else (False, True):
-            took_s = inject(ledger, fault, rng, whole_zone=whole_zone)
-            verdict = ledger.verify()
-            wrong += not verdict
-            hit = "the writer's zone" if whole_zone else "the writer"
-            print(
-                f"{hit} {name}: {took_s:.1f} s to the next commit, {verdict.rows} rows,"
-                f" lost={len(verdict.lost)} half={len(verdict.half)} ghosts={len(verdict.ghosts)}",
-                flush=True,
-            )
+        took_s = inject(ledger, fault, rng)
+        verdict = ledger.verify()
+        wrong += not verdict
+        print(
+            f"the writer's zone {name}: {took_s:.1f} s to the next commit, {verdict.rows} rows,"
+            f" lost={len(verdict.lost)} half={len(verdict.half)} ghosts={len(verdict.ghosts)}",
+            flush=True,
+        )
     print(f"acknowledged={len(ledger.acknowledged)} in doubt={ledger.doubts} wrong={wrong}")
     return 1 if wrong else 0
 

@@ -65,8 +65,7 @@ VARIABLES: Final = {
         "SIXFOLD_SQL_NAMES": "Further DNS names for the certificates of the engines and the gateway, separated by commas. The chart sets the Service's.",
         "SIXFOLD_MEMORY_BYTES": "The memory by which all processes size their caches, if it is less than the limit. The chart sets the pod's request.",
         "KUBERNETES_SERVICE_HOST KUBERNETES_SERVICE_PORT": "The API server, which stores the join tokens and reports the pods' addresses. Kubernetes sets both.",
-        "SIXFOLD_COMPOSE": "The [Compose layout](../operate/compose.md): `machines` or `processes`. By default, existing volumes decide.",
-        "COMPOSE_PROJECT_NAME": "The Compose project in which `deploy/compose.sh` looks for existing volumes. The default is `deploy`.",
+        "COMPOSE_PROJECT_NAME": "The Compose project in which `make compose-up` looks for the volumes of 0.1.0. The default is `deploy`.",
     },
     "GitHub Actions": {
         "GITHUB_OUTPUT": "The file to which [the action](../guides/pull-requests.md) writes its outputs. The runner sets it.",

@@ -33,23 +33,11 @@ def test_the_modern_compose_comes_first(
     assert (result.stdout + result.stderr).startswith(said)
 
 
-@pytest.mark.parametrize(
-    ("volume", "wish", "file"),
-    [
-        ("deploy_control", "", "docker-compose.processes.yml"),
-        ("deploy_az1", "", "docker-compose.yml"),
-        ("deploy_az1", "processes", "docker-compose.processes.yml"),
-        ("deploy_control", "machines", "docker-compose.yml"),
-    ],
-)
-def test_the_volumes_of_the_old_layout_keep_their_file(
-    tmp_path: Path, volume: str, wish: str, file: str
-) -> None:
+def test_no_new_deployment_starts_beside_the_volumes_of_0_1_0(tmp_path: Path) -> None:
     (tmp_path / "dirname").symlink_to(shutil.which("dirname"))
-    (tmp_path / "docker").write_text(f'#!/bin/sh\n[ "$5" = {volume} ] && echo {volume} || echo "$3"\n')
+    (tmp_path / "docker").write_text('#!/bin/sh\n[ "$*" = "volume inspect deploy_control" ]\n')
     (tmp_path / "docker").chmod(0o755)
-    environment = {"PATH": str(tmp_path), "SIXFOLD_COMPOSE": wish}
-    assert (
-        subprocess.check_output([_DEPLOY / "compose.sh", "ps"], env=environment, text=True)
-        == f"{_DEPLOY / file}\n"
+    result = subprocess.run(
+        [_DEPLOY / "compose-up.sh"], env={"PATH": str(tmp_path)}, capture_output=True, text=True
     )
+    assert (result.returncode, "convert them" in result.stderr) == (1, True)

@@ -126,8 +126,6 @@ PROTO_EDGES: Final = {
     "control_plane/machines/registry.py",
     "control_plane/status/machine_status.py",
     "control_plane/machines/loopback.py",
-    "control_plane/machines/containers.py",
-    "launcher/__main__.py",
     "launcher/machine.py",
     "launcher/rotation.py",
     "launcher/assignment.py",

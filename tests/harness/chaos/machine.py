@@ -7,7 +7,6 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -40,8 +39,6 @@ class Machine:
         self.exits: list[Exit] = []
         self.expected_exits: tuple[int, ...] = ()
         self._command = ["ip", "netns", "exec", namespace, sys.executable, "-P", "-m", *words]
-        self.code = ROOT
-        """The folder with the release that it runs."""
         self._process: subprocess.Popen[bytes] | None = None
         self._kept_down = 0
         self._ended_at = 0.0
@@ -66,7 +63,7 @@ class Machine:
                 self._start()
 
     def _start(self) -> None:
-        environment = {**os.environ, "PYTHONPATH": str(self.code)}
+        environment = {**os.environ, "PYTHONPATH": str(ROOT)}
         with self.stderr.open("ab") as stderr:
             # A session of its own: Ctrl-C is for us, and we end it.
             self._process = subprocess.Popen(
@@ -100,18 +97,6 @@ class Machine:
             self._process.kill()
             self._process.wait(_END_S_MAX)
             self._process = None
-
-    def replace(self, code: Path, *options: str) -> None:
-        """As Compose replaces a container: SIGTERM, SIGKILL after ten seconds, and a start with more options."""
-        with self._lock:
-            self.send(signal.SIGTERM)
-            if self._process is not None:
-                with suppress(subprocess.TimeoutExpired):
-                    self._process.wait(_END_S_MAX)
-            self._kill()
-            self.code = code
-            self._command += options
-            self._start()
 
     def send(self, number: signal.Signals) -> None:
         with self._lock:

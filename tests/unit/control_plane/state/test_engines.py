@@ -17,7 +17,6 @@ from control_plane.state import rules
 from control_plane.state.models.core import Instance, RestoreSpec, WriterTerm
 from control_plane.state.volumes.backups import properties_of
 from control_plane.volumes.restore_rules import begin_restore
-from proto import control_pb2 as pb
 from proto.clusters_pb2 import MakeClusterRequest
 from tests.unit.volume_client.volume_world import in_world
 from volume.errors import InvalidRequest
@@ -25,16 +24,12 @@ from volume.timeline import Timeline
 
 
 async def _create(world, name, source="", engine=""):
-    running = [pb.MachineProcess(id="other")]  # so the report is answered at once
-    report = pb.ReportMachineRequest(machine="m", az="az1", host="h", process=running)
-    await world.clusters._machines.report_machine(report)
+    world.clusters._machines.place = lambda spec, _: replace(spec, id=f"{spec.cluster}-db1")
     source = source or ("" if engine else "main")
     await world.handlers().make_cluster(
         MakeClusterRequest(name=name, source=source, engine=engine, with_writer=True)
     )
-    return {
-        each.instance: each.engine for each in (await world.clusters._machines.report_machine(report)).wanted
-    }
+    return {each.id: each.engine for each in world.metadata.known.instances if each.cluster != "main"}
 
 
 def test_one_control_plane_has_clusters_of_both_engines():
