@@ -10,12 +10,15 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from tests.harness.old_releases import is_in_history, source_of
+from launcher.data_directory import DataDirectory
+from tests.harness.old_releases import build_c_modules, is_in_history, source_of
 from tests.harness.own_network import own_network_or_skip
 from tests.harness.real_cluster import Cluster
+from tests.harness.stored import unpack
 from tests.harness.waiting import wait_until
 
-_RELEASE = "018d316"
+_RELEASE = "e2f391ba"
+"""The last one with that layout."""
 _NODES = {f"s{n}": (f"az{(n + 1) // 2}", f"127.28.1.{n}") for n in range(1, 7)}
 _CONTROL, _DB1, _MACHINE = "127.28.0.10", "127.28.1.11", "127.28.1.20"
 
@@ -41,6 +44,7 @@ def _execute(host: str, port: int, statement: str) -> None:
 def _write_volumes(volumes: Path) -> None:
     """Run that release's processes as its Compose file does, and leave a table in `main` and one in a clone."""
     code, password = source_of(_RELEASE, volumes), volumes / "password"
+    build_c_modules(code)
     password.write_text("swordfish\n")
     control, login = ("--control", f"{_CONTROL}:5450"), ("--password-file", str(password))
     old = {"cwd": code, "env": {**os.environ, "PYTHONPATH": str(code)}}
@@ -94,3 +98,13 @@ def test_the_volumes_open_with_their_clone(tmp_path: Path) -> None:
         cluster.must("clone", "again", "--cluster", "dev")
         assert " 43\n" in cluster.must("sql", "--cluster", "again", "SELECT n FROM t")
         wait_until(lambda: {it["state"] for it in cluster.status()["segments"]} == {"ok"}, "six copies")
+
+
+def test_the_metadata_of_0_1_0_gets_every_process(tmp_path: Path) -> None:
+    unpack(Path(__file__).parents[1] / "stored" / "018d316.tar.xz", tmp_path)
+    before = (folder := DataDirectory(tmp_path / "stored")).load()
+    folder.spec_file.unlink()
+    assert _convert(folder.path).returncode == 0
+    assert {(it.id, it.az, it.cluster, it.address, it.sql) for it in before.processes} <= {
+        (it.id, it.az, it.cluster, it.address, it.sql) for it in folder.load().processes
+    }
