@@ -54,7 +54,6 @@ class NodeStatus:
             reply.sync_us,
             reply.failed,
             reply.clock_s,
-            reply.lacks_fast_path,
             dict(reply.missing_native),
             reply.disk_is_saturated,
             reply.disk_bytes,

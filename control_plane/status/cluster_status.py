@@ -237,7 +237,7 @@ def _nodes(sources: StatusSources, volume: PlacedVolume | None) -> list[pb.Node]
             draining=node.draining,
             segments=load[node.id],
             stuck=stuck,
-            **_fields(seen and seen.report, "free_bytes", "sync_us", "lacks_fast_path", "missing_native"),
+            **_fields(seen and seen.report, "free_bytes", "sync_us", "missing_native"),
             **_fields(seen.report if seen and responds else None, "disk_is_saturated"),
         )
 

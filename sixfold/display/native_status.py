@@ -25,11 +25,10 @@ def missing_line(where: str, name: str, reason: str) -> str:
 
 def native_notes(status: pb.ClusterStatus) -> list[Text]:
     """Return one line for each missing capability and its reason."""
-    reports = [(it.id, it.missing_native, it.lacks_fast_path) for it in status.nodes]
-    reports += [(it.id, it.report.missing_native, it.report.lacks_fast_path) for it in status.instances]
+    reports = [(it.id, it.missing_native) for it in status.nodes]
+    reports += [(it.id, it.report.missing_native) for it in status.instances]
     found: dict[tuple[str, str], list[str]] = {}
-    for id, missing, lacks_fast_path in reports:
-        unnamed = [(Capability.CORE.value, "an older release gives no reason")] if lacks_fast_path else []
-        for each in sorted(missing.items()) or unnamed:
+    for id, missing in reports:
+        for each in sorted(missing.items()):
             found.setdefault(each, []).append(id)
     return [Text(missing_line(", ".join(ids), *each), style="yellow") for each, ids in found.items()]

@@ -83,7 +83,7 @@ class StatusReport:
         reply = pb.NodeStatusReply(
             node=node.id, az=node.az, free_bytes=host.free_bytes, sync_us=round(1e6 * host.log.recent_sync_s)
         )
-        reply.clock_s, reply.lacks_fast_path = host.clock.now(), node.fast_path is None
+        reply.clock_s = host.clock.now()
         reply.missing_native.update(missing())
         reply.version = VERSION
         reply.disk_is_saturated, reply.disk = (use := host.disk.use()).is_saturated, use.device

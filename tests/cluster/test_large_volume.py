@@ -107,7 +107,7 @@ def test_high_pages_survive_a_failover_a_clone_and_a_restore(
         cluster.start("db1")
         assert not cluster.unequal_readers()
         status = cluster.status()
-        assert {node["lacks_fast_path"] for node in status["nodes"]} == {not is_native}
+        assert {"core" in node["missing_native"] for node in status["nodes"]} == {not is_native}
         assert status["volume"]["used_up_to"] > VOLUME_BYTES_MAX - 2 * VOLUME_RESERVE_BYTES
         cluster.must("clone", "copy")
         with cluster.writer_of("copy")() as connection:

@@ -166,7 +166,6 @@ class NodeReport:
     """Why its log has failed, if it has. It stays failed until the node is restarted."""
     clock_s: float = 0.0
     """Its machine's wall clock."""
-    lacks_fast_path: bool = False
     missing_native: Mapping[str, str] = field(default_factory=dict)
     disk_is_saturated: bool = False
     disk_bytes: int = 0

@@ -163,7 +163,6 @@ def test_json_has_the_fields_of_a_report_only_while_the_instance_answers() -> No
         "member",
         "capacity",
         "upgrade",
-        "lacks_fast_path",
         "missing_native",
         "engine_version",
         "extensions",

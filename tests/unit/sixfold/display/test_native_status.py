@@ -8,12 +8,10 @@ from sixfold.display.status_warnings import warnings
 def test_each_missing_capability_has_one_line():
     status = pb.ClusterStatus()
     status.nodes.add(id="s1", missing_native={"lz4": "hidden"})
-    status.nodes.add(id="s2", lacks_fast_path=True)
     status.nodes.add(id="s3")
     status.instances.add(id="db1").report.missing_native.update(lz4="hidden", admission="not built")
     assert [each.plain.split(".")[0] for each in warnings(status) if "native" in each.plain] == [
         "The native capability `lz4` is missing in s1, db1: hidden",
-        "The native capability `core` is missing in s2: an older release gives no reason",
         "The native capability `admission` is missing in db1: not built",
     ]
     assert json_object(status)["nodes"][0]["missing_native"] == {"lz4": "hidden"}
