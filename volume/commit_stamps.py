@@ -3,6 +3,8 @@
 A stamp has a period number in its high bits, and microseconds since 1970 in its low bits. The writer starts a new
 period when its clock has stepped back. Stamps therefore never decrease from commit to commit, which storage nodes and
 backups rely on, and each commit still records the wall-clock time. In period 0, the stamp equals the time.
+
+A table of clock jumps, instead of periods, would have to follow the log into every clone and backup.
 """
 
 from typing import Final, NamedTuple

@@ -10,6 +10,8 @@ cluster/writer_group.py explains the terms.
 An acknowledged transaction is certainly durable only at the member that acknowledged it. So the bootstrapping
 member first fetches from every member that *counts*. Each step is stored before a member learns of it, and
 only one engine run may bootstrap a generation.
+
+Bootstrapping without that fetch, from the member with the most transactions, would lose commits.
 """
 
 from collections.abc import Sequence
