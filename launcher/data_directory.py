@@ -299,7 +299,7 @@ class DeploymentSpec:
     def to_json(self) -> str:
         fields = {"format": FORMAT, **asdict(self)}
         for process in fields["processes"]:
-            if not process["encrypted"]:  # older releases reject the field
+            if not process["encrypted"]:  # the previous release rejects the field
                 del process["encrypted"]
         return json.dumps(fields, indent=2) + "\n"
 

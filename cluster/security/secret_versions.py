@@ -1,6 +1,6 @@
 """The versions in a secret's API record. The API adds versions, and so does the scheduler when it rotates. Pure.
 
-The record itself has the fields of the current version, which is all that earlier releases read and write.
+The record itself has the fields of the current version, which is all that earlier releases have stored.
 """
 
 import json
