@@ -16,7 +16,7 @@ Summaries = Mapping[str, Mapping[str, str]]
 
 _SHARED_OPTIONS: Final = ("--json", "--dir", "--cluster", "--control", "--help")
 _SHARED_HEADING: Final = "Common options"
-_NAMES: Final = {"NAME", "ID", "OLD", "NEW", "CLONE", "[SNAPSHOT] NEW", "MACHINE", "REGION", "HOST:PORT"}
+_NAMES: Final = re.compile(r"NAME|ID|OLD|NEW|CLONE|\[SNAPSHOT] NEW|MACHINE|REGION|HOST:PORT")
 """The metavars of values that say what a command acts on."""
 
 
@@ -60,7 +60,8 @@ def _is_empty_name(parameter: Parameter, given: object) -> bool:
     """An unset variable of the shell gives an empty name, which must not select a default such as `main`."""
     if given is None and parameter.envvar == "SIXFOLD_CLUSTER":
         given = os.environ.get(parameter.envvar)
-    return parameter.metavar in _NAMES and "" in (given if isinstance(given, list | tuple) else [given])
+    values = given if isinstance(given, list | tuple) else [given]
+    return "" in values and bool(_NAMES.fullmatch(parameter.metavar or ""))
 
 
 class Command(TyperCommand):
