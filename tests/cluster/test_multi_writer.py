@@ -1,5 +1,6 @@
 """Three writers, as docs/guides/multi-writer.md describes them. The tests share one cluster, and leave it healthy."""
 
+import itertools
 import json
 import os
 import re
@@ -7,7 +8,7 @@ import subprocess
 import sys
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -163,6 +164,23 @@ def test_isolated_members_form_their_group(group):
     group.until_all_write()
     group.write("db2", "isolated")
     assert "isolated" in _notes(group.fresh("db3"))
+
+
+def test_the_way_back_has_the_last_commits_of_every_member(group):
+    moment, acknowledged = str(datetime.now(UTC)), {id: [] for id in MEMBERS}
+
+    def write(id):
+        with suppress(pymysql.Error), group.at(id) as session:
+            for text in (f"{id} before the backtrack {number}" for number in itertools.count()):
+                session.execute("INSERT INTO note (text) VALUES (%s)", (text,))
+                acknowledged[id].append(text)
+
+    with ThreadPoolExecutor(len(MEMBERS)) as pool:
+        pool.map(write, MEMBERS)
+        group.until(lambda: all(len(each) > 20 for each in acknowledged.values()))
+        back = re.search(r"backtrack '(.*)'", group.must("backtrack", moment))[1]
+    group.must("backtrack", back)
+    assert _notes(group.fresh("db2")) >= set(itertools.chain(*acknowledged.values()))
 
 
 def test_a_member_whose_log_is_gone_begins_as_a_clone_and_the_backup_continues(group, tmp_path):
