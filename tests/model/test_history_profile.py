@@ -9,7 +9,7 @@ from tests.model.plan import Configuration, Plan, Step
 from tests.model.printed import times_in, way_back_in
 from tests.model.run import run
 
-_SHORT = "backup-busy tiny-budget:2 way-back:2 sql-at:2 reset-busy/kill-control-plane@0.05 restore-at"
+_SHORT = "backup-busy tiny-budget:2 way-back:2 sql-at:2 restore-at reset-busy/kill-control-plane@0.05"
 
 
 def _check(folder, configuration: str, steps: str) -> None:

@@ -314,6 +314,9 @@ def _backtrack(world: World, cluster: BusyCluster) -> None:
 
 @operation(1.5, HISTORY_WEIGHTS)
 def reset_busy(world: World) -> None:
+    if _own_clone(world).backup:  # such a clone cannot be reset
+        with world.uninterrupted():
+            _delete(world, _own_clone(world))
     cluster, began_s = _own_clone(world), time.time()
     words = ("clusters", "reset", cluster.name, "--yes")
     result = _switch(world, cluster, words, lambda: [_main_since(world, began_s)], "wrong state")
