@@ -1,7 +1,6 @@
 """The commands and groups of the tree, and the layout of their help: plain text that ends with an example."""
 
 import inspect
-import os
 import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
@@ -11,13 +10,13 @@ from typer._click import Context, HelpFormatter, Parameter
 from typer._click.shell_completion import CompletionItem
 from typer.core import TyperCommand, TyperGroup
 
+from sixfold.cli.empty_names import is_empty_name
+
 Summaries = Mapping[str, Mapping[str, str]]
 """One line about each command, by heading and name."""
 
 _SHARED_OPTIONS: Final = ("--json", "--dir", "--cluster", "--control", "--help")
 _SHARED_HEADING: Final = "Common options"
-_NAMES: Final = re.compile(r"NAME|ID|OLD|NEW|CLONE|\[SNAPSHOT] NEW|MACHINE|REGION|HOST:PORT")
-"""The metavars of values that say what a command acts on."""
 
 
 def _split_examples(docstring: str) -> tuple[str, list[str]]:
@@ -56,14 +55,6 @@ def _description(parameter: Parameter) -> str:
     return " ".join(str(each) for each in notes if each)
 
 
-def _is_empty_name(parameter: Parameter, given: object) -> bool:
-    """An unset variable of the shell gives an empty name, which must not select a default such as `main`."""
-    if given is None and parameter.envvar == "SIXFOLD_CLUSTER":
-        given = os.environ.get(parameter.envvar)
-    values = given if isinstance(given, list | tuple) else [given]
-    return "" in values and bool(_NAMES.fullmatch(parameter.metavar or ""))
-
-
 class Command(TyperCommand):
     """A verb. Its docstring ends with a paragraph `Example:`, which has one command on each line."""
 
@@ -76,7 +67,7 @@ class Command(TyperCommand):
     def parse_args(self, ctx: Context, args: list[str]) -> list[str]:
         given, _, _ = self.make_parser(ctx).parse_args(list(args))
         for each in self.params if not (ctx.resilient_parsing or "help" in given) else ():
-            if _is_empty_name(each, given.get(each.name or "")):
+            if is_empty_name(each, given.get(each.name or "")):
                 raise BadParameter("it is empty: give a name, or leave it out", ctx, each)
         return super().parse_args(ctx, args)
 
