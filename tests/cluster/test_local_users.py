@@ -25,7 +25,7 @@ _CLIENT = """
 import asyncio, encodings.idna, concurrent.futures.thread, json, os, sys
 import grpc
 from runtime.rpc.socket_transport import SocketTransport
-from volume.errors import error_from_text
+from volume.errors import PeerUnavailable, error_from_text
 
 async def outcome(call):
     try:
@@ -39,7 +39,8 @@ async def over_grpc(address, method):
         try:
             await channel.unary_unary(method)(b"", timeout=30)
         except grpc.aio.AioRpcError as error:
-            raise error_from_text(error.details()) from None
+            is_ours = error.code() is grpc.StatusCode.UNKNOWN
+            raise (error_from_text(error.details()) if is_ours else PeerUnavailable()) from None
 
 async def main(calls):
     transport = SocketTransport()
