@@ -54,7 +54,7 @@ from bench.harness.tables import TextTable
 from cluster.engine import EngineName
 from tests.harness.chaos.network import CommandFailed
 from tests.harness.disks import CLOUD_DISK, FAST_DISK, DiskCounters, DiskLimits
-from tests.machines.hosts import Host, keep_logs
+from tests.harness.hosts import Host, keep_logs
 
 SideFactory = Callable[[ExitStack], CloudSide]
 

@@ -20,7 +20,7 @@ from bench.databases.side import PROGRAMS, wal_replication
 from bench.harness.commands import failure_line, run, start
 from bench.harness.errors import BenchFailed
 from bench.harness.lag import Replication
-from tests.machines.hosts import Host
+from tests.harness.hosts import Host
 
 CLIENTS: Final = 32
 MYSQL_USER: Final = "bench"

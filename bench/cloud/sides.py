@@ -32,8 +32,8 @@ from runtime.network.addresses import host_and_port
 from runtime.tls.certificates import self_signed
 from tests.harness.chaos.setup import is_complete
 from tests.harness.disks import FAST_DISK, DiskLimits
+from tests.harness.hosts import Host, hosts
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import Host, hosts
 from tests.machines.three_machines import ThreeMachines
 from volume.limits import MIB
 

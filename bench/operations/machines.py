@@ -22,9 +22,9 @@ from bench.operations import machines_cost
 from cluster.engine import EngineName
 from sixfold.local.layout import parse_size
 from tests.harness.chaos.setup import is_complete
+from tests.harness.hosts import DEADLINE_S, Host, connect
 from tests.harness.waiting import wait_until
 from tests.machines.chaos import Loss, killed, without_power
-from tests.machines.hosts import DEADLINE_S, Host, connect
 from tests.machines.three_machines import ThreeMachines
 from tests.machines.write_probe import WriteProbe
 

@@ -14,7 +14,7 @@ from bench.harness.script import say
 from bench.harness.tables import TextTable
 from bench.harness.turns import take_turns
 from runtime.network.addresses import host_and_port
-from tests.machines.hosts import SQL_PORT, Host, hosts
+from tests.harness.hosts import SQL_PORT, Host, hosts
 
 COLUMNS: Final = (
     "Configuration",

@@ -40,7 +40,7 @@ from cluster.engine import EngineName
 from launcher import pids
 from launcher.data_directory import DataDirectory
 from runtime.system.processor_time import process_cpu_ns
-from tests.machines.hosts import Host
+from tests.harness.hosts import Host
 
 LOAD, READS, TRANSACTIONS = "bulk load", "uncached reads", "transactions"
 COLUMNS: Final = ("Workload: process", "Cores", "At least", "Engine, µs", "Busiest thread, µs", "Process, µs")

@@ -15,7 +15,7 @@ from tests.harness.chaos.injector import FaultInjector, Faults
 from tests.harness.chaos.runner import read_options, run_chaos
 from tests.harness.chaos.setup import is_complete
 from tests.harness.disks import CLOUD_DISK, FAST_DISK, DiskLimits
-from tests.machines.hosts import Host
+from tests.harness.hosts import Host
 from tests.machines.three_machines import ThreeMachines
 
 Loss = Callable[[ThreeMachines, list[Host]], AbstractContextManager[None]]

@@ -35,11 +35,11 @@ from tests.harness.chaos.runner import print_fault, read_options, report_run
 from tests.harness.chaos.setup import Load, is_complete, run_with_cluster, start
 from tests.harness.chaos.workloads import BankClient, ChurnClient, LedgerReader
 from tests.harness.dialects import ERRORS, damage
+from tests.harness.hosts import Host
 from tests.harness.ledger import ACCOUNTS, BALANCE, Ledger
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import becomes_true, wait_until
 from tests.machines import chaos, soak_history, soak_load, usage
-from tests.machines.hosts import Host
 from tests.machines.three_machines import ThreeMachines
 
 _CLIENTS: Final = (BankClient, BankClient, LedgerReader, ChurnClient)

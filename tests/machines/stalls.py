@@ -22,8 +22,8 @@ from cluster.routing.ports import READER_PORT
 from tests.harness.chaos.setup import is_complete, run_with_cluster
 from tests.harness.dialects import ERRORS, Connection, add_engine_option
 from tests.harness.disks import FAST_DISK
+from tests.harness.hosts import Host
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import Host
 from tests.machines.three_machines import ThreeMachines
 from volume.limits import GIB
 

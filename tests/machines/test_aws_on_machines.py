@@ -8,11 +8,11 @@ import pytest
 
 from runtime.aws.signature import REGION, read_access_key
 from tests.harness.global_member import PASSWORD, Member
+from tests.harness.hosts import connect, hosts, needs_root
+from tests.harness.joining import grow
 from tests.harness.s3 import s3_with_private_ca
 from tests.harness.s3_engine import export, import_
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import connect, hosts, needs_root
-from tests.machines.joining import grow
 
 pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(900)]
 

@@ -8,9 +8,9 @@ import pymysql
 import pytest
 
 from runtime.tls.certificates import bootstrap_ca
+from tests.harness.hosts import SQL_PORT, connect, hosts, needs_root
+from tests.harness.joining import create_deployment, grow
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import SQL_PORT, connect, hosts, needs_root
-from tests.machines.joining import create_deployment, grow
 
 pytestmark = [pytest.mark.long, needs_root]
 

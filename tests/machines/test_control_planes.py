@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.hosts import connect, hosts, needs_root
+from tests.harness.joining import grow, is_settled, join
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import connect, hosts, needs_root
-from tests.machines.joining import grow, is_settled, join
 from tests.machines.write_probe import WriteProbe
 
 pytestmark = [needs_root, pytest.mark.long]

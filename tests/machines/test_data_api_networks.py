@@ -10,8 +10,8 @@ from botocore.exceptions import ClientError
 
 from api.arns import arn
 from runtime.aws.signature import REGION, read_access_key
-from tests.machines.hosts import hosts, needs_root
-from tests.machines.joining import create_deployment
+from tests.harness.hosts import hosts, needs_root
+from tests.harness.joining import create_deployment
 
 pytestmark = [pytest.mark.long, needs_root]
 

@@ -9,8 +9,8 @@ import pytest
 from cluster.engine import EngineName
 from runtime.installation import IMPORT_ROOT
 from tests.harness.disks import CLOUD_DISK, disks, needs_disks
+from tests.harness.hosts import needs_root
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import needs_root
 from volume.limits import MIB
 
 pytestmark = needs_disks

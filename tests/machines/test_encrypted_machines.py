@@ -6,10 +6,10 @@ import secrets
 import psycopg
 import pytest
 
+from tests.harness.hosts import connect, hosts, needs_root
+from tests.harness.joining import create_deployment, is_settled, join
 from tests.harness.plaintext import MARK, places_with_mark
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import connect, hosts, needs_root
-from tests.machines.joining import create_deployment, is_settled, join
 
 pytestmark = [needs_root, pytest.mark.long]
 

@@ -7,10 +7,10 @@ import pytest
 from cluster.engine import EngineName
 from cluster.engines.software import Software
 from operations.deployment.engines import fetch
+from tests.harness.hosts import connect, hosts, needs_root
+from tests.harness.joining import grow
 from tests.harness.plaintext import MARK, places_with_mark
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import connect, hosts, needs_root
-from tests.machines.joining import grow
 
 pytestmark = [pytest.mark.long, needs_root]
 

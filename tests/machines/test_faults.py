@@ -7,9 +7,9 @@ import psycopg
 import pytest
 
 from cluster.engine import EngineName
+from tests.harness.hosts import SQL_PORT, connect, hosts, needs_root
+from tests.harness.joining import create_deployment
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import SQL_PORT, connect, hosts, needs_root
-from tests.machines.joining import create_deployment
 from tests.machines.three_machines import ThreeMachines
 
 pytestmark = [needs_root, pytest.mark.long]

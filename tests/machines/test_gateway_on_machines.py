@@ -4,9 +4,9 @@ import psycopg
 import pytest
 
 from cluster.routing.ports import GATEWAY_PORT
+from tests.harness.hosts import SQL_PORT, hosts, needs_root
+from tests.harness.joining import grow
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import SQL_PORT, hosts, needs_root
-from tests.machines.joining import grow
 
 pytestmark = [pytest.mark.long, needs_root]
 

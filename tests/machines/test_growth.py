@@ -7,9 +7,9 @@ from functools import partial
 import psycopg
 import pytest
 
+from tests.harness.hosts import SQL_PORT, connect, hosts, needs_root
+from tests.harness.joining import create_deployment, is_settled, join
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import SQL_PORT, connect, hosts, needs_root
-from tests.machines.joining import create_deployment, is_settled, join
 from tests.machines.write_probe import WriteProbe
 
 pytestmark = [needs_root, pytest.mark.long]

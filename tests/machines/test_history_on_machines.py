@@ -8,8 +8,8 @@ import pytest
 from cluster.engine import EngineName
 from runtime.network.addresses import host_and_port
 from sixfold.engines import CLIENTS
-from tests.machines.hosts import hosts, needs_root
-from tests.machines.joining import create_deployment, join
+from tests.harness.hosts import hosts, needs_root
+from tests.harness.joining import create_deployment, join
 
 pytestmark = [needs_root, pytest.mark.long]
 

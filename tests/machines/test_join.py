@@ -3,8 +3,8 @@
 import psycopg
 import pytest
 
-from tests.machines.hosts import connect, hosts, needs_root
-from tests.machines.joining import create_deployment
+from tests.harness.hosts import connect, hosts, needs_root
+from tests.harness.joining import create_deployment
 
 
 @needs_root

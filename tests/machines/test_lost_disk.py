@@ -6,9 +6,9 @@ import shutil
 
 import pytest
 
+from tests.harness.hosts import hosts, needs_root
+from tests.harness.joining import grow, is_settled
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import hosts, needs_root
-from tests.machines.joining import grow, is_settled
 
 pytestmark = [needs_root, pytest.mark.long]
 

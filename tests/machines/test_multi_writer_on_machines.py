@@ -14,10 +14,10 @@ import pytest
 from runtime.network.addresses import host_and_port
 from tests.harness import mysql_dialect
 from tests.harness.dialects import contents, differences
+from tests.harness.hosts import hosts, needs_root
+from tests.harness.joining import create_deployment, is_settled, join
 from tests.harness.ledger import Ledger, Load, until_acknowledged
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import hosts, needs_root
-from tests.machines.joining import create_deployment, is_settled, join
 
 pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(1200)]
 

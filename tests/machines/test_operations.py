@@ -8,8 +8,8 @@ from contextlib import ExitStack
 import pytest
 
 from cluster.engine import EngineName
+from tests.harness.hosts import needs_root
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import needs_root
 from tests.machines.three_machines import ThreeMachines
 
 pytestmark = [needs_root, pytest.mark.long]

@@ -12,8 +12,8 @@ import pytest
 
 from runtime.network.addresses import host_and_port
 from runtime.tls.certificates import self_signed
+from tests.harness.hosts import SQL_PORT, hosts, needs_root
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import SQL_PORT, hosts, needs_root
 
 pytestmark = [pytest.mark.long, needs_root]
 

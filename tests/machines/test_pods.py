@@ -7,9 +7,9 @@ import sys
 import psycopg
 import pytest
 
+from tests.harness.hosts import SQL_PORT, hosts, needs_root
+from tests.harness.joining import join
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import SQL_PORT, hosts, needs_root
-from tests.machines.joining import join
 
 pytestmark = [pytest.mark.long, needs_root]
 

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
+from tests.harness.hosts import hosts, needs_root
+from tests.harness.joining import grow
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import hosts, needs_root
-from tests.machines.joining import grow
 
 pytestmark = [needs_root, pytest.mark.long]
 

@@ -17,9 +17,9 @@ from cluster.routing.ports import CONTROL_PORT, ETCD_PEER_PORT, GATEWAY_PORT
 from db_instance.engines.mysql.passwords import token_password_of, token_verifier_of
 from runtime.network.addresses import host_and_port
 from tests.harness.dialects import ERRORS
+from tests.harness.hosts import needs_root
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import needs_root
 from tests.machines.three_machines import ThreeMachines
 from tests.machines.write_probe import WriteProbe
 

@@ -15,10 +15,10 @@ import pytest
 
 from db_instance.engines.programs import POSTGRES
 from sixfold.testing.commands import SIXFOLD
+from tests.harness.hosts import hosts, needs_root
+from tests.harness.joining import grow, is_settled
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import hosts, needs_root
-from tests.machines.joining import grow, is_settled
 from volume.limits import GIB, MIB, RESERVE_BYTES
 
 pytestmark = pytest.mark.long

@@ -5,9 +5,9 @@ from functools import partial
 
 import pytest
 
+from tests.harness.hosts import connect, hosts, needs_root
+from tests.harness.joining import create_deployment
 from tests.harness.slow_session import slow_session
-from tests.machines.hosts import connect, hosts, needs_root
-from tests.machines.joining import create_deployment
 
 
 @needs_root

@@ -5,9 +5,9 @@ from contextlib import suppress
 import psycopg
 import pytest
 
+from tests.harness.hosts import connect, hosts, needs_root
+from tests.harness.joining import grow
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import connect, hosts, needs_root
-from tests.machines.joining import grow
 
 pytestmark = [needs_root, pytest.mark.long]
 

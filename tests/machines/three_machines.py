@@ -14,13 +14,13 @@ from cluster.engine import EngineName
 from operations.deployment.access import control_address
 from operations.deployment.control_client import ControlClient
 from runtime.network.addresses import host_and_port
+from tests.harness import joining
 from tests.harness.chaos.base_cluster import BaseCluster, health_problems
 from tests.harness.chaos.machine import Exit
 from tests.harness.chaos.setup import is_complete
 from tests.harness.disks import DiskLimits
+from tests.harness.hosts import Host, hosts, keep_logs
 from tests.harness.waiting import wait_until
-from tests.machines import joining
-from tests.machines.hosts import Host, hosts, keep_logs
 
 _MACHINES: Final = 3
 

@@ -25,10 +25,10 @@ from tests.harness.chaos.history import History
 from tests.harness.chaos.machine import ROOT
 from tests.harness.chaos.runner import print_finding
 from tests.harness.chaos.setup import Load, run_with_cluster, start
+from tests.harness.hosts import DEADLINE_S, Host
 from tests.harness.ledger import Ledger
 from tests.harness.old_releases import build_c_modules, source_of
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import DEADLINE_S, Host
 from tests.machines.three_machines import ThreeMachines
 from tests.machines.write_probe import WriteProbe
 

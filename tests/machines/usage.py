@@ -19,7 +19,7 @@ from control_plane.metadata.etcd_store import EtcdStore
 from launcher.etcd_files import EtcdFiles
 from runtime.clock import RealClock
 from tests.harness.chaos.history import Figures
-from tests.machines.hosts import Host
+from tests.harness.hosts import Host
 from volume.errors import VolumeBusy
 
 MEMORY, DESCRIPTORS, METADATA, DISK = "memory, MB", "file descriptors", "metadata, kB", "disk, MB"

@@ -12,8 +12,8 @@ from cluster.engine import EngineName
 from launcher.data_directory import DataDirectory
 from runtime.network.addresses import host_and_port
 from tests.harness.dialects import Connect
-from tests.machines.hosts import hosts
-from tests.machines.joining import grow
+from tests.harness.hosts import hosts
+from tests.harness.joining import grow
 from tests.model.deployment import Deployment, eventually
 
 _CONNECT_S: Final = 5

@@ -3,7 +3,7 @@
 import pytest
 
 from cluster.engine import EngineName
-from tests.machines.hosts import needs_root
+from tests.harness.hosts import needs_root
 from tests.model.commits import Commit, CommitLedger
 from tests.model.plan import Configuration, Plan, Step
 from tests.model.printed import times_in, way_back_in

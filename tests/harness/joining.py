@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
+from tests.harness.hosts import Host
 from tests.harness.waiting import wait_until
-from tests.machines.hosts import Host
 
 
 def create_deployment(first: Host, *options: str) -> str:

@@ -27,9 +27,9 @@ import pytest
 
 from tests.harness.chaos.network import FROM_HOST, TO_HOST, Network, Undo
 from tests.harness.disks import Disk, DiskLimits, disks
+from tests.harness.memory_limit import MemoryLimit
 from tests.harness.tools import lacks
 from tests.harness.waiting import wait_until
-from tests.machines.memory_limit import MemoryLimit
 
 SQL_PORT: Final = 5440
 DEADLINE_S: Final = 200.0
