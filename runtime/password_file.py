@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from cluster.security.passwords import is_one_line
-from runtime.files.user_files import chunks_of, decode_text
+from runtime.files.user_files import checked_utf8, chunks_of, decode_text
 from runtime.objects.opening import write_privately
 from volume.errors import InvalidRequest
 
@@ -35,7 +35,7 @@ def read_password(path: Path) -> str:
 
 def read_secret(file: IO[bytes], name: str) -> str:
     """Like `read_password`, for an open file or a pipe. `name` identifies it in errors."""
-    text = decode_text(chunks_of(file), name).rstrip()
+    text = checked_utf8(decode_text(chunks_of(file), name), name).rstrip()
     return _checked(text.removesuffix(_KEEP_SPACES) if text.endswith(_KEEP_SPACES) else text.strip(), name)
 
 

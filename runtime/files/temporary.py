@@ -6,11 +6,12 @@ from tempfile import SpooledTemporaryFile
 from typing import IO
 
 from runtime.encryption.ciphers import AeadCipher, Key
+from runtime.system.linux import memfd_create
 
 
 def memory_file() -> IO[bytes]:
     """Return an unbuffered file in memory, for content that is small or is read whole anyway."""
-    return open(os.memfd_create("sixfold"), "w+b", buffering=0)
+    return open(memfd_create("sixfold"), "w+b", buffering=0)
 
 
 def path_of(file: IO[bytes]) -> str:

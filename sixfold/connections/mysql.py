@@ -17,6 +17,7 @@ from operations.client_programs import NO_LOGIN_FILE, client_program, program_co
 from operations.errors import CommandFailed
 from operations.mysql.dumps import adapted
 from operations.reporting import notice
+from runtime.files.temporary import memory_file
 from runtime.network.addresses import host_and_port, is_loopback
 from sixfold.connections.client_input import OUTCOME_UNKNOWN, run_script
 
@@ -126,7 +127,7 @@ def run(address: str, login: Login, bindir: str, statement: str | None, *, read_
     if statement is None and sys.stdin.isatty():
         return subprocess.run(args, check=False).returncode == 0
     # The exit status does not tell a lost connection from another error. mysql stops at the first one.
-    with open(os.memfd_create("errors"), "w+b") as errors:
+    with memory_file() as errors:
         try:
             if statement is not None:
                 status = subprocess.run(
