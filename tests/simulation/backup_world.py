@@ -56,6 +56,12 @@ class _MetadataView:
     known = State()
     """A second uploader starts without a clock history."""
 
+    def key_of(self, volume: str) -> None:
+        return None
+
+    def is_encrypted(self, volume: str) -> bool:
+        return False
+
     async def state(self) -> State:
         return self._world.state
 

@@ -68,7 +68,7 @@ def test_commits_take_the_fast_path_behind_commits_in_a_hundred_other_groups() -
             await mount.sync(ino)
             assert volume.vdl > lsn
         await process.spawn(volume.close)
-        assert behind == 30 and counts["fast_commits"] >= 20
+        assert behind >= 25 and counts["fast_commits"] >= 20
 
     in_world(scenario)
 

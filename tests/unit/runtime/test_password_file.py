@@ -42,7 +42,7 @@ def test_a_plain_file_means_what_it_meant_to_older_releases(tmp_path):
 @pytest.mark.parametrize("content", [b"hunter2\nmore\n", b"hunter2\xe9"])
 def test_a_bad_file_is_refused_without_its_content(tmp_path, content):
     (file := tmp_path / "password").write_bytes(content)
-    with pytest.raises(InvalidRequest, match="one line") as error:
+    with pytest.raises(InvalidRequest, match=r"one line|save it as UTF-8") as error:
         read_password(file)
     assert "hunter2" not in str(error.value)
 

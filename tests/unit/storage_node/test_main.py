@@ -25,6 +25,7 @@ def _arguments(folder: Path, listen: str, metrics: str) -> argparse.Namespace:
         metrics=metrics,
         tls=None,
         encryption=None,
+        cluster_key=None,
         deployment="",
     )
 

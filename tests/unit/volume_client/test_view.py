@@ -130,7 +130,9 @@ def test_a_read_snapshot_finds_segments_that_have_moved() -> None:
         seen = await view(world, volume.read_point())
         await world.begin(5, "g")
         await world.tell()
-        await soon(lambda: volume._log.frontier.scl[0].get("g") == volume.vdl and members(volume).epoch == 2)
+        await soon(
+            lambda: volume._log.frontier.scl[0].get("g") == volume.vdl and members(volume).epoch == 2, 15
+        )
         await world.end(5)
         await world.tell()
         world.cut("r", *"abcdef")

@@ -12,7 +12,7 @@ from volume.errors import InvalidRequest
 
 
 @simulated
-async def test_a_renamed_cluster_keeps_its_rows_address_records_and_earlier_volumes(world):
+async def test_a_renamed_cluster_keeps_its_rows_records_and_earlier_volumes(world):
     deployment = await world.deploy()
     await deployment.clone("old", record=[pb.Record(key="own", json="{}", cluster="old")])
     await deployment.insert("kept", "old")
@@ -32,11 +32,8 @@ async def test_a_renamed_cluster_keeps_its_rows_address_records_and_earlier_volu
         if name == "new":
             break
     after = (await deployment.clusters())["new"]
-    assert (after.number, after.endpoint, deployment.rows("new")) == (
-        before.number,
-        before.endpoint,
-        ["kept"],
-    )
+    assert (after.number, deployment.rows("new")) == (before.number, ["kept"])
+    assert after.endpoint not in ("", before.endpoint)
     assert [it.cluster for it in (await deployment.ask(pb.GetRecordsRequest(prefix="own"))).record] == ["new"]
     events = [each.message for each in (await deployment.ask(pb.GetEventsRequest())).event]
     assert "The cluster was renamed from old" in events and "The cluster was deleted" not in events

@@ -251,7 +251,9 @@ async def test_a_cluster_keeps_its_name_address_and_data_while_it_has_regions(wo
             await east.ask(request)
 
     await west.ask(LeaveRequest())
-    await eventually(lambda: not east.processes("shop"))  # its time to live is over
+    await asyncio.sleep(4)
+    assert not (await east.clusters())["shop"].expires_s  # it has outlived its time to live, and stays
+    await east.ask(DeleteClusterRequest(name="shop"))
     await east.clone("shop")
     with pytest.raises(InvalidRequest, match="no other regions"):
         await east.ask(SwitchoverRequest(cluster="shop"))

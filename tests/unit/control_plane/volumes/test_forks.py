@@ -23,7 +23,7 @@ from tests.harness.waiting import wait_until_async
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
 from tests.unit.volume_client.volume_world import ONE, World, in_world, page
-from volume.errors import InvalidRequest, LsnCollected, VolumeBusy
+from volume.errors import InvalidRequest, LsnCollected
 from volume.ids import Lsn
 from volume.page import ZERO_PAGE
 from volume_client.volume import Volume
@@ -250,6 +250,7 @@ def test_a_refilled_disk_stores_shared_layers_once() -> None:
     in_world(scene)
 
 
+@pytest.mark.usefixtures("slow_openings")
 def test_deltas_count_as_history_once_an_image_has_replaced_them() -> None:
     async def scene(world: World) -> None:
         async def sizes() -> tuple[int, int]:
@@ -261,8 +262,8 @@ def test_deltas_count_as_history_once_an_image_has_replaced_them() -> None:
             return facts.live_bytes, facts.history_bytes
 
         source = await world.open("w1")
-        for turn in range(4):
-            await source.durable(source.commit({ONE: page(f"commit {turn}")}))
+        for _ in range(4):
+            await source.durable(source.commit({ONE: world.rng.randbytes(4096)}))
             await asyncio.sleep(1)
             await _flush(world)
         _, history = await sizes()
@@ -373,7 +374,7 @@ def test_a_fork_of_an_interrupted_backtrack_is_deleted_at_the_next_start() -> No
 def test_a_clone_that_fails_or_is_interrupted_leaves_nothing() -> None:
     async def scene(world: World) -> None:
         await world.open("w1")
-        with pytest.raises(VolumeBusy, match="no machine is reachable"):
+        with pytest.raises(InvalidRequest, match="managed externally"):
             await world.clusters.create("main", "dev", None)
         assert len((await world.metadata.state()).volumes()) == 1
 

@@ -62,9 +62,9 @@ def test_a_failed_start_restores_the_fallback_and_keeps_the_stronger_key(tmp_pat
     rollback = OptionRollback(folder, Settings(access_key=given, aws_fallback=""))
     with pytest.raises(CommandFailed, match="not saved"), rollback.on_failure():
         ApiFiles(given, "").save(folder)
-        assert saved_api_files(folder) == (given, "")
+        assert saved_api_files(folder) == (given, "", False)
         raise CommandFailed("db1 did not start")
-    assert saved_api_files(folder) == (STRONG, "http://127.0.0.1:5000")
+    assert saved_api_files(folder) == (STRONG, "http://127.0.0.1:5000", False)
 
 
 def test_options_are_parsed():
