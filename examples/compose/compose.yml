@@ -1,5 +1,5 @@
 # An application that creates its Aurora clusters through the RDS API, with Sixfold and moto. No port is published.
-# docs/aws/containers.md explains this file.
+# docs/operate/container.md#the-rds-api-from-other-containers explains this file.
 
 services:
   app:

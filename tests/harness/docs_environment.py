@@ -52,7 +52,7 @@ VARIABLES: Final = {
         "POSTGRES_DB": "The database's name. The default is `POSTGRES_USER` if that is set, and otherwise `main`.",
         "POSTGRES_PASSWORD_FILE POSTGRES_USER_FILE POSTGRES_DB_FILE": "A file that contains the value. Set either a variable or its `_FILE` form.",
         "SIXFOLD_FIXED_PORTS": "The container sets it, so that a new cluster gets an address that has one of its ports.",
-        "SIXFOLD_ENDPOINT_NETWORK": "`auto`, or a range of addresses at which [other containers](../aws/containers.md) reach every endpoint and instance.",
+        "SIXFOLD_ENDPOINT_NETWORK": "`auto`, or a range of addresses at which [other containers](../operate/container.md#the-rds-api-from-other-containers) reach every endpoint and instance.",
         "POSTGRES_HOST_AUTH_METHOD POSTGRES_INITDB_ARGS POSTGRES_INITDB_WALDIR PGDATA": "These variables of the `postgres` image have no effect, and the container prints a warning.",
         "MYSQL_PASSWORD MYSQL_USER MYSQL_ROOT_PASSWORD MYSQL_DATABASE": "The accounts and the database of a [MySQL container](../operate/container.md#mysql). Each also has a `_FILE` form.",
         "SIXFOLD_PROXY_HOST": "The loopback address of the container's proxy, whose clients need a password. The image sets it.",
