@@ -9,6 +9,7 @@ from typing import Final
 
 from control_plane.backup.controller import BackupController
 from control_plane.backup.restore_controller import RestoreController
+from control_plane.clusters.departures import Departures
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state.state import State
@@ -115,6 +116,8 @@ class BackupWorld(UncheckedWorld):
         self.forks = Forks(metadata, rpc_clients, volumes)
         self.backups = BackupController(metadata, rpc_clients, host, self._keyring(), clock, self.rng, PACE)
         volumes.windows.backed_up_to = self.backups.floor
+        self.departures = Departures(metadata, volumes)
+        self.departures.upload = self.backups.upload_all
         # Only the nodes of a restore see faults of the store, because a restore may fail if it cannot write
         # its retention lock.
         calm = Keyring(None, lambda access: SimObjects(self.rng, self.stores[access.url[1:]].stored))

@@ -11,7 +11,6 @@ store. The results are compared with a ledger of all commits.
 """
 
 import asyncio
-import math
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
@@ -31,6 +30,7 @@ from backup.restore_plan import chunks_from, earliest_us, plan_restore
 from backup.snapshots import without_snapshot
 from backup.store import BackupStore
 from backup.verification import BackupVerifier
+from cluster import volume_names
 from cluster.scheduling.schedules import SnapshotRetention
 from cluster.volume_names import restoring
 from control_plane.backup import maintenance
@@ -38,6 +38,7 @@ from control_plane.state import rules
 from control_plane.state.models.core import RestoreSpec
 from control_plane.state.volumes.backups import snapshots_to_back_up
 from control_plane.state.volumes.fork_points import ANY_LSN, Bound
+from control_plane.state.volumes.ways_back import record_departure
 from runtime.objects.access import ObjectStoreAccess
 from runtime.objects.store import list_sizes
 from tests.simulation.backup_faults import BACKUP_FAULTS, BackupFaultInjector, store_is_full
@@ -140,16 +141,23 @@ class OperatorWorkload:
 
     async def backtrack(self) -> None:
         """Backtrack in the same steps as Clusters.backtrack."""
-        world, until_s = self.world, math.ceil(SimClock().now())
-        fork, old = self.name("main+"), f"main~{until_s}"
+        world, fork = self.world, self.name("main+")
         now = Bound(ANY_LSN, _now_us())  # a backtrack names a time before its request, however long it waits
         if self.counts["backtracks"] >= 2 or (id := await self._fork(fork, now)) is None:
             return
-        await self.ask(
-            lambda: world.control.metadata.change(rules.replace_volume, "main", fork, old, until_s)
-        )
+
+        async def switch() -> None:
+            async with world.departures.leaving("main") as left:
+                old = volume_names.retired("main", left.until_s)
+                await world.control.metadata.change(
+                    lambda state: rules.replace_volume(
+                        record_departure(state, left), "main", fork, old, left.until_s
+                    )
+                )
+
+        await self.ask(switch)
         if world.state.volume("main").id == id:
-            self.ledger.used["main"].append((until_s * 10**6, id))
+            self.ledger.used["main"].append((round(1e6 * world.state.retired_volumes()[-1].until_s), id))
             self.counts["backtracks"] += 1
             await asyncio.gather(*map(world.stop_writer, list(world.writers)))
             await world.start_writer()
@@ -318,6 +326,7 @@ class RestoreChecker:
             needed |= {part for group in layers for layer in group for part in layer.parts}
         for span in index.spans:
             start = span.bases[0].lsn if span.bases else span.start.lsn
+            needed.add(span.completion_name)
             needed |= {chunk.name async for chunk in chunks_from(archive, span, start)}
             assert all(base.time_us > too_old_us for base in span.bases[1:]), (
                 f"an old base backup was not pruned: {span}"
