@@ -23,7 +23,7 @@ WORKDIR /opt/sixfold
 COPY --from=libraries /needed /tmp/
 COPY requirements.lock /tmp/
 RUN python3 -m venv /opt/venv && /opt/venv/bin/python -m pip install --no-cache-dir --constraint /tmp/requirements.lock --requirement /tmp/needed
-COPY db_instance/engines/programs.py /tmp/
+COPY runtime/programs.py /tmp/
 RUN /opt/venv/bin/python /tmp/programs.py
 # Further engines in the image, each as ENGINE[:VERSION[:PACKAGE]]. A container downloads any other one when it needs it.
 ARG ENGINES=mysql

@@ -77,7 +77,7 @@ install deploy/sixfold "$venv/bin"
 if [ -L "$venv.old/postgresql" ] || { [ "$same_path" ] && [ -d "$venv.old/postgresql" ]; }; then
     cp -aT "$venv.old/postgresql" "$venv/postgresql"
 fi
-"$venv/bin/python" -P db_instance/engines/programs.py --link
+"$venv/bin/python" -P runtime/programs.py --link
 if [ -d "$venv.old/postgresql/conda-meta" ] && [ ! -d "$venv/postgresql/conda-meta" ]; then
     echo "the data needs the PostgreSQL of conda-forge: try again when conda-forge is reachable" >&2
     exit 1

@@ -19,8 +19,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from db_instance.engines import programs
 from launcher.etcd_files import EtcdFiles, LocalEtcdMember
+from runtime import programs
 from runtime.network.addresses import host_and_port
 from volume.errors import InvalidRequest
 from volume.typed_json import MALFORMED

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-from db_instance.engines.programs import Package
 from operations.errors import CommandFailed
+from runtime.programs import Package
 
 NO_LOGIN_FILE: Final = {"MYSQL_TEST_LOGIN_FILE": "/nonexistent"}
 """The client of MySQL 8.0 has no --no-login-paths, and needs this in its environment instead."""

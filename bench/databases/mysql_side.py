@@ -18,7 +18,7 @@ from bench.harness.errors import BenchFailed
 from bench.harness.lag import Replication
 from bench.harness.sample import ObservedDatabase
 from cluster.engine import Login
-from db_instance.engines import programs
+from runtime import programs
 from runtime.network.addresses import host_and_port
 
 Connection = pymysql.connections.Connection

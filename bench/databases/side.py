@@ -7,7 +7,7 @@ from typing import Any, Final, Protocol
 
 import psycopg
 
-from db_instance.engines.programs import POSTGRES
+from runtime.programs import POSTGRES
 
 PROGRAMS: Final = (POSTGRES.installed / "bin").resolve()
 """PostgreSQL's programs, the same for both databases and for the client."""

@@ -25,8 +25,8 @@ from cluster.engines.software import (
 from db_instance.config import InstanceConfig
 from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import EngineError, EngineKind
-from db_instance.engines.programs import Package, package_of
 from runtime.logs import get_logger
+from runtime.programs import Package, package_of
 from volume.errors import InvalidRequest
 from volume.typed_json import MALFORMED, as_json, typed
 

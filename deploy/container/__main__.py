@@ -20,9 +20,9 @@ from typing import Final
 from cluster.engine import EngineName
 from container.network import choose_network, claim_network, own_interfaces
 from container.settings import CannotStart, accounts_of, cluster_environment, engine_of, up_command
-from db_instance.engines.programs import package_of
 from launcher.data_directory import DataDirectory, DataDirectoryError
 from runtime.network.endpoint_network import FIXED_PORTS_VARIABLE, NETWORK_VARIABLE
+from runtime.programs import package_of
 from runtime.system import linux
 from runtime.system.command_line import hide_secret_arguments
 from volume.ids import MAIN_VOLUME

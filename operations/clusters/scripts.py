@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, Final
 from cluster.engine import EngineName
 from cluster.engines.mysql_names import quote_name
 from cluster.operations import Channel
-from db_instance.engines.programs import MYSQL
 from operations.client_programs import NO_LOGIN_FILE, client_program
 from operations.clusters.script_databases import connect_target, split_database
 from operations.deployment.engines import fetch
@@ -27,6 +26,7 @@ from operations.reporting import listener, notice
 from runtime.files.temporary import memory_file
 from runtime.files.user_files import chunks_of
 from runtime.network.addresses import host_and_port
+from runtime.programs import MYSQL
 
 if TYPE_CHECKING:
     import psycopg

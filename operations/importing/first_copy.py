@@ -10,7 +10,6 @@ from cluster.engine import EngineName
 from cluster.engines.software import OFFERED, parse_version, series_of, version_key
 from cluster.imports import ID_PREFIX, Import, ImportPhase, ImportSource
 from cluster.operations import OperationStep
-from db_instance.engines.programs import PACKAGES
 from launcher.data_directory import DataDirectory
 from operations.clusters.creation import make_cluster, wait_for_new_cluster
 from operations.clusters.software import described
@@ -30,6 +29,7 @@ from operations.importing.pipelines import Program, outputs_of
 from operations.reporting import activity, notice, say
 from operations.stored.run import Run
 from proto.clusters_pb2 import MakeClusterRequest, Options
+from runtime.programs import PACKAGES
 
 
 class ImportOptions(NamedTuple):

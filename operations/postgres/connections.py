@@ -7,10 +7,10 @@ from psycopg.adapt import AdaptersMap
 from psycopg.conninfo import make_conninfo
 
 from cluster.settings.postgres_sessions import RESULTS, TIMEOUTS, as_options, known_to, startup_settings
-from db_instance.engines.programs import POSTGRES
 from operations.client_programs import client_program
 from operations.history.engine import Server
 from runtime.network.addresses import host_and_port
+from runtime.programs import POSTGRES
 from runtime.sql import postgres
 
 

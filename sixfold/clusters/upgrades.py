@@ -7,13 +7,13 @@ from typing import Final
 from cluster.engine import parse_engine_name
 from cluster.engines.software import parse_version, series_of, version_key
 from cluster.states import Step
-from db_instance.engines.programs import package_of
 from operations.deployment.control_client import SLOW_S_MAX, ControlClient
 from operations.deployment.readiness import status_with_retry
 from operations.errors import CommandFailed
 from proto.control_pb2 import DeleteClusterRequest
 from proto.status_pb2 import ClusterStatus
 from proto.upgrades_pb2 import GetUpgradeRequest, StartUpgradeRequest, Upgrade
+from runtime.programs import package_of
 from sixfold.display.output import console
 from sixfold.display.upgrade_status import is_running, step_text
 from volume.errors import InvalidRequest, NotAllowed, NotTrusted, PeerUnavailable, VolumeBusy

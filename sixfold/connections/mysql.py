@@ -12,13 +12,13 @@ from typing import Final
 from urllib.parse import quote
 
 from cluster.engine import Login
-from db_instance.engines.programs import MYSQL
 from operations.client_programs import NO_LOGIN_FILE, client_program, program_command
 from operations.errors import CommandFailed
 from operations.mysql.dumps import adapted
 from operations.reporting import notice
 from runtime.files.temporary import memory_file
 from runtime.network.addresses import host_and_port, is_loopback
+from runtime.programs import MYSQL
 from sixfold.connections.client_input import OUTCOME_UNKNOWN, run_script
 
 URL_SCHEME: Final = "mysql"

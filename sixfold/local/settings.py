@@ -13,7 +13,6 @@ from cluster.processes import DesiredState
 from cluster.routing.ports import BASE_PORTS
 from cluster.settings.mysql_settings import normal, why_ignored
 from cluster.settings.postgres_settings import REQUIRE_PASSWORDS
-from db_instance.engines.programs import package_of
 from launcher.data_directory import AURORA_DEFAULTS, ENGINE_VERSION, DataDirectory, DeploymentSpec
 from operations.deployment.engines import bindir_of, fetch
 from operations.deployment.sql_target import is_taken
@@ -22,6 +21,7 @@ from operations.reporting import command
 from runtime.aws.signature import AccessKey
 from runtime.installation import module_name
 from runtime.network.addresses import host_and_port
+from runtime.programs import package_of
 from sixfold.engines import CLIENTS
 from sixfold.local.dns import with_dns
 from sixfold.local.layout import cluster_spec, listeners, moved, with_api, with_readers

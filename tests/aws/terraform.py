@@ -95,4 +95,4 @@ class Terraform:
 
 if __name__ == "__main__":
     _fetch(*map(int, sys.argv[1:]))
-    os._exit(0)  # see the end of db_instance/engines/programs.py
+    os._exit(0)  # see the end of runtime/programs.py

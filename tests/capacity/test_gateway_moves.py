@@ -17,11 +17,11 @@ import psycopg
 import pytest
 
 from db_instance.engines.listening import is_free
-from db_instance.engines.programs import POSTGRES
 from endpoints.gateway.postgres.messages import HEAD, SYNC, message, parse
 from endpoints.gateway.postgres.state import state_of
 from proto import clusters_pb2
 from runtime.aws.signature import KEY_FILE, read_access_key
+from runtime.programs import POSTGRES
 from tests.capacity.gateway_tools import GatewayCluster, RawClient, pid_of, value
 from tests.harness.ports import free_ports
 from tests.harness.tools import lacks

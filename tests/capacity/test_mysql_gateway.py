@@ -17,9 +17,9 @@ import pytest
 from pymysql.constants import CLIENT
 
 from cluster.engine import EngineName
-from db_instance.engines.programs import MYSQL
 from endpoints.gateway.mysql.packets import Command, packet
 from runtime.aws.signature import REGION, read_access_key
+from runtime.programs import MYSQL
 from tests.harness.dialects import version_under_test
 from tests.harness.real_cluster import Cluster
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 import pymysql
 
-from db_instance.engines.programs import MYSQL
+from runtime.programs import MYSQL
 from sixfold.testing.drivers import rows
 from tests.harness.real_cluster import Cluster
 

@@ -3,7 +3,7 @@
 import psycopg
 import pytest
 
-from db_instance.engines.programs import POSTGRES
+from runtime.programs import POSTGRES
 from tests.harness.postgres_database import Database
 
 EXTENSIONS = sorted(path.stem for path in POSTGRES.installed.glob("share/**/extension/*.control"))

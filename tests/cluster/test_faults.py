@@ -10,7 +10,7 @@ import psycopg
 import pytest
 
 from cluster.engine import EngineName
-from db_instance.engines.programs import POSTGRES
+from runtime.programs import POSTGRES
 from sixfold.testing.drivers import DRIVERS
 from tests.harness.dialects import ERRORS
 from tests.harness.real_cluster import Cluster

@@ -14,8 +14,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from db_instance.engines.programs import POSTGRES
 from operations.postgres.imports.large_objects import large_objects_checksum
+from runtime.programs import POSTGRES
 from tests.harness.postgres_sources import binaries, postgres_source, psql, stored_rows
 from tests.harness.real_cluster import Cluster
 from tests.harness.tools import lacks

@@ -10,7 +10,7 @@ from cluster.settings.parameters import Admin, ClusterParameters
 from db_instance.engines.engine import DesiredParameters, EngineError
 from db_instance.engines.postgres.binaries import find_binaries
 from db_instance.engines.postgres.configuration import admin
-from db_instance.engines.programs import package_of
+from runtime.programs import package_of
 from tests.harness.engine_host import EngineHost
 from tests.harness.plain_servers import plain_server
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from db_instance.engines.programs import POSTGRES
+from runtime.programs import POSTGRES
 from tests.harness.ports import free_ports
 from tests.harness.tools import from_conda_forge, lacks
 from tests.harness.wheel import ROOT, build_wheel

@@ -23,9 +23,9 @@ from db_instance.engines.owner import engine_user
 from db_instance.engines.postgres import server
 from db_instance.engines.postgres.binaries import check_settings, find_binaries
 from db_instance.engines.process import EngineProcess
-from db_instance.engines.programs import POSTGRES
 from db_instance.engines.watchdog import Launch
 from native import admission_library
+from runtime.programs import POSTGRES
 from runtime.tls.certificates import self_signed
 from tests.harness.engine_host import LEASE_S, EngineHost
 from tests.harness.ports import free_ports

@@ -11,8 +11,8 @@ from clients.instance import INSTANCE
 from db_instance.engines.engine import DesiredParameters, EngineError
 from db_instance.engines.postgres.binaries import find_binaries
 from db_instance.engines.postgres.replication import reader_slot
-from db_instance.engines.programs import package_of
 from proto.instance_pb2 import GetReadPointRequest, ReadPoint, StatusReply, StatusRequest
+from runtime.programs import package_of
 from runtime.rpc.socket_transport import SocketTransport
 from tests.harness.engine_host import EngineHost, nothing
 from tests.harness.real_cluster import Cluster

@@ -10,8 +10,8 @@ from cluster.engine import EngineName
 from db_instance.engines.engine import DesiredParameters, EngineKilled
 from db_instance.engines.mysql.binaries import find_binaries
 from db_instance.engines.mysql.server import Mysql
-from db_instance.engines.programs import MYSQL
 from runtime.clock import RealClock
+from runtime.programs import MYSQL
 from tests.harness.engine_host import EngineHost, nothing
 from tests.harness.real_cluster import Cluster
 

@@ -67,7 +67,7 @@ pack() {  # NAME CONFIG LAYER...: write an archive as `docker save` does
 
 programs() {  # the layer with Debian, the libraries, both engines and etcd
     local root=$STATE/rootfs postgres mysql; postgres=$(readlink -f "$checkout/.venv/postgresql")
-    mysql=$(cd "$checkout" && .venv/bin/python -c "from db_instance.engines.programs import MYSQL; print(MYSQL.installed.resolve())")
+    mysql=$(cd "$checkout" && .venv/bin/python -c "from runtime.programs import MYSQL; print(MYSQL.installed.resolve())")
     { echo "$postgres $mysql $(cksum <"$checkout/requirements.lock")"; "$checkout/.venv/bin/python" -c \
         "import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)['project']['dependencies'], sep='\n')" \
         <"$checkout/pyproject.toml"; } >"$STATE/needed"

@@ -25,7 +25,7 @@ from container.pod_addresses import addresses_of
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from db_instance.engines import programs
+from runtime import programs
 from tests.harness.waiting import wait_until
 
 _CHART = Path(__file__).parents[2] / "deploy" / "helm" / "sixfold"

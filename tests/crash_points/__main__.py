@@ -16,9 +16,9 @@ from pathlib import Path
 
 import uvloop
 
-from db_instance.engines.programs import package_of
 from db_instance.mount.mounting import enter_own_namespace
 from db_instance.scratch import MemoryStore
+from runtime.programs import package_of
 from tests.crash_points import mysql_history, postgres_history
 from tests.crash_points.recording import RecordingStore, copy_of
 

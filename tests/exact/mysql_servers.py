@@ -13,7 +13,7 @@ import pymysql
 import pytz
 from pymysql.constants import CLIENT
 
-from db_instance.engines.programs import MYSQL, package_of
+from runtime.programs import MYSQL, package_of
 from tests.exact.mysql_generator import DATABASE, SESSION
 from tests.harness.ports import free_ports
 from tests.harness.waiting import wait_until
@@ -24,7 +24,7 @@ PASSWORD = "secret"
 # conda-forge has 5.7 in one package. The download's threads would crash an interpreter that exits normally.
 _FETCH_OLD = """
 import os, pathlib, sys
-from db_instance.engines.programs import MYSQL, _fetch
+from runtime.programs import MYSQL, _fetch
 _fetch(MYSQL._replace(version="5.7", wanted=("mysql 5.7.*",)), pathlib.Path(sys.argv[1]))
 os._exit(0)
 """

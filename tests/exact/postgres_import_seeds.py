@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from db_instance.engines.programs import POSTGRES
+from runtime.programs import POSTGRES
 from tests.exact.postgres_generator import Workload
 from tests.exact.postgres_generator import name as quoted
 from tests.exact.postgres_judge import GLOBAL, State, differences, observe

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from db_instance.engines.programs import POSTGRES, package_of
+from runtime.programs import POSTGRES, package_of
 from tests.exact.postgres_generator import Workload
 from tests.exact.postgres_judge import (
     LARGE_OBJECT,

@@ -6,11 +6,11 @@ from contextlib import ExitStack, closing, contextmanager
 from urllib.parse import urlsplit
 
 from cluster.engine import EngineName, Login
-from db_instance.engines.programs import MYSQL
 from operations.history.engine import Server
 from operations.history.past import history_engine
 from operations.history.undo_script import UndoScript
 from operations.postgres.connections import program_words
+from runtime.programs import MYSQL
 from sixfold.testing.drivers import DRIVERS, rows
 
 

@@ -13,7 +13,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from cluster.engine import EngineName
-from db_instance.engines.programs import MYSQL, POSTGRES
+from runtime.programs import MYSQL, POSTGRES
 from sixfold.testing.drivers import DRIVERS
 from tests.harness.ports import free_ports
 from tests.harness.waiting import wait_until

@@ -6,13 +6,13 @@ from urllib.parse import urlsplit
 
 from cluster.engine import EngineName, Login
 from cluster.engines.table_name import TableName
-from db_instance.engines.programs import MYSQL
 from operations.comparison.compare import compare
 from operations.history.engine import Server
 from operations.history.past import history_engine
 from operations.history.undo_run import UndoRun
 from operations.history.undo_script import UndoScript
 from operations.postgres.connections import in_database, program_words
+from runtime.programs import MYSQL
 
 
 def _server(engine: EngineName, url: str) -> Server:

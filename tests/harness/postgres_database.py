@@ -5,7 +5,7 @@ import subprocess
 from dataclasses import dataclass, replace
 from typing import Final
 
-from db_instance.engines.programs import POSTGRES
+from runtime.programs import POSTGRES
 
 _TIMEOUT_S: Final = 60
 

@@ -15,8 +15,8 @@ from cluster.security.s3_access import S3Access
 from cluster.settings.parameters import ClusterParameters, new_admin
 from db_instance.engines.engine import DesiredParameters
 from db_instance.engines.postgres.binaries import find_binaries
-from db_instance.engines.programs import package_of
 from runtime.clock import RealClock
+from runtime.programs import package_of
 from tests.harness.engine_host import EngineHost, nothing
 from tests.harness.real_cluster import version_under_test
 from tests.harness.s3 import KEY_ID, SECRET, S3Server, s3_server

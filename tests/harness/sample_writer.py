@@ -18,7 +18,7 @@ from typing import Final
 
 import boto3
 
-from db_instance.engines.programs import MYSQL, POSTGRES, package_of
+from runtime.programs import MYSQL, POSTGRES, package_of
 from tests.harness.old_releases import build_c_modules, source_of
 from tests.harness.own_network import own_network_or_skip
 from tests.harness.postgres_database import Database

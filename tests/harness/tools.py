@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from db_instance.engines import programs
+from runtime import programs
 
 IS_CI: Final = bool(os.environ.get("CI"))
 

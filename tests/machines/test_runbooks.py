@@ -13,7 +13,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from db_instance.engines.programs import POSTGRES
+from runtime.programs import POSTGRES
 from sixfold.testing.commands import SIXFOLD
 from tests.harness.hosts import hosts, needs_root
 from tests.harness.joining import grow, is_settled

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from db_instance.engines.programs import MYSQL
+from runtime.programs import MYSQL
 from sixfold.testing import temporary_cluster
 from tests.harness.wheel import ROOT
 

@@ -313,10 +313,6 @@ def test_services_meet_only_in_proto() -> None:
             other = name.split(".")[0]
             if other == package or other not in {*_PACKAGES, "proto"}:
                 continue
-            if package in ("sixfold", "operations", "api", "launcher") and name.startswith(
-                "db_instance.engines.programs"
-            ):
-                continue  # this file stands alone, and says where psql is
             assert other in MAY_IMPORT[package], (
                 f"{file}:{line} imports {name}: {package} may import {sorted(MAY_IMPORT[package]) or 'nothing of ours'}; "
                 "share types in volume/ or cluster/, messages in proto/"

@@ -16,10 +16,10 @@ from cluster.engines.software import DEFAULT_SERIES, OFFERED, WITHOUT_ICU_AND_LD
 from cluster.settings.aurora_parameters import translate
 from cluster.settings.formulas import size_on_machine
 from cluster.settings.parameters import validate_settings
-from db_instance.engines.programs import Package, package_of
 from launcher.data_directory import DataDirectory
 from runtime.installation import module_name
 from runtime.logs import get_logger
+from runtime.programs import Package, package_of
 from runtime.system.cgroups import usable_bytes, usable_cpus
 
 events = get_logger("api")

@@ -21,7 +21,7 @@ from db_instance.engines.engine import EngineError
 from db_instance.engines.mysql.configuration.accounts import PASSWORD_FILE
 from db_instance.engines.mysql.configuration.settings import arguments_of, options, with_defaults
 from db_instance.engines.private_arguments import run_check
-from db_instance.engines.programs import MYSQL
+from runtime.programs import MYSQL
 
 
 class MysqlVersion(NamedTuple):

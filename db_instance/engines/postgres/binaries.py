@@ -20,7 +20,7 @@ from cluster.settings.postgres_settings import refused
 from db_instance.config import setting_of
 from db_instance.engines.engine import EngineError
 from db_instance.engines.private_arguments import run_check
-from db_instance.engines.programs import POSTGRES
+from runtime.programs import POSTGRES
 
 _OLDEST_MAJOR: Final = 15
 _TIMEOUT_S: Final = 30.0

@@ -9,7 +9,6 @@ from typing import IO, Final, NamedTuple
 from cluster.engine import EngineName
 from cluster.imports import ImportSource
 from cluster.settings.mysql_sessions import own_session
-from db_instance.engines.programs import MYSQL
 from operations.client_programs import NO_LOGIN_FILE, client_program
 from operations.deployment.engines import fetch
 from operations.history.engine import Server
@@ -19,6 +18,7 @@ from operations.mysql.imports.events import with_disabled_events
 from operations.reporting import notice
 from runtime.files.user_files import chunks_of
 from runtime.network.addresses import host_and_port
+from runtime.programs import MYSQL
 
 IS_LIMITED: Final = (
     "@@sql_select_limit < 1e9 OR NOT @@sql_big_selects /*!50708 OR @@max_execution_time BETWEEN 1 AND 9999 */"

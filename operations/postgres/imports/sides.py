@@ -11,7 +11,6 @@ from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 
 from cluster.imports import RESUMING_EVENT_TRIGGERS, UNDO_OVERRIDES, Import, ImportSource
-from db_instance.engines.programs import POSTGRES
 from operations.client_programs import client_program
 from operations.errors import CommandFailed
 from operations.history.engine import Server
@@ -28,6 +27,7 @@ from operations.postgres.imports.schemas import Definitions
 from operations.postgres.imports.sessions import OF_SOURCE, OF_TARGET, source_options, target_options
 from operations.postgres.imports.settings import Settings, formats_like_c, setting_differences, settings_of
 from runtime.network.addresses import host_and_port
+from runtime.programs import POSTGRES
 from runtime.sql.postgres import connect
 
 _APPLICATION: Final = "sixfold import"

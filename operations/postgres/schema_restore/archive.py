@@ -6,12 +6,12 @@ from collections.abc import Collection
 from tempfile import NamedTemporaryFile
 from typing import Final, NamedTuple
 
-from db_instance.engines.programs import POSTGRES
 from operations.client_programs import client_program
 from operations.errors import CommandFailed
 from operations.history.engine import Server
 from operations.postgres.connections import program_words
 from operations.postgres.schema_restore.objects import Object
+from runtime.programs import POSTGRES
 from runtime.sql.environment import program_environment
 
 _ENTRY: Final = re.compile(r"^(\d+); (\d+) (\d+) .*\n(?:;\tdepends on:([ \d]*)\n)?", re.M)

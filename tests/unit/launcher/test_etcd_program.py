@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from db_instance.engines import programs
 from launcher.etcd_files import EtcdFiles
 from launcher.etcd_program import EtcdProgram, choose_program, find_etcd_programs
+from runtime import programs
 from volume.errors import InvalidRequest
 
 

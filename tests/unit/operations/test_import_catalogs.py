@@ -6,8 +6,8 @@ import pytest
 
 from cluster.engine import EngineName
 from cluster.engines.software import OFFERED
-from db_instance.engines.programs import POSTGRES
 from operations.postgres.imports.catalogs import CLASSIFIED
+from runtime.programs import POSTGRES
 from tests.harness.postgres_sources import SOURCE_VERSIONS, binaries
 
 _OTHERS = sorted({*SOURCE_VERSIONS, *OFFERED[EngineName.POSTGRES]} - {POSTGRES.version})

@@ -5,7 +5,7 @@ import pytest
 from cluster.engine import EngineName
 from cluster.engines.aurora_versions import RUNS_AS, reported_version
 from cluster.engines.software import DEFAULT_SERIES, Software, check_software, needed_by, parse_version
-from db_instance.engines.programs import PACKAGES
+from runtime.programs import PACKAGES
 from volume.errors import InvalidRequest
 
 POSTGRES, MYSQL = EngineName

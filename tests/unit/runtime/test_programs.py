@@ -4,7 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from db_instance.engines import programs
+from runtime import programs
 
 _RATTLER = """
 import sys
