@@ -1,7 +1,7 @@
 /* Searches layers for some pages, and packs them as the blocks of an image. layers/native_search.py describes the
  * arguments.
  *
- * The Python fallback is _write_blocks in layers/image_writing.py, which produces the same bytes.
+ * The Python fallback is _write_blocks in compaction/image_writing.py, which produces the same bytes.
  */
 #include "python/module.h"
 #include "storage/layer_search.h"

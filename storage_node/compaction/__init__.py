@@ -1,1 +1,1 @@
-"""Schedules the compaction and compression of layers."""
+"""Compaction and compression of layers: plans the steps, decides when they run, and writes their files."""

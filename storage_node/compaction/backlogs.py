@@ -5,7 +5,7 @@ from math import inf
 from typing import Final
 
 from storage_node.compaction import policy
-from storage_node.layers.compaction import BULK_PER_DELTA, DELTAS_MAX
+from storage_node.compaction.planning import BULK_PER_DELTA, DELTAS_MAX
 from storage_node.store.history_size import waiting_bytes
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore

@@ -17,14 +17,14 @@ from runtime.logs import get_logger
 from storage_node.compaction import policy
 from storage_node.compaction.backlogs import Backlogs, paid_part
 from storage_node.compaction.compressor import Compressor
+from storage_node.compaction.image_writing import write_image
+from storage_node.compaction.layer_scan import LayerScan
+from storage_node.compaction.planning import Exemptions, Plan
 from storage_node.compaction.policy import PAUSE_S, SLICE_S
 from storage_node.compaction.reserve import Reserve, ReserveState
 from storage_node.compaction.sharing import LayerSharing
-from storage_node.layers.compaction import Exemptions, Plan
 from storage_node.layers.coverage import size_of
-from storage_node.layers.image_writing import write_image
 from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, LayerWriter
-from storage_node.layers.layer_scan import LayerScan
 from storage_node.store import layer_changes
 from storage_node.store.activity import Sweep
 from storage_node.store.disk_share import BACKGROUND_SHARE

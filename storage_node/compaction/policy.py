@@ -1,4 +1,4 @@
-"""The compaction policy: when a segment's next step runs, and how fast. Pure. layers/compaction.py plans that step.
+"""The compaction policy: when a segment's next step runs, and how fast. Pure. planning.py plans that step.
 
 A step runs once reads have paid for it, once a bound needs it, or when nothing else needs the node. It gets one share of
 both a core and a saturated disk. The share grows as a bound comes closer, so it settles at the rate at which deltas
@@ -7,7 +7,7 @@ arrive. If all of both is not enough, the node asks its writers to slow down.
 
 from typing import Final, NamedTuple
 
-from storage_node.layers.compaction import Plan
+from storage_node.compaction.planning import Plan
 
 
 class Bound(NamedTuple):
@@ -28,7 +28,7 @@ DELTAS: Final = Bound(32, 192, 442)
 """Bounds a read: the deltas that it searches."""
 
 STATE: Final = Bound(0.4, 0.8, 1.0)
-"""Bounds the current state: the share of their room that its deltas fill (layers/state_size.py)."""
+"""Bounds the current state: the share of their room that its deltas fill (state_size.py)."""
 
 BUDGET: Final = Bound(0.5, 1.0, 2.3)
 """Bounds the history, which can be removed only up to an image: the share of their budget that deltas without one fill."""

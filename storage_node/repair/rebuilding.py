@@ -16,9 +16,9 @@ from proto import storage_pb2 as pb
 from runtime.logs import get_logger
 from runtime.rpc.transport import Transport
 from runtime.uninterrupted import to_the_end
-from storage_node.layers.compaction import Plan
+from storage_node.compaction.image_writing import write_image
+from storage_node.compaction.planning import Plan
 from storage_node.layers.coverage import LayerInfo
-from storage_node.layers.image_writing import write_image
 from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE
 from storage_node.repair.layer_selection import current_layers
 from storage_node.repair.transfer import Transfer

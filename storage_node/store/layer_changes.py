@@ -9,7 +9,7 @@ from collections.abc import AsyncIterable, Callable, Iterable, Mapping
 from contextlib import suppress
 
 from runtime.uninterrupted import uninterruptible
-from storage_node.layers.compaction import Plan
+from storage_node.compaction.planning import Plan
 from storage_node.layers.coverage import NEWEST, Coverage, LayerInfo
 from storage_node.layers.layer_directory import LayerAttributes, OpenLayers
 from storage_node.layers.layer_file import LayerWriter

@@ -16,6 +16,7 @@ from typing import Protocol
 from runtime.files.disk import Disk
 from runtime.logs import get_logger
 from runtime.uninterrupted import uninterruptible
+from storage_node.compaction.planner import CompactionPlanner
 from storage_node.layers.coverage import LayerInfo
 from storage_node.layers.layer_map import LayerMap
 from storage_node.log import native_log
@@ -24,7 +25,6 @@ from storage_node.segment.chain import Chain
 from storage_node.segment.condition import health_after
 from storage_node.segment.group_slot import GroupMembership
 from storage_node.segment.memory_table import MemoryTable
-from storage_node.store.compaction_planner import CompactionPlanner
 from storage_node.store.condition_monitor import ConditionMonitor
 from storage_node.store.deferred_list import DeferredEntry
 from storage_node.store.manifest import Manifest, ManifestFile

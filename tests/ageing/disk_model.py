@@ -42,7 +42,7 @@ _BYTES_PER_S: Final = 45e6
 """What clients leave of a disk's 60 MB."""
 
 _LOAD_BYTES: Final = READ_PAGES_MAX * PAGE_BYTES
-"""A step waits once for this much of its inputs (storage_node/layers/layer_scan.py)."""
+"""A step waits once for this much of its inputs (storage_node/compaction/layer_scan.py)."""
 
 _MISS_BYTES: Final = 64 * KIB
 _CACHE_BYTES: Final = 84 * MIB

@@ -17,7 +17,7 @@ from types import SimpleNamespace
 from typing import Any, Final, cast
 
 from storage_node.compaction import policy
-from storage_node.layers.compaction import Plan
+from storage_node.compaction.planning import Plan
 from storage_node.layers.coverage import NEWEST, LayerInfo, size_of
 from storage_node.layers.layer_file import BLOCKS_FORMAT, LOG_FORMAT, PAGES_FORMAT
 from storage_node.node import StorageNode

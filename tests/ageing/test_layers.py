@@ -7,8 +7,8 @@ from itertools import pairwise
 import pytest
 
 from storage_node.compaction.compactor import Compactor
+from storage_node.compaction.state_size import StateSize
 from storage_node.layers.coverage import SPARSE_DELTAS, size_of
-from storage_node.layers.state_size import StateSize
 from tests.ageing.aged_node import AgedNode
 from tests.ageing.segment_model import (
     BUSY_CORES,

@@ -576,7 +576,7 @@ def pages_emptied_that_a_file_has_again() -> None:
 
 def empty_pages_missing_in_newer_images() -> None:
     """A reader finds the page's earlier content in an older image."""
-    import storage_node.layers.image_writing as image_writing
+    import storage_node.compaction.image_writing as image_writing
 
     image_writing._omits_empty = lambda wanted: True
 
@@ -596,19 +596,19 @@ def older_block_wins() -> None:
 
 def a_step_skips_the_oldest_delta() -> None:
     """The oldest delta stays below the image, and the next merge omits its pages."""
-    import storage_node.layers.compaction as compaction
+    import storage_node.compaction.planning as planning
 
-    oldest = compaction._image_of_oldest
-    compaction._image_of_oldest = lambda deltas, *rest: oldest(deltas[1:] or deltas, *rest)
-    of_range = compaction.image_of_range
-    compaction.image_of_range = lambda kind, seen, *rest: of_range(
+    oldest = planning._image_of_oldest
+    planning._image_of_oldest = lambda deltas, *rest: oldest(deltas[1:] or deltas, *rest)
+    of_range = planning.image_of_range
+    planning.image_of_range = lambda kind, seen, *rest: of_range(
         kind, [info for info in seen if info.kind == "image"], *rest
     )
 
 
 def changed_block_copied() -> None:
     """Compaction overlooks the records above a block."""
-    import storage_node.layers.image_writing as image_writing
+    import storage_node.compaction.image_writing as image_writing
 
     unchanged = image_writing._unchanged_blocks
     image_writing._unchanged_blocks = lambda packed, pages: unchanged(packed._replace(singles={}), pages)

@@ -22,17 +22,17 @@ import storage_node.compaction.backlogs
 import storage_node.compaction.cold_chunks
 import storage_node.compaction.compactor
 import storage_node.compaction.compressor
+import storage_node.compaction.image_writing
+import storage_node.compaction.planning
 import storage_node.compaction.policy
+import storage_node.compaction.state_size
 import storage_node.fast_append
-import storage_node.layers.compaction
 import storage_node.layers.compressed_file
 import storage_node.layers.coverage
 import storage_node.layers.delta_records
 import storage_node.layers.delta_writing
-import storage_node.layers.image_writing
 import storage_node.layers.layer_file
 import storage_node.layers.native_search
-import storage_node.layers.state_size
 import storage_node.log.bulk_file
 import storage_node.log.hot_log
 import storage_node.log.native_log
@@ -128,7 +128,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     storage_node.compaction.cold_chunks: {"_SAMPLE_PAGES": 4, "_PAGES_PER_STEP": 8},
     storage_node.layers.compressed_file: {"_CHUNK_BYTES": 1_500},
     storage_node.layers.coverage: {"SPARSE_DELTAS": 7, "_HISTORY_PARTS": 1},
-    storage_node.layers.state_size: {"SMALL_BYTES": 40_000, "_SAMPLE_PAGES": 1},
+    storage_node.compaction.state_size: {"SMALL_BYTES": 40_000, "_SAMPLE_PAGES": 1},
     storage_node.layers.delta_records: {"_RECORDS_PER_STEP": 16},
     storage_node.store.manifest: {"_LAYERS_PER_STEP": 8},
     storage_node.log.bulk_file: {
@@ -140,8 +140,8 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     },
     storage_node.fast_append: {"BULK_FRAME_BYTES": 1_500, "_RUN_BYTES_MAX": 3_000},
     storage_node.log.hot_log: {"_FILE_BYTES": 30_000},
-    storage_node.layers.image_writing: {"_BLOCKS_PER_STEP": 1, "_RANGE_PAGES": 16},
-    storage_node.layers.compaction: {
+    storage_node.compaction.image_writing: {"_BLOCKS_PER_STEP": 1, "_RANGE_PAGES": 16},
+    storage_node.compaction.planning: {
         "_STEP_DELTAS": 3,
         "_STEP_PAGES": 200,
         "_SLOW_DELTAS": 5,

@@ -194,6 +194,12 @@ DOWNWARD: Final = {
     "storage_node": (
         "segment",
         "layers",
+        "compaction.constants",
+        "compaction.planning",
+        "compaction.state_size",
+        "compaction.layer_scan",
+        "compaction.image_writing",
+        "compaction.planner",
         "log",
         "store.segment_store",
         "store.segment_reads",

@@ -13,8 +13,9 @@ from google.protobuf.message import DecodeError
 
 from proto import storage_pb2 as pb
 from runtime.rpc.storage_messages import pages_message, pages_of
-from storage_node.layers import delta_writing, image_writing, layer_file, native_search
-from storage_node.layers.compaction import Plan
+from storage_node.compaction import image_writing
+from storage_node.compaction.planning import Plan
+from storage_node.layers import delta_writing, layer_file, native_search
 from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, PAGES_FORMAT, LayerReader
 from storage_node.layers.layer_map import LayerMap
 from storage_node.segment.page_changes import changes_up_to

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from storage_node.layers.compaction import Plan
-from storage_node.layers.image_writing import _MergedPages, write_image
+from storage_node.compaction.image_writing import _MergedPages, write_image
+from storage_node.compaction.planning import Plan
 from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, LayerWriter
 from storage_node.layers.layer_map import LayerMap
 from volume.page import PACKED_ZEROS

@@ -10,8 +10,8 @@ from runtime.clock import RealClock
 from runtime.encryption.ciphers import Key
 from runtime.files.disk import RealDisk
 from runtime.rpc.storage_messages import pages_of
+from storage_node.compaction.planning import Plan
 from storage_node.encryption import disk_for
-from storage_node.layers.compaction import Plan
 from storage_node.layers.compressed_file import CompressedWriter, chunks_of
 from storage_node.layers.layer_file import BLOCKS_FORMAT, PAGES_FORMAT
 from storage_node.node import StorageNode

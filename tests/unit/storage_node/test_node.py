@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from storage_node.layers.compaction import Plan
+from storage_node.compaction.planning import Plan
 from storage_node.layers.coverage import NEWEST
 from storage_node.log import hot_log
 from storage_node.node import StorageNode

@@ -8,10 +8,9 @@ import pytest
 from proto import status_pb2
 from runtime.system.disk_load import DiskUse
 from sixfold.display.status_warnings import warnings
-from storage_node.compaction import policy
-from storage_node.layers import layer_scan
-from storage_node.layers.compaction import Plan
-from storage_node.layers.image_writing import write_image
+from storage_node.compaction import layer_scan, policy
+from storage_node.compaction.image_writing import write_image
+from storage_node.compaction.planning import Plan
 from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE
 from storage_node.metrics import registry_of
 from storage_node.rpc.status_report import StatusReport

@@ -5,8 +5,7 @@ import asyncio
 import pytest
 
 from proto import storage_pb2 as pb
-from storage_node.compaction import compactor, policy
-from storage_node.layers import state_size
+from storage_node.compaction import compactor, policy, state_size
 from storage_node.layers.coverage import NEWEST
 from storage_node.node import StorageNode
 from storage_node.rpc.server import StorageService

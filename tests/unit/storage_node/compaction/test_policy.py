@@ -2,6 +2,7 @@
 
 import pytest
 
+from storage_node.compaction.planning import Plan
 from storage_node.compaction.policy import (
     excess_deltas,
     is_due,
@@ -10,7 +11,6 @@ from storage_node.compaction.policy import (
     sleep_after,
     urgency_of,
 )
-from storage_node.layers.compaction import Plan
 
 
 @pytest.mark.parametrize(

@@ -4,9 +4,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from storage_node.compaction import compactor, policy
+from storage_node.compaction import compactor, planning, policy
 from storage_node.compaction.sharing import image_fits
-from storage_node.layers import compaction
 from tests.simulation.sim_disk import SimDisk
 from tests.unit.storage_node.branches import Branch, compact, node_on, with_source
 from tests.unit.storage_node.log_model import framed
@@ -129,7 +128,7 @@ def test_a_large_merge_stops_for_a_volume_with_a_writer(monkeypatch: pytest.Monk
         await source.expire_history()
         await node.compactor.compact(source.segment)
         await live.write(4)
-        monkeypatch.setattr(compaction, "_STEP_PAGES", 10)
+        monkeypatch.setattr(planning, "_STEP_PAGES", 10)
         monkeypatch.setattr(compactor, "_SYNC_BYTES", 0)
         node.leases.grant(live.volume, live.log.timeline.epoch, lease_s=1000)
         node.leases.writers[live.volume] = object()
@@ -185,8 +184,8 @@ def test_every_fork_keeps_its_pages_whoever_compacts(steps: list[tuple[str, int,
             assert len({(info.lsn_from, info.lsn_to) for info in images}) == len(images)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(compaction, "_STEP_DELTAS", 2)
-        patch.setattr(compaction, "_MANY_IMAGES", 5)
+        patch.setattr(planning, "_STEP_DELTAS", 2)
+        patch.setattr(planning, "_MANY_IMAGES", 5)
         with_source(work)
 
 

@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from storage_node.compaction.planning import DELTAS_MAX, Exemptions, Plan, plan
 from storage_node.layers import coverage, delta_writing
-from storage_node.layers.compaction import DELTAS_MAX, Exemptions, Plan, plan
 from storage_node.layers.coverage import NEWEST, LayerInfo, RetainedHistory
 from storage_node.layers.layer_file import BLOCKS_FORMAT, PAGES_FORMAT
 from storage_node.layers.layer_map import LayerMap

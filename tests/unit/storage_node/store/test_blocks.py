@@ -6,7 +6,7 @@ import pytest
 
 from proto import storage_pb2 as pb
 from runtime.rpc.storage_messages import pages_message, pages_of
-from storage_node.layers.compaction import DELTAS_MAX
+from storage_node.compaction.planning import DELTAS_MAX
 from storage_node.layers.layer_file import BLOCKS_FORMAT
 from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.log_model import GROUP, VOLUME

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from storage_node.compaction.planning import Plan
 from storage_node.layers import delta_writing
-from storage_node.layers.compaction import Plan
 from storage_node.segment import hot_pages
 from storage_node.segment.chain import Chain
 from storage_node.segment.condition import SegmentHealth

@@ -3,7 +3,7 @@
 Snapshots, base backups and repairs need the current state, and history can be shortened only up to an image. So:
 
 - Images have a part of that room. A step that would exceed it writes one image of all pages instead.
-- Deltas have the rest. The more of it they fill, the faster compaction works (compaction/policy.py).
+- Deltas have the rest. The more of it they fill, the faster compaction works (policy.py).
 - The deltas of a bulk load stay without an image only while most of their pages are live.
 """
 
@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from storage_node.layers.compaction import Exemptions, Plan, image_of_range
+from storage_node.compaction.planning import Exemptions, Plan, image_of_range
 from storage_node.layers.coverage import CountedEnd, LayerInfo, size_of
 from volume.ids import LSN_ZERO
 from volume.limits import MIB

@@ -6,7 +6,7 @@
 
 A writer overwrites the pages of deleted files with zeros. An image that begins at the first LSN omits such pages.
 
-state_size.py adds the steps that keep the current state small, and compaction/policy.py decides when a step runs.
+state_size.py adds the steps that keep the current state small, and policy.py decides when a step runs.
 
 No step leaves a delta without an image below an image, but earlier releases have stored such histories.
 A fork of one may begin with such deltas, so a merge includes them.

@@ -6,10 +6,10 @@ from functools import partial
 from itertools import groupby
 from typing import Final, cast
 
-from storage_node.layers.compaction import Plan
+from storage_node.compaction.layer_scan import LayerScan
+from storage_node.compaction.planning import Plan
 from storage_node.layers.layer_file import LayerReader, LayerWriter
 from storage_node.layers.layer_map import LayerMap
-from storage_node.layers.layer_scan import LayerScan
 from storage_node.layers.native_search import pack_natively
 from storage_node.layers.page_search import PageSearch
 from volume.ids import LSN_ZERO, PageNumber

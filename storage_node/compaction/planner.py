@@ -1,15 +1,15 @@
-"""Plans the compaction of one segment. layers/compaction.py and state_size.py have the rules, and compactor.py runs the steps."""
+"""Plans the compaction of one segment. planning.py and state_size.py have the rules, and compactor.py runs the steps."""
 
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from storage_node.layers import state_size
-from storage_node.layers.compaction import NO_EXEMPTIONS, Exemptions, Plan, plan
+from storage_node.compaction import state_size
+from storage_node.compaction.planning import NO_EXEMPTIONS, Exemptions, Plan, plan
+from storage_node.compaction.state_size import StateSize, live_pages
 from storage_node.layers.coverage import NEWEST, LayerInfo, RetainedHistory, size_of
 from storage_node.layers.layer_map import LayerMap
-from storage_node.layers.state_size import StateSize, live_pages
 from storage_node.segment.chain import Chain
 from storage_node.store.disk_share import REQUEST_BYTES
 from storage_node.store.retention import Retention

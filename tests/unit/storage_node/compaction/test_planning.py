@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from storage_node.layers.compaction import Exemptions, plan
+from storage_node.compaction.planning import Exemptions, plan
 from storage_node.layers.coverage import NEWEST, LayerInfo, RetainedHistory, replaced_by
 from volume.ids import Lsn
 
