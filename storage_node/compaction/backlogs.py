@@ -2,29 +2,21 @@
 
 from collections import Counter
 from math import inf
-from typing import Final
 
-from storage_node.compaction import policy
-from storage_node.compaction.planning import BULK_PER_DELTA, DELTAS_MAX
+from storage_node.compaction import constants, policy
 from storage_node.store.history_size import waiting_bytes
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
 from volume.disk_state import DiskState
 from volume.ids import VolumeId
-from volume.limits import HOT_BYTES_MAX, RESERVE_BYTES
+from volume.limits import RESERVE_BYTES
 from volume.quorum import COPIES
-
-_WAITING_BYTES_MIN: Final = HOT_BYTES_MAX
-"""However little space there is, this much may wait: an image needs several deltas."""
-
-_SURVEY_S: Final = 1.0
-_WRITTEN_S: Final = 30.0
 
 
 def waiting_deltas(segment: SegmentStore) -> int:
     """Return the number of deltas that wait for an image. Those of a load count less, because they slow reads less."""
     backlog = segment.layers.backlog
-    return backlog.deltas - len(backlog.bulk) + len(backlog.bulk) // BULK_PER_DELTA
+    return backlog.deltas - len(backlog.bulk) + len(backlog.bulk) // constants.BULK_PER_DELTA
 
 
 def _lost_reads(segment: SegmentStore) -> int:
@@ -42,7 +34,7 @@ def _needs_image(segment: SegmentStore) -> bool:
     layers = segment.layers
     if segment.failed is not None or not layers.layers or layers.remote:
         return False
-    return segment.planner.has_step or len(layers.backlog.bulk) >= DELTAS_MAX
+    return segment.planner.has_step or len(layers.backlog.bulk) >= constants.DELTAS_MAX
 
 
 class Backlogs:
@@ -73,17 +65,19 @@ class Backlogs:
 
     def _is_written(self, segment: SegmentStore) -> bool:
         """A segment stays on the list for a while, because its step is planned only after its flush."""
-        return self._host.clock.monotonic() - segment.streamed_at < _WRITTEN_S or _needs_image(segment)
+        return self._host.clock.monotonic() - segment.streamed_at < constants.WRITTEN_S or _needs_image(
+            segment
+        )
 
     def _survey(self) -> None:
-        if (now_s := self._host.clock.monotonic()) < self._surveyed_s + _SURVEY_S:
+        if (now_s := self._host.clock.monotonic()) < self._surveyed_s + constants.BACKLOG_SURVEY_S:
             return
         self._surveyed_s, waiting = now_s, Counter[VolumeId]()
         segments = self._written.select(self._is_written)
         for segment in filter(_needs_image, segments):
             waiting[segment.volume] += waiting_bytes(segment)
         spare = (self._host.free_bytes - RESERVE_BYTES) / COPIES  # six nodes may share the disk
-        share = waiting.total() / max(_WAITING_BYTES_MIN, min(self.waiting_bytes_max or inf, spare))
+        share = waiting.total() / max(constants.WAITING_BYTES_MIN, min(self.waiting_bytes_max or inf, spare))
         most = max(waiting.values(), default=0)
         self._filled = {volume: share * size / most for volume, size in waiting.items() if size}
         paid = (policy.paid_part(_lost_reads(each), 0, each.planner.step_requests) for each in segments)

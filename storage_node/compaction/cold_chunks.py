@@ -10,19 +10,14 @@ to each MB of a scan.
 
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
+from storage_node.compaction import constants
 from storage_node.layers.compressed_file import CompressedFile, chunks_of
 from storage_node.layers.coverage import NEWEST, Identity, LayerInfo
 from storage_node.layers.layer_file import LOG_FORMAT, IndexEntry, LayerReader
 from storage_node.store.segment_store import SegmentStore
 from volume.ids import Lsn
-
-_SAMPLE_PAGES: Final = 64
-_PAGES_PER_STEP: Final = 64
-
-REWRITE_SHARE_MIN: Final = 0.15
-"""A layer is rewritten only if this share of it has become cold or hot. That bounds how often it is rewritten."""
 
 Throttle = Callable[[], Awaitable[None]]
 """A throttle that is awaited after each small step of work. It sleeps when a pause is due."""
@@ -87,8 +82,8 @@ def seems_colder(holders: Sequence[LayerHolder]) -> bool:
     """Estimate from a sample of its pages whether a bulk delta is worth rewriting. Raises CorruptPage."""
     with holders[0].segment.condition.detecting_corruption():
         entries = list(holders[0].reader.entries())
-    sample = entries[:: max(1, len(entries) // _SAMPLE_PAGES)]
-    needed = (holders[0].cold_share + REWRITE_SHARE_MIN) * len(sample)
+    sample = entries[:: max(1, len(entries) // constants.COLD_SAMPLE_PAGES)]
+    needed = (holders[0].cold_share + constants.REWRITE_SHARE_MIN) * len(sample)
     return len(_overwritten(holders, sample, needed)) >= needed
 
 
@@ -102,8 +97,8 @@ async def cold_chunks(holders: Sequence[LayerHolder], pace: Throttle) -> set[int
     with holders[0].segment.condition.detecting_corruption():
         entries = list(reader.entries())
     cold, hot = set[int](), set[int]()
-    for at in range(0, len(entries), _PAGES_PER_STEP):
-        portion = entries[at : at + _PAGES_PER_STEP]
+    for at in range(0, len(entries), constants.COLD_PAGES_PER_STEP):
+        portion = entries[at : at + constants.COLD_PAGES_PER_STEP]
         overwritten = set(_overwritten(holders, portion, 1))
         for entry in portion:
             (cold if entry in overwritten else hot).update(chunks_of(entry.offset, entry.size))

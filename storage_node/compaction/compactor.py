@@ -14,13 +14,12 @@ from typing import Final
 
 from runtime.clock import LONG_IDLE_TICK_S, until_tick
 from runtime.logs import get_logger
-from storage_node.compaction import policy
+from storage_node.compaction import constants, policy
 from storage_node.compaction.backlogs import Backlogs, paid_part
 from storage_node.compaction.compressor import Compressor
 from storage_node.compaction.image_writing import write_image
 from storage_node.compaction.layer_scan import LayerScan
 from storage_node.compaction.planning import Exemptions, Plan
-from storage_node.compaction.policy import PAUSE_S, SLICE_S
 from storage_node.compaction.reserve import Reserve, ReserveState
 from storage_node.compaction.sharing import LayerSharing
 from storage_node.layers.coverage import size_of
@@ -33,51 +32,9 @@ from storage_node.store.leases import Leases
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
 from volume.ids import LSN_ZERO, VolumeId
-from volume.limits import BATCH_S, MIB, RESERVE_BYTES
 from volume.quorum import COPIES, COPIES_PER_ZONE
 
 events = get_logger("storage_node.compactor")
-
-_TICK_S: Final = 0.1
-_IDLE_TICK_S: Final = 1.0
-"""The polling interval: while there is work, and while there is none."""
-
-_SLICE_STEPS: Final = 16
-"""A slice of work ends after SLICE_S or this many steps, whichever comes first."""
-
-_ACTIVE_MAX: Final = 256
-_CHANGED_MAX: Final = 32
-"""A round looks at this many active segments, and other changed ones. A restart or a new writer wakes thousands."""
-
-_PLANNING_S: Final = 0.01
-"""A round pauses after this much work."""
-
-_BUSY_BATCHES_PER_S: Final = 0.5 / BATCH_S
-"""Compaction gives way to log that arrives at this rate. Under load, even a node outside the thrifty quorum gets more."""
-
-_CALM_S: Final = 30.0
-"""A few deltas are compacted once no new delta was flushed for this long. Until then, CPU and disk are left to commits."""
-
-_SURVEY_S: Final = 1.0
-"""The backlogs are counted at most this often, because a node may have thousands of segments."""
-
-_COLLECT_S: Final = 10.0
-"""Under load an image takes minutes. Meanwhile the garbage of all segments is collected this often."""
-
-_OPENING_S: Final = 10.0
-"""A new writer may still be starting for this long after it has requested a promise."""
-
-_HISTORY_BYTES: Final = 2 * RESERVE_BYTES
-"""With less free space than this, the control plane shortens history, and compaction gives way to nothing."""
-
-_SHORTEN_BYTES: Final = 3 * RESERVE_BYTES // 2
-"""With less than this, the node does not wait for the control plane. Tables stop growing only at a lower threshold."""
-
-_STEP_BYTES: Final = 512 * MIB
-"""The approximate size of the largest image that is made from deltas on a disk that lacks room."""
-
-_SYNC_BYTES: Final = 8 * MIB
-"""A large layer is synced incrementally, because one sync of the whole layer would delay the syncs of the hot log."""
 
 
 def _nodes_on_disk(segment: SegmentStore) -> int:
@@ -138,13 +95,14 @@ class Compactor:
     def excess_deltas(self, volume: VolumeId) -> int:
         """Return by how much the volume's writer should slow down."""
         if self._reserve.state is ReserveState.COMPACTING:
-            return policy.EXCESS_MAX
+            return constants.EXCESS_MAX
         return policy.excess_deltas(self._urgencies.get(volume, 0.0))
 
     def lacks_space(self, volume: VolumeId) -> bool:
         """Return whether the volume has excess deltas because of the history budget, or the disk's reserve."""
         return self._reserve.state is ReserveState.COMPACTING or (
-            self.excess_deltas(volume) > 0 and self.backlogs.budget_filled(volume) > policy.BUDGET.full_speed
+            self.excess_deltas(volume) > 0
+            and self.backlogs.budget_filled(volume) > constants.BUDGET.full_speed
         )
 
     def check_free_space(self) -> None:
@@ -154,17 +112,17 @@ class Compactor:
 
     def on_opening(self) -> None:
         """Slow compaction down, because an instance is opening a volume that has segments here."""
-        self._opening_until_s = self._clock.monotonic() + _OPENING_S
+        self._opening_until_s = self._clock.monotonic() + constants.OPENING_S
 
     async def run(self) -> None:
         found_work = False
         while True:
-            idle_s = until_tick(LONG_IDLE_TICK_S) if self._host.is_idle else _IDLE_TICK_S
-            await asyncio.sleep(_TICK_S if found_work else idle_s)
+            idle_s = until_tick(LONG_IDLE_TICK_S) if self._host.is_idle else constants.IDLE_TICK_S
+            await asyncio.sleep(constants.TICK_S if found_work else idle_s)
             found_work = await self.compact_all() or await self.compress()
             if not found_work:
                 self._urgencies = {}  # a slower writer would not help
-            if is_nearly_full := self._host.free_bytes < _HISTORY_BYTES:
+            if is_nearly_full := self._host.free_bytes < constants.HISTORY_BYTES:
                 self._free_space()
             self._was_nearly_full = is_nearly_full
 
@@ -175,9 +133,9 @@ class Compactor:
         image.
         """
         found_work, paused_s = False, self._clock.monotonic()
-        changed = self._changed.take(None if self._was_nearly_full else _CHANGED_MAX)
+        changed = self._changed.take(None if self._was_nearly_full else constants.CHANGED_MAX)
         self._round = _with_layers(
-            [*self._sweep.step(), *changed, *self._active.take_if(_is_active, _ACTIVE_MAX)]
+            [*self._sweep.step(), *changed, *self._active.take_if(_is_active, constants.ACTIVE_MAX)]
         )
         for segment in sorted(self._round, key=self._has_writer, reverse=True):
             if segment.failed is None:
@@ -188,8 +146,8 @@ class Compactor:
                 found_work |= segment.layers.layers is not layers
                 if segment.planner.has_step:
                     self._active.keep(segment)
-                if self._clock.monotonic() - paused_s > _PLANNING_S:
-                    await asyncio.sleep(PAUSE_S)
+                if self._clock.monotonic() - paused_s > constants.PLANNING_S:
+                    await asyncio.sleep(constants.PAUSE_S)
                     paused_s = self._clock.monotonic()
         self._round = []
         return found_work
@@ -198,8 +156,8 @@ class Compactor:
         """Return the segments to look at during a long step. The next round still gets them."""
         for segment in self._sweep.step():
             self._changed.keep(segment)
-        changed = self._changed.select(lambda _: True, _ACTIVE_MAX)
-        return _with_layers([*self._round, *changed, *self._active.select(_is_active, _ACTIVE_MAX)])
+        changed = self._changed.select(lambda _: True, constants.ACTIVE_MAX)
+        return _with_layers([*self._round, *changed, *self._active.select(_is_active, constants.ACTIVE_MAX)])
 
     async def compress(self) -> bool:
         """Run one step of compression. Return False if there was nothing to do."""
@@ -210,7 +168,7 @@ class Compactor:
         return has_worked
 
     def _is_calm(self, segment: SegmentStore) -> bool:
-        return self._flusher.since_flush_s(segment) >= _CALM_S
+        return self._flusher.since_flush_s(segment) >= constants.CALM_S
 
     def _has_writer(self, segment: SegmentStore) -> bool:
         return self._leases.hears_writer(segment.volume)
@@ -220,7 +178,7 @@ class Compactor:
         segments = self._host.segments.values()
         for segment in segments:
             self._changed.keep(segment)
-        if self._was_nearly_full and self._host.free_bytes < _SHORTEN_BYTES:
+        if self._was_nearly_full and self._host.free_bytes < constants.SHORTEN_BYTES:
             self._shorten_history()
 
     def _shorten_history(self) -> None:
@@ -275,7 +233,7 @@ class Compactor:
         """True if the disk's requests are scarce, and its space is not."""
         share = self._host.disk_share
         are_scarce = share.is_contended or (self.backlogs.paid_max() > 0 and share.serves_clients)
-        return are_scarce and self._host.free_bytes >= _HISTORY_BYTES + COPIES * _STEP_BYTES
+        return are_scarce and self._host.free_bytes >= constants.HISTORY_BYTES + COPIES * constants.STEP_BYTES
 
     def _exemptions(self, segment: SegmentStore) -> Exemptions:
         """Return the layers that compaction should defer.
@@ -284,13 +242,14 @@ class Compactor:
         has space for an image on each of the six nodes that may share it.
         """
         ends, backlog = self._sharing.shared_ends(segment), segment.layers.backlog
-        needed = _HISTORY_BYTES + COPIES * min(backlog.bulk_bytes, _STEP_BYTES)
-        has_budget = backlog.bulk and self.backlogs.budget_filled(segment.volume) < policy.BUDGET.due
+        needed = constants.HISTORY_BYTES + COPIES * min(backlog.bulk_bytes, constants.STEP_BYTES)
+        has_budget = backlog.bulk and self.backlogs.budget_filled(segment.volume) < constants.BUDGET.due
         bulk = backlog.bulk if has_budget and self._host.free_bytes >= needed else frozenset()
         live_bytes = segment.planner.state_size.live.size_bytes
         # The nodes of a disk need an image of all pages at the same time, and that must not cost history.
         lacks_room = (
-            bool(live_bytes) and self._host.free_bytes < _HISTORY_BYTES + _nodes_on_disk(segment) * live_bytes
+            bool(live_bytes)
+            and self._host.free_bytes < constants.HISTORY_BYTES + _nodes_on_disk(segment) * live_bytes
         )
         inherited_end = segment.layers.inherited_end if ends else LSN_ZERO
         return Exemptions(inherited_end, ends, bulk, lacks_room, self._saves_requests)
@@ -331,9 +290,9 @@ class Compactor:
                 loaded += size
                 await self._give_way(size, worked_s)
             await (self._pace() if count else self._sleep())
-            if self._clock.monotonic() >= self._collected_s + _COLLECT_S:
+            if self._clock.monotonic() >= self._collected_s + constants.COLLECT_S:
                 await self._collect_garbage()
-            if writer.file.size - synced >= _SYNC_BYTES:
+            if writer.file.size - synced >= constants.SYNC_BYTES:
                 synced, worked_s = writer.file.size, self._worked_s
                 self._reserve.on_image_written(self._clock.monotonic())
                 await writer.file.sync()
@@ -342,7 +301,7 @@ class Compactor:
                 ):  # the page cache is too small for the inputs, so the image would displace what is read
                     writer.file.forget(0, synced)
                 loaded = 0
-                await self._give_way(_SYNC_BYTES, worked_s)
+                await self._give_way(constants.SYNC_BYTES, worked_s)
                 if self._host.spare_bytes <= 0:
                     return False  # an image of small changes is much larger than its inputs
                 if wanted.is_large and not self._has_writer(segment) and await self._writers_wait():
@@ -372,7 +331,7 @@ class Compactor:
         self._is_overdue = False
         for segment in self._may_have_work():
             await self._host.guard(segment, collect(segment))
-            if self._worked_s > PAUSE_S:
+            if self._worked_s > constants.PAUSE_S:
                 await self._sleep()
         self._collected_s = self._clock.monotonic()
 
@@ -383,13 +342,17 @@ class Compactor:
     async def _pace(self) -> None:
         """Count a step of work, and sleep if the slice is used up."""
         self._slice_steps += 1
-        if self._slice_steps >= _SLICE_STEPS or self._worked_s >= SLICE_S:
+        if self._slice_steps >= constants.SLICE_STEPS or self._worked_s >= constants.SLICE_S:
             await self._sleep()
 
     async def _give_way(self, size: int, worked_s: float = 0.0) -> None:
         """Sleep on a contended disk after this much I/O. The slice continues at `worked_s`: a wait for I/O is no work."""
         if self._host.disk_share.is_contended:
-            share = 1.0 if self._host.free_bytes < _HISTORY_BYTES else max(BACKGROUND_SHARE, self._share())
+            share = (
+                1.0
+                if self._host.free_bytes < constants.HISTORY_BYTES
+                else max(BACKGROUND_SHARE, self._share())
+            )
             await self._host.disk_share.give_way(size, share)
         self._slice_began_s = self._clock.monotonic() - worked_s
 
@@ -414,11 +377,12 @@ class Compactor:
         self._begin_slice()
 
     def _survey(self) -> None:
-        if (now_s := self._clock.monotonic()) >= self._surveyed_s + _SURVEY_S:
+        if (now_s := self._clock.monotonic()) >= self._surveyed_s + constants.SURVEY_S:
             batches_per_s = (self._host.batches - self._batches) / (now_s - self._surveyed_s)
             self._batches = self._host.batches
             self._gives_way_to_log = (
-                batches_per_s >= _BUSY_BATCHES_PER_S and self._host.free_bytes >= _HISTORY_BYTES
+                batches_per_s >= constants.BUSY_BATCHES_PER_S
+                and self._host.free_bytes >= constants.HISTORY_BYTES
             )
             self._surveyed_s, self._urgencies = now_s, {}
             for segment in self._flushing.select(lambda each: not self._is_calm(each)):

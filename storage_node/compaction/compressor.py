@@ -13,8 +13,8 @@ from itertools import filterfalse
 from typing import Final, TypeVar
 
 from runtime.logs import get_logger
+from storage_node.compaction import constants
 from storage_node.compaction.cold_chunks import (
-    REWRITE_SHARE_MIN,
     LayerHolder,
     Throttle,
     cold_chunks,
@@ -33,22 +33,10 @@ from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
 from volume.errors import CorruptPage, VolumeBusy
 from volume.ids import GroupId
-from volume.limits import GIB, MIB
 
 events = get_logger("storage_node.compressor")
 
 _UNFINISHED: Final = "incoming/compressed"
-
-_CHANGED_MAX: Final = 128
-"""Compaction waits for a plan, so one plan looks at no more changed segments than this."""
-
-_LAYERS_PER_STEP: Final = 256
-
-_PLAN_EVERY_S: Final = 15.0
-_LAYER_BYTES_MAX: Final = GIB
-"""Compaction waits for a step, and a restart discards an unfinished one. Only merged images are larger than this."""
-
-_SYNC_BYTES: Final = 8 * MIB
 
 _T = TypeVar("_T")
 _LayerKey = tuple[GroupId, Identity]
@@ -80,7 +68,7 @@ class Compressor:
     async def step(self) -> bool:
         """Rewrite one layer. Return False if none needs it."""
         if not self._planned and self._host.clock.monotonic() >= self._plan_at_s:
-            self._plan_at_s = self._host.clock.monotonic() + _PLAN_EVERY_S
+            self._plan_at_s = self._host.clock.monotonic() + constants.COMPRESSION_PLAN_EVERY_S
             self._remove_unfinished()
             await self._plan()
         while self._planned:
@@ -97,7 +85,9 @@ class Compressor:
     async def _plan(self) -> None:
         """List the layers that may need a step, each with all its holders."""
         segments = [
-            each for each in (*self._sweep.step(), *self._changed.take(_CHANGED_MAX)) if each.layers.layers
+            each
+            for each in (*self._sweep.step(), *self._changed.take(constants.COMPRESSION_CHANGED_MAX))
+            if each.layers.layers
         ]
         for segment in filterfalse(self._is_calm, segments):
             self._changed.keep(segment)
@@ -131,12 +121,14 @@ class Compressor:
             await self._deduplicate(min(holders, key=lambda holder: holder.info.size_bytes))
             return True
         size = holders[0].reader.content.size
-        if size > min(_LAYER_BYTES_MAX, self._host.spare_bytes) or not self._is_promising(holders):
+        if size > min(
+            constants.COMPRESSION_LAYER_BYTES_MAX, self._host.spare_bytes
+        ) or not self._is_promising(holders):
             return False
         before = holders[0].cold_share
         if (cold := await cold_chunks(holders, self._pace)) is None:
             return False
-        if abs(len(cold) / len(chunks_of(0, size)) - before) < REWRITE_SHARE_MIN:
+        if abs(len(cold) / len(chunks_of(0, size)) - before) < constants.REWRITE_SHARE_MIN:
             return False
         await self._rewrite(holders[0], cold)
         return True
@@ -173,10 +165,10 @@ class Compressor:
                 writer, synced = CompressedWriter(file), 0
                 for _ in writer.write(original_of(stored, info.name), cold):
                     await self._pace()
-                    if file.size - synced >= _SYNC_BYTES:
+                    if file.size - synced >= constants.COMPRESSION_SYNC_BYTES:
                         synced = file.size
                         await file.sync()
-                        await self._give_way(2 * _SYNC_BYTES)
+                        await self._give_way(2 * constants.COMPRESSION_SYNC_BYTES)
                 if writer.original_crc != original_crc:
                     raise CorruptPage(f"read layer {info.name}: checksum differs")
                 await file.sync()
@@ -220,7 +212,10 @@ class Compressor:
 
 
 def _portions(items: Sequence[_T]) -> Iterator[Sequence[_T]]:
-    return (items[at : at + _LAYERS_PER_STEP] for at in range(0, len(items), _LAYERS_PER_STEP))
+    return (
+        items[at : at + constants.COMPRESSION_LAYERS_PER_STEP]
+        for at in range(0, len(items), constants.COMPRESSION_LAYERS_PER_STEP)
+    )
 
 
 def _holders_of(segment: SegmentStore, layers: Iterable[LayerInfo]) -> list[LayerHolder]:
@@ -248,7 +243,7 @@ def _may_need_step(holders: list[LayerHolder], is_searched: bool) -> bool:
         return True
     if is_searched:
         return holders[0].reader.format == LOG_FORMAT or _is_read_slowly(holders)
-    return holders[0].cold_share <= 1 - REWRITE_SHARE_MIN
+    return holders[0].cold_share <= 1 - constants.REWRITE_SHARE_MIN
 
 
 def _have_different_files(holders: list[LayerHolder]) -> bool:
@@ -263,4 +258,7 @@ def _is_read_slowly(holders: list[LayerHolder]) -> bool:
     It may be hot again, because a fork of an earlier time reads its source's history.
     """
     files = list(filter(None, (holder.compressed for holder in holders)))
-    return bool(files) and sum(file.expanded_bytes for file in files) >= REWRITE_SHARE_MIN * files[0].size
+    return (
+        bool(files)
+        and sum(file.expanded_bytes for file in files) >= constants.REWRITE_SHARE_MIN * files[0].size
+    )

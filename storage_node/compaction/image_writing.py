@@ -4,8 +4,9 @@ from bisect import bisect_left
 from collections.abc import Iterator, Mapping
 from functools import partial
 from itertools import groupby
-from typing import Final, cast
+from typing import cast
 
+from storage_node.compaction import constants
 from storage_node.compaction.layer_scan import LayerScan
 from storage_node.compaction.planning import Plan
 from storage_node.layers.layer_file import LayerReader, LayerWriter
@@ -19,12 +20,6 @@ from volume.page import ZERO_PAGE
 from volume.page_block import BLOCK_PAGES, PageVersion, block_header, block_of, masks_of, pack_block
 from volume.page_parts import PageParts
 from volume.timeline import Timeline
-
-_BLOCKS_PER_STEP: Final = 8
-"""Python packs this many blocks at a time. C packs READ_PAGES_MAX pages in about the same time."""
-
-_RANGE_PAGES: Final = 4096
-"""The inputs' pages are merged in ranges of this size, which is a multiple of a block."""
 
 
 def write_image(
@@ -52,7 +47,7 @@ def write_image(
             if (yield from scan.run(partial(write_natively, many))):
                 yield
                 continue
-            for few in _portions(many, _BLOCKS_PER_STEP * BLOCK_PAGES):
+            for few in _portions(many, constants.BLOCKS_PER_STEP * BLOCK_PAGES):
                 found = yield from scan.run(partial(layers.search, few, lsn, timeline, among=among))
                 _write_blocks(writer, few, found, wanted)
                 yield
@@ -71,7 +66,7 @@ class _MergedPages:
         """Return the next pages, in whole blocks, or none at the end."""
         self._read_up_to(0)
         lowest = min((head[0] for head in self._heads.values() if head), default=1)
-        self._read_up_to(end := block_of(PageNumber(lowest)) + _RANGE_PAGES)
+        self._read_up_to(end := block_of(PageNumber(lowest)) + constants.RANGE_PAGES)
         found = set[int]()
         for head in self._heads.values():
             found.update(head[: (at := bisect_left(head, end))])

@@ -7,24 +7,12 @@ is not in memory, and is repeated once that has been loaded.
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Generator
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import TypeVar
 
+from storage_node.compaction import constants
 from storage_node.layers.layer_cache import CachedFile, LayerCache
-from volume.limits import KIB
 
 T = TypeVar("T")
-
-_WINDOW_BYTES: Final = 252 * KIB
-"""With the further page that an encrypted file needs, this is still one request."""
-
-_WINDOWS_MAX: Final = 160
-"""Each delta of a step needs one for its blobs, and one for its index."""
-
-_WINDOWS_BEHIND: Final = 6
-"""A repeated search goes back less far than this in a file that is sorted by page."""
-
-_LOADS_MAX: Final = 2
-"""A window that is needed more often is read through the page cache: a bulk file may have its pages in any order."""
 
 _Window = tuple[CachedFile, int]
 
@@ -65,36 +53,40 @@ class LayerScan:
             return 0
         file, numbers = missing
         with suppress(OSError):  # an ordinary read follows at last, and reports the error
-            data = await file.opened().read_direct(numbers[0] * _WINDOW_BYTES, len(numbers) * _WINDOW_BYTES)
+            data = await file.opened().read_direct(
+                numbers[0] * constants.WINDOW_BYTES, len(numbers) * constants.WINDOW_BYTES
+            )
             for at, number in enumerate(numbers):
-                self._keep((file, number), data[at * _WINDOW_BYTES : (at + 1) * _WINDOW_BYTES])
-        return len(numbers) * _WINDOW_BYTES
+                self._keep(
+                    (file, number), data[at * constants.WINDOW_BYTES : (at + 1) * constants.WINDOW_BYTES]
+                )
+        return len(numbers) * constants.WINDOW_BYTES
 
     def _read(self, file: CachedFile, offset: int, size: int) -> bytes:
-        parts, end = [], -(-(offset + size) // _WINDOW_BYTES)
-        for number in range(offset // _WINDOW_BYTES, end):
+        parts, end = [], -(-(offset + size) // constants.WINDOW_BYTES)
+        for number in range(offset // constants.WINDOW_BYTES, end):
             if (data := self._window(file, number, end)) is None:
                 return file.opened().read(offset, size)
-            start = offset - number * _WINDOW_BYTES
+            start = offset - number * constants.WINDOW_BYTES
             parts.append(data[max(0, start) : start + size])
         return b"".join(parts)
 
     def _window(self, file: CachedFile, number: int, end: int) -> bytes | None:
         """Return a window of a read that also needs the following ones, up to `end`."""
         if (window := (file, number)) not in self._windows:
-            if self._loads[window] == _LOADS_MAX:
+            if self._loads[window] == constants.LOADS_MAX:
                 return None
             self._loads[window] += 1
-            if not file.opened().is_cached(number * _WINDOW_BYTES, _WINDOW_BYTES):
-                self._missing = file, range(number, min(end, number + _WINDOWS_BEHIND))
+            if not file.opened().is_cached(number * constants.WINDOW_BYTES, constants.WINDOW_BYTES):
+                self._missing = file, range(number, min(end, number + constants.WINDOWS_BEHIND))
                 raise _NotLoaded
-            self._keep(window, file.opened().read(number * _WINDOW_BYTES, _WINDOW_BYTES))
+            self._keep(window, file.opened().read(number * constants.WINDOW_BYTES, constants.WINDOW_BYTES))
         self._windows.move_to_end(window)
         return self._windows[window]
 
     def _keep(self, window: _Window, data: bytes) -> None:
         file, number = window
         self._windows[window] = data
-        self._windows.pop((file, number - _WINDOWS_BEHIND), None)
-        if len(self._windows) > _WINDOWS_MAX:
+        self._windows.pop((file, number - constants.WINDOWS_BEHIND), None)
+        if len(self._windows) > constants.WINDOWS_MAX:
             self._windows.popitem(last=False)

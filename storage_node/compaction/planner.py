@@ -3,9 +3,8 @@
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final
 
-from storage_node.compaction import state_size
+from storage_node.compaction import constants
 from storage_node.compaction.planning import NO_EXEMPTIONS, Exemptions, Plan, plan
 from storage_node.compaction.state_size import StateSize, live_pages
 from storage_node.layers.coverage import NEWEST, LayerInfo, RetainedHistory, size_of
@@ -17,9 +16,6 @@ from volume.errors import VolumeError
 from volume.ids import Lsn
 from volume.limits import PAGE_SIZE_BYTES
 from volume.timeline import Timeline
-
-_STALE_SHARE: Final = 1 / 16
-"""The live pages are estimated again when the size of the current state has changed by this share."""
 
 
 def _requests_for(step: Plan, seen: Sequence[LayerInfo]) -> int:
@@ -98,7 +94,10 @@ class CompactionPlanner:
         """Estimate the live pages only if the state is not small, and has changed enough. Raises CorruptPage."""
         if seen is not self._measured:
             live, size, before = self.state_size.live, size_of(seen), self._estimated_at_bytes
-            if abs(size - before) > _STALE_SHARE * before and max(size, before) > state_size.SMALL_BYTES:
+            if (
+                abs(size - before) > constants.STALE_SHARE * before
+                and max(size, before) > constants.SMALL_STATE_BYTES
+            ):
                 live, self._estimated_at_bytes = live_pages(seen, self._layers.index_starts), size
             image_bytes = size_of(info for info in seen if info.kind == "image")
             self.state_size, self._measured = StateSize(live, image_bytes), seen

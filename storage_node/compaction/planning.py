@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from itertools import accumulate, islice
 from typing import Final
 
+from storage_node.compaction import constants
 from storage_node.layers.coverage import (
     NEWEST,
     CountedEnd,
@@ -27,33 +28,6 @@ from storage_node.layers.coverage import (
     unneeded,
 )
 from volume.ids import LSN_ZERO, Lsn
-
-DELTAS_MAX: Final = 4
-_SLOW_DELTAS: Final = 4 * DELTAS_MAX
-_IMAGES_MAX: Final = 4
-_GROWTH: Final = 2
-
-_STEP_DELTAS: Final = 64
-"""One image is made of at most this many deltas, because each needs memory while it is read (layer_scan.py)."""
-
-_STEP_PAGES: Final = 256 * 1024
-"""A step with more input pages than this is large."""
-
-BULK_PER_DELTA: Final = 4
-"""This many bulk deltas slow reads down about as much as one other delta: they hold full-page images, in few ranges."""
-
-_BULK_MAX: Final = 256
-"""At most this many bulk deltas stay without an image."""
-
-_MANY_IMAGES: Final = 32
-"""If a read searches this many images, they are merged even if they are large or shared, and even if deltas wait."""
-
-_DROPPED_MAX: Final = 256
-"""A step removes at most this many layers, because a flush or a new timeline waits for it."""
-
-_WASTE: Final = 5
-"""Older layers are rewritten if more than one page in this many is empty or overwritten. That writes at most three
-bytes for each byte that it frees."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +47,7 @@ class Plan:
     @property
     def is_large(self) -> bool:
         """True if the step rewrites images of more pages than one step should read."""
-        return sum(info.page_count for info in self.inputs if info.kind == "image") > _STEP_PAGES
+        return sum(info.page_count for info in self.inputs if info.kind == "image") > constants.STEP_PAGES
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +88,7 @@ def plan(
 
     A layer covers LSNs up to its last valid one (`counted_end`), so an image whose LSN was annulled covers nothing.
     """
-    if gone := tuple(islice(unneeded(layers, kept, vdl, counted_end), _DROPPED_MAX)):
+    if gone := tuple(islice(unneeded(layers, kept, vdl, counted_end), constants.DROPPED_MAX)):
         counted = (info for info in layers if info.kind == "image" and counted_end(info))
         base = max((info.lsn_to for info in base_of(counted, kept)), default=LSN_ZERO)
         return Plan("drop", gone, lsn_to=base, points=kept.points)
@@ -127,12 +101,17 @@ def plan(
         if info.kind == "delta" and covered < info.lsn_to <= vdl and covered < counted_end(info)
     ]
     tier = _due_images(images, kept, exempt, page_span) if covered > exempt.inherited_end else []
-    if (due := _due_deltas(ready, images, kept, exempt)) and not (tier and len(images) >= _MANY_IMAGES):
+    if (due := _due_deltas(ready, images, kept, exempt)) and not (
+        tier and len(images) >= constants.MANY_IMAGES
+    ):
         return _image_of_oldest(due, counted_end, exempt)
     if tier:
         return image_of_range("merge", seen, tier[-1].lsn_from, tier[0].lsn_to, counted_end)
     inherited = [info for info in ready if info.lsn_from < exempt.inherited_end]
-    if len(inherited) > _BULK_MAX or sum(info.name not in exempt.bulk for info in inherited) >= _SLOW_DELTAS:
+    if (
+        len(inherited) > constants.BULK_MAX
+        or sum(info.name not in exempt.bulk for info in inherited) >= constants.SLOW_DELTAS
+    ):
         return replace(_image_of_oldest(inherited, counted_end, exempt), only_if_read=True)
     return None
 
@@ -161,12 +140,14 @@ def _due_deltas(
             bulk += 1
         elif is_own:
             others += 1
-            if others >= max(DELTAS_MAX, min(_SLOW_DELTAS, bulk // BULK_PER_DELTA)):
+            if others >= max(
+                constants.DELTAS_MAX, min(constants.SLOW_DELTAS, bulk // constants.BULK_PER_DELTA)
+            ):
                 due = count
     emptied = sum(info.emptied for info in ready)
-    if has_own and not bulk and emptied * _WASTE > _page_count([*ready, *images]):
+    if has_own and not bulk and emptied * constants.WASTE > _page_count([*ready, *images]):
         return ready
-    return ready[: max(due, _STEP_DELTAS) if has_own and bulk > _BULK_MAX else due]
+    return ready[: max(due, constants.STEP_DELTAS) if has_own and bulk > constants.BULK_MAX else due]
 
 
 def _image_of_oldest(deltas: list[LayerInfo], counted_end: CountedEnd, exempt: Exemptions) -> Plan:
@@ -178,8 +159,8 @@ def _image_of_oldest(deltas: list[LayerInfo], counted_end: CountedEnd, exempt: E
     inputs, count = [], 0.0
     for info in _within_a_step(deltas) if exempt.lacks_room else deltas:
         inputs.append(info)
-        count += 1 / BULK_PER_DELTA if info.name in exempt.bulk else 1
-        if count >= _STEP_DELTAS or counted_end(info) in exempt.shared_ends:
+        count += 1 / constants.BULK_PER_DELTA if info.name in exempt.bulk else 1
+        if count >= constants.STEP_DELTAS or counted_end(info) in exempt.shared_ends:
             break
     return Plan("images", tuple(inputs), min(i.lsn_from for i in inputs), max(map(counted_end, inputs)))
 
@@ -187,7 +168,7 @@ def _image_of_oldest(deltas: list[LayerInfo], counted_end: CountedEnd, exempt: E
 def _within_a_step(layers: list[LayerInfo]) -> list[LayerInfo]:
     """Return the first layer, and as many of the following ones as fit a step that is not large."""
     totals = accumulate(info.page_count for info in layers)
-    return layers[: max(1, sum(total <= _STEP_PAGES for total in totals))]
+    return layers[: max(1, sum(total <= constants.STEP_PAGES for total in totals))]
 
 
 def _due_images(
@@ -203,7 +184,9 @@ def _due_images(
     for some in own, common, images:
         if len(old := base_of(some, kept)) > 1 and _frees_space(old, exempt, page_span):
             return old
-    return _tier(images if len(images) >= _MANY_IMAGES else _within_a_step(own)) or _tier(base_of(own, kept))
+    return _tier(images if len(images) >= constants.MANY_IMAGES else _within_a_step(own)) or _tier(
+        base_of(own, kept)
+    )
 
 
 def _frees_space(images: list[LayerInfo], exempt: Exemptions, page_span: PageSpan) -> bool:
@@ -212,7 +195,7 @@ def _frees_space(images: list[LayerInfo], exempt: Exemptions, page_span: PageSpa
     emptied = 0 if images[-1].lsn_from else sum(info.emptied for info in images)
     forked = max((end for end in exempt.shared_ends if end < images[0].lsn_to), default=LSN_ZERO)
     staying = _page_count([info for info in images if info.lsn_to <= forked])
-    return max(emptied, pages - page_span(images)) > max(pages / _WASTE, staying)
+    return max(emptied, pages - page_span(images)) > max(pages / constants.WASTE, staying)
 
 
 def _tier(images: list[LayerInfo]) -> list[LayerInfo]:
@@ -220,8 +203,8 @@ def _tier(images: list[LayerInfo]) -> list[LayerInfo]:
     tier = images[:1]
     size = sum(info.size_bytes for info in tier)
     for info in images[1:]:
-        if info.size_bytes > _GROWTH * size:
+        if info.size_bytes > constants.GROWTH * size:
             break
         tier.append(info)
         size += info.size_bytes
-    return tier if len(tier) >= _IMAGES_MAX else []
+    return tier if len(tier) >= constants.IMAGES_MAX else []

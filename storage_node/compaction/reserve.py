@@ -6,15 +6,9 @@ while compaction runs, writers only slow down. Tables stop growing if the space 
 
 from enum import Enum, auto
 from math import inf
-from typing import Final
 
-from volume.limits import HOT_BYTES_MAX, RESERVE_BYTES
-
-COMPACTING_S: Final = 60.0
-"""For this long after a node has written to an image, its peers on the disk may still be writing theirs."""
-
-LOG_BYTES_MAX: Final = HOT_BYTES_MAX
-"""This much log may arrive meanwhile. With six nodes on a disk, that leaves over half of the reserve."""
+from storage_node.compaction import constants
+from volume.limits import RESERVE_BYTES
 
 
 class ReserveState(Enum):
@@ -41,7 +35,10 @@ class Reserve:
 
     def update(self, now_s: float, free_bytes: int, log_bytes: int) -> None:
         """`log_bytes` counts all log that the node has appended."""
-        may_return = now_s < self._image_s + COMPACTING_S and log_bytes < self._log_bytes + LOG_BYTES_MAX
+        may_return = (
+            now_s < self._image_s + constants.COMPACTING_S
+            and log_bytes < self._log_bytes + constants.RESERVE_LOG_BYTES_MAX
+        )
         if free_bytes >= RESERVE_BYTES:
             self.state, self._log_bytes = ReserveState.UNUSED, log_bytes
         elif self.state is not ReserveState.FULL:

@@ -9,25 +9,12 @@ Snapshots, base backups and repairs need the current state, and history can be s
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
+from storage_node.compaction import constants
 from storage_node.compaction.planning import Exemptions, Plan, image_of_range
 from storage_node.layers.coverage import CountedEnd, LayerInfo, size_of
 from volume.ids import LSN_ZERO
-from volume.limits import MIB
-
-_STATE_RATIO: Final = 3
-_IMAGES_RATIO: Final = 1.75
-_SATURATED_RATIO: Final = 1.2
-"""Each image costs a read a request. So images overlap less on a saturated disk, unless forks would lose shared files."""
-
-_LOAD_RATIO: Final = 2.5
-"""A load alone comes to about 2, because the engine overwrites its log."""
-
-SMALL_BYTES: Final = 128 * MIB
-"""Fewer live pages count as this much, which leaves room for some deltas."""
-
-_SAMPLE_PAGES: Final = 256
 
 
 class LivePages(NamedTuple):
@@ -53,9 +40,13 @@ def live_pages(layers: Iterable[LayerInfo], index_starts: IndexStarts) -> LivePa
         sizes |= {
             sample: size
             for start in starts
-            for sample in range(start // _SAMPLE_PAGES, (start + length) // _SAMPLE_PAGES)
+            for sample in range(
+                start // constants.LIVE_SAMPLE_PAGES, (start + length) // constants.LIVE_SAMPLE_PAGES
+            )
         }
-    return LivePages(len(sizes) * _SAMPLE_PAGES, int(sum(sizes.values()) * _SAMPLE_PAGES))
+    return LivePages(
+        len(sizes) * constants.LIVE_SAMPLE_PAGES, int(sum(sizes.values()) * constants.LIVE_SAMPLE_PAGES)
+    )
 
 
 class StateSize(NamedTuple):
@@ -66,17 +57,23 @@ class StateSize(NamedTuple):
 
     @property
     def live_bytes(self) -> int:
-        return max(SMALL_BYTES, self.live.size_bytes)
+        return max(constants.SMALL_STATE_BYTES, self.live.size_bytes)
 
     def filled(self, delta_bytes: int, bulk_bytes: int) -> float:
         """Return the share of their room that deltas fill. Those of a load may also use the room of images."""
-        unused = max(0, _IMAGES_RATIO * self.live_bytes - self.image_bytes)
+        unused = max(0, constants.IMAGES_RATIO * self.live_bytes - self.image_bytes)
         lent = min(bulk_bytes, unused)
-        return (delta_bytes - lent) / ((_STATE_RATIO - _IMAGES_RATIO) * self.live_bytes + unused - lent)
+        return (delta_bytes - lent) / (
+            (constants.STATE_RATIO - constants.IMAGES_RATIO) * self.live_bytes + unused - lent
+        )
 
     def limit(self, exempt: Exemptions, seen: Sequence[LayerInfo]) -> Exemptions:
         """End the exemption of bulk deltas if they have overwritten too much."""
-        return replace(exempt, bulk=frozenset()) if size_of(seen) > _LOAD_RATIO * self.live_bytes else exempt
+        return (
+            replace(exempt, bulk=frozenset())
+            if size_of(seen) > constants.LOAD_RATIO * self.live_bytes
+            else exempt
+        )
 
     def full_image(
         self,
@@ -95,12 +92,14 @@ class StateSize(NamedTuple):
         deltas = step.inputs if step and step.kind == "images" else ()
         kind, end = ("images", max(map(counted_end, deltas))) if deltas else ("merge", images[0].lsn_to)
         older = image_of_range(kind, seen, LSN_ZERO, images[0].lsn_to, counted_end).inputs
-        live_bytes = max(SMALL_BYTES, self.live_bytes - self._size_of(sum(info.emptied for info in images)))
+        live_bytes = max(
+            constants.SMALL_STATE_BYTES, self.live_bytes - self._size_of(sum(info.emptied for info in images))
+        )
         # A fork leaves the waste in shared layers to its source. Its own image would free none of it.
         shared_waste = size_of(info for info in older if info.lsn_from < exempt.inherited_end) - live_bytes
         size = size_of(older) - max(0, shared_waste) + self._size_of(live_pages(deltas, index_starts).pages)
         is_for_reads = deltas and exempt.lacks_requests and not exempt.shared_ends
-        ratio = _SATURATED_RATIO if is_for_reads else _IMAGES_RATIO
+        ratio = constants.SATURATED_RATIO if is_for_reads else constants.IMAGES_RATIO
         if (deltas or len(images) > 1) and size > ratio * live_bytes:
             return image_of_range(kind, seen, LSN_ZERO, end, counted_end)
         return None

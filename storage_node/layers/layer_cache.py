@@ -28,7 +28,7 @@ class LayerCache:
         self.size_bytes = 0
         self.opens = 0
         self.scan: Callable[[CachedFile, int, int], bytes] | None = None
-        """Serves all reads during a search of compaction (layer_scan.py)."""
+        """Serves all reads during a search of compaction (compaction/layer_scan.py)."""
         self._files_max = files_max
         self._bytes_max = bytes_max
         self._users = OrderedDict[MemoryUser, int]()

@@ -16,7 +16,7 @@ from math import inf
 from types import SimpleNamespace
 from typing import Any, Final, cast
 
-from storage_node.compaction import policy
+from storage_node.compaction import constants, policy
 from storage_node.compaction.planning import Plan
 from storage_node.layers.coverage import NEWEST, LayerInfo, size_of
 from storage_node.layers.layer_file import BLOCKS_FORMAT, LOG_FORMAT, PAGES_FORMAT
@@ -83,8 +83,8 @@ TPC_B: Final = updates(cells_of(450_000 * PAGE_BYTES), delta_s=10)
 
 def core_share(share: float, pages_read: int) -> float:
     """Return the share of a core that compaction uses under load, if the policy grants it at least `share`."""
-    sleep_s = policy.sleep_after(policy.SLICE_S, share, log_came=True, pages_read=pages_read)
-    return policy.SLICE_S / (policy.SLICE_S + sleep_s)
+    sleep_s = policy.sleep_after(constants.SLICE_S, share, log_came=True, pages_read=pages_read)
+    return constants.SLICE_S / (constants.SLICE_S + sleep_s)
 
 
 @dataclass(frozen=True)

@@ -22,7 +22,7 @@ import backup.merging
 import backup.store
 import control_plane.backup.nodes
 import control_plane.volumes.restore_points
-import storage_node.compaction.compactor
+import storage_node.compaction.constants
 import storage_node.node
 import storage_node.restore.fetching
 from backup.contents import BackupIndex
@@ -65,7 +65,7 @@ _SMALL: Final = {
     control_plane.backup.nodes: {"_TIMEOUT_S": 2.0},
     control_plane.volumes.restore_points: {"_POLL_S": 0.25},
     storage_node.node: {"_IDLE_TICK_S": 0.3},
-    storage_node.compaction.compactor: {"_IDLE_TICK_S": 0.3},
+    storage_node.compaction.constants: {"IDLE_TICK_S": 0.3},
     storage_node.restore.fetching: {"_OPENING_S": 1.5, "_RETRY_S_MAX": 2.0},
 }
 

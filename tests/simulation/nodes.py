@@ -18,14 +18,7 @@ import db_instance.files.new_blocks
 import db_instance.management.space_reclamation
 import db_instance.volume_io.fast_commit
 import db_instance.volume_io.volume_files
-import storage_node.compaction.backlogs
-import storage_node.compaction.cold_chunks
-import storage_node.compaction.compactor
-import storage_node.compaction.compressor
-import storage_node.compaction.image_writing
-import storage_node.compaction.planning
-import storage_node.compaction.policy
-import storage_node.compaction.state_size
+import storage_node.compaction.constants
 import storage_node.fast_append
 import storage_node.layers.compressed_file
 import storage_node.layers.coverage
@@ -114,21 +107,33 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     },
     storage_node.store.leases: {"LEASE_S": LEASE_S},
     storage_node.store.volume_retention: {"PIN_S": PIN_S},
-    storage_node.compaction.compactor: {
-        "_SYNC_BYTES": 4_000,
-        "_SLICE_STEPS": 1,
-        "_IDLE_TICK_S": 0.1,
-        "_OPENING_S": 0.3,
-        "_CALM_S": 0.1,
-        "_COLLECT_S": 0.05,
-        "_CHANGED_MAX": 4,
+    storage_node.compaction.constants: {
+        "SYNC_BYTES": 4_000,
+        "SLICE_STEPS": 1,
+        "IDLE_TICK_S": 0.1,
+        "OPENING_S": 0.3,
+        "CALM_S": 0.1,
+        "COLLECT_S": 0.05,
+        "CHANGED_MAX": 4,
+        "LOOKUPS_PER_REQUEST": 16,
+        "COMPRESSION_PLAN_EVERY_S": 0.3,
+        "COMPRESSION_LAYERS_PER_STEP": 8,
+        "COMPRESSION_SYNC_BYTES": 4_000,
+        "COLD_SAMPLE_PAGES": 4,
+        "COLD_PAGES_PER_STEP": 8,
+        "SMALL_STATE_BYTES": 40_000,
+        "LIVE_SAMPLE_PAGES": 1,
+        "BLOCKS_PER_STEP": 1,
+        "RANGE_PAGES": 16,
+        "STEP_DELTAS": 3,
+        "STEP_PAGES": 200,
+        "SLOW_DELTAS": 5,
+        "BULK_MAX": 6,
+        "MANY_IMAGES": 6,
+        "DROPPED_MAX": 5,
     },
-    storage_node.compaction.policy: {"_LOOKUPS_PER_REQUEST": 16},
-    storage_node.compaction.compressor: {"_PLAN_EVERY_S": 0.3, "_LAYERS_PER_STEP": 8, "_SYNC_BYTES": 4_000},
-    storage_node.compaction.cold_chunks: {"_SAMPLE_PAGES": 4, "_PAGES_PER_STEP": 8},
     storage_node.layers.compressed_file: {"_CHUNK_BYTES": 1_500},
     storage_node.layers.coverage: {"SPARSE_DELTAS": 7, "_HISTORY_PARTS": 1},
-    storage_node.compaction.state_size: {"SMALL_BYTES": 40_000, "_SAMPLE_PAGES": 1},
     storage_node.layers.delta_records: {"_RECORDS_PER_STEP": 16},
     storage_node.store.manifest: {"_LAYERS_PER_STEP": 8},
     storage_node.log.bulk_file: {
@@ -140,15 +145,6 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     },
     storage_node.fast_append: {"BULK_FRAME_BYTES": 1_500, "_RUN_BYTES_MAX": 3_000},
     storage_node.log.hot_log: {"_FILE_BYTES": 30_000},
-    storage_node.compaction.image_writing: {"_BLOCKS_PER_STEP": 1, "_RANGE_PAGES": 16},
-    storage_node.compaction.planning: {
-        "_STEP_DELTAS": 3,
-        "_STEP_PAGES": 200,
-        "_SLOW_DELTAS": 5,
-        "_BULK_MAX": 6,
-        "_MANY_IMAGES": 6,
-        "_DROPPED_MAX": 5,
-    },
     storage_node.layers.delta_writing: {"_LONG_CHAIN": 6, "_PAGES_PER_STEP": 4, "_RECORDS_PER_STEP": 4},
     storage_node.layers.layer_file: {
         "_BLOCK_BYTES": 200,
@@ -219,7 +215,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
 _TINY_BUDGET: Final[dict[Any, dict[str, Any]]] = {
     control_plane.state.models.node_reports: {"LAYERS_MAX": 10},
     control_plane.volumes.history_budget: {"LAYERS_MAX": 10},
-    storage_node.compaction.backlogs: {"_WAITING_BYTES_MIN": 60_000, "_SURVEY_S": 0.1},
+    storage_node.compaction.constants: {"WAITING_BYTES_MIN": 60_000, "BACKLOG_SURVEY_S": 0.1},
 }
 
 _WITHOUT_C: Final[dict[Any, dict[str, Any]]] = {
@@ -244,7 +240,9 @@ def small_limits(seed: int) -> AbstractContextManager[None]:
     """Lower the limits, so that every run has layers, compaction, hot log rotation and transactions that
     spill.
     """
-    limits = _SMALL | _TINY_BUDGET if tiny_budget(seed) else _SMALL
+    limits = dict(_SMALL)
+    if tiny_budget(seed):
+        limits |= {module: _SMALL.get(module, {}) | values for module, values in _TINY_BUDGET.items()}
     return replaced(limits if has_fast_paths(seed) else limits | _WITHOUT_C)
 
 

@@ -8,7 +8,7 @@ import pytest
 from proto import status_pb2
 from runtime.system.disk_load import DiskUse
 from sixfold.display.status_warnings import warnings
-from storage_node.compaction import layer_scan, policy
+from storage_node.compaction import constants, layer_scan
 from storage_node.compaction.image_writing import write_image
 from storage_node.compaction.planning import Plan
 from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE
@@ -45,7 +45,7 @@ def test_an_image_waits_for_a_reason(reason, monkeypatch):
         if reason == "reads":
             segment.planner.extra_reads += 1
         elif reason == "backlog":
-            monkeypatch.setattr(policy, "DELTAS", policy.DELTAS._replace(due=4))
+            monkeypatch.setattr(constants, "DELTAS", constants.DELTAS._replace(due=4))
         elif reason == "space":
             disk.free_bytes = lambda: 3 * GIB
         elif reason == "not saturated":
@@ -108,8 +108,8 @@ async def test_direct_reads_return_the_same_bytes(tmp_path, is_encrypted):
 @pytest.mark.parametrize("windows", [160, 1])
 def test_interrupted_searches_write_the_same_image(windows, monkeypatch):
     monkeypatch.setattr(SimFile, "is_cached", lambda *_: False)
-    monkeypatch.setattr(layer_scan, "_WINDOW_BYTES", 3000)
-    monkeypatch.setattr(layer_scan, "_WINDOWS_MAX", windows)
+    monkeypatch.setattr(constants, "WINDOW_BYTES", 3000)
+    monkeypatch.setattr(constants, "WINDOWS_MAX", windows)
 
     async def work(disk, log, node):
         for pages in range(1, 9000, 60), range(1, 200, 10), [8941]:
@@ -146,7 +146,7 @@ def test_status_and_metrics_name_a_saturated_disk():
 
 def test_the_windows_of_one_read_share_one_wait(monkeypatch):
     monkeypatch.setattr(SimFile, "is_cached", lambda *_: False)
-    monkeypatch.setattr(layer_scan, "_WINDOW_BYTES", 1000)
+    monkeypatch.setattr(constants, "WINDOW_BYTES", 1000)
 
     async def work(disk, log, node):
         await (segment := await append_pages(node, log, range(1, 9))).flush()

@@ -4,14 +4,14 @@ import asyncio
 
 import pytest
 
-from storage_node.compaction import policy
+from storage_node.compaction import constants
 from tests.unit.volume_client.volume_world import GROUP, VOLUME, World, in_world, soon
 
 
 @pytest.mark.parametrize(("behind", "is_throttled"), [("ab", False), ("abc", True)])
 @pytest.mark.usefixtures("slow_openings")
 def test_the_throttle_follows_the_backlog(monkeypatch, behind, is_throttled):
-    monkeypatch.setattr(policy, "DELTAS", policy.Bound(32.1, 32.2, 282))  # the 33rd delta is excess
+    monkeypatch.setattr(constants, "DELTAS", constants.Bound(32.1, 32.2, 282))  # the 33rd delta is excess
 
     async def delay_s(volume):
         began_s = asyncio.get_running_loop().time()

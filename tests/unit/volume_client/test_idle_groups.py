@@ -7,7 +7,7 @@ import pytest
 
 from control_plane.probes.node_status import _row_reports, _segment_report
 from storage_node.budget import NodeBudget
-from storage_node.compaction import compactor
+from storage_node.compaction import constants
 from storage_node.layers.coverage import NEWEST
 from storage_node.repair import gossip
 from storage_node.rpc import change_log
@@ -127,7 +127,7 @@ def test_an_active_segment_does_not_wait_for_compaction_behind_idle_ones(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(activity, "_SWEEP_SEGMENTS", 0)
-    monkeypatch.setattr(compactor, "_CHANGED_MAX", 0)
+    monkeypatch.setattr(constants, "CHANGED_MAX", 0)
 
     async def scenario(world: World) -> None:
         volume, active = await _written(world)

@@ -20,7 +20,7 @@ from db_instance.files import ROOT
 from db_instance.volume_io.local_pages import LocalPages
 from db_instance.volume_io.volume_files import VolumeFiles
 from operations.times import parse_time_us
-from storage_node.compaction import backlogs, compactor
+from storage_node.compaction import constants
 from tests.simulation.sim_clock import SimClock
 from tests.unit.volume_client.volume_world import GROUP, ONE, VOLUME, World, in_world, soon
 from volume.errors import InvalidRequest, LsnCollected, StaleEpoch
@@ -31,7 +31,7 @@ _BUDGET = HistoryBudget(size_bytes=70_000)
 
 @pytest.fixture(autouse=True)
 def _prompt_compaction(monkeypatch):
-    monkeypatch.setattr(compactor, "_CALM_S", 0.5)
+    monkeypatch.setattr(constants, "CALM_S", 0.5)
 
 
 def _segments(world: World, volume=VOLUME):
@@ -178,8 +178,8 @@ def test_a_stopped_cluster_gives_up_history_after_its_nodes_have_restarted():
 
 @pytest.mark.usefixtures("slow_openings")
 def test_every_commit_slows_down_while_deltas_without_an_image_lack_space(monkeypatch, tmp_path):
-    monkeypatch.setattr(backlogs, "_WAITING_BYTES_MIN", 1)
-    monkeypatch.setattr(compactor, "_CALM_S", 30.0)
+    monkeypatch.setattr(constants, "WAITING_BYTES_MIN", 1)
+    monkeypatch.setattr(constants, "CALM_S", 30.0)
 
     async def scene(world: World) -> None:
         await world.metadata.change(set_history_budget, HistoryBudget(size_bytes=2000))

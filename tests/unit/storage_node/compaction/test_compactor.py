@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from proto import storage_pb2 as pb
-from storage_node.compaction import compactor, policy, state_size
+from storage_node.compaction import constants, policy
 from storage_node.layers.coverage import NEWEST
 from storage_node.node import StorageNode
 from storage_node.rpc.server import StorageService
@@ -76,7 +76,7 @@ def test_images_wait_while_deltas_still_come() -> None:
 
 
 def test_images_do_not_wait_once_they_would_have_saved_readers_much(monkeypatch) -> None:
-    monkeypatch.setattr(policy, "_LOOKUPS_PER_REQUEST", 4)
+    monkeypatch.setattr(constants, "LOOKUPS_PER_REQUEST", 4)
 
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         for page in range(1, 5):
@@ -148,8 +148,8 @@ def test_expired_history_does_not_wait_for_the_next_image_of_its_own_segment():
 
 
 def test_images_of_the_same_pages_are_replaced_within_the_window(monkeypatch):
-    monkeypatch.setattr(state_size, "SMALL_BYTES", 1)
-    monkeypatch.setattr(state_size, "_SAMPLE_PAGES", 1)
+    monkeypatch.setattr(constants, "SMALL_STATE_BYTES", 1)
+    monkeypatch.setattr(constants, "LIVE_SAMPLE_PAGES", 1)
 
     async def work(disk, log, node):
         for turn in range(12):
@@ -178,7 +178,7 @@ def test_an_image_is_overdue_once_its_deltas_have_expired(window_from, is_overdu
 
 
 def test_the_wait_for_a_sync_does_not_lengthen_the_sleeps(monkeypatch):
-    monkeypatch.setattr(compactor, "_SYNC_BYTES", 0)
+    monkeypatch.setattr(constants, "SYNC_BYTES", 0)
 
     async def work(disk, log, node):
         for page in range(1, 5):

@@ -9,7 +9,7 @@ import pytest
 from clients.storage import StorageClient
 from control_plane.backup.nodes import chunks_of
 from proto import storage_pb2 as pb
-from storage_node.compaction import compactor, compressor
+from storage_node.compaction import constants
 from storage_node.compaction.cold_chunks import LayerHolder
 from storage_node.layers import native_search
 from storage_node.log import bulk_file
@@ -28,7 +28,7 @@ from volume.page import checksum
 
 
 async def _compress(node: StorageNode) -> None:
-    await asyncio.sleep(compressor._PLAN_EVERY_S)
+    await asyncio.sleep(constants.COMPRESSION_PLAN_EVERY_S)
     while await node.compactor.compress():
         pass
 
@@ -82,7 +82,7 @@ def test_forks_share_all_files_again_after_a_crash_at_any_time(crash_ms: int) ->
         branches = [source, await source.fork(), await source.fork()]
         await source.node.compactor.compact(source.segment)
         compressing = asyncio.create_task(_compress(source.node))
-        await asyncio.sleep(compressor._PLAN_EVERY_S + crash_ms / 1000)
+        await asyncio.sleep(constants.COMPRESSION_PLAN_EVERY_S + crash_ms / 1000)
         node = node_on(after := disk.crash())
         compressing.cancel()
         await asyncio.wait([compressing])
@@ -127,8 +127,8 @@ def test_overwritten_pages_of_a_load_are_compressed_and_backups_scrub_and_repair
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(bulk_file, "_LOAD_BYTES", bulk_file.BULK_FRAME_BYTES)
-    monkeypatch.setattr(compactor, "_CALM_S", 1.0)
-    monkeypatch.setattr(compressor, "_PLAN_EVERY_S", 5.0)
+    monkeypatch.setattr(constants, "CALM_S", 1.0)
+    monkeypatch.setattr(constants, "COMPRESSION_PLAN_EVERY_S", 5.0)
 
     async def scenario(world: World) -> None:
         async def load(numbers: range) -> dict[int, bytes]:

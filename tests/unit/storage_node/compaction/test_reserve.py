@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from storage_node.compaction import compactor
-from storage_node.compaction.reserve import COMPACTING_S, LOG_BYTES_MAX, Reserve, ReserveState
+from storage_node.compaction import constants
+from storage_node.compaction.reserve import Reserve, ReserveState
 from tests.unit.volume_client.volume_world import GROUP, VOLUME, World, in_world, soon
 from volume.limits import RESERVE_BYTES
 
@@ -16,12 +16,12 @@ LOW = RESERVE_BYTES - 1
     ("now_s", "log_bytes", "state"),
     [
         (1, 1, ReserveState.COMPACTING),
-        (COMPACTING_S, 1, ReserveState.FULL),
-        (1, LOG_BYTES_MAX, ReserveState.FULL),
+        (constants.COMPACTING_S, 1, ReserveState.FULL),
+        (1, constants.RESERVE_LOG_BYTES_MAX, ReserveState.FULL),
     ],
 )
 def test_time_and_log_limit_the_use_of_the_reserve(now_s, log_bytes, state):
-    reserve, earlier_bytes = Reserve(), 5 * LOG_BYTES_MAX
+    reserve, earlier_bytes = Reserve(), 5 * constants.RESERVE_LOG_BYTES_MAX
     reserve.update(0, RESERVE_BYTES, earlier_bytes)
     reserve.on_image_written(0)
     reserve.update(now_s, LOW, earlier_bytes + log_bytes)
@@ -40,7 +40,7 @@ def test_a_full_disk_stays_full_until_it_has_space():
 
 @pytest.mark.parametrize("space_returns", [True, False])
 def test_the_writer_slows_down_before_its_tables_stop_growing(monkeypatch, space_returns):
-    monkeypatch.setattr(compactor, "_SYNC_BYTES", 0)  # a small image counts as a large one
+    monkeypatch.setattr(constants, "SYNC_BYTES", 0)  # a small image counts as a large one
 
     async def scene(world: World):
         volume = await world.open("w")
@@ -59,7 +59,9 @@ def test_the_writer_slows_down_before_its_tables_stop_growing(monkeypatch, space
         if space_returns:
             for disk in world.disks.values():
                 disk._capacity = 10 * RESERVE_BYTES
-        await soon(lambda: not volume.is_throttled and volume.lacks_room != space_returns, 2 * COMPACTING_S)
+        await soon(
+            lambda: not volume.is_throttled and volume.lacks_room != space_returns, 2 * constants.COMPACTING_S
+        )
         await world.commit(volume)
 
     in_world(scene)

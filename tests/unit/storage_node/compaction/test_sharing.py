@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from storage_node.compaction import compactor, planning, policy
+from storage_node.compaction import constants
 from storage_node.compaction.sharing import image_fits
 from tests.simulation.sim_disk import SimDisk
 from tests.unit.storage_node.branches import Branch, compact, node_on, with_source
@@ -64,7 +64,7 @@ def test_a_fork_links_an_image_that_a_crash_kept_from_it() -> None:
 def test_a_fork_of_the_past_makes_its_own_image_only_once_reads_have_paid_for_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(policy, "_LOOKUPS_PER_REQUEST", 8)
+    monkeypatch.setattr(constants, "LOOKUPS_PER_REQUEST", 8)
 
     async def work(disk: SimDisk, source: Branch) -> None:
         await source.write(30)
@@ -128,8 +128,8 @@ def test_a_large_merge_stops_for_a_volume_with_a_writer(monkeypatch: pytest.Monk
         await source.expire_history()
         await node.compactor.compact(source.segment)
         await live.write(4)
-        monkeypatch.setattr(planning, "_STEP_PAGES", 10)
-        monkeypatch.setattr(compactor, "_SYNC_BYTES", 0)
+        monkeypatch.setattr(constants, "STEP_PAGES", 10)
+        monkeypatch.setattr(constants, "SYNC_BYTES", 0)
         node.leases.grant(live.volume, live.log.timeline.epoch, lease_s=1000)
         node.leases.writers[live.volume] = object()
         await node.compactor.compact(source.segment)
@@ -184,8 +184,8 @@ def test_every_fork_keeps_its_pages_whoever_compacts(steps: list[tuple[str, int,
             assert len({(info.lsn_from, info.lsn_to) for info in images}) == len(images)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(planning, "_STEP_DELTAS", 2)
-        patch.setattr(planning, "_MANY_IMAGES", 5)
+        patch.setattr(constants, "STEP_DELTAS", 2)
+        patch.setattr(constants, "MANY_IMAGES", 5)
         with_source(work)
 
 

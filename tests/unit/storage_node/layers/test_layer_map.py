@@ -11,7 +11,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from storage_node.compaction.planning import DELTAS_MAX, Exemptions, Plan, plan
+from storage_node.compaction import constants
+from storage_node.compaction.planning import Exemptions, Plan, plan
 from storage_node.layers import coverage, delta_writing
 from storage_node.layers.coverage import NEWEST, LayerInfo, RetainedHistory
 from storage_node.layers.layer_file import BLOCKS_FORMAT, PAGES_FORMAT
@@ -316,7 +317,7 @@ def test_reads_walk_few_layers_however_long_the_history() -> None:
             while await layered.compact(floor=layered.vdl):
                 pass
             kinds = [info.kind for info in layered.map.layers]
-            assert kinds.count("delta") < DELTAS_MAX + 1
+            assert kinds.count("delta") < constants.DELTAS_MAX + 1
             assert kinds.count("image") <= 8
         layered.check()
 

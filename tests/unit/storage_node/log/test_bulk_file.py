@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from runtime.system.disk_load import DiskUse
-from storage_node.compaction import compactor
+from storage_node.compaction import constants
 from storage_node.layers.layer_file import LOG_FORMAT, PAGES_FORMAT
 from storage_node.log import bulk_file
 from storage_node.node import StorageNode
@@ -114,7 +114,7 @@ def test_a_load_is_not_rewritten_until(until: str, monkeypatch: pytest.MonkeyPat
         assert not await node.compactor.compact_all()
         assert _formats(segment) == 6 * [LOG_FORMAT]
         if until == "the disk fills":
-            monkeypatch.setattr(compactor, "_HISTORY_BYTES", node.host.free_bytes)
+            monkeypatch.setattr(constants, "HISTORY_BYTES", node.host.free_bytes)
         else:
             node.retention.set_window(VOLUME, loaded.log.end)
         await node.compactor.compact_all()

@@ -6,7 +6,7 @@ import pytest
 
 from proto import storage_pb2 as pb
 from runtime.rpc.storage_messages import pages_message, pages_of
-from storage_node.compaction.planning import DELTAS_MAX
+from storage_node.compaction import constants
 from storage_node.layers.layer_file import BLOCKS_FORMAT
 from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.log_model import GROUP, VOLUME
@@ -27,7 +27,7 @@ async def _compacted() -> ServedNode:
     wired = ServedNode()
     await wired.start()
     writer = Writer(wired)
-    for _ in range(DELTAS_MAX):
+    for _ in range(constants.DELTAS_MAX):
         await writer.tell(pages=(1, 2, 3, 5, 6, 9))
         await writer.hear()
         await wired.segment.flush()

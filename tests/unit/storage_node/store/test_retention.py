@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from storage_node.compaction import compactor
+from storage_node.compaction import constants
 from storage_node.layers import coverage
 from storage_node.layers.coverage import NEWEST
 from storage_node.node import StorageNode
@@ -135,8 +135,8 @@ def test_a_node_that_restarts_leaves_holders_the_time_to_renew() -> None:
 
 
 def _set_nearly_full(monkeypatch: pytest.MonkeyPatch, free_bytes: int) -> None:
-    for name in ("_HISTORY_BYTES", "_SHORTEN_BYTES"):
-        monkeypatch.setattr(compactor, name, free_bytes)
+    for name in ("HISTORY_BYTES", "SHORTEN_BYTES"):
+        monkeypatch.setattr(constants, name, free_bytes)
 
 
 def test_a_nearly_full_disk_drops_history_first_except_for_pins(
