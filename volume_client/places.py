@@ -1,4 +1,4 @@
-"""Where a fast path finds the newest committed content of pages (db_instance/volume_io/fast_tables.py)."""
+"""Where a fast path finds the newest committed content of pages (db_instance/fast_path/fast_tables.py)."""
 
 from collections.abc import Mapping, MutableSequence, Sequence
 from typing import Final, NamedTuple

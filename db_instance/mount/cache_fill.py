@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterable
 from math import ceil
 from typing import Final
 
+from db_instance.fast_path.remote_reads import Miss
 from db_instance.mount.read_ahead import FilePart, MissedParts
-from db_instance.volume_io.remote_reads import Miss
 from db_instance.volume_io.volume_files import VolumeFiles
 from runtime.system.idle_cpu import idle_cpu_s
 from volume.limits import READ_PAGES_MAX

@@ -1,1 +1,1 @@
-"""Moves pages between the file system and the volume: commits, fast paths and prefetching."""
+"""Moves pages between the file system and the volume: reads, commits and prefetching."""

@@ -1,5 +1,5 @@
 /* Answers a READ with pages of local files. If the local cache's disk must be waited for, a thread does that, so that
- * no commit waits behind it. mount/native_tables.py takes back the reads that fail or take too long.
+ * no commit waits behind it. fast_path/native_tables.py takes back the reads that fail or take too long.
  */
 #pragma once
 #include "instance/page_file.h"

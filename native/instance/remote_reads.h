@@ -1,5 +1,5 @@
 /* The reads that the fast path of tables has sent to storage nodes. The thread of each connection verifies the replies,
- * and answers the kernel. volume_io/remote_reads.py describes the design, and remote_reports.c has the functions for
+ * and answers the kernel. fast_path/remote_reads.py describes the design, and remote_reports.c has the functions for
  * Python.
  *
  * A read is in the list `sent`, then with a thread, and then in the list `ended`. Whoever takes it out of `sent`

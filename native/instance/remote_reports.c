@@ -1,5 +1,5 @@
-/* Python's interface to remote_reads.h: it creates the connections, and collects reports. mount/native_reads.py calls
- * it. */
+/* Python's interface to remote_reads.h: it creates the connections, and collects reports. fast_path/native_reads.py
+ * calls it. */
 #include "instance/remote_reads.h"
 #include "python/fields.h"
 #include "python/module.h"

@@ -744,7 +744,7 @@ def change_logged_against_an_unverified_page() -> None:
 
 
 def fast_path_lets_the_log_overtake_a_table() -> None:
-    from db_instance.volume_io.fast_tables import FastTables
+    from db_instance.fast_path.fast_tables import FastTables
 
     grant = FastTables.grant
     FastTables.grant = lambda self, ino: (it := grant(self, ino)) and it._replace(precedes_log=False)  # type: ignore[method-assign]
@@ -757,14 +757,14 @@ def checkpoint_overtakes_logged_writes() -> None:
 
 
 def log_overtakes_an_unfinished_index() -> None:
-    from db_instance.volume_io.fast_tables import FastTables
+    from db_instance.fast_path.fast_tables import FastTables
 
     grant = FastTables.grant
     FastTables.grant = lambda self, ino: (it := grant(self, ino)) and it._replace(built_below=2**48)  # type: ignore[method-assign]
 
 
 def fast_path_writes_a_checkpoint() -> None:
-    from db_instance.volume_io.fast_commit import FastCommit
+    from db_instance.fast_path.fast_commit import FastCommit
 
     FastCommit._header_pages = property(lambda self: 0, lambda self, pages: None)
 

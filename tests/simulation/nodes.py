@@ -11,12 +11,12 @@ import control_plane.state.volumes.retention
 import control_plane.volumes.extended_leases
 import control_plane.volumes.history_budget
 import control_plane.volumes.repair_rules
+import db_instance.fast_path.fast_commit
 import db_instance.files.free_runs
 import db_instance.files.free_space
 import db_instance.files.inodes
 import db_instance.files.new_blocks
 import db_instance.management.space_reclamation
-import db_instance.volume_io.fast_commit
 import db_instance.volume_io.volume_files
 import storage_node.compaction.constants
 import storage_node.fast_append
@@ -171,7 +171,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     volume.page_parts: {"_RECORDS_BYTES_MAX": 400},
     volume.frame: {"FRAME_BYTES_MAX": 3_000},
     volume.recovery: {"LSN_ALLOCATION_LIMIT": _LSN_ALLOCATION_LIMIT},
-    db_instance.volume_io.fast_commit: {
+    db_instance.fast_path.fast_commit: {
         "_WINDOW_PAGES": 8,
         "_WINDOW_PAGES_MIN": 5,
         "_PREALLOCATED_PAGES": 10,

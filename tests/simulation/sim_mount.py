@@ -1,6 +1,6 @@
 """Serves the requests of log_programs.py: on the writer's fast paths with the C loops, or else on the general path.
 
-This is the simulation's counterpart of db_instance/mount/server.py and native_commit.py. Its callers run outside the
+This is the simulation's counterpart of db_instance/mount/server.py and fast_path/native_commit.py. Its callers run outside the
 instance's event loop (`Process.outside`), as programs do.
 """
 
@@ -14,17 +14,17 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final
 
+from db_instance.fast_path.fast_commit import CommitGrant, FastCommit
+from db_instance.fast_path.fast_tables import FastTables, TableGrant
+from db_instance.fast_path.native_commit import CommitRun
+from db_instance.fast_path.native_commit import _Outcome as Outcome
+from db_instance.fast_path.native_tables import TableCalls
+from db_instance.fast_path.remote_reads import RemoteReads
 from db_instance.files import PagesMissing, VolumeTooSmall
 from db_instance.files.file_names import Purpose
 from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
-from db_instance.mount.native_commit import CommitRun
-from db_instance.mount.native_commit import _Outcome as Outcome
-from db_instance.mount.native_tables import TableCalls
 from db_instance.mount.protocol import ANSWER_HEADER_BYTES, HEADER_BYTES, Operation
-from db_instance.volume_io.fast_commit import CommitGrant, FastCommit
-from db_instance.volume_io.fast_tables import FastTables, TableGrant
-from db_instance.volume_io.remote_reads import RemoteReads
 from native import core
 from runtime.clock import Clock
 from runtime.fast_path import Channel, PageFile

@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from math import inf
 
-from db_instance.mount.native_reads import NativeReads
-from db_instance.mount.native_tables import TableCalls
-from db_instance.volume_io.remote_reads import Report
+from db_instance.fast_path.native_reads import NativeReads
+from db_instance.fast_path.native_tables import TableCalls
+from db_instance.fast_path.remote_reads import Report
 from native import core
 from runtime.rpc.link import Link
 from runtime.rpc.transport import Stream

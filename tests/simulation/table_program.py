@@ -11,9 +11,9 @@ import asyncio
 import random
 from typing import Final
 
+from db_instance.fast_path.remote_reads import REPORT_S
 from db_instance.files.file_names import FileNames
 from db_instance.files.pages import PAGE
-from db_instance.volume_io.remote_reads import REPORT_S
 from tests.harness.innodb_pages import innodb_page
 from tests.simulation.open_files import OpenFiles
 from tests.simulation.sim_mount import SimMount

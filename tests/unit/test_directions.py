@@ -223,6 +223,8 @@ DOWNWARD: Final = {
         "files",
         "volume_io.volume_files",
         "overlay",
+        "mount.protocol",
+        "fast_path",
         "mount",
         "tasks",
         "engines",

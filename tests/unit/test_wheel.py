@@ -46,7 +46,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return build_wheel(tmp_path_factory.mktemp("wheel"))
 
 
-_HAS_FAST_PATH = "from sixfold._parts.db_instance.mount.native_commit import *; print(HAS_FAST_PATH)"
+_HAS_FAST_PATH = "from sixfold._parts.db_instance.fast_path.native_commit import *; print(HAS_FAST_PATH)"
 
 
 def test_the_only_top_level_name_is_sixfold(wheel: Path) -> None:

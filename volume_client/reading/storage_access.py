@@ -1,4 +1,4 @@
-"""The volume's side of the fast path's reads from storage (db_instance/volume_io/remote_reads.py).
+"""The volume's side of the fast path's reads from storage (db_instance/fast_path/remote_reads.py).
 
 The fast path reads only pages that are not in memory, and does not hold them. If a commit changes such a page meanwhile,
 its LSN is above the read's. So the page is then in memory, or else `PageCache.evicted_lsn` has passed the read's LSN.

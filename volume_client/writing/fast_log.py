@@ -1,4 +1,4 @@
-"""The volume's side of the writer's fast path (db_instance/volume_io/fast_commit.py): lends it the log's end,
+"""The volume's side of the writer's fast path (db_instance/fast_path/fast_commit.py): lends it the log's end,
 and records its commits."""
 
 from collections.abc import Callable, Collection, Iterable, Sequence

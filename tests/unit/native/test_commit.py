@@ -16,13 +16,13 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from db_instance.fast_path.fast_commit import CommitGrant, KnownPage, Window
+from db_instance.fast_path.native_commit import CommitRun
+from db_instance.fast_path.native_commit import _Outcome as Outcome
+from db_instance.fast_path.native_tables import TableCalls
 from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
-from db_instance.mount.native_commit import CommitRun
-from db_instance.mount.native_commit import _Outcome as Outcome
-from db_instance.mount.native_tables import TableCalls
 from db_instance.mount.protocol import Operation
-from db_instance.volume_io.fast_commit import CommitGrant, KnownPage, Window
 from proto.storage_pb2 import AppendReply
 from runtime.rpc.log_messages import encode_ack, read_log
 from runtime.rpc.stream_format import HEAD

@@ -10,9 +10,9 @@ import pytest
 from cluster.routing.networks import OTHER_USER_HOST
 from db_instance.engines import paths
 from db_instance.engines.mysql.files import file_names
+from db_instance.fast_path import native_commit, remote_reads
 from db_instance.files import inode
-from db_instance.mount import native_commit, protocol, read_ahead
-from db_instance.volume_io import remote_reads
+from db_instance.mount import protocol, read_ahead
 from proto import storage_pb2 as pb
 from runtime.rpc import stream_format
 from storage_node import fast_append

@@ -16,15 +16,15 @@ from functools import cache
 
 import pytest
 
+from db_instance.fast_path.fast_tables import TableGrant
+from db_instance.fast_path.native_reads import NativeReads
+from db_instance.fast_path.native_tables import TableCalls
+from db_instance.fast_path.remote_reads import Outcome, Route
 from db_instance.files.extents import Extent
 from db_instance.files.file import LentFile
 from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
-from db_instance.mount.native_reads import NativeReads
-from db_instance.mount.native_tables import TableCalls
 from db_instance.mount.protocol import Operation
-from db_instance.volume_io.fast_tables import TableGrant
-from db_instance.volume_io.remote_reads import Outcome, Route
 from native import core, has
 from proto import storage_pb2 as pb
 from runtime.fast_path import PageFile

@@ -14,13 +14,13 @@ from functools import partial
 import pytest
 from xxhash import xxh3_64_intdigest
 
+from db_instance.fast_path.fast_tables import TableGrant
+from db_instance.fast_path.native_tables import TableCalls
 from db_instance.files.extents import Extent
 from db_instance.files.file import LentFile
 from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
-from db_instance.mount.native_tables import TableCalls
 from db_instance.mount.protocol import Operation
-from db_instance.volume_io.fast_tables import TableGrant
 from native import core, has
 from runtime.fast_path import NO_PAGE_FILE, PageFile
 from tests.harness.fuse_requests import fuse_request

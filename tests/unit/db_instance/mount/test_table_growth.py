@@ -8,8 +8,8 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from db_instance.engines.mysql.files.file_names import FILE_NAMES
+from db_instance.fast_path.native_commit import HAS_FAST_PATH
 from db_instance.mount import server
-from db_instance.mount.native_commit import HAS_FAST_PATH
 from runtime.rpc.socket_transport import SocketTransport
 from tests.harness.innodb_pages import PAGE_BYTES, innodb_page
 from tests.harness.mounted_volume import MountedVolume, needs_mount

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from db_instance.engines.mysql.files.file_names import FILE_NAMES
-from db_instance.mount.native_commit import HAS_FAST_PATH
+from db_instance.fast_path.native_commit import HAS_FAST_PATH
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.system.worker_threads import WorkerThreads
 from tests.harness.mounted_volume import MountedVolume, needs_mount

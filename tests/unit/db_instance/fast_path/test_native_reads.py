@@ -10,7 +10,7 @@ import pytest
 
 from db_instance.engines.mysql.files.file_names import FILE_NAMES as MYSQL_NAMES
 from db_instance.engines.postgres.files import wal_files
-from db_instance.mount.native_commit import HAS_FAST_PATH
+from db_instance.fast_path.native_commit import HAS_FAST_PATH
 from db_instance.mount.server import Mount
 from db_instance.overlay.rebase import evict_from_kernel, rebase
 from db_instance.overlay.store import LocalOverlay

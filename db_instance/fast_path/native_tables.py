@@ -6,12 +6,12 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from db_instance.fast_path.fast_tables import FastTables, TableGrant, TableWrites
+from db_instance.fast_path.native_reads import NativeReads
+from db_instance.fast_path.remote_reads import Miss, RemoteReads, Route
 from db_instance.files.file_names import TABLES
 from db_instance.mount import protocol
-from db_instance.mount.native_reads import NativeReads
 from db_instance.mount.protocol import HEADER_BYTES, Header, Operation
-from db_instance.volume_io.fast_tables import FastTables, TableGrant, TableWrites
-from db_instance.volume_io.remote_reads import Miss, RemoteReads, Route
 from db_instance.volume_io.volume_files import VolumeFiles
 from native import core
 from runtime.fast_path import LoopMonitor

@@ -1,4 +1,4 @@
-"""Performs the reads of volume_io/remote_reads.py with native/instance/remote_reads.c: two threads for each connection to a storage node."""
+"""Performs the reads of remote_reads.py with native/instance/remote_reads.c: two threads for each connection to a storage node."""
 
 import mmap
 import threading
@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from typing import NamedTuple
 
-from db_instance.volume_io.remote_reads import REPORT_S, Report
+from db_instance.fast_path.remote_reads import REPORT_S, Report
 from native import core
 from runtime.rpc.link import OwnedSocket
 from runtime.rpc.socket_stream import PEER_TIMEOUT_S, SocketStream

@@ -81,7 +81,7 @@ class Report(NamedTuple):
 
 
 class ReadThreads(Protocol):
-    """The connections' threads and their reads: mount/native_reads.py, or the simulation's.
+    """The connections' threads and their reads: native_reads.py, or the simulation's.
 
     Their owner calls `RemoteReads.book` whenever a report is due.
     """

@@ -4,11 +4,11 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import Final, NamedTuple, cast
 
+from db_instance.fast_path.fast_commit import CommitGrant, FastCommit
+from db_instance.fast_path.native_tables import TableCalls
 from db_instance.files import FileSystem
 from db_instance.mount import protocol
-from db_instance.mount.native_tables import TableCalls
 from db_instance.mount.protocol import HEADER_BYTES, Header, Operation
-from db_instance.volume_io.fast_commit import CommitGrant, FastCommit
 from native import core, has
 from runtime.fast_path import Channel, LoopMonitor, LoopState
 from runtime.rpc.socket_stream import SocketStream

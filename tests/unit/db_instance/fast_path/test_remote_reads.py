@@ -8,14 +8,14 @@ import stat
 import pytest
 
 from db_instance.engines.postgres.files.file_names import FILE_NAMES
+from db_instance.fast_path.fast_tables import FastTables
+from db_instance.fast_path.native_tables import TableCalls
+from db_instance.fast_path.remote_reads import RemoteReads
 from db_instance.files import ROOT
 from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
 from db_instance.mount.cache_fill import CacheFill
-from db_instance.mount.native_tables import TableCalls
 from db_instance.mount.read_ahead import MissedParts
-from db_instance.volume_io.fast_tables import FastTables
-from db_instance.volume_io.remote_reads import RemoteReads
 from tests.harness.fuse_requests import fuse_request
 from tests.simulation.instance import volume_files
 from tests.simulation.process import Process
