@@ -4,7 +4,7 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import Final, NamedTuple, cast
 
-from db_instance.fast_path.fast_commit import CommitGrant, FastCommit
+from db_instance.fast_path.fast_commit import CommitGrant, FastCommit, WindowReport
 from db_instance.fast_path.native_tables import TableCalls
 from db_instance.files import FileSystem
 from db_instance.mount import protocol
@@ -45,6 +45,19 @@ class CommitRun(NamedTuple):
     tables: TableCalls
     muted: list[Channel]
     """The sockets whose input does not stop the run."""
+
+
+class CommitReport(NamedTuple):
+    """The result of the C loop, which returns it and its parts as plain tuples."""
+
+    log: LogReport
+    windows: list[WindowReport]
+    waiting_sync: int
+    """As in RunEnd."""
+    unserved_bytes: int
+    """The size of the request that has stopped the run, and is in the buffer; else 0."""
+    leftovers: list[tuple[bytes, bytes]]
+    """For each channel: what the run has received but not processed, and what it could not send."""
 
 
 class RunEnd(NamedTuple):
@@ -115,7 +128,7 @@ class NativeCommit:
             channel for stream in cast(list[SocketStream], grant.log.deferred) if (channel := stream.lend())
         ]
         loop = self._loop.state()
-        log, changed, waiting_sync, unserved, leftovers = core.run_commits(
+        result = core.run_commits(
             CommitRun(
                 grant,
                 attributes,
@@ -130,7 +143,8 @@ class NativeCommit:
             )
         )
         self._loop.update_time()
-        self._fast.book(grant, LogReport._make(log), changed)
-        for stream, leftover in zip(streams, leftovers, strict=True):
+        report = CommitReport._make(result)
+        self._fast.book(grant, LogReport._make(report.log), report.windows)
+        for stream, leftover in zip(streams, report.leftovers, strict=True):
             stream.take_back(*leftover)
-        return RunEnd(waiting_sync, protocol.decode_header(buffer) if unserved else None)
+        return RunEnd(report.waiting_sync, protocol.decode_header(buffer) if report.unserved_bytes else None)

@@ -632,7 +632,7 @@ static PyObject *report_chain(Run *run, Chain *chain) {
                          (Py_ssize_t)chain->log.size - cut, scls);
 }
 
-/* Builds the result: (LogReport, windows, waiting_sync, request_size, leftovers). */
+/* Builds a native_commit.CommitReport. */
 static PyObject *report(Run *run) {
     PyObject *pages = PyList_New(0), *windows = PyList_New(0), *chains = PyList_New(0), *beats = PyList_New(0),
              *leftovers = PyList_New(0), *found = NULL;

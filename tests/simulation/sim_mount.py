@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from db_instance.fast_path.fast_commit import CommitGrant, FastCommit
 from db_instance.fast_path.fast_tables import FastTables, TableGrant
-from db_instance.fast_path.native_commit import CommitRun
+from db_instance.fast_path.native_commit import CommitReport, CommitRun
 from db_instance.fast_path.native_commit import _Outcome as Outcome
 from db_instance.fast_path.native_tables import TableCalls
 from db_instance.fast_path.remote_reads import RemoteReads
@@ -341,15 +341,15 @@ class SimMount:
         return Outcome.DONE if self._fast.holds(self._grant) else Outcome.DONE_AND_STOP
 
     def _finish(self, result: Any) -> None:
-        log, windows, waiting_sync, unserved, leftovers = result
-        self._is_unserved = bool(unserved or self._device.request)
+        report = CommitReport._make(result)
+        self._is_unserved = bool(report.unserved_bytes or self._device.request)
         self._run, self._device.request = None, b""
-        self._fast.book(self._grant, log := LogReport(*log), windows)
+        self._fast.book(self._grant, log := LogReport(*report.log), report.windows)
         self._counts["fast_commits"] += len(log.commit_sizes)
-        for channel, leftover in zip(self._channels, leftovers, strict=True):
+        for channel, leftover in zip(self._channels, report.leftovers, strict=True):
             self._io.files.pop(channel.fd).take_back(*leftover)
-        if waiting_sync:
-            self._resolve(waiting_sync, self._volume.last_lsn)
+        if report.waiting_sync:
+            self._resolve(report.waiting_sync, self._volume.last_lsn)
 
     def _check_hedge(self, lsn: Lsn, due_s: float, is_extended: bool = False) -> None:
         """Check that a late commit was sent to every node that can accept it. A frozen writer is exempt."""
