@@ -24,6 +24,7 @@ STORED_NAMES: Final[dict[str, dict[str, str]]] = {
         "overrides": "holds",
         "pki": "trust",
     },
+    "StatusReply": {"throttle_level": "excess_deltas"},
     "VolumeRecord": {"spec": "profile", "vdl_samples": "moments", "writer_terms": "appointments"},
 }
 """By the name of a dataclass or of a message of proto/, and then by field."""

@@ -49,9 +49,9 @@ class VolumeStatus:
         return self._lifetime.waits_for
 
     @property
-    def excess_deltas(self) -> int:
-        """By how many deltas the storage nodes' compaction is behind. Above 0, bulk writes are throttled."""
-        return self._throttle.excess_deltas
+    def throttle_level(self) -> int:
+        """Above 0, bulk writes are throttled in proportion, because the storage nodes' compaction is behind."""
+        return self._throttle.throttle_level
 
     @property
     def saturated_requests_per_s(self) -> float:

@@ -169,7 +169,7 @@ def _instance_notes(instance: pb.Instance) -> Iterator[Text]:
         yield Text(
             f"{instance.id} keeps no WAL for readers that fall behind, because {problem}.", style="yellow"
         )
-    if report.excess_deltas:
+    if report.throttle_level:
         yield Text(
             f"{instance.id} slows down writes, because compaction on the storage nodes is behind. Give the nodes more"
             " CPU, faster or larger disks, or a larger history budget, or reduce the load.",

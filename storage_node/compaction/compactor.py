@@ -92,16 +92,16 @@ class Compactor:
         self._is_overdue = False
         """True if expired history waited for a step at the last garbage collection."""
 
-    def excess_deltas(self, volume: VolumeId) -> int:
+    def throttle_level(self, volume: VolumeId) -> int:
         """Return by how much the volume's writer should slow down."""
         if self._reserve.state is ReserveState.COMPACTING:
-            return constants.EXCESS_MAX
-        return policy.excess_deltas(self._urgencies.get(volume, 0.0))
+            return constants.THROTTLE_LEVEL_MAX
+        return policy.throttle_level(self._urgencies.get(volume, 0.0))
 
     def lacks_space(self, volume: VolumeId) -> bool:
-        """Return whether the volume has excess deltas because of the history budget, or the disk's reserve."""
+        """Return whether the volume is throttled because of the history budget, or the disk's reserve."""
         return self._reserve.state is ReserveState.COMPACTING or (
-            self.excess_deltas(volume) > 0
+            self.throttle_level(volume) > 0
             and self.backlogs.budget_filled(volume) > constants.BUDGET.full_speed
         )
 

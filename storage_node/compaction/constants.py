@@ -85,8 +85,8 @@ STATE: Final = Bound(0.4, 0.8, 1.0)
 BUDGET: Final = Bound(0.5, 1.0, 2.3)
 """Bounds the history, which can be removed only up to an image: the share of their budget that deltas without one fill."""
 
-EXCESS_MAX: Final = 250
-"""With this many excess deltas, writers are as slow as they get (volume_client/writing/bulk_pace.py)."""
+THROTTLE_LEVEL_MAX: Final = 250
+"""At this throttle level, writers are as slow as they get (volume_client/writing/bulk_pace.py)."""
 
 LOOKUPS_PER_REQUEST: Final = 1024
 """Searching this many layers for a page costs about as much CPU time as the data of one request costs a step."""
@@ -221,7 +221,7 @@ REWRITE_SHARE_MIN: Final = 0.15
 assert all(bound.due < bound.full_speed < bound.limit for bound in (DELTAS, STATE, BUDGET))
 assert DELTAS_MAX < SLOW_DELTAS <= DELTAS.due, "a step is planned by the time that it is due"
 assert DELTAS.due <= STEP_DELTAS and BULK_MAX <= BULK_PER_DELTA * STEP_DELTAS, "one step takes what is due"
-assert DELTAS.limit - DELTAS.full_speed == EXCESS_MAX, "each further delta slows writers by one level"
+assert DELTAS.limit - DELTAS.full_speed == THROTTLE_LEVEL_MAX, "each further delta slows writers by one level"
 assert IMAGES_MAX < MANY_IMAGES
 assert 1 < SATURATED_RATIO < IMAGES_RATIO < LOAD_RATIO < STATE_RATIO, "images leave room for deltas"
 assert 0 < DUE_SHARE < OVERDUE_SHARE < PAID_SHARE <= 1

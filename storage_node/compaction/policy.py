@@ -40,9 +40,9 @@ def share_for(urgency: float, paid: float = 0.0, *, is_overdue: bool = False) ->
     )
 
 
-def excess_deltas(urgency: float) -> int:
-    """Return the figure by which writers slow down."""
-    return round(max(0.0, urgency - 1) * constants.EXCESS_MAX)
+def throttle_level(urgency: float) -> int:
+    """Return how much writers slow down: from 0 at full speed, to THROTTLE_LEVEL_MAX at a bound's limit."""
+    return round(max(0.0, urgency - 1) * constants.THROTTLE_LEVEL_MAX)
 
 
 def sleep_after(

@@ -223,7 +223,7 @@ class ConnectedWriter:
             return None
         reply = pb.AppendReply(beat=beat, failed_group=missing, lacks_room=self._host.lacks_room)
         if beat:
-            reply.excess_deltas = self._node.compactor.excess_deltas(self.volume)
+            reply.throttle_level = self._node.compactor.throttle_level(self.volume)
             reply.delays_log = self._node.compactor.lacks_space(self.volume)
         for group, segment in changed.items():
             if not self._knows_members(segment):

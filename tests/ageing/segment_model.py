@@ -245,11 +245,11 @@ class SegmentModel:
 
     def _writer_delay_s(self) -> float:
         """The writer waits before each batch of 1 MiB."""
-        excess = policy.excess_deltas(self._node.compactor.backlogs.urgency(self.segment))
+        level = policy.throttle_level(self._node.compactor.backlogs.urgency(self.segment))
         delay_s = (
             self.workload.delta_bytes
             // MIB
-            * min(excess * bulk_pace._DELAY_S_PER_DELTA, bulk_pace._DELAY_S_MAX)
+            * min(level * bulk_pace._DELAY_S_PER_LEVEL, bulk_pace._DELAY_S_MAX)
         )
         self.totals.delayed_s += delay_s
         return delay_s

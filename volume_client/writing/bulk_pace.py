@@ -23,7 +23,7 @@ _BYTES_PER_S_MIN: Final = 20 * MIB
 _CREDIT_S_MAX: Final = 1.0
 _POLL_S: Final = 0.005
 
-_DELAY_S_PER_DELTA: Final = 0.004
+_DELAY_S_PER_LEVEL: Final = 0.004
 _DELAY_S_MAX: Final = 1.0
 
 
@@ -38,9 +38,11 @@ class BulkThrottle:
         self._bytes_before = 0
 
     @property
-    def excess_deltas(self) -> int:
-        """By how many deltas compaction is behind on the worst node that a write quorum cannot do without."""
-        behind = sorted((node.excess_deltas for node in self._nodes.values() if node.connected), reverse=True)
+    def throttle_level(self) -> int:
+        """The level that is requested by the worst node that a write quorum cannot do without."""
+        behind = sorted(
+            (node.throttle_level for node in self._nodes.values() if node.connected), reverse=True
+        )
         return next(iter(behind[self._spare_copies :]), 0)
 
     def delays_log(self) -> bool:
@@ -53,8 +55,8 @@ class BulkThrottle:
 
         `bytes_written` is the total log that the volume has written so far.
         """
-        if excess := self.excess_deltas:
-            await asyncio.sleep(min(excess * _DELAY_S_PER_DELTA, _DELAY_S_MAX))
+        if level := self.throttle_level:
+            await asyncio.sleep(min(level * _DELAY_S_PER_LEVEL, _DELAY_S_MAX))
         earned_s = (bytes_written - self._bytes_before) / _BYTES_PER_S_MIN
         self._bytes_before = bytes_written
         self._credit_s = min(self._credit_s + earned_s, _CREDIT_S_MAX)

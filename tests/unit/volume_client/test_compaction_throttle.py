@@ -11,7 +11,7 @@ from tests.unit.volume_client.volume_world import GROUP, VOLUME, World, in_world
 @pytest.mark.parametrize(("behind", "is_throttled"), [("ab", False), ("abc", True)])
 @pytest.mark.usefixtures("slow_openings")
 def test_the_throttle_follows_the_backlog(monkeypatch, behind, is_throttled):
-    monkeypatch.setattr(constants, "DELTAS", constants.Bound(32.1, 32.2, 282))  # the 33rd delta is excess
+    monkeypatch.setattr(constants, "DELTAS", constants.Bound(32.1, 32.2, 282))  # the 33rd delta throttles
 
     async def delay_s(volume):
         began_s = asyncio.get_running_loop().time()
@@ -27,10 +27,10 @@ def test_the_throttle_follows_the_backlog(monkeypatch, behind, is_throttled):
             for node in nodes:
                 node.compactor.on_opening()  # which keeps compaction from its work for some seconds
                 await node.flusher.flush(node.host.segment(VOLUME, GROUP))
-        await soon(lambda: all(volume._nodes.clients[name].excess_deltas for name in behind), 8.0)
-        assert (volume.status.excess_deltas > 0, await delay_s(volume) > 0) == (is_throttled, is_throttled)
+        await soon(lambda: all(volume._nodes.clients[name].throttle_level for name in behind), 8.0)
+        assert (volume.status.throttle_level > 0, await delay_s(volume) > 0) == (is_throttled, is_throttled)
         await world.commit(volume)
-        await soon(lambda: not any(client.excess_deltas for client in volume._nodes.clients.values()), 60.0)
+        await soon(lambda: not any(client.throttle_level for client in volume._nodes.clients.values()), 60.0)
         assert nodes[0].host.segment(VOLUME, GROUP).layers.backlog.deltas < 8
         assert await delay_s(volume) == 0
 

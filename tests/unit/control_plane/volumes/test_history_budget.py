@@ -193,7 +193,7 @@ def test_every_commit_slows_down_while_deltas_without_an_image_lack_space(monkey
                 node.compactor.on_opening()  # which keeps compaction from its work for some seconds
             await _run(world, volume, 1)
         await soon(lambda: volume.is_throttled, 8.0)
-        assert volume.status.excess_deltas and not volume.fast_log.is_open
+        assert volume.status.throttle_level and not volume.fast_log.is_open
         sync = files.begin_sync(ino, data_only=True)
         assert not files.commit_small(sync)
         await files.finish(sync)

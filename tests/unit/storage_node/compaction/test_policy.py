@@ -4,11 +4,11 @@ import pytest
 
 from storage_node.compaction.planning import Plan
 from storage_node.compaction.policy import (
-    excess_deltas,
     is_due,
     paid_part,
     share_for,
     sleep_after,
+    throttle_level,
     urgency_of,
 )
 
@@ -47,7 +47,7 @@ def test_compaction_sleeps_after_a_millisecond_of_work(why, log_came, pages_read
 def test_each_bound_takes_the_whole_node_before_it_slows_writers_down(due, full_speed, limit):
     urgencies = [urgency_of(*each) for each in ((0, 0, 0), due, full_speed, limit)]
     assert list(map(share_for, urgencies)) == pytest.approx([0, 0.01, 1, 1])
-    assert list(map(excess_deltas, urgencies)) == [0, 0, 0, 250]
+    assert list(map(throttle_level, urgencies)) == [0, 0, 0, 250]
 
 
 def test_an_overdue_step_gets_a_small_share():

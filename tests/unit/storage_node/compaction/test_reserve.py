@@ -54,7 +54,7 @@ def test_the_writer_slows_down_before_its_tables_stop_growing(monkeypatch, space
         for disk in world.disks.values():
             disk._capacity = LOW
         await soon(lambda: volume.is_throttled)
-        assert volume.status.excess_deltas > 0
+        assert volume.status.throttle_level > 0
         assert not volume.lacks_room
         if space_returns:
             for disk in world.disks.values():

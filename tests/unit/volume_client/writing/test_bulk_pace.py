@@ -15,7 +15,7 @@ class Node:
 
     connected: bool = True
     queued_bytes: int = 0
-    excess_deltas: int = 0
+    throttle_level: int = 0
 
 
 def test_unused_waiting_time_is_saved_for_the_next_slow_node() -> None:
