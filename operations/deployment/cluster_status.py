@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from clients.rolling_upgrade import mark_safe_to_stop
 from cluster.processes import DesiredState
 from cluster.states import ProcessState
 from launcher import pids
@@ -9,7 +10,6 @@ from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import DataDirectory, ProcessSpec
 from operations.deployment.access import connect
 from operations.deployment.names import suggestion
-from operations.deployment.rolling_upgrade import mark_safe_to_stop
 from operations.errors import CommandFailed
 from proto import status_pb2 as pb
 from proto.instance_pb2 import ImportStatus

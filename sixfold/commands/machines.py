@@ -14,10 +14,10 @@ from typing import Annotated
 import typer
 
 from clients.as_json import json_object
+from clients.rolling_upgrade import mark_safe_to_stop
 from launcher.data_directory import DataDirectory, MachineSpec
 from operations.deployment.access import connect
 from operations.deployment.cluster_status import status_of
-from operations.deployment.rolling_upgrade import mark_safe_to_stop
 from operations.errors import CommandFailed
 from proto import machines_pb2 as pb
 from sixfold.deployment.join import ensure_joined

@@ -9,9 +9,9 @@ from typing import Final
 from rich.text import Text
 
 from clients.faults import known_faults
+from clients.rolling_upgrade import version_warning
 from cluster.faults import Fault
 from cluster.states import ProcessState, RestorePhase
-from operations.deployment.rolling_upgrade import version_warning
 from proto import status_pb2 as pb
 from sixfold.display.capacity_status import capacity_notes
 from sixfold.display.clock_status import clock_warnings

@@ -13,11 +13,11 @@ from typing import Final, Literal, NamedTuple
 
 from cryptography import x509
 
+from clients.rolling_upgrade import version_warning
 from cluster.states import ProcessState
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from native import Capability, admission_library, missing
 from operations.deployment.cluster_status import status_of
-from operations.deployment.rolling_upgrade import version_warning
 from operations.errors import CommandFailed
 from operations.times import format_time
 from proto import status_pb2 as pb

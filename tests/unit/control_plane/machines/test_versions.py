@@ -2,13 +2,13 @@
 
 import pytest
 
+from clients.rolling_upgrade import mark_safe_to_stop, version_warning
 from cluster.versions import OLDEST_PEER, VERSION, is_supported
 from control_plane.machines.registry import MachineRegistry
 from control_plane.machines.rpc import MachineHandlers
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state.machine_versions import check_format_15, record_version
-from operations.deployment.rolling_upgrade import mark_safe_to_stop, version_warning
 from proto import status_pb2
 from proto.machines_pb2 import GetOlderMachinesRequest, JoinRequest, ReportRequest
 from runtime.clock import RealClock
