@@ -1,1 +1,1 @@
-"""The operations of commands that read a backup: verify it, list its snapshots, and restore from it."""
+"""What several commands do with a backup: restore from it, take it over, and show its schedules."""

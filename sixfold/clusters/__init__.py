@@ -1,1 +1,1 @@
-"""What commands do to one cluster: its lifecycle, copies, settings, endpoints, extensions and upgrades."""
+"""What several commands do to one cluster: its lifecycle, copies, settings and upgrades."""

@@ -12,26 +12,6 @@ from operations.deployment.access import connect
 from operations.deployment.cluster_status import status_of
 from proto.control_pb2 import ShutdownReply, ShutdownRequest
 from sixfold.clusters.capacity import Gateway, MaxAcu, MinAcu, PauseAfter, QuietClients, capacity_request
-from sixfold.deployment.up_options import (
-    KEY_VARIABLE,
-    AllowHttp,
-    AllowWeakAccessKey,
-    AwsFallback,
-    ChosenAccessKey,
-    Existing,
-    Listen,
-    LocalCache,
-    Locale,
-    Readers,
-    ReadZones,
-    RequirePasswords,
-    SegmentSize,
-    Writers,
-    Zone,
-    check_first_capacity,
-    check_json_detaches,
-    with_listen_address,
-)
 from sixfold.display.output import console, json_result, print_json, print_warnings, text_output
 from sixfold.display.status import status_object
 from sixfold.engines import AuroraDefaults, EngineOption, EngineVersion
@@ -58,6 +38,26 @@ from sixfold.local.options import (
 from sixfold.local.settings import requiring_passwords
 from sixfold.local.starting import check_exists
 from sixfold.local.stop import running, stop
+from sixfold.local.up_options import (
+    KEY_VARIABLE,
+    AllowHttp,
+    AllowWeakAccessKey,
+    AwsFallback,
+    ChosenAccessKey,
+    Existing,
+    Listen,
+    LocalCache,
+    Locale,
+    Readers,
+    ReadZones,
+    RequirePasswords,
+    SegmentSize,
+    Writers,
+    Zone,
+    check_first_capacity,
+    check_json_detaches,
+    with_listen_address,
+)
 from sixfold.options import DEFAULT_DIR, AsJson, Dir
 from sixfold.parsing.locales import parse_locale
 

@@ -18,9 +18,9 @@ from operations.deployment.sql_target import status_and_address
 from operations.errors import CommandFailed
 from proto.capacity_pb2 import WakeRequest
 from proto.clusters_pb2 import ChangeInstanceRequest, DropInstanceRequest
-from sixfold.clusters.extensions import open_writer
-from sixfold.clusters.reindex import rebuild_stale_indexes
-from sixfold.clusters.upgrade_report import upgrade_cluster
+from sixfold.commands.extensions.extensions import open_writer
+from sixfold.commands.extensions.reindex import rebuild_stale_indexes
+from sixfold.commands.upgrade.upgrade_report import upgrade_cluster
 from sixfold.testing.drivers import DRIVERS, rows
 from sixfold.testing.temporary import temporary_cluster
 from tests.capacity.auto_pause import SOON, instance_pids, until_paused

@@ -29,7 +29,7 @@ from operations.errors import CommandFailed
 from operations.history.bisection import Commit
 from operations.history.engine import Server
 from operations.history.past import Cut, Past, State, history_engine
-from sixfold.commands import history as commands
+from sixfold.commands.history import verbs as commands
 from sixfold.testing.drivers import DRIVERS, rows
 from tests.harness.busy_histories import Ending, execute
 from tests.harness.plain_servers import server_folder, serving

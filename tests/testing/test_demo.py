@@ -9,7 +9,7 @@ from xml.etree import ElementTree
 import pytest
 
 from bench.recording import PAGE, Line, svg, with_output
-from sixfold.demo.client import Client
+from sixfold.commands.demo.client import Client
 from sixfold.testing import temporary_cluster
 from tests.harness.waiting import wait_until
 

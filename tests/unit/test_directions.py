@@ -375,10 +375,11 @@ def test_every_part_of_the_control_plane_has_a_place_in_the_order() -> None:
 
 
 def test_only_the_entry_point_imports_commands() -> None:
-    """Commands do not import each other, not even through another module. cli/tree.py loads them by name."""
+    """Groups of commands do not import each other, not even through another module. cli/tree.py loads them by name."""
     for file in _FILES:
+        own = ".".join(file.split("/")[:3]) + "."
         for line, name in _imports(file):
-            assert not name.startswith("sixfold.commands"), (
+            assert not name.startswith("sixfold.commands") or name.startswith(own), (
                 f"{file}:{line} imports {name}: move what both need out of sixfold/commands/"
             )
 

@@ -19,7 +19,7 @@ from runtime.rpc.calls import calls_handler
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.stream_server import StreamServer
 from runtime.rpc.transport import Handlers
-from sixfold.commands.console import console
+from sixfold.commands.console.verbs import console
 from sixfold.commands.sql import sql
 from sixfold.commands.up import up
 from sixfold.local.layout import cluster_spec

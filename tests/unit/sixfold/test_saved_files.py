@@ -12,11 +12,11 @@ from operations.deployment.access import token_in_environment
 from operations.errors import CommandFailed
 from runtime.tls.certificates import make_ca
 from runtime.tls.directory import Tls, write_identity
-from sixfold.billing.prices import OWN_PRICES, read_prices
 from sixfold.cli import main
 from sixfold.clusters.scripts import read_script
+from sixfold.commands.clusters.billing.prices import OWN_PRICES, read_prices
+from sixfold.commands.machines.join_token import read_join_token
 from sixfold.connections.client_input import decoded_script
-from sixfold.deployment.join_token import read_join_token
 from sixfold.local.passwords import chosen_password
 from sixfold.parsing.source_urls import parse_source_url, source_password
 from volume.errors import InvalidRequest

@@ -23,7 +23,7 @@ from control_plane.state.models.core import Instance, WriterTerm
 from control_plane.state.state import State
 from endpoints.balancing import rank_targets, readers_or_writer
 from operations.errors import CommandFailed
-from sixfold.clusters.scaling import parse_target
+from sixfold.commands.clusters.scaling import parse_target
 from volume.errors import InvalidRequest
 
 SCALING = Scaling(0, 4, Load.CPU, 60, out_cooldown_s=300, in_cooldown_s=300)

@@ -7,7 +7,7 @@ import typer
 
 from proto import clusters_pb2
 from proto import status_pb2 as pb
-from sixfold.commands import nodes
+from sixfold.commands.nodes import verbs as nodes
 from sixfold.display.cluster_settings import print_settings, settings_object
 from sixfold.display.history_status import history_notes
 from tests.unit.sixfold.fake_control import FakeControl

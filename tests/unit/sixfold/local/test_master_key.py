@@ -16,10 +16,10 @@ from operations.errors import CommandFailed
 from runtime.encryption.ciphers import Key
 from runtime.encryption.master_key import KeySource, WrappedKey, load_data_key
 from runtime.objects.opening import DirectoryObjectStore
-from sixfold.commands.security import rotate_key
+from sixfold.commands.security.key_rotation import rotate_deployment_key
+from sixfold.commands.security.verbs import rotate_key
 from sixfold.local.layout import cluster_spec
 from sixfold.local.master_key import backup_access, use_master_key
-from sixfold.security.key_rotation import rotate_deployment_key
 from volume.errors import InvalidRequest
 
 

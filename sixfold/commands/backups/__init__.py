@@ -1,0 +1,1 @@
+"""`sixfold backups`: configures and verifies a backup, and lists its snapshots."""

@@ -1,0 +1,1 @@
+"""`sixfold clusters`: creates, changes and deletes clusters, and estimates their cost."""

@@ -1,0 +1,436 @@
+"""Manage clusters: databases with their own volume, writer and readers.
+
+Example:
+    sixfold clusters
+    sixfold clusters set main --set work_mem=64MB --deletion-protection
+"""
+
+import json
+import time
+from functools import partial
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from cluster.engine import EngineName, parse_engine_name
+from launcher.data_directory import DataDirectory
+from operations.clusters.software import described
+from operations.deployment.access import connect
+from operations.deployment.names import snapshot_names
+from operations.errors import CommandFailed
+from operations.reporting import command
+from operations.times import format_time, parse_duration
+from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
+from sixfold.clusters.capacity import (
+    Gateway,
+    MaxAcu,
+    MinAcu,
+    PauseAfter,
+    QuietClients,
+    capacity_request,
+    check_new_capacity,
+)
+from sixfold.clusters.events import all_events, reporting_warnings, writer_changes
+from sixfold.clusters.isolation import Isolated
+from sixfold.clusters.lifecycle import check_not_stopped, create_cluster, delete_cluster, start_cluster
+from sixfold.clusters.prepared_clones import reset_clone, schedule_refresh
+from sixfold.clusters.settings import parameters_of, restart_cluster
+from sixfold.commands.clusters.billing.estimate import DEFAULT_CLASS, estimate_cost
+from sixfold.commands.clusters.billing.prices import OWN_PRICES, read_prices
+from sixfold.commands.clusters.billing.table import print_bill
+from sixfold.commands.clusters.changes import apply_changes, parse_parameters
+from sixfold.commands.clusters.scaling import (
+    InCooldown,
+    MaxReaders,
+    MinReaders,
+    NoAutoscaling,
+    OutCooldown,
+    Target,
+    scaling_changes,
+)
+from sixfold.display.cluster_list import cluster_object, clusters_table
+from sixfold.display.cluster_settings import (
+    change_lines,
+    parameter_notes,
+    parameter_object,
+    parameters_table,
+    print_settings,
+    settings_object,
+)
+from sixfold.display.output import confirm, console, json_result, print_json, print_lines
+from sixfold.engines import AuroraDefaults, EngineVersion, parse_engine, writer_connection_lines
+from sixfold.options import (
+    DEFAULT_DIR,
+    AsJson,
+    Control,
+    Dir,
+    NewCluster,
+    NoWait,
+    Yes,
+    complete_cluster,
+    resolve_cluster_name,
+)
+from volume.ids import MAIN_VOLUME
+
+_name: Final = partial(
+    typer.Argument, metavar="NAME", callback=resolve_cluster_name, autocompletion=complete_cluster
+)
+Name = Annotated[str, _name(help="`main`, or another cluster.")]
+OptionalName = Annotated[str, _name(envvar="SIXFOLD_CLUSTER", help="The cluster.")]
+Parameters = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="NAME=VALUE",
+        help="Set a PostgreSQL or MySQL parameter. Repeatable. NAME= resets it; \"NAME=''\" sets an empty value.",
+    ),
+]
+Retention = Annotated[
+    str | None,
+    typer.Option(
+        metavar="LENGTH",
+        help="The retention window for backtracks and clones, such as '3 days'; '0 s' keeps no history.",
+    ),
+]
+Refresh = Annotated[
+    str | None,
+    typer.Option(
+        metavar="HH:MM|LENGTH|off",
+        help="Reset a clone every day at this time (UTC), or at an interval such as '6 hours'.",
+    ),
+]
+DeletionProtection = Annotated[
+    bool | None,
+    typer.Option("--deletion-protection/--no-deletion-protection", help="Refuse to delete the cluster."),
+]
+
+
+def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+    """List clusters and snapshots, with their source, expiry time and size.
+
+    Example:
+        sixfold clusters list
+    """
+    with connect(dir, control) as client:
+        found = client.clusters()
+    if as_json:
+        print_json([cluster_object(each) for each in found])
+    else:
+        console.print(clusters_table(found))
+
+
+def show(
+    name: OptionalName = MAIN_VOLUME, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False
+) -> None:
+    """Show a cluster's addresses and settings.
+
+    Example:
+        sixfold clusters show dev
+    """
+    with connect(dir, control) as client:
+        found = described(client, name)
+    if as_json:
+        print_json(settings_object(found))
+    else:
+        print_settings(found)
+
+
+def create(
+    new: NewCluster,
+    engine: Annotated[
+        EngineName | None,
+        typer.Option(
+            metavar="NAME", parser=parse_engine, help="postgres or mysql. Default: the engine of `main`."
+        ),
+    ] = None,
+    engine_version: EngineVersion = None,
+    aurora_defaults: AuroraDefaults = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    gateway: Gateway = None,
+    min_acu: MinAcu = None,
+    max_acu: MaxAcu = None,
+    pause_after: PauseAfter = None,
+    quiet_clients: QuietClients = None,
+    as_json: AsJson = False,
+) -> None:
+    """Create an empty cluster, with either engine and any version.
+
+    Example:
+        sixfold clusters create shop --engine mysql
+    """
+    started_s = time.monotonic()
+    check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
+    request = MakeClusterRequest(
+        name=new, engine=engine or "", aurora_defaults=aurora_defaults, capacity=spec
+    )
+    with json_result(as_json, cluster=new) as result, connect(dir, control) as client:
+        status = create_cluster(client, request, engine_version, dir, control)
+        result.update(engine=status.engine, endpoint=status.endpoint)
+        label = parse_engine_name(status.engine).label
+        console.out(f"Created the empty {label} cluster {new} in {time.monotonic() - started_s:.1f} s.")
+        print_lines(writer_connection_lines(status, DataDirectory(dir)))
+
+
+def set_(
+    name: OptionalName = MAIN_VOLUME,
+    set: Parameters = None,
+    retention: Retention = None,
+    refresh: Refresh = None,
+    deletion_protection: DeletionProtection = None,
+    isolated: Isolated = None,
+    gateway: Gateway = None,
+    min_acu: MinAcu = None,
+    max_acu: MaxAcu = None,
+    pause_after: PauseAfter = None,
+    quiet_clients: QuietClients = None,
+    min_readers: MinReaders = None,
+    max_readers: MaxReaders = None,
+    target: Target = None,
+    out_cooldown: OutCooldown = None,
+    in_cooldown: InCooldown = None,
+    no_autoscaling: NoAutoscaling = False,
+    yes: Yes = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Change parameters, retention, deletion protection, capacity or scaling.
+
+    Omitted options keep their values. A change of isolation restarts the
+    engines. On a single machine, enabling or disabling the gateway restarts
+    the writer. Auto scaling removes only the readers that it added, once their
+    sessions have closed or after 5 minutes.
+
+    Example:
+        sixfold clusters set dev --set work_mem=64MB
+        sixfold clusters set dev --deletion-protection --retention '3 days'
+    """
+    scaling = scaling_changes(min_readers, max_readers, target, out_cooldown, in_cooldown)
+    if no_autoscaling and scaling:
+        raise typer.BadParameter("use either --no-autoscaling, or options such as --max-readers 4")
+    request = ChangeClusterRequest(
+        parameters=parse_parameters(set),
+        window_s=None if retention is None else int(parse_duration(retention).total_seconds()),
+        deletion_protection=deletion_protection,
+        isolated=isolated,
+        capacity=capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients),
+        scaling=ChangeClusterRequest.AutoScaling() if no_autoscaling else None,
+    )
+    if not (request.ListFields() or scaling or refresh):
+        raise typer.BadParameter("specify a setting to change; `sixfold clusters show` shows them")
+    request.name = name
+    with json_result(as_json) as result, connect(dir, control) as client:
+        if refresh:
+            schedule_refresh(client, name, refresh, yes=yes)
+        with reporting_warnings(client, name, result):
+            found = apply_changes(client, request, scaling, is_here=control is None, yes=yes)
+        result |= settings_object(found)
+        print_lines(change_lines(request, found))
+        if set:
+            restart = command("clusters restart", name, dir=dir, control=control)
+            print_lines(parameter_notes(parameters_of(client, name), restart))
+
+
+def parameters(
+    name: OptionalName = MAIN_VOLUME, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False
+) -> None:
+    """List the parameters that were set, and those that wait for a restart.
+
+    The source of a value is `cluster` (`sixfold clusters set`), `instance` (the
+    RDS API) or `deployment` (`sixfold up --set`). Each overrides those before it.
+    Values from ALTER SYSTEM are not listed, and override the first two.
+
+    Example:
+        sixfold clusters parameters dev
+    """
+    with connect(dir, control) as client:
+        found = parameters_of(client, name)
+    if as_json:
+        print_json([parameter_object(each) for each in found])
+    elif found:
+        console.print(parameters_table(found))
+    else:
+        how = command("clusters set", name, "--set", "NAME=VALUE", dir=dir, control=control)
+        console.out(f"All parameters of {name} have their defaults. Change one with `{how}`.")
+
+
+def start(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+    """Start the instances of a stopped cluster.
+
+    Example:
+        sixfold clusters start dev
+    """
+    started_s = time.monotonic()
+    with json_result(as_json, cluster=name) as result, connect(dir, control) as client:
+        status = start_cluster(client, name, dir)
+        result.update(endpoint=status.endpoint, instances=[each.id for each in status.instances])
+        done = f"Started {name} at {status.endpoint} in {time.monotonic() - started_s:.1f} s"
+        console.out(f"{done if status.instances else status.trouble}.")
+
+
+def stop(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+    """Shut down one cluster's instances. Its data and addresses are kept.
+
+    It stays stopped until `sixfold clusters start`, even after `down` and `up`.
+
+    Example:
+        sixfold clusters stop dev
+    """
+    with json_result(as_json, cluster=name, stopped=True) as result, connect(dir, control) as client:
+        with reporting_warnings(client, name, result):
+            client.change(ChangeClusterRequest(name=name, stopped=True))
+        console.out(
+            f"Stopped {name}. Start it with `{command('clusters start', name, dir=dir, control=control)}`."
+        )
+
+
+def restart(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+    """Restart the engines one at a time, to apply pending parameters.
+
+    The readers come first. There is no failover, and clients must reconnect.
+
+    Example:
+        sixfold clusters restart dev
+    """
+    started_s = time.monotonic()
+    with json_result(as_json, cluster=name) as result, connect(dir, control) as client:
+        check_not_stopped(client, name)
+        with reporting_warnings(client, name, result):
+            result["restarted"] = names = restart_cluster(client, name)
+        done = f"Restarted {', '.join(names)} in {time.monotonic() - started_s:.1f} s."
+        console.out(done if names else f"No engine of {name} is running, so nothing was restarted.")
+
+
+def reset(
+    name: Annotated[str, _name(metavar="CLONE", help="The clone whose data is replaced.")],
+    prepare: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE", help="Run this SQL script first, now and at later resets. Default: the last one."
+        ),
+    ] = None,
+    database: Annotated[
+        str | None,
+        typer.Option(metavar="NAME", help="The database in which the script begins. Default: the last one."),
+    ] = None,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    as_json: AsJson = False,
+    yes: Yes = False,
+    no_wait: NoWait = False,
+) -> None:
+    """Replace a clone's data with the newest data of its source. Clients must reconnect.
+
+    The clone keeps its addresses, instances and parameters. If it was created
+    with --prepare, that script runs again before anyone sees the new data.
+
+    Example:
+        sixfold clusters reset dev
+    """
+    with json_result(as_json) as result, connect(dir, control) as client:
+        result |= reset_clone(client, name, prepare, database, dir, control, yes=yes, no_wait=no_wait)
+
+
+def delete(
+    name: Annotated[str, _name(help="A cluster other than `main`.")],
+    yes: Yes = False,
+    accepts_loss: Annotated[
+        bool, typer.Option("--accept-loss", help="Delete it even if its backup cannot get the last commits.")
+    ] = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Permanently delete a cluster, and free its unshared space.
+
+    `main` and clusters with deletion protection cannot be deleted. If the
+    cluster has an import, its replication slot at the source is dropped first.
+    If it has a backup, that gets every commit first.
+
+    Example:
+        sixfold clusters delete dev
+    """
+    with json_result(as_json, deleted=name), connect(dir, control) as client:
+        if name in snapshot_names(client):
+            raise CommandFailed(f"{name} is a snapshot: use `sixfold snapshots delete {name}`")
+        confirm(
+            f"The data and history of {name} will be lost. Its snapshots, clones and backup are kept.",
+            yes=yes,
+        )
+        delete_cluster(client, name, dir, control, accepts_loss=accepts_loss)
+        console.out(f"Deleted {name}.")
+
+
+def events(
+    name: OptionalName = MAIN_VOLUME,
+    everything: Annotated[
+        bool, typer.Option("--all", help="Show the events of all clusters, instances and snapshots.")
+    ] = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """List each change of writer or primary region, with reason and downtime.
+
+    It also lists faults, and warnings such as an unclean shutdown.
+
+    Example:
+        sixfold clusters events --all
+    """
+    with connect(dir, control) as client:
+        found = sorted(
+            all_events(client) if everything else writer_changes(client, name), key=lambda it: it[0]
+        )
+    if as_json:
+        print_json([{"time_s": time_s, "message": " ".join(line.split())} for time_s, line in found])
+    else:
+        print_lines(f"{format_time(time_s)}  {line}" for time_s, line in found)
+
+
+def bill(
+    name: Annotated[
+        str, typer.Argument(metavar="NAME", autocompletion=complete_cluster, help="Show only this cluster.")
+    ] = "",
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    month: Annotated[
+        str, typer.Option(metavar="YYYY-MM", help="The month to show (UTC). Default: the current month.")
+    ] = "",
+    prices: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", envvar="SIXFOLD_PRICES", help="A file with your own prices."),
+    ] = None,
+    size: Annotated[
+        str,
+        typer.Option(
+            "--class",
+            metavar="CLASS",
+            help="Instance class to assume where none was set through the RDS API.",
+        ),
+    ] = DEFAULT_CLASS,
+    acus: Annotated[
+        float,
+        typer.Option(
+            metavar="N",
+            help="ACUs to assume for db.serverless instances in clusters without a maximum capacity.",
+        ),
+    ] = 0.5,
+    show_prices: Annotated[
+        bool, typer.Option("--show-prices", help="Print the built-in price list.")
+    ] = False,
+    as_json: AsJson = False,
+) -> None:
+    """Estimate this month's cost on Aurora Standard and I/O-Optimized.
+
+    Example:
+        sixfold clusters bill --class db.r6g.xlarge
+    """
+    if show_prices:
+        print(OWN_PRICES.read_text(), end="")
+        return
+    found = estimate_cost(dir, control, name, month, read_prices(prices or OWN_PRICES), size.strip(), acus)
+    if as_json:
+        print(json.dumps(found, indent=2, default=lambda number: f"{number:f}"))
+    else:
+        print_bill(found)

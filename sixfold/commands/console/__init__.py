@@ -1,0 +1,1 @@
+"""`sixfold console`, and the link that it opens."""

@@ -1,0 +1,1 @@
+"""`sixfold demo`: its steps, and its client."""

@@ -1,0 +1,1 @@
+"""`sixfold endpoints`: addresses for clients, and the networks that they admit."""

@@ -1,0 +1,1 @@
+"""`sixfold extensions`: PostgreSQL's extensions, access to S3, and reindexing."""

@@ -1,0 +1,1 @@
+"""`sixfold faults`: faults of processes and of clusters."""

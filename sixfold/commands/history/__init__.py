@@ -1,0 +1,1 @@
+"""`sixfold when`, `diff`, `undo` and `restore-table`: search, compare and repair a cluster's past."""

@@ -1,0 +1,1 @@
+"""`sixfold logs`: reads and merges log files."""

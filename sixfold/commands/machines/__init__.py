@@ -1,0 +1,1 @@
+"""`sixfold machines`: joins, removes and takes over machines, and installs their service."""

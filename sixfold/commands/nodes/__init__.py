@@ -1,0 +1,1 @@
+"""`sixfold nodes`: adds, drains and scrubs storage nodes."""

@@ -1,0 +1,249 @@
+"""Manage the storage nodes, which keep the six copies.
+
+Example:
+    sixfold nodes
+    sixfold nodes add --az az2
+"""
+
+import re
+from contextlib import suppress
+from typing import Annotated
+
+import typer
+
+from clients.as_json import json_object
+from operations.deployment.access import connect
+from proto.control_pb2 import DrainReply, DrainRequest, RemoveNodeRequest, SetHistoryBudgetRequest
+from proto.status_pb2 import HistoryBudget
+from sixfold.commands.nodes.accept_loss import parse_group, rebuild_group
+from sixfold.commands.nodes.nodes import add_node, drain_node
+from sixfold.commands.nodes.scrub import finding_lines, is_intact, scrub_nodes, summary_line
+from sixfold.display.history_status import budget_line
+from sixfold.display.output import (
+    confirm,
+    console,
+    json_result,
+    print_json,
+    print_lines,
+    size_text,
+    text_table,
+)
+from sixfold.local.layout import parse_size
+from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes
+from volume.ids import MAIN_VOLUME
+from volume.limits import MIB
+
+Node = Annotated[str, typer.Argument(metavar="NODE", help="A storage node such as s3.")]
+
+
+def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+    """List the storage nodes, with their health, segments and free space.
+
+    Example:
+        sixfold nodes list
+    """
+    with connect(dir, control) as client:
+        found = (status := client.status()).nodes
+    if as_json:
+        print_json([json_object(each) for each in found])
+        return
+    rows = (
+        (
+            it.id,
+            it.az,
+            it.address,
+            it.health,
+            str(it.segments),
+            size_text(it.free_bytes) if it.HasField("free_bytes") else "",
+            it.why,
+        )
+        for it in found
+    )
+    console.print(text_table(("node", "az", "address", "health", "segments", "free", ""), rows))
+    if status.HasField("history_budget"):
+        console.out(budget_line(status.history_budget))
+
+
+def add(
+    dir: Dir = DEFAULT_DIR,
+    az: Annotated[
+        str | None,
+        typer.Option(metavar="AZ", help="Availability zone. Default: the one with the fewest storage nodes."),
+    ] = None,
+    id: Annotated[
+        str | None, typer.Option(metavar="ID", help="For a node on another machine: its name.")
+    ] = None,
+    address: Annotated[
+        str | None,
+        typer.Option(metavar="HOST:PORT", help="For a node on another machine: its listen address."),
+    ] = None,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Add a storage node.
+
+    It starts with the next name, on free ports, and receives segments when the
+    volume grows, when another node fails or is drained, and when a node in its
+    zone holds at least two more than it does.
+
+    If you start the node yourself, register it with --id, --az, --address and
+    --control.
+
+    Example:
+        sixfold nodes add --az az2
+    """
+    if (id, address) != (None, None) and not (id and az and address and control):
+        raise typer.BadParameter("a node on another machine requires --id, --az, --address and --control")
+    with json_result(as_json) as result:
+        added = add_node(dir, control, az, id, address)
+        result.update(node=added.node, az=added.az, address=added.address)
+        console.out(f"Added storage node {added.node} in {added.az} at {added.address}.")
+
+
+def _parse_budget(text: str) -> HistoryBudget:
+    with suppress(ValueError):
+        if text.strip().lower() == "off":
+            return HistoryBudget()
+        if (percent := re.fullmatch(r"(\d+) ?%", text.strip())) and 0 < int(percent[1]) <= 100:
+            return HistoryBudget(percent=int(percent[1]))
+        if (size := parse_size(text)) >= MIB:  # so that a forgotten % deletes nothing
+            return HistoryBudget(size_bytes=size)
+    raise typer.BadParameter(f"{text!r} is not 1% to 100%, a size of at least 1MiB, or off")
+
+
+def set_(
+    history_budget: Annotated[
+        str,
+        typer.Option(
+            metavar="PERCENT|SIZE|off", help="What history may take of each disk, such as 25% or 40GiB."
+        ),
+    ],
+    yes: Yes = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Change how much of each disk the history of all clusters may take.
+
+    Beyond the budget, the clusters with the most history lose its oldest part,
+    even within their retention window. A new deployment has 25%.
+
+    Example:
+        sixfold nodes set --history-budget 50%
+    """
+    budget = _parse_budget(history_budget)
+    with json_result(as_json, history_budget=json_object(budget)), connect(dir, control) as client:
+        if budget.ListFields():
+            confirm("History beyond the budget will be deleted. Snapshots and backups are kept.", yes=yes)
+        client.change(SetHistoryBudgetRequest(budget=budget))
+        console.out(budget_line(budget))
+
+
+def drain(
+    node: Node,
+    dir: Dir = DEFAULT_DIR,
+    undo: Annotated[
+        bool, typer.Option("--undo", help="Cancel the drain, so that the node accepts segments again.")
+    ] = False,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Move all segments of a storage node to other nodes, without downtime.
+
+    The command returns when the node is empty, and ready for `sixfold nodes
+    remove`. The drain continues after Ctrl-C. Exit status 1 means that no
+    other node has room.
+
+    Example:
+        sixfold nodes drain s3
+    """
+    with json_result(as_json, node=node, drained=not undo), connect(dir, control) as client:
+        if undo:
+            client.ask(DrainRequest(node=node, undo=True), DrainReply)
+            console.out(f"{node} accepts segments again.")
+        else:
+            drain_node(client, node)
+            console.out(f"Drained {node}: it holds no segments.")
+
+
+def remove(
+    node: Node,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Remove a storage node that holds no segments.
+
+    Run `sixfold nodes drain` first. A lost node holds none once its segments have been
+    replaced. If Sixfold started the node, this stops its process and deletes its
+    directory; otherwise, stop it yourself.
+
+    Example:
+        sixfold nodes remove s3
+    """
+    with json_result(as_json, removed=node), connect(dir, control) as client:
+        client.change(RemoveNodeRequest(node=node))
+        console.out(f"Removed {node}.")
+
+
+def scrub(
+    dir: Dir = DEFAULT_DIR,
+    node: Annotated[
+        list[str] | None, typer.Option(metavar="ID", help="Scrub only this node. Repeatable.")
+    ] = None,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Verify all data on the storage nodes, and repair corruption.
+
+    The nodes verify the checksum of every block while they serve clients.
+    Corrupt layers are copied from a peer; corrupt logs and manifests are
+    rewritten from memory. Every node also scrubs itself once a day.
+
+    Exit status 1 means that some corruption could not be repaired, or that a
+    node did not respond. The scrub continues after Ctrl-C.
+
+    Example:
+        sixfold nodes scrub --node s1
+    """
+    with json_result(as_json) as result, connect(dir, control) as client:
+        replies = scrub_nodes(client, node or [])
+        print_lines([*finding_lines(replies), summary_line(replies)])
+        result["intact"] = is_intact(replies)
+        result["nodes"] = [
+            {
+                "id": id,
+                "error": it.error or None,
+                "corrupt": list(it.report.found),
+                "repaired": list(it.report.mended),
+            }
+            for id, it in sorted(replies.items())
+        ]
+    if not is_intact(replies):
+        raise typer.Exit(1)
+
+
+def accept_loss(
+    group: Annotated[str, typer.Argument(metavar="GROUP", help="A protection group such as pg3.")],
+    dir: Dir = DEFAULT_DIR,
+    yes: Yes = False,
+    control: Control = None,
+    cluster: Cluster = MAIN_VOLUME,
+    as_json: AsJson = False,
+) -> None:
+    """Rebuild a protection group that has no read quorum, with data loss.
+
+    Use this only if at least four of the group's six copies cannot be
+    recovered. With a backup, `sixfold restore --from URL` is safer.
+
+    All data that is on none of the remaining copies is lost. Acknowledged
+    commits may be missing, and tables that span other groups may be
+    inconsistent. Lost copies are rejected if they return. This cannot be undone.
+
+    Example:
+        sixfold nodes accept-loss pg3
+    """
+    number = parse_group(group)
+    with json_result(as_json, cluster=cluster, group=number), connect(dir, control) as client:
+        rebuild_group(client, cluster, number, yes=yes)
+        console.out(f"Rebuilding pg{number} from the remaining copies. `sixfold status` shows the progress.")

@@ -1,0 +1,1 @@
+"""`sixfold clone`, `backtrack` and `restore`."""

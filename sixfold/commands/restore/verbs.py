@@ -1,0 +1,288 @@
+"""`sixfold clone`, `backtrack` and `restore`: return to a point in time, in a new cluster or in place."""
+
+import math
+import time
+from dataclasses import replace
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from operations.deployment.access import connect
+from operations.deployment.readiness import status_with_retry
+from operations.errors import CommandFailed
+from operations.times import format_time_us, parse_duration, parse_time_us
+from sixfold.backups.takeover import TakeOver
+from sixfold.clusters.capacity import (
+    Gateway,
+    MaxAcu,
+    MinAcu,
+    PauseAfter,
+    QuietClients,
+    capacity_request,
+    check_new_capacity,
+)
+from sixfold.clusters.clones import CloneOptions, clone_and_report
+from sixfold.clusters.isolation import Isolated
+from sixfold.commands.restore.backtrack import backtrack_cluster, find_restore_point, with_offset
+from sixfold.display.disabled import print_copy_json, print_disabled
+from sixfold.display.output import console, print_json, text_output
+from sixfold.display.way_back import print_way_back, way_back_object
+from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
+from sixfold.local.options import BasePort, Copies, MySql, Postgres, Set, engine_options
+from sixfold.local.settings import Settings
+from sixfold.options import (
+    DEFAULT_DIR,
+    AsJson,
+    At,
+    Cluster,
+    Control,
+    Dir,
+    NewCluster,
+    NoWait,
+    complete_snapshot,
+)
+from volume.ids import MAIN_VOLUME
+
+Ttl = Annotated[
+    str | None,
+    typer.Option(metavar="LENGTH", help="Delete the clone after this time, such as '2 hours' or '7 days'."),
+]
+Prepare = Annotated[
+    Path | None,
+    typer.Option(metavar="FILE", help="Run this SQL script, such as masking, before anyone can connect."),
+]
+Upgrade = Annotated[
+    str | None,
+    typer.Option(
+        metavar="VERSION", help="Upgrade the clone's engine, such as to 18. The source is unchanged."
+    ),
+]
+LoginRole = Annotated[
+    str | None,
+    typer.Option(
+        metavar="ROLE", help="Give this existing role a password for this clone only, and print its URL."
+    ),
+]
+CloneDatabase = Annotated[
+    str | None,
+    typer.Option(metavar="NAME", help="The database in which --prepare begins, and in the URL of --login."),
+]
+Reuse = Annotated[
+    bool,
+    typer.Option(
+        "--reuse", help="If the clone exists, keep its data and capacity, and renew --ttl and --login."
+    ),
+]
+
+
+def clone(
+    new: NewCluster,
+    at: At = None,
+    ttl: Ttl = None,
+    prepare: Prepare = None,
+    upgrade: Upgrade = None,
+    login: LoginRole = None,
+    database: CloneDatabase = None,
+    reuse: Reuse = False,
+    isolated: Isolated = None,
+    dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
+    control: Control = None,
+    gateway: Gateway = None,
+    min_acu: MinAcu = None,
+    max_acu: MaxAcu = None,
+    pause_after: PauseAfter = None,
+    quiet_clients: QuietClients = None,
+    no_wait: NoWait = False,
+    as_json: AsJson = False,
+) -> None:
+    """Create a copy-on-write clone of a cluster. No data is copied.
+
+    The clone and its source are independent, and either can be deleted first.
+    The clone is isolated: it connects to no other server. Its subscriptions,
+    foreign servers, WAL archiving and scheduled jobs are also disabled. The
+    command lists these, and how to enable them.
+
+    Example:
+        sixfold clone dev --ttl '7 days'
+        sixfold clone last-night --at 'yesterday 23:00'
+    """
+    check_new_capacity(capacity := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
+    options = CloneOptions(
+        cluster,
+        new,
+        at,
+        _parse_ttl(ttl),
+        capacity,
+        upgrade,
+        _read_script(prepare),
+        login,
+        database,
+        reuse,
+        no_wait,
+        is_isolated=isolated is not False,
+    )
+    _check_clone(options)
+    clone_and_report(options, dir, control, as_json=as_json)
+
+
+def _parse_ttl(ttl: str | None) -> int:
+    ttl_s = 0 if ttl is None else math.ceil(parse_duration(ttl).total_seconds())
+    if ttl is not None and not ttl_s:
+        raise CommandFailed("--ttl must be above zero; omit it to keep the clone indefinitely")
+    return ttl_s
+
+
+def _read_script(file: Path | None) -> str | None:
+    if file is None:
+        return None
+    from sixfold.clusters.scripts import read_script  # other clones start sooner
+
+    return read_script(file)
+
+
+def _check_clone(options: CloneOptions) -> None:
+    if options.no_wait and (options.script is None or options.upgrade or options.login):
+        raise typer.BadParameter("--no-wait needs --prepare, and excludes --upgrade and --login")
+    if options.reuse and (options.at or options.script or options.upgrade):
+        raise typer.BadParameter("--reuse keeps a clone's data, so it excludes --at, --prepare and --upgrade")
+    if options.database is not None and options.login is None and options.script is None:
+        raise typer.BadParameter("--database needs --login or --prepare")
+
+
+def backtrack(
+    to: Annotated[
+        str,
+        typer.Argument(
+            metavar="TIME", help="The point in time, such as 'yesterday 14:00' or '5 minutes ago'."
+        ),
+    ],
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Show the restore point, and change nothing.")
+    ] = False,
+    dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Rewind a cluster in place to an earlier point in time. Clients must reconnect.
+
+    Later changes are kept for the retention window, so another backtrack can
+    undo this one. External replicas have already applied those changes, and
+    must be rebuilt. Subscriptions are disabled, because they would skip the
+    undone rows.
+
+    Example:
+        sixfold backtrack '10 minutes ago' --dry-run
+    """
+    time_us, started_s = parse_time_us(to), time.monotonic()
+    with connect(dir, control) as client, text_output(as_json=as_json):
+        console.out(f"Requested time: {with_offset(time_us / 1e6)}.")
+        if dry_run:
+            time_us = find_restore_point(client, cluster, time_us)
+            console.out(f"Would backtrack {cluster} to {format_time_us(time_us)}.")
+        else:
+            reply = backtrack_cluster(client, cluster, time_us)
+            time_us, status = reply.landed.time_us, status_with_retry(client, cluster)
+            console.out(
+                f"Backtracked {cluster} to {format_time_us(time_us)} in {time.monotonic() - started_s:.1f} s."
+            )
+            print_disabled(status)
+            print_way_back("backtrack", cluster, status.way_back, dir, control)
+    if as_json and dry_run:
+        print_json({"cluster": cluster, "time_s": time_us / 1e6})
+    elif as_json:
+        print_copy_json(cluster, time_us, status, way_back=way_back_object(status.way_back))
+
+
+SourceAndNew = Annotated[
+    list[str] | None,
+    typer.Argument(
+        metavar="[SNAPSHOT] NEW",
+        autocompletion=complete_snapshot,
+        help="The names of the snapshot and of the new cluster.",
+    ),
+]
+FromBackup = Annotated[
+    str | None,
+    typer.Option(
+        "--from",
+        metavar="URL",
+        help="Backup location: a directory, s3://, gs:// or az://. Without NEW, show its contents.",
+    ),
+]
+
+
+def restore(
+    names: SourceAndNew = None,
+    url: FromBackup = None,
+    at: At = None,
+    take_over: TakeOver = False,
+    isolated: Isolated = None,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    base_port: BasePort = None,
+    copies: Copies = None,
+    set: Set = None,
+    postgres: Postgres = None,
+    mysql: MySql = None,
+    master_key_file: MasterKeyFile = None,
+    master_key_command: MasterKeyCommand = None,
+    as_json: AsJson = False,
+) -> None:
+    """Restore a snapshot or a backup into a new cluster. With --at, do a point-in-time restore.
+
+    Within a cluster's retention window, no backup is needed: use `sixfold clone
+    NEW --at TIME`.
+
+    Only --take-over modifies the source. With --from, the cluster is
+    available at once, and fetches its data in the background. If the data
+    directory has no deployment, the command starts one, and takes --base-port,
+    --copies, --set, --postgres and --mysql as `up` does.
+
+    Example:
+        sixfold restore before-release copy
+        sixfold restore --from s3://bucket/shop --at 'yesterday 23:00' shop
+    """
+    names, key = names or [], key_source(master_key_file, master_key_command)
+    settings = replace(engine_options(set, postgres, mysql), base_port=base_port, copies=copies)
+    _check_restore(names, url, at, take_over=take_over, starts=bool(key) or settings != Settings())
+    is_isolated = isolated is not False
+    if url is None:
+        clone_and_report(
+            CloneOptions(names[0], names[1], is_isolated=is_isolated), dir, control, as_json=as_json
+        )
+        return
+    # Imported only here, so that a clone starts sooner.
+    from sixfold.commands.restore.restore_report import describe_backup, restore_and_report
+
+    if names:
+        restore_and_report(
+            url,
+            names,
+            at,
+            dir,
+            control,
+            settings,
+            key,
+            take_over=take_over,
+            is_isolated=is_isolated,
+            as_json=as_json,
+        )
+    else:
+        describe_backup(url, at, dir, key, as_json=as_json)
+
+
+def _check_restore(
+    names: list[str], url: str | None, at: str | None, *, take_over: bool, starts: bool
+) -> None:
+    """`starts` means that an option for a new deployment was given."""
+    if len(names) > 2 or (url is None and (len(names) != 2 or at or starts)):
+        raise typer.BadParameter(
+            "expected `restore SNAPSHOT NEW`, `restore --from URL [--at TIME] NEW`, or `clone NEW --at TIME`"
+        )
+    if at and len(names) == 2:
+        raise typer.BadParameter("a snapshot has a fixed point in time: omit either --at or the snapshot")
+    if take_over and not (url and names):
+        raise typer.BadParameter("--take-over requires --from and the name of the new cluster")

@@ -1,0 +1,1 @@
+"""`sixfold security`: issues certificates, and rotates the CA, the passwords and the master key."""

@@ -1,0 +1,1 @@
+"""`sixfold upgrade`, and its report."""

@@ -1,1 +1,0 @@
-"""Searches, compares and repairs the past of a cluster, through temporary clones."""

@@ -1,1 +1,0 @@
-"""Issues certificates, and rotates the CA, the passwords and the master key."""
