@@ -141,9 +141,9 @@ def test_the_wrapper_reads_only_a_requested_object(session):
 
 def test_a_role_needs_a_grant_on_the_function_and_on_its_tables(engine, session):
     session.execute(
-        "CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA aws_s3 TO app; CREATE TABLE private (a int)"
+        "CREATE ROLE app LOGIN PASSWORD 'app'; GRANT USAGE ON SCHEMA aws_s3 TO app; CREATE TABLE private (a int)"
     )
-    with engine.connect("app") as app:
+    with engine.connect("app", password="app") as app:
         app.execute("CREATE TEMP TABLE aws_s3_export (a text)")
         for statement in (
             _UPLOAD,

@@ -53,8 +53,8 @@ class S3Engine:
         """Give the engine the usual access, with these changes."""
         self.run(self.host.engine.apply(self._desired._replace(s3=replace(self.access, **changes))))
 
-    def connect(self, user: str = "master", **options: str) -> psycopg.Connection:
-        return psycopg.connect(self.dsn, user=user, password=_PASSWORD, autocommit=True, **options)
+    def connect(self, user: str = "master", password: str = _PASSWORD, **options: str) -> psycopg.Connection:
+        return psycopg.connect(self.dsn, user=user, password=password, autocommit=True, **options)
 
     def put(self, key: str, data: bytes, **more: str) -> None:
         self.client.put_object(Bucket="bucket", Key=key, Body=data, **more)
