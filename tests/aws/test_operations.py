@@ -153,7 +153,7 @@ def test_a_restore_has_the_rows_of_its_time(rds, shop):
     then = datetime.now(UTC)
     sql(shop, "INSERT INTO timed VALUES (2)")
     restore = {"DBClusterIdentifier": "ops-past", "SourceDBClusterIdentifier": NAME}
-    with refused("InvalidRestoreFault", "before the earliest restorable time"):
+    with refused("InvalidRestoreFault", "the earliest restorable time of"):
         rds.restore_db_cluster_to_point_in_time(**restore, RestoreToTime=datetime.fromtimestamp(0, UTC))
     with refused("InvalidParameterValue", "is in the future"):
         rds.restore_db_cluster_to_point_in_time(**restore, RestoreToTime=then + timedelta(days=1))
@@ -273,7 +273,7 @@ def test_a_backtrack_brings_a_dropped_table_back(rds, shop):
     sql(shop, "CREATE TABLE dropped AS SELECT 1 AS n")
     then = datetime.now(UTC)
     sql(shop, "DROP TABLE dropped")
-    with refused("InvalidParameterValue", "before the earliest restorable time"):
+    with refused("InvalidParameterValue", "the earliest restorable time of"):
         rds.backtrack_db_cluster(DBClusterIdentifier=NAME, BacktrackTo=then - timedelta(days=1))
     done = rds.backtrack_db_cluster(DBClusterIdentifier=NAME, BacktrackTo=then)
     assert sql(shop, "SELECT n FROM dropped") == [1]

@@ -70,7 +70,7 @@ def test_a_paused_cluster_is_seen_without_waking_and_woken_by_the_data_api(clust
         with cluster_with_data_api(aws, NAME, "postgresql") as caller:
             assert scale(rds, MinCapacity=2, MaxCapacity=4) == {"MinCapacity": 2, "MaxCapacity": 4}
             page.driver.get(cluster.must("console", "--print").strip())
-            page.one(f'#tree a[href="#cluster={NAME}"]').click()
+            page.one(f'#tree a[href^="#cluster={NAME}&"]').click()
             page.sees("#chart-acus .value", "ACU")
             cluster.until(lambda: highest(aws("cloudwatch"), "ServerlessDatabaseCapacity") > 0)
             assert 0 < highest(aws("cloudwatch"), "ACUUtilization") <= 100
