@@ -91,7 +91,7 @@ class PlainPast(Past):
         self.url = url + "main" * (name is EngineName.MYSQL)
         self.commits: dict[Commit, Path] = {}
         self.cuts_logs = True
-        """False for instances of an older release."""
+        """False for clones that ignore their cut."""
         self._copies, self._running = stack.enter_context(ExitStack()), stack.enter_context(ExitStack())
         self._clones: dict[tuple[Commit, Cut | None], Server] = {}
         """They keep running until a command may have written to one, because starts take most of the time."""

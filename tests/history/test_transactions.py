@@ -129,11 +129,11 @@ def test_a_change_between_two_chosen_transactions_is_a_conflict(past: PlainPast)
 
 
 @_only_postgres
-@pytest.mark.parametrize("obstacle", ["this release of Sixfold", "have the same time"])
+@pytest.mark.parametrize("obstacle", ["did not stop between", "have the same time"])
 def test_a_flush_that_cannot_be_cut_is_not_undone(past: PlainPast, obstacle: str) -> None:
     _flush(past, _insert(3), _MISTAKE)
     id = _when(past)["transaction"]["id"]
-    if "release" in obstacle:
+    if "did not stop" in obstacle:
         past.cuts_logs = False
     else:
         last = max(past.commits)
