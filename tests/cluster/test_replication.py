@@ -232,7 +232,8 @@ def test_a_live_subscription_receives_nothing_in_a_clone(cluster: Cluster) -> No
             )
         )
         _sql(cluster, "INSERT INTO news VALUES (1)")
-        printed = cluster.must("restore", "subscribed", "dev")
+        # Isolation alone would keep a running subscription from its publisher.
+        printed = cluster.must("restore", "subscribed", "dev", "--no-isolated")
         assert "Disabled subscription s in database inbox" in printed and "replication slot s" in printed
         assert "sixfold_readers" not in printed
         url = printed.split()[-1]
