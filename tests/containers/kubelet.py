@@ -254,10 +254,12 @@ def test_the_log_shows_the_failover_after_the_writers_pod_is_deleted(release: Re
     assert release.logs(besides=pod).count('"role": "writer"') > before
 
 
-def test_the_log_shows_the_errors_of_the_engine(release: Release) -> None:
+def test_only_sixfold_logs_shows_the_errors_of_an_encrypted_engine(release: Release) -> None:
     with release.connect() as session, pytest.raises(psycopg.errors.UndefinedTable):
         session.execute("TABLE no_such_table")
-    wait_until(lambda: 'ERROR:  relation "no_such_table"' in release.logs(), interval_s=1)
+    logs = ("exec", release.pod_of_writer(), "--", "sixfold", "logs")
+    wait_until(lambda: 'ERROR:  relation "no_such_table"' in release.kubectl(*logs), interval_s=1)
+    assert "no_such_table" not in release.logs()
 
 
 def test_a_changed_password_is_reported_with_a_command_that_sets_it(release: Release) -> None:

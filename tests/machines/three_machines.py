@@ -11,8 +11,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from cluster.engine import EngineName
+from launcher.data_directory import DataDirectory
 from operations.deployment.access import control_address
 from operations.deployment.control_client import ControlClient
+from operations.deployment.log_reading import log_decrypter
 from runtime.network.addresses import host_and_port
 from tests.harness import joining
 from tests.harness.chaos.base_cluster import BaseCluster, health_problems
@@ -154,9 +156,11 @@ class ThreeMachines(BaseCluster):
         return [json.loads(line) for file in files for line in _lines(file, f'"{name}"')]
 
     def bugs(self) -> list[str]:
-        found = set()
+        """Tracebacks are encrypted in an encrypted deployment, whose machines share one data key."""
+        found: set[str] = set()
+        decrypt = log_decrypter(DataDirectory(self.hosts[0].folder), found.add)
         for file in (*self._path.glob("**/log/*.log"), *self._path.glob("**/*.stderr")):
-            if _lines(file, "Traceback (most recent call last)"):
+            if b"Traceback (most recent call last)" in decrypt(file.read_bytes()):
                 found.add(f"a traceback in {file.relative_to(self._path)}")
         return sorted(found)
 
