@@ -6,6 +6,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 import psycopg
 import pymysql
@@ -51,7 +52,7 @@ def _request(world: World, call: Callable[[], object], done: Callable[[], bool] 
 
 @operation(1, LONG_WEIGHTS)
 def rename(world: World) -> None:
-    """The cluster keeps its history, its proxy and its secret."""
+    """The cluster keeps its history, its proxy, its secret and its login, and gets the address of its new name."""
     region, old, new = world.primary, a_copy(world), world.new_name("renamed")
     call = partial(api_client(region).modify_db_cluster, DBClusterIdentifier=old, NewDBClusterIdentifier=new)
     if region.ledger.clusters[old].backup:
@@ -62,6 +63,10 @@ def rename(world: World) -> None:
         raise Violation("no refusal", "a cluster was renamed during its backup")
     _request(world, call, done=lambda: new in region.listed())
     region.ledger.clusters = {new if it == old else it: each for it, each in region.ledger.clusters.items()}
+    if url := region.ledger.clusters[new].url:
+        address = eventually("no status", lambda: region.json("status", "--cluster", new))["endpoint"]
+        login = urlsplit(url).netloc.rpartition("@")[0]
+        region.ledger.clusters[new].url = urlsplit(url)._replace(netloc=f"{login}@{address}").geturl()
 
 
 @operation(1, LONG_WEIGHTS)
