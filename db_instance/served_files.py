@@ -1,4 +1,8 @@
-"""Mounts a volume's files on this machine while an engine uses them."""
+"""Mounts a volume's files on this machine while an engine uses them.
+
+A reader's mount uses the kernel's write-back cache, which tears the engine's blocks. That is harmless only because
+its overlay is discarded with the mount: a promoted reader mounts the volume again, without this cache.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable

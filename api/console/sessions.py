@@ -4,6 +4,9 @@ memory.
 A session has two secrets, and a request needs both. Scripts cannot read the cookie, but a browser sends it to
 every port of the host, including other users' servers. The proof stays in the page's storage, which is
 private to this port.
+
+The code follows the `#` of the link, so it is in no request line. The browser is started with a private file that
+redirects to the link, so it is in no process list.
 """
 
 import hashlib

@@ -1,4 +1,9 @@
-"""The settings of Sixfold's own MySQL sessions. They override the global ones, and those of `init_connect`. Pure."""
+"""The settings of Sixfold's own MySQL sessions. They override the global ones, and those of `init_connect`. Pure.
+
+They cannot override `sql_require_primary_key` and `sql_generate_invisible_primary_key`, which therefore apply to the
+tables of `restore-table` and `import`. `transaction_read_only` stops the replication of a writer that imports, and of
+a member of a multi-writer cluster.
+"""
 
 from collections.abc import Mapping
 from typing import Final

@@ -1,4 +1,9 @@
-"""The settings of Sixfold's own PostgreSQL sessions. They override those of a server, a database and a role. Pure."""
+"""The settings of Sixfold's own PostgreSQL sessions. They override those of a server, a database and a role. Pure.
+
+They cannot override timeouts of a few milliseconds, which expire first, nor a source's login triggers and preloaded
+libraries, nor its `role` and `temp_file_limit` without a superuser. A pooler that refuses startup options leaves the
+source's timeouts in force for pg_dumpall and replication, and must be in session mode.
+"""
 
 from collections.abc import Mapping
 from typing import Final

@@ -3,6 +3,9 @@
 The control plane cannot tell a month without power from a clock that is a month ahead. So it records both as
 a forward jump, and does not count that time. Data from before the jump expires once the deployment has run
 for the whole retention period.
+
+Storage nodes know only LSNs, and the control plane tells them where the retention window starts. With each node's own
+clock, the six copies could disagree about the past.
 """
 
 from dataclasses import dataclass, replace

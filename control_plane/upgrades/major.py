@@ -7,6 +7,9 @@ backup, contains half-upgraded data, and a failure only has to delete the forks.
 An interrupted attempt is discarded, because pg_upgrade cannot resume. The rehearsal is the same upgrade on a
 clone, because `pg_upgrade --check` misses failures in the restore of the schema. A clone has no replication
 slots, so the writer also checks its own database.
+
+The switch requires that the volume still has the epoch that fenced its writers, so the fork lacks no commit. The
+control plane never switches back by itself, because a new writer may have acknowledged commits by then.
 """
 
 from contextlib import suppress

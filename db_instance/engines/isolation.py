@@ -2,6 +2,8 @@
 
 The engine loads a library (native/preload/isolation.c), which sends each destination here and waits for the answer.
 Without an answer the engine's call fails.
+
+A network namespace would also confine superusers, but it needs privileges, and a relay for every client.
 """
 
 import asyncio

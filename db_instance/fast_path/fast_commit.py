@@ -9,6 +9,10 @@ A request that does not fit stops the run. The general path serves it, and compl
 
 The confirmations of heartbeats do not end a run, and Python gets them afterwards. A lease counts from the
 sending of its heartbeat, so that delay cannot lengthen it.
+
+A run may begin while earlier commits are not durable. A node acknowledges only a log without gaps, so those of the
+same protection group are durable when the run's first commit is. With several groups, the run only sends its commit,
+and Python answers the engine when the VDL has reached it.
 """
 
 from contextlib import suppress

@@ -5,6 +5,9 @@
     report   a timer collects the reads that have ended, and their pages enter the caches
 
 A read that fails or is late returns to the general path, which asks another node, hedges, and reports errors.
+
+The answer is the file's content at the time of the request. The kernel locks a page while it reads it, so no write
+overtakes the answer in its cache. With O_DIRECT there is no such lock, but the kernel does not cache the answer.
 """
 
 import asyncio

@@ -2,6 +2,8 @@
 
 The volume says what it needs: its data has a version, and a marker file lists what was chosen beyond the default.
 So clones, snapshots, backups and earlier points in time all open with the right binaries.
+
+That file can name only a version and packages from a fixed list, so a backup cannot choose what is installed.
 """
 
 import asyncio

@@ -241,13 +241,13 @@ def metric_reference() -> str:
 
 
 def event_reference() -> str:
-    levels, text = levels_in_code(ROOT), "\n"
-    events = sorted(MESSAGES)
-    for level in ("error", "warning"):
-        rows = [(f"`{it}`", MESSAGES[it]) for it in events if level in levels[it]]
-        text += f"## {level.capitalize()}s\n{_markdown(iter([('Event', 'Message'), *rows]))}"
-    names = ", ".join(f"`{it}`" for it in events if "info" in levels[it])
-    return f"{text}## Information\n\n{names}\n\n"
+    levels, events = levels_in_code(ROOT), sorted(MESSAGES)
+    rows = [(f"`{it}`", MESSAGES[it]) for it in events if "error" in levels[it]]
+    text = f"\n## Errors\n{_markdown(iter([('Event', 'Message'), *rows]))}"
+    for heading, level in (("Warnings", "warning"), ("Information", "info")):
+        names = ",\n".join(f"`{it}`" for it in events if level in levels[it])
+        text += f"## {heading}\n\n{names}\n\n"
+    return text
 
 
 def _size(size_bytes: int) -> str:

@@ -3,6 +3,10 @@
 The state is queried from the server, so it does not matter which statement or stored program created it. An
 ordinary account cannot read all of it, so the instance inspects the session too. Functions raise Refused,
 ValueError, VolumeError and ConnectionError.
+
+The gateway's query would overwrite warnings, an error, or a ROW_COUNT() above 1. After a statement that leaves one,
+the state is saved only for a planned change, or after 60 s in a cluster with auto-pause. A moved session closes if a
+statement's first execution has 16 MB of parameters, and the driver does not resend their types.
 """
 
 import json

@@ -4,6 +4,10 @@ db_instance/engines/postgres/clients/session_state.py has the SQL functions.
 
 The gateway cannot infer the state from statements, because a function can change any setting. So only a
 session that has run nothing since the last capture survives a crash.
+
+`currval` and `lastval` are restored only when a statement or function names them, because that briefly locks the
+sequences. If it fails, the session closes at the point where it needs them. A statement whose columns were never
+saved, because its table was locked or changed, fails after a move as if its result type had changed.
 """
 
 import json

@@ -2,6 +2,9 @@
 
 Each sync of the WAL takes a request from four nodes, which reads could use. PostgreSQL waits only if `commit_siblings`
 other transactions are open, so a lone commit is as quick as ever.
+
+A sync costs the instance and four nodes about as much CPU as a TPC-B transaction costs the engine, so there is a
+short delay on other disks too. MySQL's equivalent would also delay a lone client, so it stays off.
 """
 
 from typing import Final
