@@ -3,11 +3,14 @@
 Compaction sleeps after each millisecond of work, for as long as policy.py says. It is slowest while an instance opens a
 volume, because clients wait for that, but it always keeps the share that its bounds need.
 
-Volumes with a writer have priority: the others get an image only while those need none. Compression (compressor.py) has
-the lowest priority, and is throttled in the same way.
+Volumes with a writer have priority: the others get an image only while those need none. The layers that images have replaced
+are compressed (compressor.py) before the next images, so the same bounds set the pace of both. All other compression has
+the lowest priority.
 """
 
 import asyncio
+from collections import Counter
+from collections.abc import Awaitable
 from math import inf
 from operator import attrgetter
 from typing import Final
@@ -31,7 +34,7 @@ from storage_node.store.flusher import Flusher
 from storage_node.store.leases import Leases
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
-from volume.ids import LSN_ZERO, VolumeId
+from volume.ids import LSN_ZERO, GroupId, VolumeId
 from volume.quorum import COPIES, COPIES_PER_ZONE
 
 events = get_logger("storage_node.compactor")
@@ -66,7 +69,9 @@ class Compactor:
         self._flusher = flusher
         self._leases = leases
         self._sharing = LayerSharing(host)
-        self._compressor = Compressor(host, self._pace, self._give_way, self._is_calm)
+        self._compressor = Compressor(host, self._pace_and_collect, self._transfer, self._is_calm)
+        self._replaced_bytes = Counter[GroupId]()
+        """The size of the layers that the images of this round have replaced."""
         self._host = host
         self._clock = host.clock
         self._changed = host.activity.work_list()
@@ -119,7 +124,8 @@ class Compactor:
         while True:
             idle_s = until_tick(LONG_IDLE_TICK_S) if self._host.is_idle else constants.IDLE_TICK_S
             await asyncio.sleep(constants.TICK_S if found_work else idle_s)
-            found_work = await self.compact_all() or await self.compress()
+            found_work = await self.compact_all() or await self.compress() > 0
+            await self._compress_replaced()
             if not found_work:
                 self._urgencies = {}  # a slower writer would not help
             if is_nearly_full := self._host.free_bytes < constants.HISTORY_BYTES:
@@ -159,13 +165,27 @@ class Compactor:
         changed = self._changed.select(lambda _: True, constants.ACTIVE_MAX)
         return _with_layers([*self._round, *changed, *self._active.select(_is_active, constants.ACTIVE_MAX)])
 
-    async def compress(self) -> bool:
-        """Run one step of compression. Return False if there was nothing to do."""
+    async def _compress_replaced(self) -> None:
+        """Compress what the last round has turned into history. A nearly full disk needs its next images first."""
+        replaced, self._replaced_bytes = self._replaced_bytes, Counter()
+        if not (left := constants.CATCH_UP_FACTOR * replaced.total()):
+            return
+        self._begin_slice()
+        await self._collect_garbage()
+        for group in replaced:
+            await self._compressor.plan_group(group)
+        while (
+            left > 0 and self._host.free_bytes >= constants.SHORTEN_BYTES and (size := await self.compress())
+        ):
+            left -= size
+
+    async def compress(self) -> int:
+        """Run one step of compression. Return the size of its layer, or 0 if there was nothing to do."""
         self._is_overdue = False
         self._begin_slice()
-        if has_worked := await self._compressor.step():
+        if size := await self._compressor.step():
             self._sharing.on_files_replaced()
-        return has_worked
+        return size
 
     def _is_calm(self, segment: SegmentStore) -> bool:
         return self._flusher.since_flush_s(segment) >= constants.CALM_S
@@ -261,6 +281,7 @@ class Compactor:
         ) as writer:
             if await self._write(writer, segment, wanted) and segment.chain.timeline is timeline:
                 await layer_changes.finish(segment, wanted, writer)
+                self._replaced_bytes[segment.id.group] += size_of(wanted.inputs)
 
     async def _writers_wait(self) -> bool:
         """Return whether a volume with a writer needs a step."""
@@ -285,13 +306,9 @@ class Compactor:
         known = segment.layers.layers
         self._begin_slice()
         for count, _ in enumerate(write_image(writer, segment.layers, wanted, segment.chain.timeline, scan)):
-            worked_s = self._worked_s
-            if size := await scan.load():
-                loaded += size
-                await self._give_way(size, worked_s)
+            loaded += await self._transfer(scan.load())
             await (self._pace() if count else self._sleep())
-            if self._clock.monotonic() >= self._collected_s + constants.COLLECT_S:
-                await self._collect_garbage()
+            await self._collect_if_due()
             if writer.file.size - synced >= constants.SYNC_BYTES:
                 synced, worked_s = writer.file.size, self._worked_s
                 self._reserve.on_image_written(self._clock.monotonic())
@@ -312,10 +329,18 @@ class Compactor:
                     return False
         return True
 
+    async def _pace_and_collect(self) -> None:
+        await self._pace()
+        await self._collect_if_due()
+
+    async def _collect_if_due(self) -> None:
+        if self._clock.monotonic() >= self._collected_s + constants.COLLECT_S:
+            await self._collect_garbage()
+
     async def _collect_garbage(self) -> None:
         """Drop the unneeded layers of all segments, and note if a step is overdue.
 
-        A step reads only the current state, so this removes none of its layers. A segment that still has to offer
+        An image reads only the current state, so this removes none of its layers. A segment that still has to offer
         images keeps its layers: linking one now could change the segment that is getting an image.
         """
 
@@ -344,6 +369,13 @@ class Compactor:
         self._slice_steps += 1
         if self._slice_steps >= constants.SLICE_STEPS or self._worked_s >= constants.SLICE_S:
             await self._sleep()
+
+    async def _transfer(self, io: Awaitable[int]) -> int:
+        """Await I/O that returns its size, and then give way."""
+        worked_s = self._worked_s
+        if size := await io:
+            await self._give_way(size, worked_s)
+        return size
 
     async def _give_way(self, size: int, worked_s: float = 0.0) -> None:
         """Sleep on a contended disk after this much I/O. The slice continues at `worked_s`: a wait for I/O is no work."""

@@ -12,6 +12,7 @@ from functools import partial
 from itertools import filterfalse
 from typing import Final, TypeVar
 
+from runtime.files.disk import File
 from runtime.logs import get_logger
 from storage_node.compaction import constants
 from storage_node.compaction.cold_chunks import (
@@ -22,7 +23,8 @@ from storage_node.compaction.cold_chunks import (
     reads_through,
     seems_colder,
 )
-from storage_node.layers.compressed_file import CompressedWriter, chunks_of, original_of
+from storage_node.compaction.layer_scan import LayerScan
+from storage_node.layers.compressed_file import CompressedWriter, chunks_of, read_chunk
 from storage_node.layers.coverage import Identity, LayerInfo
 from storage_node.layers.layer_file import LOG_FORMAT
 from storage_node.mixed_disk import disk_of
@@ -33,6 +35,7 @@ from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
 from volume.errors import CorruptPage, VolumeBusy
 from volume.ids import GroupId
+from volume.quorum import COPIES
 
 events = get_logger("storage_node.compressor")
 
@@ -43,47 +46,48 @@ _LayerKey = tuple[GroupId, Identity]
 
 
 class Compressor:
-    """Finds the layers of a node that are worth rewriting, and rewrites them. The compactor calls it when it is idle."""
+    """Finds the layers of a node that are worth rewriting, and rewrites them. The compactor decides when."""
 
     def __init__(
         self,
         host: SegmentHost,
         pace: Throttle,
-        give_way: Callable[[int], Awaitable[None]],
+        transfer: Callable[[Awaitable[int]], Awaitable[int]],
         is_calm: Callable[[SegmentStore], bool],
     ) -> None:
-        """`is_calm` returns whether a segment has flushed no new delta for a while."""
+        """`transfer` awaits I/O that returns its size, and then gives way. `is_calm` returns whether a segment has
+        flushed no new delta for a while."""
         self._host = host
         self._pace = pace
-        self._give_way = give_way
+        self._transfer = transfer
         self._is_calm = is_calm
         self._changed = host.activity.work_list()
         self._sweep = Sweep(host.segments)
         self._plan_at_s = 0.0
-        self._planned: list[list[LayerHolder]] = []
+        self._planned: dict[_LayerKey, list[LayerHolder]] = {}
+        """The layers that may need a step, each with all its holders. The last is examined first."""
         self._sampled: dict[GroupId, dict[Identity, frozenset[int]]] = {}
         """For bulk deltas: how many newer layers each read searched when their pages were last sampled."""
         host.activity.when_removed(lambda segment: self._sampled.pop(segment.id.group, None))
 
-    async def step(self) -> bool:
-        """Rewrite one layer. Return False if none needs it."""
+    async def step(self) -> int:
+        """Rewrite one layer, and return its size before that, or 0 if none needs it."""
         if not self._planned and self._host.clock.monotonic() >= self._plan_at_s:
             self._plan_at_s = self._host.clock.monotonic() + constants.COMPRESSION_PLAN_EVERY_S
             self._remove_unfinished()
             await self._plan()
         while self._planned:
             try:
-                if await self._examine(self._planned.pop()):
-                    return True
+                if await self._examine(holders := self._planned.popitem()[1]):
+                    return holders[0].info.size_bytes
             except CorruptPage:
                 pass  # the segment is marked as corrupt, and a peer's layers will replace its own
             except (OSError, VolumeBusy) as error:
                 events.warning("layer.not_compressed", node=self._host.id, reason=str(error))
             await self._pace()
-        return False
+        return 0
 
     async def _plan(self) -> None:
-        """List the layers that may need a step, each with all its holders."""
         segments = [
             each
             for each in (*self._sweep.step(), *self._changed.take(constants.COMPRESSION_CHANGED_MAX))
@@ -92,9 +96,10 @@ class Compressor:
         for segment in filterfalse(self._is_calm, segments):
             self._changed.keep(segment)
         for group in dict.fromkeys(each.id.group for each in segments):
-            await self._plan_group(group)
+            await self.plan_group(group)
 
-    async def _plan_group(self, group: GroupId) -> None:
+    async def plan_group(self, group: GroupId) -> None:
+        """Give the next steps to this group's layers. The newest come first, because they will be kept longest."""
         holders = defaultdict[_LayerKey, list[LayerHolder]](list)
         searched = set[_LayerKey]()
         for segment in self._host.segments_in(group):
@@ -109,8 +114,11 @@ class Compressor:
                     await self._pace()
         if sampled := self._sampled.pop(group, None):
             self._sampled[group] = {id: depths for id, depths in sampled.items() if (group, id) in holders}
-        for keys in _portions(list(holders)):
-            self._planned += [holders[key] for key in keys if _may_need_step(holders[key], key in searched)]
+        for keys in _portions(list(reversed(holders))):
+            for key in keys:
+                self._planned.pop(key, None)
+                if _may_need_step(holders[key], key in searched):
+                    self._planned[key] = holders[key]
             await self._pace()
 
     async def _examine(self, holders: list[LayerHolder]) -> bool:
@@ -121,17 +129,20 @@ class Compressor:
             await self._deduplicate(min(holders, key=lambda holder: holder.info.size_bytes))
             return True
         size = holders[0].reader.content.size
-        if size > min(
-            constants.COMPRESSION_LAYER_BYTES_MAX, self._host.spare_bytes
-        ) or not self._is_promising(holders):
+        if not self._has_room_for(size) or not self._is_promising(holders):
             return False
         before = holders[0].cold_share
         if (cold := await cold_chunks(holders, self._pace)) is None:
             return False
         if abs(len(cold) / len(chunks_of(0, size)) - before) < constants.REWRITE_SHARE_MIN:
             return False
-        await self._rewrite(holders[0], cold)
-        return True
+        return await self._rewrite(holders[0], cold)
+
+    def _has_room_for(self, size: int) -> bool:
+        """The nodes of a disk may rewrite a large layer at the same time, and that must not cost history."""
+        if size <= constants.STEP_BYTES:
+            return size <= self._host.spare_bytes
+        return constants.HISTORY_BYTES + COPIES * size <= self._host.free_bytes
 
     def _may_compress(self, segment: SegmentStore) -> bool:
         """During a restore, peers request layers by name, so names must not change."""
@@ -153,32 +164,59 @@ class Compressor:
         sampled[id] = depths
         return holders[0].reader.format == LOG_FORMAT and seems_colder(holders)
 
-    async def _rewrite(self, holder: LayerHolder, cold: Set[int]) -> None:
-        """Write the layer with these chunks compressed, and distribute the new file. Raises CorruptPage, OSError."""
+    async def _rewrite(self, holder: LayerHolder, cold: Set[int]) -> bool:
+        """Write the layer with these chunks compressed, and distribute the new file. Return False if that was abandoned.
+
+        Raises CorruptPage, OSError.
+        """
         (segment, info), key, original_crc = holder, _key_of(holder), holder.original[-1]
         self._host.disk.remove(_UNFINISHED)  # a leftover file may be a hard link to a layer
         try:
-            with (
-                closing(segment.layers.folder.open_file(info.name)) as stored,
-                closing(disk_of(self._host.disk, segment.volume).open(_UNFINISHED, create=True)) as file,
-            ):
-                writer, synced = CompressedWriter(file), 0
-                for _ in writer.write(original_of(stored, info.name), cold):
-                    await self._pace()
-                    if file.size - synced >= constants.COMPRESSION_SYNC_BYTES:
-                        synced = file.size
-                        await file.sync()
-                        await self._give_way(2 * constants.COMPRESSION_SYNC_BYTES)
-                if writer.original_crc != original_crc:
-                    raise CorruptPage(f"read layer {info.name}: checksum differs")
-                await file.sync()
+            with closing(disk_of(self._host.disk, segment.volume).open(_UNFINISHED, create=True)) as file:
+                if (writer := await self._write(file, holder, cold)) is None:
+                    return False
+            if writer.original_crc != original_crc:
+                raise CorruptPage(f"read layer {info.name}: checksum differs")
             await self._distribute(key, writer.crc)
+            return True
         except CorruptPage as error:
             if holder.is_current:
                 segment.condition.fail(str(error), SegmentHealth.CORRUPT, error)
             raise
         finally:
             self._remove_unfinished()
+
+    async def _write(self, file: File, holder: LayerHolder, cold: Set[int]) -> CompressedWriter | None:
+        """Write and sync the new file, unless the holder drops the layer, or the disk is down to its reserve.
+
+        No read blocks the event loop, and neither file stays in the page cache, where it would displace live pages.
+        """
+        original, writer, synced = holder.reader.content, CompressedWriter(file), 0
+        scan = LayerScan(holder.segment.layers.folder.cache, lambda: True)
+
+        def add(number: int) -> None:
+            writer.add(read_chunk(original, number), is_cold=number in cold)
+
+        async def sync() -> int:
+            nonlocal synced
+            await file.sync()
+            file.forget(0, file.size)
+            size, synced = file.size - synced, file.size
+            return size
+
+        for number in chunks_of(0, original.size):
+            for _ in scan.run(partial(add, number)):
+                await self._transfer(scan.load())
+            await self._pace()
+            if file.size - synced >= constants.COMPRESSION_SYNC_BYTES:
+                await self._transfer(sync())
+                if self._host.spare_bytes <= 0:
+                    return None
+            if not holder.is_current:
+                return None
+        writer.finish()
+        await self._transfer(sync())
+        return writer
 
     async def _deduplicate(self, best: LayerHolder) -> None:
         """Make all holders share this holder's file. Raises OSError."""

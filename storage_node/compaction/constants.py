@@ -5,7 +5,7 @@ Code reads them as `constants.NAME`, so that a test or the simulation can replac
 
 from typing import Final, NamedTuple
 
-from volume.limits import BATCH_S, GIB, HOT_BYTES_MAX, KIB, MIB, RESERVE_BYTES
+from volume.limits import BATCH_S, HOT_BYTES_MAX, KIB, MIB, RESERVE_BYTES
 from volume.page_block import BLOCK_PAGES
 from volume.quorum import COPIES
 
@@ -205,8 +205,10 @@ COMPRESSION_CHANGED_MAX: Final = 128
 COMPRESSION_LAYERS_PER_STEP: Final = 256
 
 COMPRESSION_PLAN_EVERY_S: Final = 15.0
-COMPRESSION_LAYER_BYTES_MAX: Final = GIB
-"""Compaction waits for a step, and a restart discards an unfinished one. Only merged images are larger than this."""
+
+CATCH_UP_FACTOR: Final = 2
+"""Before the next images, a node compresses up to this many times the bytes that the last ones have replaced. So a
+backlog of uncompressed history shrinks on a busy node, too, and compaction does not wait for all of it."""
 
 COMPRESSION_SYNC_BYTES: Final = 8 * MIB
 
@@ -223,6 +225,7 @@ assert DELTAS_MAX < SLOW_DELTAS <= DELTAS.due, "a step is planned by the time th
 assert DELTAS.due <= STEP_DELTAS and BULK_MAX <= BULK_PER_DELTA * STEP_DELTAS, "one step takes what is due"
 assert DELTAS.limit - DELTAS.full_speed == THROTTLE_LEVEL_MAX, "each further delta slows writers by one level"
 assert IMAGES_MAX < MANY_IMAGES
+assert CATCH_UP_FACTOR > 1
 assert 1 < SATURATED_RATIO < IMAGES_RATIO < LOAD_RATIO < STATE_RATIO, "images leave room for deltas"
 assert 0 < DUE_SHARE < OVERDUE_SHARE < PAID_SHARE <= 1
 assert SLICES_MAX * SLICE_S < PAUSE_S < COMMIT_PAUSE_S

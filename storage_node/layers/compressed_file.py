@@ -16,7 +16,7 @@ that a replacement needs no more space than its source.
 import struct
 import threading
 from array import array
-from collections.abc import Callable, Iterator, Set
+from collections.abc import Callable
 from functools import lru_cache
 from itertools import accumulate
 from typing import Final, NamedTuple
@@ -162,36 +162,43 @@ def chunks_of(offset: int, size: int) -> range:
     return range(offset // _CHUNK_BYTES, -(-(offset + size) // _CHUNK_BYTES))
 
 
+def read_chunk(original: Readable, number: int) -> bytes:
+    """Return the bytes that a new file stores in this chunk. Raises CorruptPage, also for an unreadable range."""
+    try:
+        return original.read(number * _CHUNK_BYTES, _CHUNK_BYTES)
+    except OSError as error:
+        raise CorruptPage(f"read chunk {number} of a layer: {error}") from None
+
+
 class CompressedWriter:
-    """Writes a compressed file."""
+    """Writes a compressed file, chunk by chunk. Its methods raise OSError."""
 
     def __init__(self, file: File) -> None:
         self._file = file
         self.crc = 0
         """The checksum of the bytes written so far."""
         self.original_crc = 0
-        """The checksum of the original's bytes read so far. The caller verifies it before it uses the file."""
+        """The checksum of the chunks added so far. The caller verifies it before it uses the file."""
+        self._compressor = zstandard.ZstdCompressor(compression_params=_PARAMETERS)
+        self._header = _HEADER.pack(COMPRESSED_PREFIX, _CHUNK_BYTES)
+        self._table = array("I")
+        self._original_size = self._cold = 0
+        self._append(self._header)
 
-    def write(self, original: Readable, cold: Set[int]) -> Iterator[None]:
-        """Write the whole file, with these chunks compressed. Yields after each chunk, so that the caller can throttle.
+    def add(self, chunk: bytes, *, is_cold: bool) -> None:
+        self.original_crc = extend_checksum(self.original_crc, chunk)
+        self._original_size += len(chunk)
+        if is_cold:
+            self._cold += 1
+            chunk = min(chunk, self._compressor.compress(chunk), key=len)
+        self._table.append(len(chunk))
+        self._append(chunk)
 
-        Raises CorruptPage, OSError.
-        """
-        compressor, table = zstandard.ZstdCompressor(compression_params=_PARAMETERS), array("I")
-        self._append(header := _HEADER.pack(COMPRESSED_PREFIX, _CHUNK_BYTES))
-        for number in chunks_of(0, original.size):
-            try:
-                chunk = original.read(number * _CHUNK_BYTES, _CHUNK_BYTES)
-            except OSError as error:  # an unreadable range counts as corrupt
-                raise CorruptPage(f"read chunk {number} of a layer: {error}") from None
-            self.original_crc = extend_checksum(self.original_crc, chunk)
-            if number in cold:
-                chunk = min(chunk, compressor.compress(chunk), key=len)
-            table.append(len(chunk))
-            self._append(chunk)
-            yield
-        end = table.tobytes() + _FOOTER.pack(original.size, self.original_crc, len(cold), 0)[:-_U32]
-        self._append(end + checksum(header + end).to_bytes(_U32, "little"))
+    def finish(self) -> None:
+        """Write table and footer. The caller syncs the file."""
+        footer = _FOOTER.pack(self._original_size, self.original_crc, self._cold, 0)
+        end = self._table.tobytes() + footer[:-_U32]
+        self._append(end + checksum(self._header + end).to_bytes(_U32, "little"))
 
     def _append(self, data: bytes) -> None:
         self._file.append(data)

@@ -9,9 +9,12 @@ import pytest
 from clients.storage import StorageClient
 from control_plane.backup.nodes import chunks_of
 from proto import storage_pb2 as pb
+from runtime.system.disk_load import DiskUse
 from storage_node.compaction import constants
 from storage_node.compaction.cold_chunks import LayerHolder
+from storage_node.compaction.compactor import Compactor
 from storage_node.layers import native_search
+from storage_node.layers.coverage import NEWEST, LayerInfo
 from storage_node.log import bulk_file
 from storage_node.node import StorageNode
 from storage_node.repair import rebuilding
@@ -20,10 +23,11 @@ from storage_node.segment.condition import SegmentHealth
 from storage_node.store import segment_reads
 from storage_node.store.segment_store import SegmentStore
 from tests.harness.waiting import wait_until_async
-from tests.simulation.sim_disk import SimDisk
+from tests.simulation.sim_disk import SimDisk, SimFile
 from tests.unit.storage_node.branches import Branch, compact, node_on, with_source
 from tests.unit.volume_client.volume_world import GROUP, VOLUME, World, in_world
 from volume.ids import LSN_ZERO
+from volume.limits import PIN_S
 from volume.page import checksum
 
 
@@ -76,7 +80,9 @@ def test_history_that_an_instance_may_be_reading_stays_as_it_is(reader: str) -> 
 
 
 @pytest.mark.parametrize("crash_ms", range(0, 40, 4))
-def test_forks_share_all_files_again_after_a_crash_at_any_time(crash_ms: int) -> None:
+def test_forks_share_all_files_again_after_a_crash_at_any_time(crash_ms: int, monkeypatch) -> None:
+    monkeypatch.setattr(Compactor, "_collect_if_due", lambda _: asyncio.sleep(0))  # the forks keep the deltas
+
     async def work(disk: SimDisk, source: Branch) -> None:
         await source.write(4)
         branches = [source, await source.fork(), await source.fork()]
@@ -185,3 +191,80 @@ def test_overwritten_pages_of_a_load_are_compressed_and_backups_scrub_and_repair
         await volume.close()
 
     in_world(scenario)
+
+
+# On a busy node
+
+
+@pytest.fixture
+def always_due(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(constants, "DELTAS", constants.DELTAS._replace(due=constants.DELTAS_MAX))
+
+
+async def _write_while_compacting(disk: SimDisk, source: Branch, deltas: int) -> asyncio.Task[None]:
+    """Deltas arrive faster than images are written, so that every round of the compactor has work."""
+    disk.faults.sync_s = 0.01, 0.01
+    await source.write(constants.DELTAS_MAX)
+    running = asyncio.create_task(source.node.compactor.run())
+    await source.write(deltas)
+    return running
+
+
+def _uncompressed_history(segment: SegmentStore) -> list[LayerInfo]:
+    current = segment.layers.seen_at(NEWEST, segment.chain.timeline)
+    return [
+        it for it in segment.layers.layers if it not in current and not LayerHolder(segment, it).cold_share
+    ]
+
+
+@pytest.mark.usefixtures("always_due")
+@pytest.mark.parametrize("deltas", range(100, 114, 2))
+def test_a_busy_node_compresses_what_each_image_replaces_and_survives_a_crash(deltas: int) -> None:
+    async def work(disk: SimDisk, source: Branch) -> None:
+        running = await _write_while_compacting(disk, source, deltas)
+        *_, before_last, _last = sorted(
+            it.lsn_to for it in source.segment.layers.layers if it.kind == "image"
+        )
+        assert all(it.lsn_to >= before_last for it in _uncompressed_history(source.segment))
+        source.check()
+        source.node = node_on(disk.crash())
+        running.cancel()
+        await asyncio.wait([running])
+        await source.node.open()
+        source.check()
+
+    with_source(work)
+
+
+@pytest.mark.usefixtures("always_due")
+def test_an_old_backlog_of_history_shrinks_without_stopping_compaction() -> None:
+    async def work(disk: SimDisk, source: Branch) -> None:
+        for _ in range(40):
+            await _with_history(source)
+        before = len(_uncompressed_history(source.segment))
+        running = await _write_while_compacting(disk, source, 100)
+        assert 0 < len(_uncompressed_history(source.segment)) < before
+        assert source.segment.layers.backlog.deltas < 80
+        running.cancel()
+
+    with_source(work)
+
+
+def test_history_that_expires_while_it_is_compressed_is_removed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(SimFile, "is_cached", lambda *_: False)
+    monkeypatch.setattr(constants, "WINDOW_BYTES", 1000)
+
+    async def work(disk: SimDisk, source: Branch) -> None:
+        await asyncio.sleep(PIN_S)
+        await _with_history(source)
+        disk.load = DiskUse(latency_s=constants.COLLECT_S)
+        compressing = asyncio.create_task(source.node.compactor.compress())
+        await asyncio.sleep(constants.COLLECT_S / 2)
+        assert any("incoming" in path for path in disk.paths())
+        source.node.retention.set_window(source.volume, NEWEST)
+        assert not await compressing
+        assert [it.kind for it in source.segment.layers.layers] == ["image"]
+        assert not any("incoming" in path for path in disk.paths())
+        source.check()
+
+    with_source(work)
