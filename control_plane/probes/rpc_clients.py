@@ -131,6 +131,7 @@ class RpcClients:
                 list(map(HistoryStep, map(Lsn, it.step_lsn), it.step_bytes)),
                 Lsn(it.few_layers_from),
                 it.own_bytes,
+                it.uncompressed_bytes,
             )
             for it in reply.volume
         }

@@ -135,6 +135,7 @@ def _combined(nodes: Sequence[DiskHistory]) -> DiskHistory:
             sorted(step for it in each for step in it.steps),
             max(it.few_layers_from for it in each),
             sum(it.own_bytes for it in each),
+            sum(it.uncompressed_bytes for it in each),
         )
         for id, each in parts.items()
     }

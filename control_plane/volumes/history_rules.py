@@ -25,6 +25,9 @@ _HIGH: Final = 0.8
 _LOW: Final = 0.75
 """History above the first share of the budget is shortened to the second. The rest is for what arrives meanwhile."""
 
+_UNCOMPRESSED_SHARE: Final = 0.15
+"""History that the nodes have yet to compress does not count, up to this share of the budget: zstd may make it fit."""
+
 _WAITING_SHARE: Final = 0.5
 """Only an image lets history be removed. So writers slow down if deltas without one take this share of the budget."""
 
@@ -92,7 +95,7 @@ def with_earlier_volumes(disk: DiskHistory, earlier: Collection[VolumeId]) -> Di
 def lacks_space(
     disk: DiskHistory, budget: HistoryBudget | None, ways_back: Collection[VolumeId] = ()
 ) -> bool:
-    """Return whether `shorten` would free bytes on this disk. This needs only the sizes, and no steps."""
+    """Return whether `shorten` may free bytes on this disk. This needs only the sizes, and no steps."""
     has_way_back = any(id in disk.volumes for id in ways_back)
     is_full = disk.free_bytes < FREE_BYTES_MIN and (_total(disk) > 0 or has_way_back)
     return is_full or _excess(disk, budget) > 0
@@ -154,7 +157,9 @@ def _total(disk: DiskHistory) -> int:
 def _excess(disk: DiskHistory, budget: HistoryBudget | None) -> int:
     if budget is None:
         return 0
-    total, allowed = _total(disk), budget.bytes_on(disk.size_bytes)
+    allowed = budget.bytes_on(disk.size_bytes)
+    uncompressed = sum(each.uncompressed_bytes for each in disk.volumes.values())
+    total = _total(disk) - min(uncompressed, int(_UNCOMPRESSED_SHARE * allowed))
     return total - int(_LOW * allowed) if total > _HIGH * allowed else 0
 
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import cache
 from typing import Final, NamedTuple
 
+from storage_node.compaction.cold_chunks import LayerHolder
 from storage_node.layers.coverage import NEWEST, LayerInfo
 from storage_node.layers.layer_file import LOG_FORMAT
 from storage_node.store.segment_host import SegmentHost
@@ -29,6 +30,7 @@ class MeasuredHistory(NamedTuple):
     steps: list[tuple[Lsn, int]]
     few_layers_from: Lsn
     own_bytes: int
+    uncompressed_bytes: int
 
 
 def waiting_bytes(segment: SegmentStore) -> int:
@@ -99,7 +101,7 @@ async def measure_history(host: SegmentHost, layers_max: int) -> dict[VolumeId, 
 async def _measure(
     segments: Iterable[SegmentStore], shared_in: Callable[[GroupId], set[int]], layers_max: int
 ) -> MeasuredHistory:
-    size, own_bytes, few_layers_from, freed = 0, 0, LSN_ZERO, Counter[Lsn]()
+    size, own_bytes, uncompressed, few_layers_from, freed = 0, 0, 0, LSN_ZERO, Counter[Lsn]()
     for segment in segments:
         await asyncio.sleep(0)
         if segment.failed is not None:
@@ -113,13 +115,15 @@ async def _measure(
         pinned = {info.name for point in points for info in layers.seen_at(point, timeline)}
         for visited, (lsn, info) in enumerate(_replaced_layers(layers.layers, timeline), 1):
             size += (own := info.size_bytes * _is_own(segment, info, shared_in(segment.id.group)))
+            if own and info.name not in pinned:
+                uncompressed += int(own * (1 - LayerHolder(segment, info).cold_share))
             if lsn <= segment.retention.read_floor and info.name not in pinned:
                 freed[lsn] += own
                 if (count := count - 1) >= layers_max:
                     few_layers_from = max(few_layers_from, lsn)
             if visited % _LAYERS_AT_ONCE == 0:
                 await asyncio.sleep(0)
-    return MeasuredHistory(size, _few_steps(freed), few_layers_from, own_bytes)
+    return MeasuredHistory(size, _few_steps(freed), few_layers_from, own_bytes, uncompressed)
 
 
 def _few_steps(freed: Counter[Lsn]) -> list[tuple[Lsn, int]]:

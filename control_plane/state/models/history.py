@@ -42,6 +42,8 @@ class VolumeHistory(NamedTuple):
     """A window that starts here leaves no segment with too many layers."""
     own_bytes: int = 0
     """What deleting the volume frees."""
+    uncompressed_bytes: int = 0
+    """The part of its size that the nodes have yet to compress."""
 
 
 class DiskHistory(NamedTuple):

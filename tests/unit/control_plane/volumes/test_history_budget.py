@@ -21,6 +21,7 @@ from db_instance.volume_io.local_pages import LocalPages
 from db_instance.volume_io.volume_files import VolumeFiles
 from operations.times import parse_time_us
 from storage_node.compaction import constants
+from storage_node.compaction.compressor import Compressor
 from tests.simulation.sim_clock import SimClock
 from tests.unit.volume_client.volume_world import GROUP, ONE, VOLUME, World, in_world, soon
 from volume.errors import InvalidRequest, LsnCollected, StaleEpoch
@@ -71,6 +72,28 @@ def test_history_stays_within_the_budget_and_its_earliest_time_can_be_cloned():
         copy = await world.open("w2", "copy")
         lsn = max(lsn for lsn, at_us in world.times_us.items() if at_us <= time_us)
         assert await copy.read([ONE]) == [world.pages[lsn]] and lsn < volume.vdl
+
+    in_world(scene)
+
+
+def test_history_that_compression_will_make_fit_is_not_cut(monkeypatch):
+    def history_bytes(world: World) -> int:
+        return max(each.layers.history_bytes(each.chain.timeline) for each in _segments(world))
+
+    async def scene(world: World) -> None:
+        volume = await world.open("w")
+        await asyncio.sleep(PIN_S)
+        with monkeypatch.context() as patch:
+            patch.setattr(Compressor, "step", lambda _: asyncio.sleep(0, 0))
+            await _run(world, volume, 12)
+            await soon(lambda: all(it.layers.backlog.deltas == 0 for it in _segments(world)), 30)
+            size_bytes = int(history_bytes(world) / 0.9)
+            await world.metadata.change(set_history_budget, HistoryBudget(size_bytes=size_bytes))
+            await world.node_poller.poll(1.0)
+            await world.volumes.windows.reconcile()
+        await soon(lambda: history_bytes(world) < 0.7 * size_bytes, 60)
+        await _run(world, volume, 1)
+        assert all(segment.layers.retains(min(world.pages)) for segment in _segments(world))
 
     in_world(scene)
 

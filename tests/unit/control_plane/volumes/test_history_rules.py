@@ -52,6 +52,13 @@ def test_the_budget_is_shared_fairly(why, sizes, claims, cuts):
     assert _cuts(_disk(*map(_history, sizes)), _BUDGET, *claims) == cuts
 
 
+@pytest.mark.parametrize(
+    ("size", "uncompressed", "cut"), [(900, 100, 0), (900, 50, 100), (950, 950, 0), (951, 951, 51)]
+)
+def test_history_waits_for_compression_as_long_as_it_fits_the_budget(size, uncompressed, cut):
+    assert _cuts(_disk(_history(size)._replace(uncompressed_bytes=uncompressed)), _BUDGET, _CLUSTER) == [cut]
+
+
 def test_a_volume_that_waits_for_an_image_gives_what_it_can_and_takes_nothing():
     assert _cuts(_disk(_history(300), _history(20, waiting=5000)), _BUDGET, _CLUSTER, _CLONE) == [0, 20]
 
