@@ -5,60 +5,42 @@ everything that comes in at the port. A packet socket still sees it, for sockets
 sees goes out again, in order, by a second port of the bridge, which does not learn addresses.
 """
 
-import select
+import os
 import socket
-import threading
-import time
-from collections import deque
+import subprocess
+import tempfile
+from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 _EVERY_PROTOCOL: Final = 0x0003
 _SOL_PACKET: Final = 263
 _PACKET_VNET_HDR, _PACKET_IGNORE_OUTGOING = 15, 23
 _SO_RCVBUFFORCE: Final = 33
-_FRAME_BYTES_MAX: Final = 1 << 17
 _BUFFER_BYTES: Final = 1 << 24
-_POLL_S: Final = 0.05
 
 
 class FrameDelay:
-    """A thread that forwards the frames of one bridge port to another `delay_s` later, from `start` to `stop`."""
+    """A process (frame_delay.c) that forwards the frames of one bridge port to another `delay_s` later. Needs `cc`."""
 
     def __init__(self, port: str, way_out: str, delay_s: float) -> None:
-        self._delay_s = delay_s
-        self._source = _packet_socket(port)
-        self._source.setsockopt(_SOL_PACKET, _PACKET_IGNORE_OUTGOING, 1)
-        self._source.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _BUFFER_BYTES)
-        self._target = _packet_socket(way_out)
-        self._held: deque[tuple[float, bytes]] = deque()
-        self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._run, daemon=True)
-
-    def start(self) -> None:
-        self._thread.start()
+        with tempfile.TemporaryDirectory() as build:
+            program = Path(build, "frame_delay")
+            subprocess.run(["cc", "-O2", "-o", program, Path(__file__).with_suffix(".c")], check=True)
+            with _packet_socket(port) as source, _packet_socket(way_out) as target:
+                source.setsockopt(_SOL_PACKET, _PACKET_IGNORE_OUTGOING, 1)
+                source.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _BUFFER_BYTES)
+                files = source.fileno(), target.fileno()
+                words = [str(each) for each in (program, *files, round(1e6 * delay_s))]
+                self._process = subprocess.Popen(
+                    words, stdin=subprocess.PIPE, pass_fds=files, process_group=0
+                )
+        with suppress(PermissionError):
+            os.setpriority(os.PRIO_PROCESS, self._process.pid, -15)  # a wire does not wait for a core
 
     def stop(self) -> None:
         """What is still held is lost."""
-        self._stopping.set()
-        self._thread.join()
-        self._source.close()
-        self._target.close()
-
-    def _run(self) -> None:
-        while not self._stopping.is_set():
-            now = time.monotonic()
-            while self._held and self._held[0][0] <= now:
-                self._send(self._held.popleft()[1])
-            wait_s = min(_POLL_S, self._held[0][0] - now) if self._held else _POLL_S
-            if select.select([self._source], [], [], max(0.0, wait_s))[0]:
-                frame = self._source.recv(_FRAME_BYTES_MAX)
-                self._held.append((time.monotonic() + self._delay_s, frame))
-
-    def _send(self, frame: bytes) -> None:
-        try:
-            self._target.send(frame)
-        except OSError:
-            pass  # too many at once: lost, as on any wire
+        self._process.communicate(b"\n")
 
 
 def _packet_socket(interface: str) -> socket.socket:

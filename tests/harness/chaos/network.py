@@ -89,7 +89,6 @@ class Network:
                 return lambda: None
             self._held.add(name)
         held = FrameDelay(self.namespace(name), f"{self._prefix}-in", delay_s)
-        held.start()
         undo_filter = self._filter(name, FROM_HOST, packet_filter.drop_all())
 
         def undo() -> None:
