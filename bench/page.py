@@ -1,12 +1,12 @@
 """Generates the chart and the throughput tables of docs/reference/benchmarks.md from bench/results/.
 
-It also lists the deviations in bench/README.md.
+It also writes the table of costs in README.md, and lists the deviations in bench/README.md.
 It replaces the text between `<!-- bench: NAME -->` and the next `<!-- end -->`. A row without a result is left out.
 """
 
 import argparse
 import re
-from collections import defaultdict
+from collections import ChainMap, defaultdict
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -19,6 +19,7 @@ from bench.harness.tables import TextTable, rows_of
 _DOCS: Final = Path(__file__).resolve().parents[1] / "docs"
 PAGE: Final = _DOCS / "reference/benchmarks.md"
 README: Final = Path(__file__).resolve().with_name("README.md")
+FRONT_PAGE: Final = _DOCS.with_name("README.md")
 CHART: Final = _DOCS / "benchmarks.svg"
 
 Results = Mapping[str, str]
@@ -45,8 +46,17 @@ _ONE_MACHINE: Final = (
     Figure("MySQL read-write, busy", "mysql-sustained", "read-write", _MYSQL),
     Figure("MySQL write-only, small", "mysql", "write-only, 16", _MYSQL),
 )
-_CLOUD_COLUMNS: Final = ("Database", "Memory, MiB", "tps (range)", "Ratio", "p99, ms (range)", "Lag p95, s")
-_CLOUD_DETAILS: Final = ("Disk reads", "Between zones, KiB", "Cores busy")
+_CLOUD_COLUMNS: Final = (
+    *("Database", "Memory, MiB", "tps (range)", "Ratio", "Worst minute", "p99, ms (range)", "Lag p95, s"),
+    *("Disk reads", "Between zones, KiB", "After the load, GB", "History to WAL", "Cores busy"),
+)
+_COSTS: Final = {
+    "Ratio": "Throughput",
+    "Between zones, KiB": "KiB between zones for a transaction",
+    "After the load, GB": "GB on three disks after the load",
+    "At the end, GB": "GB after the run",
+}
+_THREE_COPIES: Final = "-three-copies"
 _NOTE: Final = re.compile(r"^- (?!Command:|Measured:|Machine:)(?:Deviation: )?(.+)$", re.MULTILINE)
 _NAMES_MAX: Final = 4
 
@@ -67,18 +77,36 @@ def one_machine(results: Results) -> tuple[str, list[Bar]]:
     return table.compact() if bars else "", bars
 
 
+def _sides(result: str) -> list[dict[str, str]]:
+    """Return all figures of each database in a result of bench/cloud/. A column without values may be missing."""
+    tables = (rows_of(result, first) for first in ("Second half", "Three disks", "Database"))
+    return [dict(ChainMap(*rows)) for rows in zip(*filter(None, tables), strict=True)]
+
+
+def costs(results: Results) -> str:
+    """Compare the peer, six copies and three copies, from the runs of TPC-B without readers."""
+    three = min((name for name in results if name.endswith(_THREE_COPIES)), key=len, default="")
+    six = _sides(results.get(three.removesuffix(_THREE_COPIES) or "cloud-postgres", ""))
+    names = "PostgreSQL with two standbys", "Sixfold with six copies", "Sixfold with three copies"
+    table = TextTable(("TPC-B on three machines", *_COSTS.values()))
+    for name, side in zip(names, [*six[:1], *six[-1:], *_sides(results.get(three, ""))[-1:]], strict=False):
+        table.add(name, *(side.get(column, "") for column in _COSTS))
+    return table.compact() if six else ""
+
+
 def three_machines(results: Results) -> tuple[str, list[Bar]]:
     """Return the table and the bars of the runs of bench/cloud/. PostgreSQL with its default readers comes first."""
-    table, notes, bars = TextTable(("Run", *_CLOUD_COLUMNS, *_CLOUD_DETAILS)), "", []
+    table, notes, bars = TextTable(("Run", *_CLOUD_COLUMNS)), "", []
     for name in sorted(results, key=lambda each: ("mysql" in each, "readers" not in each, each)):
         for run in rows_of(results[name], "Conditions"):
             load = run["Conditions"].replace("oltp_read_write", "MySQL read-write")
             load = load[0].upper() + load[1:]
-            sides, details = rows_of(results[name], "Database"), rows_of(results[name], "Second half")
+            sides = _sides(results[name])
             title = f"{load}; {run['Minutes']} min, {run['Requests per second of a disk']} requests/s"
-            for side, detail in zip(sides, details, strict=True):
+            title += f", {delay_ms} ms" if float(delay_ms := run.get("Round trip, ms", 0)) else ""
+            for side in sides:
                 cells = (side.get(column, "") for column in _CLOUD_COLUMNS)
-                table.add(title if side is sides[0] else "", *cells, *(detail[it] for it in _CLOUD_DETAILS))
+                table.add(title if side is sides[0] else "", *cells)
             label = sides[-1]["Database"].replace("Sixfold", load)
             bars.append(
                 Bar(label, _number(sides[-1]["Ratio"]), f"against {sides[0]['Database'].partition(', ')[2]}")
@@ -116,7 +144,7 @@ def with_section(page: str, name: str, text: str) -> str:
 
 
 def generated(results: Results) -> dict[Path, str]:
-    """Return the contents of the page, the README and the chart."""
+    """Return the contents of the page, both READMEs and the chart."""
     (cloud, cloud_bars), (local, bars) = three_machines(results), one_machine(results)
     panels = (
         Panel(
@@ -135,6 +163,7 @@ def generated(results: Results) -> dict[Path, str]:
         page = with_section(page, name, text)
     return {
         PAGE: page,
+        FRONT_PAGE: with_section(FRONT_PAGE.read_text(), "costs", costs(results)),
         README: with_section(README.read_text(), "deviations", deviations(results)),
         CHART: svg(
             "Sixfold's throughput, as a ratio to replicated PostgreSQL or MySQL (higher is better)", panels

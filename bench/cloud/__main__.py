@@ -2,18 +2,20 @@
 
     make bench NAME=cloud                                        TPC-B for 20 minutes, without readers and with two
     make bench NAME=cloud ARGS="--loads usual,scans --readers 0 --minutes 60,10"    then short range scans with updates
+    make bench NAME=cloud ARGS="--copies 3,6 --readers 0"        three copies, and then six
     make bench NAME=cloud ARGS="--engine mysql --readers 0"      sysbench's oltp_read_write
     make bench NAME=cloud ARGS="--rate 120 --slow-disk"          the latency while the writer's disk is slow
     make bench NAME=cloud ARGS="--age 0 --only sixfold --readers 0 --minutes 30"     each minute after the load
     make bench NAME=cloud ARGS="--age 0 --scale 1 --minutes 0.2 --interval 3 --readers 0"    a smoke test
 
 It first ages the tables until the compaction backlog and the history have levelled off, which takes about half an hour,
-and keeps them for all runs. --loads, --readers and --minutes take one value for each run, or one for all. --write
-refuses a run whose backlog grew.
+and keeps them for all runs. --loads, --readers, --copies and --minutes take one value for each run, or one for all.
+--write refuses a run whose backlog grew.
 
-The machines are network namespaces with a memory limit and a simulated disk. It needs root, and about 45 GB for
-Sixfold and 25 GB for the peer. A disk's reads (r) and writes (w), and the bytes between zones, are those of one transaction. The writer's
-disk comes first.
+The machines are network namespaces with a memory limit, a simulated disk, and a round trip of 1 ms between them. It
+needs root, and about 45 GB for Sixfold and 25 GB for the peer. A disk's reads (r) and writes (w), and the bytes between
+zones, are those of one transaction. The writer's disk comes first. The worst minute is a ratio to the mean of the whole
+run. "History to WAL" counts all copies, and appears once the history budget has removed the load from the history.
 """
 
 import argparse
@@ -33,6 +35,7 @@ from typing import Final, NamedTuple
 from bench.cloud.clients import RANGE_SCANS, Pgbench
 from bench.cloud.report import Interval, Series, tables_of
 from bench.cloud.sides import (
+    COPIES_NAMES,
     MYSQLD_MIB,
     READERS,
     CloudSide,
@@ -55,10 +58,12 @@ from cluster.engine import EngineName
 from tests.harness.chaos.network import CommandFailed
 from tests.harness.disks import CLOUD_DISK, FAST_DISK, DiskCounters, DiskLimits
 from tests.harness.hosts import Host, keep_logs
+from volume.quorum import COPIES
 
 SideFactory = Callable[[ExitStack], CloudSide]
 
 SCALE: Final = 100
+DELAY_MS: Final = 1.0
 PEER_MIB: Final = 512
 SIXFOLD_MIB: Final = 1024
 """Sixfold's processes take about half of this, so both sides have about the same cache."""
@@ -143,7 +148,8 @@ def _factories(options: argparse.Namespace) -> list[SideFactory]:
 
     def sixfold(undoing: ExitStack) -> CloudSide:
         mib, readers = options.memory or SIXFOLD_MIB + extra_mib, options.readers[0]
-        return SixfoldOnMachines(undoing, options.engine, mib, readers, options.up, options.code.resolve())
+        code, copies = options.code.resolve(), options.copies[0]
+        return SixfoldOnMachines(undoing, options.engine, mib, readers, options.up, code, copies)
 
     peers: list[SideFactory] = [partial(peer, mib) for mib in options.peer_memory or [PEER_MIB + extra_mib]]
     ours: list[SideFactory] = [sixfold]
@@ -159,7 +165,8 @@ def prepare(sides: Sequence[CloudSide], scale: int) -> None:
         used = Counters.of(side.hosts).since(before, 0, 0, ())
         written = " + ".join(f"{disk.written_bytes / 1e9:.1f}" for disk in used.disks)
         say(
-            f"{side.name}: loaded in {used.seconds:.0f} s; wrote {written} GB, sent {used.sent_bytes / 1e9:.1f} GB"
+            f"{side.name}: loaded in {used.seconds:.0f} s; wrote {written} GB, sent {used.sent_bytes / 1e9:.1f} GB,"
+            f" stores {side.loaded_bytes / 1e9:.1f} GB"
         )
 
     say("creating the databases")
@@ -203,13 +210,14 @@ def measure(sides: Sequence[CloudSide], options: argparse.Namespace, results: li
 
     for side in sides:
         if isinstance(side, SixfoldOnMachines):
+            side.set_copies(options.copies)
             side.set_readers(options.readers)
     try:
         _on_each(sides, follow)
     finally:
         results += [
-            Series(side.name, side.memory_mib, not isinstance(side, SixfoldOnMachines), list(intervals))
-            for side, intervals in found.items()
+            Series(it.name, it.memory_mib, not isinstance(it, SixfoldOnMachines), intervals, it.loaded_bytes)
+            for it, intervals in found.items()
             if intervals
         ]
 
@@ -228,10 +236,10 @@ def _on_each(sides: Sequence[CloudSide], step: Callable[[CloudSide], None]) -> N
 
 
 def tables_for(options: argparse.Namespace, results: Sequence[Series]) -> list[TextTable]:
-    conditions = TextTable(("Conditions", "Minutes", "Requests per second of a disk"))
+    conditions = TextTable(("Conditions", "Minutes", "Requests per second of a disk", "Round trip, ms"))
     load = "oltp_read_write" if options.engine is EngineName.MYSQL else "TPC-B"
     words = [load] * (options.load == "usual") + _variations(options)
-    conditions.add(", ".join(words), f"{options.minutes:g}", str(options.requests))
+    conditions.add(", ".join(words), f"{options.minutes:g}", str(options.requests), f"{options.delay_ms:g}")
     return [conditions, *tables_of(results)] if results else []
 
 
@@ -239,7 +247,6 @@ def _variations(options: argparse.Namespace) -> list[str]:
     described = {
         "range scans": options.load == "scans",
         f"scale {options.scale}": options.scale != SCALE,
-        f"{options.delay_ms:g} ms between zones": options.delay_ms,
         "one machine lost": options.lose_machine,
         "fixed rate": options.rate,
         "slow disk": options.slow_disk,
@@ -250,7 +257,16 @@ def _variations(options: argparse.Namespace) -> list[str]:
 def result_name(options: argparse.Namespace) -> str:
     only = [options.only] if options.only else []
     readers = [READERS[options.readers]] if options.readers else []
-    words = [options.name or f"cloud-{options.engine}", *_variations(options), *readers, *only]
+    delay = [f"{options.delay_ms:g} ms"] if options.delay_ms != DELAY_MS else []
+    copies = [COPIES_NAMES[options.copies]] if options.copies != COPIES else []
+    words = [
+        options.name or f"cloud-{options.engine}",
+        *_variations(options),
+        *delay,
+        *readers,
+        *copies,
+        *only,
+    ]
     return "-".join(words).replace(" ", "-")
 
 
@@ -272,7 +288,12 @@ def machines_in(folder: Path, engine: EngineName) -> Iterator[None]:
 
 def runs_of(options: argparse.Namespace) -> dict[str, argparse.Namespace]:
     """Return the options of each run, by the name of its result. Raises ValueError if their lists do not match."""
-    lists = {"load": options.loads, "readers": options.readers, "minutes": options.minutes}
+    lists = {
+        "load": options.loads,
+        "readers": options.readers,
+        "copies": options.copies,
+        "minutes": options.minutes,
+    }
     count = max(map(len, lists.values()))
     rows = zip(*(each * count if len(each) == 1 else each for each in lists.values()), strict=True)
     runs = [argparse.Namespace(**vars(options) | dict(zip(lists, row, strict=True))) for row in rows]
@@ -327,6 +348,7 @@ def parse_options(words: Sequence[str] | None = None) -> argparse.Namespace:
     add("--scale", type=positive, default=SCALE, help="of the tables; the default of %(default)s is 1.6 GB")
     add("--requests", type=positive, default=500, help="per second of each disk (default %(default)s)")
     add("--readers", type=numbers, default="0,2", help="of Sixfold in each run (default %(default)s)")
+    add("--copies", type=numbers, default=str(COPIES), help="of each run: 3 or 6 (default %(default)s)")
     add("--only", choices=("peer", "sixfold"), help="run only these sides")
     add("--in-turn", action="store_true", help="run one side after the other, instead of all at once")
     more = f"{MYSQLD_MIB} more for MySQL"
@@ -334,7 +356,9 @@ def parse_options(words: Sequence[str] | None = None) -> argparse.Namespace:
     add("--peer-memory", type=numbers, help=f"one peer for each number of MiB (default {PEER_MIB}; {more})")
     add("--up", type=shlex.split, default="", help="options of `sixfold up`: --up='--local-cache off'")
     add("--code", type=Path, default=REPOSITORY, metavar="FOLDER", help="run this built checkout of Sixfold")
-    add("--delay-ms", type=float, default=0, help="added to each round trip between zones")
+    add(
+        "--delay-ms", type=float, default=DELAY_MS, help="of a round trip between zones (default %(default)g)"
+    )
     add("--lose-machine", action="store_true", help="first kill a machine that does not have the writer")
     add("--rate", type=positive, default=0, help="transactions per second, instead of as many as possible")
     add(
@@ -347,12 +371,16 @@ def parse_options(words: Sequence[str] | None = None) -> argparse.Namespace:
     options = parser.parse_args(words)
     if not set(options.readers) <= {0, 1, 2}:
         parser.error("--readers takes numbers from 0 to 2")
+    if not set(options.copies) <= COPIES_NAMES.keys():
+        parser.error("--copies takes 3 and 6")
     if not set(options.loads) <= ({"usual"} if options.engine is EngineName.MYSQL else {"usual", "scans"}):
         parser.error("--loads takes usual and scans. MySQL's usual load already has range scans")
     try:
         runs = runs_of(options)
     except ValueError:
-        parser.error("--loads, --readers and --minutes take one value for each distinct run, or one for all")
+        parser.error(
+            "--loads, --readers, --copies and --minutes take one value for each distinct run, or one for all"
+        )
     if options.lose_machine and len(runs) > 1:
         parser.error("--lose-machine takes only one run: pass one number to --readers")
     if options.age < 0 or (options.write and not options.age):

@@ -16,7 +16,7 @@ import psycopg
 
 from bench.databases import pgbench, sysbench
 from bench.databases.mysql_side import gtid_replication_at
-from bench.databases.side import PROGRAMS, wal_replication
+from bench.databases.side import PROGRAMS, value_of, wal_replication
 from bench.harness.commands import failure_line, run, start
 from bench.harness.errors import BenchFailed
 from bench.harness.lag import Replication
@@ -110,6 +110,10 @@ class Pgbench:
                     offset += len(lines)
                     p99_ms = pgbench.latencies_of(lines)[-1] if lines else 1000 * interval_s
                     yield Progress(float(found[1]), p99_ms)
+
+    def wal_position(self, writer: Server) -> int:
+        with psycopg.connect(self.dsn(writer), autocommit=True) as connection:
+            return int(value_of(connection, "SELECT pg_current_wal_lsn() - '0/0'"))
 
     def replication(self, writer: Server, reader: Server) -> AbstractContextManager[Replication | None]:
         return wal_replication(self.dsn(writer), self.dsn(reader))

@@ -63,7 +63,9 @@ class Interval(NamedTuple):
         tps, p99, lag, reads, backlog, history, *disks, sent, busy = self.cells()
         clients = f"{tps} tps, p99 {p99} ms" + (f", lag {lag} s" if lag else "")
         clients += f", {reads} reads" + (
-            f", backlog {backlog}, history {history} GB" if any(self.storage) else ""
+            f", backlog {backlog}, history {history} GB"
+            if self.storage.layer_bytes or self.storage.backlog
+            else ""
         )
         return " | ".join([clients, *disks, f"zones {sent} KiB, CPU {busy}"])
 
@@ -75,6 +77,7 @@ class Series(NamedTuple):
     memory_mib: int
     is_peer: bool
     intervals: Sequence[Interval]
+    loaded_bytes: int = 0
 
     @property
     def has_growing_backlog(self) -> bool:
@@ -119,12 +122,14 @@ def tables_of(sides: Sequence[Series]) -> list[TextTable]:
                 f"{side.name}: the cores were {total.busy_share:.0%} busy, so the result depends on the processor."
                 " Lower --requests, or pass --in-turn."
             )
-    return [intervals, half, _summary(sides), warnings]
+    return [intervals, half, _summary(sides), _space(sides), warnings]
 
 
 def _summary(sides: Sequence[Series]) -> TextTable:
     columns = ("Database", "Memory, MiB", "tps (range)", "Ratio", "p99, ms (range)", "Lag p95, s")
-    table = TextTable((*columns, "tps, last to second quarter", "p99, second half to second quarter"))
+    table = TextTable(
+        (*columns, "Worst minute", "tps, last to second quarter", "p99, second half to second quarter")
+    )
     peer_tps = next((combined(each.quarters(3, 4)).tps for each in sides if each.is_peer), 0.0)
     for side in sides:
         half = side.quarters(3, 4)
@@ -137,8 +142,33 @@ def _summary(sides: Sequence[Series]) -> TextTable:
             _ratio(total.tps, peer_tps),
             spread([each.p99_ms for each in half], 0),
             total.lag_p95,
+            _worst_minute(side.intervals),
             _ratio(last.tps, second.tps),
             _ratio(total.p99_ms, second.p99_ms),
+        )
+    return table
+
+
+def _worst_minute(intervals: Sequence[Interval]) -> str:
+    """Relate the slowest minute of the whole run to its mean, so that no dip is left out."""
+    rates, count = [each.tps for each in intervals], max(1, round(60 / intervals[0].seconds))
+    minutes = [mean(rates[at : at + count]) for at in range(len(rates) - count + 1)]
+    return _ratio(min(minutes), mean(rates)) if len(rates) >= 2 * count else ""
+
+
+def _space(sides: Sequence[Series]) -> TextTable:
+    table = TextTable(
+        ("Three disks", "After the load, GB", "To the peer", "At the end, GB", "History to WAL")
+    )
+    peer_bytes = next((each.loaded_bytes for each in sides if each.is_peer), 0)
+    for side in sides:
+        ratios = [each.storage.history_to_wal for each in side.quarters(3, 4) if each.storage.history_to_wal]
+        table.add(
+            side.name,
+            f"{side.loaded_bytes / 1e9:.1f}" if side.loaded_bytes else "",
+            _ratio(side.loaded_bytes, peer_bytes) if side.loaded_bytes else "",
+            f"{side.intervals[-1].storage.disk_bytes / 1e9:.1f}",
+            f"{mean(ratios):.0f}" if ratios else "",
         )
     return table
 

@@ -7,6 +7,7 @@ before it started.
 import pwd
 import shutil
 import subprocess
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -18,7 +19,7 @@ from typing import Any, Final, TypeVar
 import psycopg
 
 from bench.cloud.clients import MYSQL_USER, Pgbench, Server, Sysbench
-from bench.cloud.steady_state import Storage
+from bench.cloud.steady_state import Storage, written_since
 from bench.databases import mysql_plain, postgres
 from bench.databases.mysql_side import fetched_server, first_answer
 from bench.databases.side import PROGRAMS, value_of
@@ -26,8 +27,9 @@ from bench.databases.sixfold_side import REPOSITORY, metrics_at
 from bench.harness.commands import COMMAND_S_MAX, run, start
 from bench.harness.errors import BenchFailed
 from bench.harness.lag import Replication
+from bench.resources.disk import stats
 from cluster.engine import EngineName, Login
-from launcher.data_directory import DataDirectory
+from launcher.data_directory import DataDirectory, ProcessSpec
 from runtime.network.addresses import host_and_port
 from runtime.tls.certificates import self_signed
 from tests.harness.chaos.setup import is_complete
@@ -36,6 +38,7 @@ from tests.harness.hosts import Host, hosts
 from tests.harness.waiting import wait_until
 from tests.machines.three_machines import ThreeMachines
 from volume.limits import MIB
+from volume.quorum import COPIES
 
 T = TypeVar("T")
 
@@ -43,6 +46,7 @@ MYSQLD_MIB: Final = 384
 """The memory that mysqld needs beside its buffer pool."""
 
 READERS: Final = ("no reader", "one reader", "two readers")
+COPIES_NAMES: Final = {3: "three copies", 6: "six copies"}
 
 _PEER_PORT: Final = 6000
 _CATCH_UP_S_MAX: Final = 1800.0
@@ -81,6 +85,13 @@ def in_parallel(step: Callable[[T], object], items: Sequence[T]) -> None:
         pool.map(step, items, chunksize=1)
 
 
+def waiting_bytes(segment: Path) -> int:
+    """Return the size of the deltas above a segment's newest image."""
+    ends = {each: each.name.split("-")[2] for each in segment.glob("*.layer")}
+    covered = max((end for each, end in ends.items() if each.name.startswith("image")), default="")
+    return sum(each.st_size for each in stats(each for each, end in ends.items() if end > covered))
+
+
 class CloudSide(ABC):
     """A database on three machines. Their disks are unlimited while it is created and filled."""
 
@@ -92,6 +103,8 @@ class CloudSide(ABC):
         self.memory_mib = memory_mib
         self.disks = [host.disk for host in machines if host.disk]
         self.scale = 0
+        self.loaded_bytes = 0
+        """The space that the disks used right after the load."""
 
     @abstractmethod
     def create(self) -> None:
@@ -111,6 +124,7 @@ class CloudSide(ABC):
         self.scale = scale
         self.clients.fill(self.servers()[0], scale)
         self.wait_for_readers()
+        self.loaded_bytes = self.disk_bytes()
 
     def wait_for_readers(self) -> None:
         """Wait until the readers and the disks have all changes."""
@@ -121,7 +135,10 @@ class CloudSide(ABC):
 
     def storage(self, hosts: Sequence[Host]) -> Storage:
         """Ask the storage nodes of these machines. Raises BenchFailed if none answers."""
-        return Storage()
+        return Storage(disk_bytes=self.disk_bytes())
+
+    def disk_bytes(self) -> int:
+        return sum(shutil.disk_usage(host.home).used for host in self.hosts)
 
     def limit(self, limits: DiskLimits) -> None:
         for disk in self.disks:
@@ -151,11 +168,13 @@ class SixfoldOnMachines(CloudSide):
         readers: int,
         up: Sequence[str] = (),
         code: Path = REPOSITORY,
+        copies: int = COPIES,
     ) -> None:
-        options = ("--set", _BUFFERS[engine], *up)
+        options = ("--set", _BUFFERS[engine], "--copies", str(copies), *up)
         self.cluster = ThreeMachines(undoing, engine, options, disk=FAST_DISK, memory_bytes=memory_mib * MIB)
         super().__init__("Sixfold", self.cluster.hosts, memory_mib)
-        self._readers = readers
+        self._readers, self._copies = readers, copies
+        self._wal_positions: list[tuple[float, int]] = []
         self.use_code(code)
 
     def use_code(self, code: Path) -> None:
@@ -178,7 +197,17 @@ class SixfoldOnMachines(CloudSide):
         wait_until(
             lambda: [each["state"] for each in self._instances()] == ["ok"] * (1 + count), "the readers"
         )
-        self.name = f"Sixfold, {READERS[count]}"
+        self.name = f"Sixfold, {READERS[count]}" + f", {COPIES_NAMES[self._copies]}" * (
+            self._copies != COPIES
+        )
+
+    def set_copies(self, count: int) -> None:
+        """Change the number of copies, and wait until all are complete. Call `set_readers` afterwards."""
+        if count != self._copies:
+            self.hosts[0].must("nodes", "set", "--copies", str(count), "--yes")
+            wait_until(lambda: len(self._nodes(self.hosts)) == count, "the nodes", _CATCH_UP_S_MAX)
+            wait_until(lambda: is_complete(self.cluster), "the copies", _CATCH_UP_S_MAX, interval_s=1.0)
+            self._copies, self.loaded_bytes, self._wal_positions = count, 0, []
 
     def start(self, *options: str) -> None:
         in_parallel(lambda host: host.must("up", "--detach", *options), self.hosts)
@@ -193,15 +222,29 @@ class SixfoldOnMachines(CloudSide):
         return [Server(by_address[address], port) for address, port in addresses]
 
     def storage(self, hosts: Sequence[Host]) -> Storage:
-        nodes = [node for host in hosts for node in DataDirectory(host.folder).load().of_role("storage")]
         found = []
-        for node in nodes:
+        for node in self._nodes(hosts):
             with suppress(BenchFailed):  # one late answer must not end a long run
                 found.append(metrics_at(node.metrics))
         if not found:
             raise BenchFailed("no storage node serves its metrics")
         names = "sixfold_compaction_backlog", "sixfold_history_bytes", "sixfold_layer_bytes"
-        return Storage(*(max(each.get(name, 0.0) for each in found) for name in names))
+        peaks = (max(each.get(name, 0.0) for each in found) for name in names)
+        return Storage(*peaks)._replace(history_to_wal=self._history_to_wal(), disk_bytes=self.disk_bytes())
+
+    def _nodes(self, hosts: Sequence[Host]) -> list[ProcessSpec]:
+        return [node for host in hosts for node in DataDirectory(host.folder).load().of_role("storage")]
+
+    def _history_to_wal(self) -> float:
+        """Return 0 while the history still has the load, whose ratio is another one."""
+        if not isinstance(self.clients, Pgbench) or (status := self.cluster.status()) is None:
+            return 0.0
+        self._wal_positions.append((time.time(), self.clients.wal_position(self.servers()[0])))
+        volume = status["volume"]
+        if not (wal_bytes := written_since(volume["short_since_s"] or 0, self._wal_positions)):
+            return 0.0
+        segments = (each for host in self.hosts for each in host.folder.glob("*/segments/*"))
+        return float(volume["history_bytes"] + sum(map(waiting_bytes, segments))) / wal_bytes
 
     def _instances(self) -> list[dict[str, Any]]:
         """Return the status of each instance, the writer's first."""

@@ -4,6 +4,7 @@ Backlog and layers grow until a step of compaction ends, and then shrink. So the
 """
 
 from collections.abc import Sequence
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 PERIOD_S: Final = 300
@@ -15,12 +16,24 @@ _LAYERS_GROWTH: Final = 1.05
 
 
 class Storage(NamedTuple):
-    """The largest compaction backlog, history and layers of a side's storage nodes. A peer has none."""
+    """The largest compaction backlog, history and layers of a side's storage nodes, and what it stores in all."""
 
     backlog: float = 0.0
     history_bytes: float = 0.0
     layer_bytes: float = 0.0
     """Includes the deltas that wait: the history itself stays level until the next image, and is empty before the first."""
+    history_to_wal: float = 0.0
+    """Of all copies, once the history begins within the runs. It includes the deltas that wait."""
+    disk_bytes: float = 0.0
+    """All files of the three machines, also for a peer."""
+
+
+def written_since(start_s: float, positions: Sequence[tuple[float, int]]) -> float:
+    """Return the log since this time, from ascending times with the log's position, or 0 if they do not reach back."""
+    for (from_s, low), (to_s, high) in pairwise(positions):
+        if from_s <= start_s < to_s:
+            return positions[-1][1] - low - (high - low) * (start_s - from_s) / (to_s - from_s)
+    return 0.0
 
 
 def _peaks(values: Sequence[float]) -> tuple[float, float]:

@@ -15,7 +15,8 @@ from bench import page
 from bench.cloud import __main__ as cloud
 from bench.cloud.report import Interval as CloudInterval
 from bench.cloud.report import Series, tables_of
-from bench.cloud.steady_state import Storage, has_levelled_off
+from bench.cloud.sides import waiting_bytes
+from bench.cloud.steady_state import Storage, has_levelled_off, written_since
 from bench.databases import pgbench, sysbench
 from bench.databases.sixfold_side import PAGES_READ, REPOSITORY
 from bench.databases.window import Window
@@ -28,7 +29,7 @@ from bench.harness.processes import CpuMeter, ProcessClass, cpu_seconds_by_class
 from bench.harness.result_files import command_of, commands_to_run, read_results
 from bench.harness.rounds import percentile, spread
 from bench.harness.sample import Commits, Interval, Run, Sample, observe
-from bench.harness.tables import TextTable
+from bench.harness.tables import TextTable, rows_of
 from bench.harness.turns import order, stratified_delays
 from bench.operations.clone_phases import phases
 from bench.throughput import reads
@@ -404,10 +405,28 @@ def _series(name, rates, busy_share=0.5):
 
 def test_a_run_on_cloud_disks_is_judged_by_its_second_half():
     sides = [_series("PostgreSQL", [900, 900, 100, 100]), _series("Sixfold", [900, 500, 400, 200], 0.8)]
-    _, half, summary, warnings = tables_of(sides)
-    assert summary.rows[1][2:] == ("300 (200 to 400)", "3.00", "30 (20 to 40)", "4.0", "0.40", "0.60")
+    _, half, summary, _, warnings = tables_of(sides)
+    assert summary.rows[1][2:] == ("300 (200 to 400)", "3.00", "30 (20 to 40)", "4.0", "", "0.40", "0.60")
     assert half.rows[1][-3:] == ("1.00 r (8.0 KiB) + 0.50 w (2.0 KiB), 450/s", "1.0", "80%")
     assert [row[0].split(":")[0] for row in warnings.rows] == ["Sixfold"]
+
+
+def test_the_worst_minute_is_that_of_the_whole_run():
+    summary = tables_of([_series("Sixfold", [100] * 2 + [40] * 6 + [100] * 16)])[2]
+    assert summary.rows[0][summary.columns.index("Worst minute")] == f"{40 / 85:.2f}"
+
+
+def test_history_is_compared_with_the_wal_of_its_own_time(tmp_path):
+    positions = [(10.0, 100), (20.0, 300), (30.0, 400)]
+    assert [written_since(each, positions) for each in (0, 10, 15, 25)] == [0, 300, 200, 50]
+    for name, size in {
+        "delta-00-10-1": 1,
+        "image-00-10-3": 2,
+        "delta-10-1a-2": 4,
+        "delta-1a-20-4": 8,
+    }.items():
+        (tmp_path / f"{name}.layer").write_bytes(bytes(size))
+    assert waiting_bytes(tmp_path) == 12
 
 
 def _with_backlogs(backlogs):
@@ -450,6 +469,7 @@ def test_tables_are_aged_until_backlog_and_history_are_level(minutes, storage_at
         "--engine=mysql --loads=scans",
         "--minutes=1,2,3",
         "--readers=0,0",
+        "--copies=1",
         "--lose-machine",
     ],
 )
@@ -480,6 +500,15 @@ def test_the_page_has_each_run_on_three_machines():
     assert "| Sixfold, no reader | 512 | 300 (300 to 300) | 3.00 |" in text
     assert "1.50 (Sixfold, no reader)" in text
     assert bars[0][:2] == ("TPC-B, no reader", 3.0)
+
+
+def test_the_readme_has_six_copies_and_three_beside_the_peer():
+    rows = rows_of(page.costs(_cloud_result() | _cloud_result("--copies=3")), "TPC-B on three machines")
+    assert [tuple(row.values())[:3] for row in rows] == [
+        ("PostgreSQL with two standbys", "1.00", "3.0"),
+        ("Sixfold with six copies", "3.00", "1.0"),
+        ("Sixfold with three copies", "3.00", "1.0"),
+    ]
 
 
 def test_a_comparison_without_a_result_is_left_out():
