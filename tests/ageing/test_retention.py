@@ -90,7 +90,7 @@ class _Copy:
 
 
 class _Reader:
-    format = PAGES_FORMAT
+    format, content = PAGES_FORMAT, None
 
     def __init__(self, info: LayerInfo) -> None:
         self._info = info
