@@ -10,7 +10,7 @@ from pathlib import Path
 from cluster.engine import EngineName
 from runtime.deployment import add_deployment_option
 from runtime.encryption.master_key import add_encryption_option
-from runtime.network.addresses import address_argument
+from runtime.network.addresses import address_argument, host_and_port
 from runtime.password_file import read_password
 from runtime.rpc.leader_discovery import control_argument
 from runtime.system.cgroups import usable_bytes
@@ -57,6 +57,10 @@ class InstanceConfig:
     has_default_local_cache: bool = False
     cache_dir: Path | None = None
     read_zones: ReadZones = ReadZones.AUTO
+
+    @property
+    def host(self) -> str:
+        return host_and_port(self.listen)[0]
 
     @property
     def pages_dir(self) -> Path:

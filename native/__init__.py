@@ -31,6 +31,7 @@ class Capability(StrEnum):
     CORE = "core"
     ADMISSION = "admission"
     LZ4 = "lz4"
+    ZSTD = "zstd"
     XXHASH = "xxhash"
     LIBCRYPTO = "libcrypto"
     LIBSSL = "libssl"
@@ -40,6 +41,7 @@ class Capability(StrEnum):
 _NOT_BUILT: Final = "it was not built"
 _MODULES: Final = {
     Capability.LZ4: "lz4.block._block",
+    Capability.ZSTD: "zstandard._cffi",
     Capability.XXHASH: "xxhash._xxhash",
     Capability.LIBCRYPTO: "_hashlib",
     Capability.LIBSSL: "_ssl",

@@ -5,6 +5,7 @@
 Libssl libssl;
 _Thread_local NewSessions new_sessions;
 Lz4 lz4;
+Zstd zstd;
 Aes aes;
 u64 (*xxh3)(const void *data, size_t size);
 
@@ -33,6 +34,37 @@ static const char *bind_lz4(void *library) {
     if (!it.create || !it.destroy || !it.reset || !it.load_dictionary || !it.compress || !it.decompress) return HIDDEN;
     if (!(it.stream = it.create()) || !is_lz4_correct(&it)) return WRONG;
     lz4 = it;
+    return NULL;
+}
+
+static bool is_zstd_correct(const Zstd *it) {
+    /* A frame with one block, which repeats a byte 20 times */
+    static const u8 known[] = "\x28\xB5\x2F\xFD\x20\x14\xA3\x00\x00z", text[] = "zzzzzzzzzzzzzzzzzzzz";
+    enum { SIZE = sizeof text - 1 };
+    u8 frame[128], first[SIZE], second[SIZE];
+    void *compressor = it->create_compressor(), *decompressor = it->create_decompressor();
+    size_t size = compressor && decompressor ? it->compress(compressor, frame, sizeof frame, text, SIZE, 1) : SIZE_MAX;
+    bool is_done = size <= sizeof frame && it->decompress(decompressor, first, SIZE, known, sizeof known - 1) == SIZE &&
+                   it->decompress(decompressor, second, SIZE, frame, size) == SIZE;
+    it->free_compressor(compressor);
+    it->free_decompressor(decompressor);
+    return is_done && !memcmp(first, text, SIZE) && !memcmp(second, text, SIZE);
+}
+
+static const char *bind_zstd(void *library) {
+    Zstd it = {
+        .create_compressor = dlsym(library, "ZSTD_createCCtx"),
+        .create_decompressor = dlsym(library, "ZSTD_createDCtx"),
+        .free_compressor = dlsym(library, "ZSTD_freeCCtx"),
+        .free_decompressor = dlsym(library, "ZSTD_freeDCtx"),
+        .compress = dlsym(library, "ZSTD_compressCCtx"),
+        .decompress = dlsym(library, "ZSTD_decompressDCtx"),
+    };
+    if (!it.create_compressor || !it.create_decompressor || !it.free_compressor || !it.free_decompressor ||
+        !it.compress || !it.decompress)
+        return HIDDEN;
+    if (!is_zstd_correct(&it)) return WRONG;
+    zstd = it;
     return NULL;
 }
 
@@ -105,6 +137,7 @@ const char *bind_functions(const char *name, const char *path) {
     void *library = dlopen(path, RTLD_NOW | RTLD_NOLOAD);
     if (!library) return "it is not a loaded shared library";
     if (!strcmp(name, "lz4")) return bind_lz4(library);
+    if (!strcmp(name, "zstd")) return bind_zstd(library);
     if (!strcmp(name, "xxhash")) return bind_xxhash(library);
     if (!strcmp(name, "libssl")) return bind_libssl(library);
     return strcmp(name, "libcrypto") ? "it is unknown" : bind_libcrypto(library);

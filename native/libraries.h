@@ -13,6 +13,15 @@ typedef struct {
     int (*decompress)(const u8 *from, u8 *to, int size, int capacity, const u8 *dictionary, int dictionary_size);
 } Lz4;
 
+typedef struct {
+    void *(*create_compressor)(void); /* NULL unless zstd is bound */
+    void *(*create_decompressor)(void);
+    size_t (*free_compressor)(void *context);
+    size_t (*free_decompressor)(void *context);
+    size_t (*compress)(void *context, u8 *to, size_t capacity, const u8 *from, size_t size, int level);
+    size_t (*decompress)(void *context, u8 *to, size_t capacity, const u8 *from, size_t size);
+} Zstd;
+
 enum { AES_KEY_BYTES = 32, AES_BLOCK_BYTES = 16 };
 
 /* AES-CTR, from libcrypto */
@@ -46,9 +55,11 @@ typedef struct {
 extern Libssl libssl;
 extern _Thread_local NewSessions new_sessions;
 extern Lz4 lz4;
+extern Zstd zstd;
 extern Aes aes;
 extern u64 (*xxh3)(const void *data, size_t size); /* NULL unless xxhash is bound */
 
-/* Binds "libssl", or after a known-answer test "lz4", "xxhash" or "libcrypto". `path` is a loaded extension module that
- * has the library or links to it, or NULL for the interpreter. Returns NULL, or why it has bound nothing. */
+/* Binds "libssl", or after a known-answer test "lz4", "zstd", "xxhash" or "libcrypto". `path` is a loaded extension
+ * module that has the library or links to it, or NULL for the interpreter. Returns NULL, or why it has bound nothing.
+ */
 const char *bind_functions(const char *name, const char *path);

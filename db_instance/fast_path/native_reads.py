@@ -48,19 +48,19 @@ class NativeReads:
         self.capsule, self.timer = core.new_remote_reads(ReadSettings(device, REPORT_S, _take_buffer))
 
     @asynccontextmanager
-    async def connection(self, node: str, stream: Stream) -> AsyncIterator[object]:
+    async def connection(self, node: str, stream: Stream, wants_dense: bool) -> AsyncIterator[object]:
         if not isinstance(stream, SocketStream) or not (
             socket := await stream.hand_over(PEER_TIMEOUT_S, PEER_TIMEOUT_S)
         ):
             raise PeerUnavailable(f"read from {node}: no connection that a thread can use")
-        with self.serving(node, socket) as connection:
+        with self.serving(node, socket, wants_dense) as connection:
             yield connection
 
     @contextmanager
-    def serving(self, node: str, socket: OwnedSocket) -> Iterator[object]:
+    def serving(self, node: str, socket: OwnedSocket, wants_dense: bool = False) -> Iterator[object]:
         """Serve this socket in threads, and close it afterwards. Raises PeerUnavailable."""
         with closing(socket):
-            connection = core.new_read_connection(self.capsule, node, socket.link)
+            connection = core.new_read_connection(self.capsule, node, socket.link, wants_dense)
             threads = []
             try:
                 threads.append(_start(core.serve_read_connection, connection, f"reads from {node}"))

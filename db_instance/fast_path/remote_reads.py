@@ -89,7 +89,7 @@ class ReadThreads(Protocol):
     Their owner calls `RemoteReads.book` whenever a report is due.
     """
 
-    def connection(self, node: str, stream: Stream) -> AbstractAsyncContextManager[object]:
+    def connection(self, node: str, stream: Stream, wants_dense: bool) -> AbstractAsyncContextManager[object]:
         """Serve the replies on this stream while the context lasts. Raises VolumeError."""
 
     def request_report(self) -> None:
@@ -156,7 +156,7 @@ class RemoteReads:
         members = list({each.address: each for each in homes}.values())
         usable = [by_address[each.address] for each in members if each.address in by_address]
         connections = tuple([by_address.get(each.address, usable[0]) for each in homes]) if usable else ()
-        fields = storage.chooser.stream(members[0].address).common_fields if members else b""
+        fields = storage.chooser.stream(members[0]).common_fields if members else b""
         first, last, base = group * size + 1, (group + 1) * size, page_base(group, size)
         route = group, first, last, base, fields, connections, hedge_s, hedge_s_per_page
         return _Choice(scl, [each for each in members if each.address not in by_address], route)
@@ -233,10 +233,11 @@ class _Connections:
 
     async def _keep(self, member: Member, storage: StorageAccess) -> None:
         """Keep a connection while it is used. One that fails counts as unused, which delays the next attempt."""
-        stream = storage.chooser.stream(member.address).open_another()
+        shared = storage.chooser.stream(member)
+        stream = shared.open_another()
         try:
             with suppress(VolumeError):
-                async with self._threads.connection(member.node, stream) as connection:
+                async with self._threads.connection(member.node, stream, shared.wants_dense) as connection:
                     return await self._offer_while_used(member, connection)
             await asyncio.sleep(_UNUSED_S)
         finally:

@@ -26,6 +26,7 @@ static inline u32 frame_checksum(const u8 *frame) {
 }
 
 enum { KEY_VOLUME = 1 << 3, KEY_EPOCH = 2 << 3, KEY_VDL = 3 << 3, KEY_READ_FLOOR = 4 << 3, KEY_FRAMES = 5 << 3 | 2 };
+enum { KEY_COMPRESSED = 9 << 3 | 2 };
 
 /* Parses an AppendRequest that carries only log. Returns false if it has any other field. */
 bool parse_append(Input message, u64 *vdl, u64 *read_floor, Input *frames);

@@ -15,6 +15,7 @@ enum {
     KEY_PAGE = 11 << 3 | 2,
     KEY_BLOCK = 12 << 3 | 2,
     KEY_BLOCK_CRC = 13 << 3 | 2,
+    KEY_DENSE = 14 << 3 | 2,
 };
 
 /* The field numbers of ReadPagesRequest */
@@ -28,6 +29,7 @@ enum {
     ASK_ID,
     ASK_TIMELINE_EPOCH,
     ASK_TAKES_BLOCKS,
+    ASK_WANTS_DENSE,
     ASK_FIELDS
 };
 

@@ -1,5 +1,6 @@
 #include "format/unpack_reply.h"
 #include "format/crc32c.h"
+#include "format/dense_reply.h"
 #include "format/packing.h"
 
 typedef struct {
@@ -92,6 +93,9 @@ static bool unpack_singles(Reply reply, Result *result) {
 
 bool unpack_pages(Input message, Result *result) {
     ASSERT(result->pages.count > 0 && result->pages.count <= READ_PAGES_MAX);
+    Input rest = message, dense;
+    u64 id;
+    if (take_id(&rest, &id) && take_bytes(&rest, KEY_DENSE, &dense)) return !rest.left && unpack_dense(dense, result);
     Reply reply = {.parts = {message.at, 0}};
     size_t count = (size_t)result->pages.count;
     memset(result->is_found, false, count);

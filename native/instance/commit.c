@@ -45,6 +45,7 @@ typedef struct Run Run;
 typedef struct {
     Run *run;
     Channel channel;
+    PyObject *compress; /* borrowed; NULL if the node gets its log uncompressed */
     u64 beat;
 } Node;
 
@@ -192,6 +193,21 @@ static size_t pending_bytes(const Chain *chain, int node) {
 
 static u8 *put_number(u8 *to, u8 key, u64 value) { return value ? put_varint(put_varint(to, key), value) : to; }
 
+/* Sends the packet at the start of `scratch`, which ends at `end`. */
+static bool send_request(Run *run, Node *node, u8 *end) {
+    if (node->compress) {
+        u8 *message = run->scratch.data + PACKET_HEAD;
+        PyObject *bytes = PyObject_CallFunction(node->compress, "y#", message, (Py_ssize_t)(end - message));
+        Input compressed;
+        u8 *packet =
+            bytes && open_input(bytes, &compressed) ? reserve(&run->scratch, PACKET_HEAD + compressed.left) : NULL;
+        if (packet) end = mempcpy(packet + PACKET_HEAD, compressed.at, compressed.left);
+        Py_XDECREF(bytes);
+        if (!packet) return false;
+    }
+    return send_packets(&node->channel, run->scratch.data, finish_packet(run->scratch.data, end));
+}
+
 static bool send_frames(Run *run, int node) {
     size_t size = 0;
     for (int i = 0; i < run->chain_count; i++) size += pending_bytes(&run->chains[i], node);
@@ -202,7 +218,7 @@ static bool send_frames(Run *run, int node) {
     to = put_number(put_number(put_number(to, KEY_VDL, run->vdl), KEY_READ_FLOOR, run->vdl), KEY_FRAMES, size);
     for (Chain *chain = run->chains; chain < run->chains + run->chain_count; chain++, to += size)
         if ((size = pending_bytes(chain, node))) memcpy(to, chain->log.data + chain->durable_bytes, size);
-    return send_packets(&run->nodes[node].channel, packet, finish_packet(packet, to));
+    return send_request(run, &run->nodes[node], to);
 }
 
 static bool send_commit(Run *run) {
@@ -540,13 +556,19 @@ static bool parse_log_end(PyObject *tuple, Run *run) {
            PARSE_FIELD(tuple, chains, parse_chains, run);
 }
 
+static bool parse_compressors(PyObject *tuple, Run *run) {
+    for (int i = 0; i < run->node_count && i < PyTuple_Size(tuple); i++)
+        if (PyTuple_GetItem(tuple, i) != Py_None) run->nodes[i].compress = PyTuple_GetItem(tuple, i);
+    return !PyErr_Occurred();
+}
+
 /* Parses a fast_log.LogGrant. */
 static bool parse_log(PyObject *tuple, Run *run) {
     struct {
         double hedge_s, blocking_s;
     } it;
     if (!PARSE_FIELD(tuple, end, parse_log_end, run) || !GET_FIELD(tuple, &it, hedge_s) ||
-        !GET_FIELD(tuple, &it, blocking_s))
+        !GET_FIELD(tuple, &it, blocking_s) || !PARSE_FIELD(tuple, compressors, parse_compressors, run))
         return false;
     run->hedge_us = (long long)(1e6 * it.hedge_s);
     run->blocking_us = (long long)(1e6 * it.blocking_s);

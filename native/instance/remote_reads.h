@@ -17,7 +17,7 @@
 
 enum { UNREPORTED_PAGES_MAX = 8192 }; /* the memory of a mount's reads: 32 MiB */
 enum { BATCH_READS_MAX = 8, COMMON_FIELDS_BYTES_MAX = 64, SCANS = 16 };
-enum { ASK_BYTES_MAX = PACKET_HEAD + COMMON_FIELDS_BYTES_MAX + 5 * (1 + VARINT_BYTES_MAX) + 5 * READ_PAGES_MAX };
+enum { ASK_BYTES_MAX = PACKET_HEAD + COMMON_FIELDS_BYTES_MAX + 6 * (1 + VARINT_BYTES_MAX) + 5 * READ_PAGES_MAX };
 enum { QUEUED_BYTES_MAX = 32 * 1024 };
 
 static const char READS_CAPSULE[] = "remote reads", CONNECTION_CAPSULE[] = "read connection";
@@ -86,6 +86,7 @@ struct Connection {
     RemoteReads *all;
     PyObject *capsule; /* borrowed: it owns this struct */
     PyObject *owner, *node; /* the capsule of `all`, and the node's name */
+    bool wants_dense;
     /* The lock guards these five. */
     int in_flight;
     bool is_closed;

@@ -54,17 +54,20 @@ static void free_read_connection(PyObject *capsule) {
     PyMem_Free(connection);
 }
 
-/* new_read_connection(reads, node, link) */
+/* new_read_connection(reads, node, link, wants_dense=False) */
 PyObject *new_read_connection(PyObject *Py_UNUSED(module), PyObject *args) {
     PyObject *owner, *node, *link;
-    RemoteReads *all =
-        PyArg_ParseTuple(args, "OUO", &owner, &node, &link) ? PyCapsule_GetPointer(owner, READS_CAPSULE) : NULL;
+    int wants_dense = false;
+    RemoteReads *all = PyArg_ParseTuple(args, "OUO|p", &owner, &node, &link, &wants_dense)
+                           ? PyCapsule_GetPointer(owner, READS_CAPSULE)
+                           : NULL;
     if (!all) return NULL;
     Connection *connection = PyMem_Malloc(sizeof *connection);
     PyObject *capsule =
         connection ? PyCapsule_New(connection, CONNECTION_CAPSULE, free_read_connection) : PyErr_NoMemory();
     if (!capsule) return PyMem_Free(connection), NULL;
     *connection = (Connection){.all = all, .capsule = capsule, .owner = Py_NewRef(owner), .node = Py_NewRef(node)};
+    connection->wants_dense = wants_dense;
     pthread_cond_init(&connection->wakes_sender, NULL);
     if (!parse_link(link, &connection->link)) Py_CLEAR(capsule);
     return capsule;

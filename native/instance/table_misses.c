@@ -181,6 +181,7 @@ static void queue_request(RemoteReads *all, const Route *route, const RemoteRead
     to = put_field(to, ASK_REQUIRED, route->required);
     to = put_varint(put_varint(to, ASK_PAGES << 3 | 2), (u64)(end - numbers));
     to = put_field(mempcpy(to, numbers, (size_t)(end - numbers)), ASK_ID, read->id);
+    if (connection->wants_dense) to = put_field(to, ASK_WANTS_DENSE, true);
     ASSERT(to - packet <= ASK_BYTES_MAX);
     connection->unsent_size += finish_packet(packet, to);
     all->batch[all->batch_size++] = connection;

@@ -24,6 +24,7 @@ static PyMethodDef functions[] = {
     {"capture_tls_session", capture_tls_session, METH_O, NULL},
     {"close_report_timer", close_report_timer, METH_O, NULL},
     {"collect_reads", collect_reads, METH_VARARGS, NULL},
+    {"dense_reply", dense_reply, METH_VARARGS, NULL},
     {"extend_over_frame", extend_over_frame, METH_VARARGS, NULL},
     {"find_pages", find_pages, METH_O, NULL},
     {"forget_pages", forget_pages, METH_VARARGS, NULL},

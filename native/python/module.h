@@ -71,6 +71,7 @@ PyObject *next_blobs(PyObject *module, PyObject *args);
 PyObject *pack_blocks(PyObject *module, PyObject *grant);
 
 /* storage/page_search.c */
+PyObject *dense_reply(PyObject *module, PyObject *args);
 PyObject *find_pages(PyObject *module, PyObject *grant);
 
 /* storage/read_thread.c */

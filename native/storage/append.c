@@ -22,6 +22,7 @@ typedef struct {
     Run *run;
     Channel channel;
     u64 volume, epoch;
+    PyObject *expand; /* borrowed */
     Segment segments[SEGMENTS_MAX];
     int segment_count;
 } Writer;
@@ -69,8 +70,7 @@ static bool are_ordinary(Writer *writer, Input frames) {
 }
 
 /* Accepts all frames of an AppendRequest, or none. */
-static bool accept_message(void *context, Input message) {
-    Writer *writer = context;
+static bool accept_request(Writer *writer, Input message) {
     Run *run = writer->run;
     u64 vdl, read_floor;
     Input frames;
@@ -96,6 +96,18 @@ static bool accept_message(void *context, Input message) {
             return false;
     }
     return true;
+}
+
+static bool accept_message(void *context, Input message) {
+    Writer *writer = context;
+    if (!message.left || *message.at != KEY_COMPRESSED) return accept_request(writer, message);
+    PyObject *original = PyObject_CallFunction(writer->expand, "y#", message.at, (Py_ssize_t)message.left);
+    bool is_expanded = original && open_input(original, &message);
+    /* An exception would fail the whole hot log. The general path meets the error again, and fails only this stream. */
+    PyErr_Clear();
+    bool is_accepted = is_expanded && accept_request(writer, message);
+    Py_XDECREF(original);
+    return is_accepted;
 }
 
 /* The next three functions return 0 or an errno. */
@@ -214,7 +226,8 @@ static bool parse_writer(Run *run, PyObject *tuple, PyObject *channel) {
     *writer = (Writer){.run = run};
     PyObject *scls;
     if (!(parse_channel(channel, &writer->channel) && GET_FIELD(tuple, writer, volume) &&
-          GET_FIELD(tuple, writer, epoch) && get_typed(tuple, INTERNED("scls"), &PyList_Type, &scls)))
+          GET_FIELD(tuple, writer, epoch) && GET_FIELD(tuple, writer, expand) &&
+          get_typed(tuple, INTERNED("scls"), &PyList_Type, &scls)))
         return false;
     if (PyList_Size(scls) > SEGMENTS_MAX) return PyErr_Format(PyExc_ValueError, "too many segments");
     watch(&run->loop, writer->channel.fd);

@@ -9,6 +9,7 @@
 #include "sockets/link.h"
 #include "storage/reply_encoding.h"
 #include "storage/view_search.h"
+#include "format/dense_reply.h"
 #include "format/packets.h"
 #include "io.h"
 
@@ -95,18 +96,22 @@ static void send_large_reply(Server *server, u64 id) {
     on_sent(server, send_parts(server->link.fd, parts, output.part_count, 0));
 }
 
-static bool add_reply(Server *server, View *view, u64 id) {
+static bool add_reply(Server *server, View *view, u64 id, bool is_dense) {
     const Search *search = &server->searching.search;
     Output measured = {0};
     emit_reply(&measured, search, id);
     if (server->replies_size + PACKET_HEAD + measured.size > REPLIES_BYTES_MAX) return false;
     view->pages_served += (u64)search->asked.count;
     server->table->pages_served += (u64)search->asked.count;
-    *put32(server->replies + server->replies_size, (u32)measured.size) = PACKET_MESSAGE;
-    server->replies_size += PACKET_HEAD;
-    if (measured.size > FLUSH_BYTES && server->link.encrypt == Py_None) return send_large_reply(server, id), true;
-    emit_reply(&(Output){.data = server->replies + server->replies_size}, search, id);
-    server->replies_size += measured.size;
+    u8 *packet = server->replies + server->replies_size, *reply = packet + PACKET_HEAD;
+    if (measured.size > FLUSH_BYTES && server->link.encrypt == Py_None && !is_dense) {
+        *put32(packet, (u32)measured.size) = PACKET_MESSAGE;
+        server->replies_size += PACKET_HEAD;
+        return send_large_reply(server, id), true;
+    }
+    emit_reply(&(Output){.data = reply}, search, id);
+    size_t size = is_dense ? make_dense(reply, measured.size, &search->asked) : measured.size;
+    server->replies_size += finish_packet(packet, reply + size);
     if (server->replies_size > FLUSH_BYTES) flush_replies(server);
     return true;
 }
@@ -118,8 +123,8 @@ static Answer answer_request(Server *server, Input message, bool may_wait) {
     View *view = hold_view(server->table, ask);
     if (!view) return LACKS_VIEW;
     server->has_used_buffers = true;
-    bool is_answered =
-        search_view(searching, view, ask[ASK_READ_LSN], may_wait) && add_reply(server, view, ask[ASK_ID]);
+    bool is_answered = search_view(searching, view, ask[ASK_READ_LSN], may_wait) &&
+                       add_reply(server, view, ask[ASK_ID], ask[ASK_WANTS_DENSE]);
     if (!may_wait) view->extra_reads += searching->extra_reads;
     if (is_answered && searching->unfiltered) grow_filter(&searching->reader, searching->unfiltered, searching->blobs);
     release_view(view);

@@ -101,7 +101,7 @@ static u64 original_bytes(const SharedFile *file, u64 first, u64 after) {
     return (end < file->size ? end : file->size) - first * file->chunk_bytes;
 }
 
-/* The package zstandard exports no C functions, so this calls Python, which releases the GIL again while it
+/* zstd's C functions may be missing, so this calls Python, which releases the GIL again while it
  * decompresses. */
 static bool expand_chunk(const SharedFile *file, u64 number, u8 *chunk, size_t stored_size) {
     Input original;

@@ -12,6 +12,7 @@ _OTHER_PYTHON: Final = "Install Sixfold with a Python that links OpenSSL dynamic
 _ADVICE: Final[dict[str, str]] = {
     Capability.ADMISSION: f"Other local users can log in to SQL without a password. {_BUILD}",
     Capability.CORE: f"Commits and reads are slower. {_BUILD} and with Python's headers (Debian: python3-dev)",
+    Capability.ZSTD: "Reads from other zones send more bytes. Install a build of zstandard with its cffi backend",
     Capability.LIBCRYPTO: f"Reads of encrypted storage are slower. {_OTHER_PYTHON}",
     Capability.LIBSSL: f"Reads and commits over TLS are slower. {_OTHER_PYTHON}",
 }

@@ -66,6 +66,7 @@ import volume_client.writing.frames
 import volume_client.writing.lease
 import volume_client.writing.lease_renewal
 import volume_client.writing.log_writer
+import volume_client.writing.node_client
 import volume_client.writing.redo
 import volume_client.writing.send_queue
 import volume_client.writing.thrifty_quorum
@@ -205,6 +206,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     volume_client.writing.thrifty_quorum: {"HEDGE_S": _HEDGE_S, "_HEDGE_S_MAX": _HEDGE_S},
     volume_client.writing.fast_log: {"QUICK_COMMIT_S": 1000.0},
     volume_client.writing.bulk_pace: {"_SLOW_QUEUE_BYTES": 20_000},
+    volume_client.writing.node_client: {"_LARGE_BYTES": 6_000},
     volume_client.writing.send_queue: {
         "APPEND_MESSAGE_BYTES_MAX": 8_000,
         "_WINDOW_BYTES": 16_000,

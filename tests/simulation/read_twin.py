@@ -10,6 +10,7 @@ from itertools import pairwise
 
 from google.protobuf.message import DecodeError
 
+from native import core
 from proto import storage_pb2 as pb
 from runtime.rpc.storage_messages import pages_message
 from storage_node.layers.layer_file import LayerReader
@@ -108,4 +109,5 @@ class ReadTwin:
             return Declined(data, lacks_view=False)
         held.pages += len(pages)
         self._pages += len(pages)
-        return pages_message(request.id, found, pages).SerializeToString()
+        reply = pages_message(request.id, found, pages).SerializeToString()
+        return core.dense_reply(reply, pages) if request.wants_dense else reply

@@ -12,6 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from proto.storage_pb2 import ReadPagesReply
 from runtime.rpc.transport import Stream
 from storage_node.rpc.read_stream import Declined
 from tests.simulation.process import Process
@@ -93,4 +94,5 @@ class _Thread:
             self._declined.put_nowait(found)
         else:
             twin.counts["thread_reads"] += 1
+            twin.counts["dense_replies"] += bool(ReadPagesReply.FromString(found).dense)
             await self._stream.send(found)

@@ -70,8 +70,8 @@ class SimReads(NativeReads):
         return self._io.call(partial(super().collect, cancel=cancel))
 
     @asynccontextmanager
-    async def connection(self, node: str, stream: Stream) -> AsyncIterator[object]:
-        thread = _Thread(self._io, self.capsule, node, stream)
+    async def connection(self, node: str, stream: Stream, wants_dense: bool) -> AsyncIterator[object]:
+        thread = _Thread(self._io, self.capsule, node, stream, wants_dense)
         task = self._io.process.spawn(thread.serve, outside=True)
         try:
             yield thread.connection
@@ -83,8 +83,8 @@ class SimReads(NativeReads):
 class _Thread:
     """The thread of a connection, and its blocking socket."""
 
-    def __init__(self, io: SimIo, reads: object, node: str, stream: Stream) -> None:
-        self.connection = core.new_read_connection(reads, node, Link(io.open(self)))
+    def __init__(self, io: SimIo, reads: object, node: str, stream: Stream, wants_dense: bool) -> None:
+        self.connection = core.new_read_connection(reads, node, Link(io.open(self)), wants_dense)
         self.shut_down = stream.cancel
         self._call = BlockingCall(io, partial(core.serve_read_connection, self.connection))
         self._stream = stream

@@ -87,6 +87,8 @@ class Outcome:
     groups_written: int
     thread_reads: int
     workers_overtaken: int
+    compressed_commits: int
+    dense_replies: int
 
     def check_something_happened(self) -> None:
         """Fail a run that has tested nothing."""
@@ -192,6 +194,8 @@ async def _run_seed(seed: int, trace: Trace, seconds: float, faults: Sequence[Fa
         sum(map(bool, volume.read_point().group_ends.values())),
         world.counts["thread_reads"],
         world.counts["workers_overtaken"],
+        world.counts["compressed_commits"],
+        world.counts["dense_replies"],
     )
     outcome.check_something_happened()
     await check_corrupt_layers(world, volume)

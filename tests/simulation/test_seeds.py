@@ -58,6 +58,8 @@ _FAULTS_MIN: Final = {
     "hedges": 100,
     "bulk_files": 100,
     "thread_reads": 100,
+    "compressed_commits": 100,
+    "dense_replies": 10,
 }
 """How often all seeds together must cover each kind of fault."""
 

@@ -132,6 +132,7 @@ PROTO_EDGES: Final = {
     "control_plane/state/models/core.py",
     "control_plane/status/cluster_status.py",
     "control_plane/status/way_back.py",
+    "runtime/rpc/log_compression.py",
     "runtime/rpc/log_messages.py",
     "runtime/rpc/storage_messages.py",
 }

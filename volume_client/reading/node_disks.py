@@ -20,7 +20,7 @@ _RECENT_S: Final = 10.0
 class NodeDisks:
     """The last report of each node that answers."""
 
-    def __init__(self, stream: Callable[[str], NodeStream], clock: Clock) -> None:
+    def __init__(self, stream: Callable[[Member], NodeStream], clock: Clock) -> None:
         self.by_node: Final[dict[str, NodeDisk]] = {}
         self._stream = stream
         self._clock = clock
@@ -46,9 +46,7 @@ class NodeDisks:
     async def _ask(self, member: Member) -> None:
         try:
             async with asyncio.timeout(_TIMEOUT_S):
-                reply = await self._stream(member.address).node.ask(
-                    pb.TellDiskLoadRequest(), pb.TellDiskLoadReply
-                )
+                reply = await self._stream(member).node.ask(pb.TellDiskLoadRequest(), pb.TellDiskLoadReply)
             self.by_node[member.node] = NodeDisk(*(getattr(reply, name) for name in NodeDisk._fields))
         except (VolumeError, TimeoutError):
             self.by_node.pop(member.node, None)

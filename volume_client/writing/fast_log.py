@@ -76,6 +76,8 @@ class LogGrant(NamedTuple):
     """How long the event loop's other work waits for a commit in flight."""
     deferred: Sequence[Stream] = ()
     """The streams of the groups' other nodes, if nothing waits for their replies. Those are then read after the run."""
+    compressors: tuple[Callable[[bytes], bytes] | None, ...] = ()
+    """For each stream whose log is compressed: the function that does it."""
 
 
 class ChainReport(NamedTuple):
@@ -165,7 +167,8 @@ class FastLog:
         others = self._quorum.others(ordered, clients) if is_settled else ()
         deferred = [stream for client in others if (stream := client.deferred_stream())]
         blocking_s = self._quorum.hedge_s / 2 if self._log.mean_commit_s < QUICK_COMMIT_S else 0.0
-        return LogGrant(end, clients, streams, self._quorum.hedge_s, blocking_s, deferred)
+        compressors = tuple([client.compress for client in clients])
+        return LogGrant(end, clients, streams, self._quorum.hedge_s, blocking_s, deferred, compressors)
 
     def _chain(self, group: GroupId, clients: Sequence[NodeClient]) -> Chain | None:
         """Return None unless the group has chosen four nodes, and all of them accept its frames."""

@@ -5,7 +5,7 @@ it drops the frames that a write quorum has, and the node's segments fetch them 
 """
 
 from collections import defaultdict, deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from typing import Final
 
 from volume.frame import split_by_size
@@ -29,6 +29,8 @@ class Batch:
             self.size_bytes += len(frame.data)
         self.message = b""
         """The encoded message, cached by the first client that needs it."""
+        self.compressed: dict[tuple[Lsn, ...], Awaitable[bytes]] = {}
+        """Likewise the large, compressed messages that begin with this batch, by the last LSNs of their frames."""
 
     def within(self, groups: set[GroupId]) -> "Batch":
         """Return the part that belongs to these groups."""

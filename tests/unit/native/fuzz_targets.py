@@ -10,10 +10,13 @@ from pathlib import Path
 from types import SimpleNamespace as Grant
 from typing import Final
 
+import zstandard
 from lz4.block import compress
 
 from native import core
 from proto import storage_pb2 as pb
+from runtime.rpc.log_compression import LogCompressor, LogExpander
+from volume.errors import InvalidRequest
 
 _PAGES: Final = [1, 2, 3, 4, 6, 9]
 _PAGE: Final = compress(b"page" * 1024, store_size=False)
@@ -33,12 +36,13 @@ class Frames:
     def seeds(self) -> list[bytes]:
         body = _record(1, 1) + _record(2, 1, 0) + _record(3, 2, 3)
         frame = struct.pack("<4sIQII5QII", b"SXFR", 2, 1, 0, 3, 1, 0, 1, 3, 0, len(body), 0) + body
-        return [pb.AppendRequest(volume=1, epoch=1, vdl=1, read_floor=1, frames=frame).SerializeToString()]
+        plain = pb.AppendRequest(volume=1, epoch=1, vdl=1, read_floor=1, frames=frame).SerializeToString()
+        return [plain, LogCompressor().compress(plain)]
 
     def __call__(self, data: bytes) -> bool:
         run = Grant(message=data, room=4096, frame_bytes_max=2048, slow_sync_s=0.0)
         run.writers, run.channels = (
-            [Grant(volume=1, epoch=1, scls=[(0, 0), (1, 0)])],
+            [Grant(volume=1, epoch=1, scls=[(0, 0), (1, 0)], expand=(expand := LogExpander().expand))],
             [Grant(fd=-1, **_PLAIN)],
         )
         run.end, run.loop = (
@@ -46,6 +50,8 @@ class Frames:
             Grant(epoll_fd=-1, idle_ms=0),
         )
         appended = core.run_append(run)
+        with suppress(InvalidRequest):
+            data = expand(data)
         frames, *_ = core.read_log(data, 2048) or ([data],)
         core.extend_over_frame(0, frames[0])
         found = core.sort_frames(frames, [len(data) % 2 * 16] * len(frames), 6)
@@ -55,7 +61,7 @@ class Frames:
 
 
 class Replies:
-    """A ReadPagesReply."""
+    """A ReadPagesReply, for the instance and for a node that makes it dense."""
 
     def seeds(self) -> list[bytes]:
         def reply(pages: list[int], **more: object) -> bytes:
@@ -69,11 +75,18 @@ class Replies:
             parts = b"".join(_PAGE + _record(9, page, 0) for page in pages)
             return pb.ReadPagesReply(id=1, parts=parts, **more).SerializeToString()
 
-        return [reply(_PAGES), reply([2, 6, 9], page=[2, 6, 9], block=[_BLOCK], block_crc=[0])]
+        dense = bytes(4) + bytes([9] * len(_PAGES)) + zstandard.compress(b"page" * 1024 * len(_PAGES))
+        return [
+            reply(_PAGES),
+            reply([2, 6, 9], page=[2, 6, 9], block=[_BLOCK], block_crc=[0]),
+            pb.ReadPagesReply(id=1, dense=dense).SerializeToString(),
+        ]
 
     def __call__(self, data: bytes) -> bool:
         core.reply_id(data)
-        return core.unpack_reply(data, _PAGES) is not None
+        found = core.unpack_reply(data, _PAGES)
+        assert core.unpack_reply(core.dense_reply(data, _PAGES), _PAGES) == found
+        return found is not None
 
 
 class Layers:
@@ -142,7 +155,12 @@ class Layers:
         view.log, view.layers = core.share_log([]), tuple(map(core.share_layer, layers))
         view.is_saturated = bool(odd_request[-1] % 2)
         handle = core.publish_view(self._table, view)
-        requests = *[self._request] * 3, odd_request  # repetitions use the filters and the cached index
+        dense = self._request + pb.ReadPagesRequest(wants_dense=True).SerializeToString()
+        requests = (
+            *[self._request] * 2,
+            dense,
+            odd_request,
+        )  # repetitions use the filters and the cached index
         core.serve_reads(
             self._server, Grant(packets=b"", retried=requests, wake_fd=self._wake_fd, takes_requests=False)
         )

@@ -57,11 +57,14 @@ _FORMATS = {
     "PACKET_HEAD": stream_format.HEAD.size,
     "PACKET_MESSAGE": stream_format.MESSAGE,
     "PACKET_PING": stream_format.PING,
-    **_keys(pb.AppendRequest, "volume epoch vdl read_floor frames"),
+    **_keys(pb.AppendRequest, "volume epoch vdl read_floor frames compressed"),
     **_keys(pb.AppendReply, "group scl beat"),
-    **_keys(pb.ReadPagesReply, "id page_lsn image_size image_crc records_size parts page block block_crc"),
+    **_keys(
+        pb.ReadPagesReply, "id page_lsn image_size image_crc records_size parts page block block_crc dense"
+    ),
     **{f"ASK_{it}": _ASK[it] for it in ("VOLUME", "EPOCH", "GROUP", "READ_LSN", "ID", "TIMELINE_EPOCH")},
     "ASK_TAKES_BLOCKS": _ASK["TAKES_BLOCKS"],
+    "ASK_WANTS_DENSE": _ASK["WANTS_DENSE"],
     "ASK_REQUIRED": _ASK["REQUIRED_SCL"],
     "ASK_PAGES": _ASK["PAGE"],
     **_offsets("BLOCK", page_block._HEAD, "- EMPTIED LSNS"),

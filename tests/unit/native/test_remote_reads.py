@@ -36,6 +36,7 @@ from tests.harness.lent_sockets import EventLoop, Link, Wire, drain, leaked_byte
 from tests.harness.tls_sessions import TlsSessions, needs_libssl, with_wrong_tag
 from volume.packed_pages import PackedPages
 from volume.page import checksum, pack_page
+from volume.page_block import pack_block
 from volume.page_parts import PageParts
 from volume_client.places import NO_CACHE, NO_PLACES, LentCache, PagePlaces
 from volume_client.reading.read_batcher import ExpectedPages
@@ -230,12 +231,12 @@ class _OneFile(_InC):
     def add(self, connection):
         self.route = self.route._replace(connections=(*self.route.connections, connection))
 
-    def add_thread(self, node):
+    def add_thread(self, node, wants_dense=False):
         """Return the node's end of a connection that a thread serves."""
         near, far = map(self._stack.enter_context, socket.socketpair())
         self.add(
             self._stack.enter_context(
-                self.reads.serving(node, link.OwnedSocket(near.fileno(), None, b"", 600, 600))
+                self.reads.serving(node, link.OwnedSocket(near.fileno(), None, b"", 600, 600), wants_dense)
             )
         )
         return far
@@ -319,6 +320,18 @@ def test_a_late_read_is_never_answered_and_its_node_gets_no_reads_until_it_repli
     assert mount.next_report().pages == [1, 2]
     assert mount.device.sent() == [_answer(1, 0, 2)]
     assert not mount.run(_read(4, 30, 2))
+
+
+@pytest.mark.parametrize("wants_dense", [False, True])
+def test_only_a_distant_connection_asks_for_dense_replies(mount, wants_dense):
+    node = mount.add_thread("a", wants_dense)
+    mount.run(_read(1, 0, 1))
+    asked, block = _next_request(node), pack_block({1: (6, _content(1)), 2: (7, os.urandom(PAGE))})
+    assert asked.wants_dense == wants_dense
+    reply = pb.ReadPagesReply(id=asked.id, block=[block], block_crc=[checksum(block)])
+    node.sendall(packet(dense := core.dense_reply(reply.SerializeToString(), [1])))
+    assert pb.ReadPagesReply.FromString(dense).dense and mount.next_report().answered
+    assert mount.device.sent() == [_answer(1, 0, 1)]
 
 
 def test_a_closed_connection_returns_its_reads(mount):

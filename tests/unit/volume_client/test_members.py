@@ -41,6 +41,9 @@ from volume_client.control_client import VolumeControl, VolumeLayout
 from volume_client.opening import open_volume
 from volume_client.quorum_round import QuorumRound
 
+_GOSSIP_S = 30.0
+"""How long a replacement may take to catch up: an idle node gossips rarely."""
+
 
 def test_a_writer_that_learns_of_a_replacement_writes_to_both() -> None:
     async def scenario(world: World) -> None:
@@ -52,7 +55,9 @@ def test_a_writer_that_learns_of_a_replacement_writes_to_both() -> None:
         await soon(lambda: members(volume).epoch == 2)
         assert sorted(clients(volume)) == list("abcdefg")
         await world.commit(volume)
-        await soon(lambda: world.nodes["g"].host.segment(VOLUME, GROUP).chain.durable_scl == volume.vdl)
+        await soon(
+            lambda: world.nodes["g"].host.segment(VOLUME, GROUP).chain.durable_scl == volume.vdl, _GOSSIP_S
+        )
         world.cut("w", "a", "b")
         await world.commit(volume)
         world.cut("w", "g")
@@ -147,7 +152,7 @@ def test_new_members_get_the_unacknowledged_log() -> None:
         await asyncio.sleep(0.5)
         await world.begin(5, "g")
         await world.tell("c", "d", "e", "g")
-        await soon(lambda: scl(volume).get("g") == volume.last_lsn)
+        await soon(lambda: scl(volume).get("g") == volume.last_lsn, _GOSSIP_S)
         await asyncio.sleep(0.5)
         assert not commit.done(), "C, D and E have it, and of the fourth slot G alone"
         await world.end(5)
@@ -178,7 +183,7 @@ def test_a_replacement_that_was_given_up_does_not_stand_for_the_next_one_on_its_
         await world.commit(volume)
         await world.begin(5, "g")
         await world.tell()
-        await soon(lambda: scl(volume).get("g") == volume.vdl)
+        await soon(lambda: scl(volume).get("g") == volume.vdl, _GOSSIP_S)
         await world.end(5, keep_new=False)
         epoch = (await world.group()).membership_epoch
         await world.metadata.change(rules.begin_change, "main", GROUP, epoch, 4, NodeId("g"), Reason.REPAIR)
@@ -289,7 +294,7 @@ def test_pages_are_read_from_the_present_members() -> None:
         await world.begin(5, "g")
         await world.tell()
         await world.commit(volume)
-        await soon(lambda: scl(volume).get("g") == volume.vdl, 30.0)  # an idle node gossips rarely
+        await soon(lambda: scl(volume).get("g") == volume.vdl, _GOSSIP_S)
         await world.end(5)
         await world.tell()
         await soon(lambda: members(volume).epoch == 3)
@@ -393,7 +398,7 @@ def test_a_node_that_joins_while_it_leaves_a_group_does_not_end_the_writer() -> 
         await world.nodes.pop("e").stop()
         await world.begin(4, "g")
         await world.tell(*"abcdfg")
-        await soon(lambda: scl(volume).get("g") == volume.vdl)
+        await soon(lambda: scl(volume).get("g") == volume.vdl, _GOSSIP_S)
         # E is back, but cannot reach its peers or the control plane yet.
         for other in (*"abcdfg", "control"):
             world.cut("e", other)
@@ -421,7 +426,7 @@ def test_answers_of_a_dropped_segment_do_not_count_for_its_successor() -> None:
         await world.commit(volume)
         await world.begin(5, "g")
         await world.tell()
-        await soon(lambda: scl(volume).get("g") == volume.vdl)
+        await soon(lambda: scl(volume).get("g") == volume.vdl, _GOSSIP_S)
         for other in (*"abcdef", "control"):
             world.cut("g", other)  # it receives no more membership changes
         world.cut("w", *"bdef")
