@@ -20,8 +20,8 @@ class FaultInjector:
 
     def __init__(self, clock: Clock, rng: random.Random, on_change: Callable[[], None]) -> None:
         self.active: tuple[Fault, ...] = ()
-        self.problem = ""
-        """Why the engine's replay does not have the delay that the faults ask for."""
+        self._failure: tuple[tuple[Fault, ...], str] | None = None
+        """The faults of replay that the engine could not apply, and why."""
         self._clock = clock
         self._rng = rng
         self._on_change = on_change
@@ -32,6 +32,12 @@ class FaultInjector:
         self._of_storage: tuple[Fault, ...] = ()
         self._of_replay: tuple[Fault, ...] | None = None
         """These two are in effect for the engine that runs. None: it is not a reader's."""
+
+    @property
+    def problem(self) -> str:
+        """Why the engine's replay does not have the delay that the present faults ask for."""
+        faults, reason = self._failure or ((), "")
+        return reason if faults == self._active(OF_REPLAY) else ""
 
     @property
     def in_effect(self) -> list[Fault]:
@@ -99,18 +105,17 @@ class FaultInjector:
         self._of_replay = ()
         try:
             while True:
-                await self._changed.until(lambda: self.problem or self._active(OF_REPLAY) != self._of_replay)
+                await self._changed.until(lambda: self._failure or self._active(OF_REPLAY) != self._of_replay)
                 wanted = self._active(OF_REPLAY)
                 try:
                     await engine.delay_replay(max(map(_replay_delay_s, wanted), default=0.0))
-                    self._of_replay, self.problem = wanted, ""
+                    self._of_replay, self._failure = wanted, None
                 except EngineError as error:
-                    self.problem = str(error)
+                    self._failure = wanted, str(error)
                 self._on_change()
-                if self.problem:
-                    await self._clock.sleep(_RETRY_S)
+                await self._changed.until(lambda: not self.problem, _RETRY_S)
         finally:
-            self._of_replay, self.problem = None, ""
+            self._of_replay = self._failure = None
 
 
 def _replay_delay_s(fault: Fault) -> float:

@@ -8,9 +8,11 @@ import pytest
 
 from cluster.faults import Fault, FaultKind
 from cluster.settings.parameters import Sibling
+from db_instance.engines.engine import EngineError
 from db_instance.engines.postgres.fault_queries import fault_of
 from db_instance.faults.injector import FaultInjector
 from runtime.clock import RealClock
+from runtime.loops import Signal, cancel_and_wait
 from volume.errors import InvalidRequest
 
 _SIBLINGS = (Sibling("db1", "127.0.0.11"), Sibling("db2", "127.0.0.12"))
@@ -61,3 +63,26 @@ async def test_a_fault_expires_without_an_assignment_even_if_the_clock_is_behind
     await changed.wait()
     injector.take(faults)
     assert injector.active == ()
+
+
+class _RefusesLag:
+    """An engine that can only stop its replay."""
+
+    async def delay_replay(self, delay_s):
+        if delay_s == 3:
+            raise EngineError("refused")
+
+    async def holds_commit(self):
+        return False
+
+
+async def test_the_next_fault_does_not_get_the_problem_of_a_refused_one():
+    changed = Signal()
+    injector = FaultInjector(RealClock(), random.Random(0), changed.set)
+    applying = asyncio.create_task(injector.keep_applied(None, _RefusesLag()))
+    injector.take((Fault(FaultKind.LAG, 60, delay_s=3, began_s=time.time()),))
+    await changed.until(lambda: injector.problem == "refused")
+    injector.take((stop := Fault(FaultKind.STOP_REPLAY, 60, began_s=time.time()),))
+    assert not injector.problem
+    await changed.until(lambda: injector.in_effect == [stop])
+    await cancel_and_wait(applying)
