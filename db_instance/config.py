@@ -57,6 +57,7 @@ class InstanceConfig:
     has_default_local_cache: bool = False
     cache_dir: Path | None = None
     read_zones: ReadZones = ReadZones.AUTO
+    fingerprint_bytes: int = 32 * MIB
 
     @property
     def host(self) -> str:
@@ -100,6 +101,7 @@ def parse_arguments(arguments: list[str] | None = None) -> InstanceConfig:
         "dir": found["dir"].resolve(),
         "settings": dict([*found.pop("settings_from"), *found["settings"]]),
         "cache_bytes": cache_mib * MIB,
+        "fingerprint_bytes": divide_memory(usable_bytes()).fingerprint_bytes,
     }
     return InstanceConfig(**found)
 

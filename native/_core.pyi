@@ -1,5 +1,6 @@
 # C reads the fields of a grant by name. The callers define these NamedTuples, and the reports.
 from collections.abc import Callable, Mapping, Sequence
+from mmap import mmap
 from ssl import SSLObject
 from typing import Any, TypeAlias
 
@@ -51,6 +52,13 @@ def admit_pages(
     cache: _Grant, versions: Mapping[Any, _Grant], may_grow: bool, /
 ) -> tuple[list[tuple[int, bytes]], int]: ...
 def write_pieces(fd: int, pieces: list[tuple[int, bytes | memoryview]], /) -> None: ...
+
+# instance/: fingerprints
+def keep_fingerprints(
+    table: mmap, versions: Mapping[Any, tuple[int, bytes | memoryview]], in_half: bool, /
+) -> None: ...
+def forget_fingerprints(table: mmap, pages: tuple[int, ...], /) -> None: ...
+def find_difference(table: mmap, page: int, content: bytes, /) -> tuple[Any, bytes] | None: ...
 
 # instance/: PostgreSQL's WAL
 def skip_wal(

@@ -22,6 +22,7 @@ _UNITS_MAX: Final = 16
 _ENGINE_BYTES_MIN: Final = 128 * MIB
 _ENGINE_BYTES_MAX: Final = 8 * GIB
 _PAGE_CACHE_BYTES: Final = 64 * MIB
+_FINGERPRINT_BYTES_MAX: Final = 1 * GIB
 _OVERLAY_BYTES_MAX: Final = 256 * MIB
 _INDEX_BYTES: Final = 32 * MIB
 """This never shrinks: a read needs the filters of all deltas at once."""
@@ -36,6 +37,8 @@ class MemoryShares(NamedTuple):
     """An engine's buffers. The engines' manuals advise more, but a machine may run several instances."""
     page_cache_bytes: int
     """An instance's pages in memory."""
+    fingerprint_bytes: int
+    """A writer's fingerprints. They describe 14 times their size: the engine's buffers, and the kernel's cache of the mount."""
     overlay_bytes: int
     """The part of a reader's overlay that stays in memory while the disk is saturated."""
     node_units: int
@@ -54,6 +57,7 @@ def divide_memory(machine_bytes: int) -> MemoryShares:
     return MemoryShares(
         engine_bytes=min(max(machine_bytes // 8, _ENGINE_BYTES_MIN), _ENGINE_BYTES_MAX),
         page_cache_bytes=int(scale * _PAGE_CACHE_BYTES),
+        fingerprint_bytes=min(machine_bytes // 32, _FINGERPRINT_BYTES_MAX),
         overlay_bytes=min(machine_bytes // 10, _OVERLAY_BYTES_MAX),
         node_units=units,
         index_bytes=units * _INDEX_BYTES,

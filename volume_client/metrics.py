@@ -29,8 +29,13 @@ def metrics_of(
     yield CounterMetricFamily("sixfold_table_pages_logged", "Changed pages of tables", value=redo.table_pages)
     yield CounterMetricFamily(
         "sixfold_table_pages_logged_whole",
-        "Logged table pages that are new, or whose old version was not at hand for a difference",
+        "Logged table pages that are new, or had neither their old version nor a useful fingerprint",
         value=redo.whole_table_pages,
+    )
+    yield CounterMetricFamily(
+        "sixfold_pages_logged_from_fingerprints",
+        "Pages that were logged as a difference without their old version",
+        value=redo.fingerprinted_pages,
     )
     waiting = log.unacknowledged.size_bytes
     yield GaugeMetricFamily("sixfold_unacknowledged_bytes", "Log that no write quorum has yet", value=waiting)

@@ -14,6 +14,9 @@ It is a plain tuple, because a named one costs a second allocation, and the garb
 LSN: Final = 0
 DATA: Final = 1
 
+Difference = tuple[Lsn, bytes]
+"""The LSN of a page's newest version, and the packed change (volume/page.py) from that version to the next."""
+
 
 class Versions:
     """The pages of one read, in the order of its request, without a Python object for each page."""

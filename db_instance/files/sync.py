@@ -32,6 +32,7 @@ class Sync:
         "_space",
         "_taken",
         "_times",
+        "loaded_pages",
         "table_pages",
     )
 
@@ -58,6 +59,8 @@ class Sync:
         self._commit: NextCommit | None = None
         self.table_pages: list[PageNumber] = []
         """Those of the pages that `take` has returned last which are blocks of tables."""
+        self.loaded_pages: list[PageNumber] = []
+        """Those of them that a bulk load has written."""
 
     @property
     def lsn(self) -> Lsn:
@@ -67,7 +70,7 @@ class Sync:
     def take(self) -> dict[PageNumber, bytes] | None:
         """Return the pages of the next commit, at most about 1 MiB; None if everything is committed."""
         assert self._commit is None, "the pages taken before were not committed"
-        self.table_pages = []
+        self.table_pages, self.loaded_pages = [], []
         commit = self._inodes.take_waiting() or self._inodes.collect(self._take_data())
         if not commit.pages:
             return None
@@ -107,6 +110,7 @@ class Sync:
         data = file.take()
         if inode.purpose in TABLES:
             self.table_pages += data
+            self.loaded_pages += file.loaded
         if file.body.changed:
             data.update(file.body.store(self._space))
             self._inodes.change(inode)

@@ -12,14 +12,15 @@ enum { RECORD_BYTES_MAX = RECORD_HEADER + COMMIT_STAMP_BYTES + PACKED_BYTES_MAX(
 /* A changed page. Its LSN is the commit's first LSN plus its index. */
 typedef struct {
     u64 page, group, page_prev_lsn;
-    const u8 *before, *after; /* `before` is NULL if the record must be a full-page image */
+    const u8 *before, *after; /* `before` is NULL if the old version is not at hand */
+    Input difference; /* the packed change in that case; without one, the record is a full-page image */
     bool is_framed;
 } Change;
 
 typedef struct {
     u64 volume, epoch, pages_per_group, first_lsn, vdl;
     u64 whole_one_in, large_change_bytes, body_bytes_max;
-    PyObject *pages, *versions, *next_stamp, *chain_of; /* borrowed */
+    PyObject *pages, *versions, *differences, *next_stamp, *chain_of; /* borrowed */
     bool releases_gil;
     PyThreadState *thread; /* while the GIL is released */
     void *lz4_stream;
@@ -55,12 +56,22 @@ static bool parse_change(PyObject *page, PyObject *content, PyObject *version, C
     return !change->page_prev_lsn || (change->before = content_of(content));
 }
 
+static bool parse_difference(const Commit *commit, PyObject *page, Change *change) {
+    PyObject *difference = PyDict_GetItemWithError(commit->differences, page), *packed;
+    if (!difference) return !PyErr_Occurred();
+    if (!parse_version(difference, &change->page_prev_lsn, &packed) || !open_input(packed, &change->difference))
+        return false;
+    bool fits = change->difference.left && change->difference.left < PAGE_BYTES;
+    return (fits && change->page_prev_lsn) || PyErr_Format(PyExc_ValueError, "a difference is not valid");
+}
+
 /* Fills `commit->changes`, and appends their page numbers to `changed`. */
 static bool find_changes(Commit *commit, PyObject *changed) {
     PyObject *page, *content;
     for (Py_ssize_t position = 0, i = 0; PyDict_Next(commit->pages, &position, &page, &content); i++) {
         Change *change = &commit->changes[commit->count];
         if (!parse_change(page, content, PyList_GetItem(commit->versions, i), change)) return false;
+        if (!change->before && !parse_difference(commit, page, change)) return false;
         if (change->before && !memcmp(change->before, change->after, PAGE_BYTES)) continue;
         change->group = (change->page - 1) / commit->pages_per_group;
         commit->count++;
@@ -78,6 +89,7 @@ static size_t put_record(const Commit *commit, Py_ssize_t index, u64 prev_lsn, u
         flags |= FLAG_CPL;
     }
     u8 *packed = record + RECORD_HEADER + stamp_size;
+    if (change->difference.left) memcpy(packed, change->difference.at, size = (u32)change->difference.left);
     if (change->before && crc % commit->whole_one_in && memcmp(change->after, ZERO_PAGE, PAGE_BYTES))
         size = compress(commit->lz4_stream, change->after, PAGE_BYTES, change->before, packed);
     if (!size || size > commit->large_change_bytes) {
@@ -151,12 +163,14 @@ static bool parse_position(PyObject *tuple, Commit *it) {
 /* Parses a commit_framing.FramingGrant. */
 static bool parse_commit(PyObject *tuple, Commit *it) {
     return PARSE_FIELD(tuple, position, parse_position, it) && GET_DICT(tuple, it, pages) &&
-           GET_LIST(tuple, it, versions) && GET_FIELD(tuple, it, next_stamp) && GET_FIELD(tuple, it, chain_of) &&
-           GET_FIELD(tuple, it, vdl) && GET_FIELD(tuple, it, body_bytes_max) && GET_FIELD(tuple, it, whole_one_in) &&
-           GET_FIELD(tuple, it, large_change_bytes) && GET_FIELD(tuple, it, releases_gil);
+           GET_LIST(tuple, it, versions) && GET_DICT(tuple, it, differences) && GET_FIELD(tuple, it, next_stamp) &&
+           GET_FIELD(tuple, it, chain_of) && GET_FIELD(tuple, it, vdl) && GET_FIELD(tuple, it, body_bytes_max) &&
+           GET_FIELD(tuple, it, whole_one_in) && GET_FIELD(tuple, it, large_change_bytes) &&
+           GET_FIELD(tuple, it, releases_gil);
 }
 
-/* Neither the two callbacks nor other threads may change `pages` or `versions`, whose bytes are borrowed. */
+/* Neither the two callbacks nor other threads may change `pages`, `versions` or `differences`, whose bytes are
+ * borrowed. */
 PyObject *frame_pages(PyObject *Py_UNUSED(module), PyObject *grant) {
     PyObject *result = NULL;
     Commit commit = {.count = 0};

@@ -22,6 +22,11 @@ PyObject *admit_pages(PyObject *module, PyObject *args);
 /* instance/commit.c */
 PyObject *run_commits(PyObject *module, PyObject *tuple);
 
+/* instance/fingerprints.c */
+PyObject *keep_fingerprints(PyObject *module, PyObject *args);
+PyObject *forget_fingerprints(PyObject *module, PyObject *args);
+PyObject *find_difference(PyObject *module, PyObject *args);
+
 /* instance/framing.c */
 PyObject *frame_pages(PyObject *module, PyObject *grant);
 

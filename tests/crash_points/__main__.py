@@ -18,6 +18,7 @@ import uvloop
 
 from db_instance.mount.mounting import enter_own_namespace
 from db_instance.scratch import MemoryStore
+from native import has
 from runtime.programs import package_of
 from tests.crash_points import mysql_history, postgres_history
 from tests.crash_points.recording import RecordingStore, copy_of
@@ -28,11 +29,15 @@ _ENGINES = {"mysql": mysql_history, "postgres": postgres_history}
 async def _run(options: argparse.Namespace, programs: Path, folder: Path) -> int:
     engine, store, phases = _ENGINES[options.engine], RecordingStore(), {}
     async with engine.recorded(options, programs, folder, store) as history:
+        before = store.log.redo.fingerprinted_pages
         for name in options.phases or engine.PHASES:
             first = len(store.commits) + 1
             await engine.PHASES[name](history)
             phases |= dict.fromkeys(range(first, len(store.commits) + 1), name)
             print(f"{name}: commits {first} to {len(store.commits)}", flush=True)
+    differences = store.log.redo.fingerprinted_pages - before
+    print(f"{differences} pages of these commits were logged from fingerprints", flush=True)
+    assert differences or options.phases or not has(), "the history has not used fingerprints"
     wanted = [number for number in phases if store.commits[number - 1].overtakes or not options.overtaking]
     chosen = set(random.sample(wanted, max(1, round(options.share * len(wanted)))))
     volume, slots, failures = MemoryStore(), asyncio.Semaphore(options.jobs), []

@@ -15,7 +15,9 @@ from db_instance.scratch import MemoryStore
 from db_instance.served_files import ServedFiles, served_files
 from runtime.clock import RealClock
 from tests.harness.engine_host import EngineHost
+from tests.harness.logged_pages import LoggedPages
 from volume.limits import MIB
+from volume_client.versions import DATA
 
 
 class Commit(NamedTuple):
@@ -27,15 +29,24 @@ class Commit(NamedTuple):
 
 
 class RecordingStore(MemoryStore):
-    """A volume in memory that keeps its commits."""
+    """A volume in memory that keeps its commits, as their records give them.
+
+    Its page cache is tiny, so most pages of tables are logged from fingerprints.
+    """
 
     def __init__(self) -> None:
         super().__init__()
+        self.log = LoggedPages()
         self.commits: list[Commit] = []
         self.overtakes: Callable[[], bool] = lambda: False
 
+    def get_run(self, run: range) -> bytes:
+        self.log.read(run)
+        return super().get_run(run)
+
     def commit(self, pages, keep=()):
-        if changed := {page: data for page, data in pages.items() if data != self.get(page)}:
+        logged = {page: self.log.stored[page][DATA] for page in self.log.commit(pages, keep)}
+        if changed := {page: data for page, data in logged.items() if data != self.get(page)}:
             self.commits.append(Commit(changed, self.overtakes()))
         return super().commit(pages)
 

@@ -20,6 +20,7 @@ from tests.unit.storage_node.log_model import GroupLog, cut, frame_of
 from volume import frame
 from volume.ids import WIDE_FIRST
 from volume.page import ZERO_PAGE, extend_checksum
+from volume_client.fingerprints import Fingerprints
 from volume_client.page_cache import PageCache
 from volume_client.writing import commit_framing, redo
 from volume_client.writing.frames import Framer
@@ -37,7 +38,7 @@ class Writer:
     """The state that framing reads and changes."""
 
     def __init__(self):
-        self.cache = PageCache(1 << 24, 0)
+        self.cache = PageCache(1 << 18, 0, Fingerprints(1 << 15))
         self.redo = redo.Redo(self.cache, 0)
         self.framer = Framer(7, 3, GROUP_PAGES, 1 << 40)
         for group in GROUPS:
@@ -46,8 +47,10 @@ class Writer:
     def commit(self, pages, time_s=5.0, encode=commit_framing.frame_commit):
         first = self.framer.next_lsn
         framed = encode(pages, self.redo, self.framer, time_s, 1 << 33, first - 1)
-        for lsn, page in enumerate(framed.pages if framed else (), first):
-            self.cache.commit(page, (lsn, pages[page]))
+        if framed:
+            self.cache.commit_all(framed.pages, first, pages, framed.pages)
+            self.cache.vdl = framed.commit.lsn
+            self.cache.trim()
         return framed, self.framer.next_lsn, self.redo.last_stamp
 
 
@@ -67,7 +70,7 @@ def test_commits_become_the_same_frames(seed, monkeypatch):
         writer.cache.commit(known[0], (0, ZERO_PAGE))  # storage has no record of this page
     for _ in range(15):
         some = rng.sample(rng.choice([known, known[:60]]), rng.choice([0, 1, 1, 3, 60]))
-        pages = {page: _content(rng, (twin.cache.get(page) or (0, ZERO_PAGE))[1]) for page in some}
+        pages = {page: _content(rng, twin.cache.singles.get(page, (0, ZERO_PAGE))[1]) for page in some}
         time_s = rng.uniform(1, 9)
         with monkeypatch.context() as patch:
             patch.setattr(commit_framing, "frame_pages", None)
@@ -91,6 +94,7 @@ def test_workers_pack_the_same_frames(monkeypatch):
         packed = pool.map(lambda each: (each[0] and each[0].pack(), *each[1:]), numbered)
         expected = list(map(early.commit, commits))  # meanwhile, this thread packs with the GIL
         assert list(packed) == expected
+    assert late.redo.fingerprinted_pages
 
 
 def test_a_commit_that_fills_a_frame_exactly_has_one_frame(monkeypatch):

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, cast
 from native import Capability, core, has
 from volume import frame
 from volume.ids import GroupId, Lsn, PageNumber, group_of
-from volume_client.versions import DATA, LSN, Version
+from volume_client.versions import DATA, LSN, Difference, Version
 from volume_client.writing.durable_frontier import SentCommit
 from volume_client.writing.frames import Frame, Framer, Position
 from volume_client.writing.redo import Redo
@@ -24,6 +24,7 @@ class FramingGrant(NamedTuple):
 
     pages: dict[PageNumber, bytes]
     versions: list[Version | None]
+    differences: dict[PageNumber, Difference]
     next_stamp: Callable[[], bytes]
     chain_of: Callable[[GroupId], tuple[Lsn, int]]
     position: Position
@@ -57,7 +58,7 @@ def frame_commit(
         return FramedCommit([change.page for change in changes], *framer.frames_of(changes, vdl))
     grant = FramingGrant(
         dict(pages),
-        redo.versions_of(pages),
+        *redo.versions_of(pages),
         partial(redo.next_stamp, time_s, size_pages),
         framer.chain_of,
         framer.position,
@@ -108,7 +109,7 @@ def number_commit(
     pages: Mapping[PageNumber, bytes], redo: Redo, framer: Framer, time_s: float, size_pages: int, vdl: Lsn
 ) -> NumberedCommit | None:
     """Like `frame_commit`, but leave the packing and the checksums for later."""
-    versions, position = redo.versions_of(pages), framer.position
+    (versions, differences), position = redo.versions_of(pages), framer.position
     changed = [
         page
         for (page, after), before in zip(pages.items(), versions, strict=True)
@@ -125,6 +126,7 @@ def number_commit(
     grant = FramingGrant(
         dict(pages),
         versions,
+        differences,
         lambda: stamp,
         chains.__getitem__,
         position,

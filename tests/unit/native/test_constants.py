@@ -22,6 +22,7 @@ from tests.harness.native_build import FLAGS, NATIVE
 from tests.harness.tools import lacks
 from tests.simulation.sim_io import SIGNATURES
 from volume import frame, limits, page_block, quorum, redo_record
+from volume_client import fingerprints
 from volume_client.reading import homes
 from volume_client.writing import fast_log, redo
 
@@ -100,6 +101,7 @@ _BY_FILES = {
         "INODE_SIZE_AT": inode._INODE.size,
         **{it.name: it for it in native_commit._Outcome},
     },
+    "instance/fingerprints.c": {"KEY_BYTES": fingerprints._KEY_BYTES},
     "instance/table_misses.c": {
         "STRIPE_PAGES": homes.STRIPE_PAGES,
         "SCAN_BLOCKS_MAX * PAGE": read_ahead._CLOSE_BYTES,

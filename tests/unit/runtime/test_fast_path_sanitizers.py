@@ -20,6 +20,7 @@ _TESTS: Final = (
     "tests/unit/test_native_reads.py",
     "tests/unit/test_native_writes.py",
     "tests/unit/volume_client/local/test_native_index.py",
+    "tests/unit/volume_client/test_fingerprints.py",
     "tests/unit/storage_node/test_read_twin.py",
 )
 

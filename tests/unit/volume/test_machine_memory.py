@@ -17,6 +17,7 @@ def test_the_shares_of_a_machine_with_enough_memory(
     assert (shares.engine_bytes // MIB, shares.overlay_bytes // MIB) == (engine_mib, overlay_mib)
     assert (shares.node_units, shares.index_bytes) == (units, units * 32 * MIB)
     assert shares.page_cache_bytes == 64 * MIB
+    assert 14 * shares.fingerprint_bytes > shares.engine_bytes >= 4 * shares.fingerprint_bytes
     assert (shares.index_block_bytes, shares.is_scarce) == (32 * MIB, False)
 
 

@@ -1,28 +1,16 @@
-"""The local cache gives way on a saturated disk, and changes still travel as differences."""
+"""The local cache gives way on a saturated disk."""
 
 import asyncio
 import random
-import stat
 from collections.abc import Callable
-from pathlib import Path
 
-import pytest
-
-from db_instance.engines.postgres.files.file_names import FILE_NAMES
-from db_instance.files import ROOT
-from db_instance.files.file_names import Purpose
-from db_instance.volume_io.local_pages import LocalPages
-from db_instance.volume_io.volume_files import VolumeFiles
 from tests.simulation.sim_cache import SimCacheFiles, until_checked
-from tests.simulation.sim_clock import SimClock
 from tests.unit.volume_client.volume_world import World, in_world, page
 from volume.disk_state import DiskState, Saturation
 from volume.ids import PageNumber
 from volume.limits import MIB
 from volume_client.local.bypass import BypassRule
 from volume_client.local.cache import CacheState, LocalCache
-
-BLOCK = FILE_NAMES.block_bytes
 
 
 def _changes(is_saturated: Callable[[int, bool], bool], pages_per_s: int) -> list[int]:
@@ -77,47 +65,5 @@ def test_a_bypassed_cache_leaves_its_disk_alone_and_returns_without_old_pages() 
             assert await volume.read(pages) == [page("new")] * 40
             await asyncio.sleep(0.1)
         assert cache.hits > used[1]
-
-    in_world(scene)
-
-
-@pytest.mark.parametrize("reads_hang", [False, True])
-def test_the_flush_reads_old_versions_and_no_sync_waits_for_them(tmp_path: Path, reads_hang: bool) -> None:
-    names = FILE_NAMES._replace(purpose=lambda _, name: Purpose[name.decode()])
-    content = bytearray(random.Random(1).randbytes(60 * BLOCK))
-
-    async def scene(world: World) -> None:
-        files = VolumeFiles(await world.open("w"), SimClock(), LocalPages(tmp_path), names)
-        await files.open(0, 0)
-        table = await files.call(files.tree.names.create, ROOT, b"TABLE", stat.S_IFREG | 0o600, 0, 0)
-        await files.call(files.tree.write, table, 0, bytes(content))
-        await files.flush()
-
-        volume, rule = await world.open("next", alone=False), BypassRule(lambda: DiskState.OVERLOADED)
-        rule.bypasses = True
-        volume.use(LocalCache(SimCacheFiles(world.rng, fault_rate=0.0), MIB, bypass=rule))
-        files = VolumeFiles(volume, SimClock(), LocalPages(tmp_path), names)
-        await files.open(0, 0)
-        await files.call(files.tree.attributes, table)
-        files.tree.note_name(ROOT, b"TABLE", table)
-        for at in range(0, len(content), 2 * BLOCK):
-            content[at] ^= 1
-            await files.call(files.tree.write, table, at, bytes(content[at : at + BLOCK]))
-        unanswered: list[object] = []
-        if reads_hang:
-            volume.runs._begin_fetch = lambda *read: unanswered.append(read)
-        before = volume.traffic()[2]
-        flushing = asyncio.create_task(files.run())
-        await asyncio.sleep(3)
-        counted = {each.name: each.samples[0].value for each in volume.status.metrics() if each.samples}
-        logged = counted["sixfold_table_pages_logged"], counted["sixfold_table_pages_logged_whole"]
-        assert (logged, len(unanswered)) == (((60, 60), 8) if reads_hang else ((30, 0), 0))
-        assert reads_hang or volume.traffic()[2] - before < 2 * BLOCK
-        await files.call(files.tree.write, table, BLOCK, bytes(content[BLOCK : 2 * BLOCK]))
-        await files.sync(table)
-        flushing.cancel()
-
-        files = VolumeFiles(await world.open("last", alone=False), SimClock(), LocalPages(tmp_path), names)
-        assert await files.read_file("TABLE") == content
 
     in_world(scene)
