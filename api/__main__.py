@@ -18,6 +18,7 @@ from runtime.encryption.master_key import add_encryption_option, load_data_key
 from runtime.lifecycle import run
 from runtime.network.addresses import address_argument, host_and_port
 from runtime.rpc.leader_discovery import control_argument
+from runtime.rpc.local_users import owners_of
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.sql.environment import drop_libpq_variables
 from runtime.tls.directory import Tls, add_tls_option
@@ -39,7 +40,11 @@ async def serve(
     from api.control_client import ControlClient
     from api.server.web_server import serve_until
 
-    transport, region_transport = SocketTransport(tls, deployment=deployment), SocketTransport(tls)
+    owners = owners_of(folder, folder.parent) if deployment else None
+    transport, region_transport = (
+        SocketTransport(tls, deployment=deployment, owners=owners),
+        SocketTransport(tls),
+    )
     client = ControlClient(transport, control, folder, region_transport=region_transport)
     await serve_until(stopping, listener, client, keys, tls)
     await transport.close()

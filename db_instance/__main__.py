@@ -53,7 +53,9 @@ async def serve(config: InstanceConfig, policy: OwnersOnly, stopping: asyncio.Ev
     log = logs.get_logger("db_instance")
     # A repeated command or a restarted supervisor sends a second SIGTERM, which must not abort a clean shutdown.
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopping.set)
-    transport = SocketTransport(config.tls, unused_s=_UNUSED_S, deployment=config.deployment)
+    transport = SocketTransport(
+        config.tls, unused_s=_UNUSED_S, deployment=config.deployment, owners=policy.owners
+    )
     status = 0
     try:
         if engine_lock.is_held(config.dir):

@@ -36,6 +36,7 @@ from runtime.metrics import serve_metrics
 from runtime.network.addresses import address_argument, address_at, host_and_port
 from runtime.network.other_users import add_owners_of
 from runtime.rpc.leader_discovery import control_argument
+from runtime.rpc.local_users import owners_of
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Transport
 from runtime.tls.directory import Tls, add_tls_option
@@ -247,10 +248,12 @@ async def serve(
     host: str,
     metrics: str | None,
     deployment: str,
+    folder: Path,
     stopping: asyncio.Event,
 ) -> int:
     """Serve until `stopping` is set. `names` is the DNS server's address, if there is one."""
-    transport = SocketTransport(tls, deployment=deployment)
+    owners = owners_of(folder, folder.parent) if deployment else None
+    transport = SocketTransport(tls, deployment=deployment, owners=owners)
     endpoints = Endpoints(transport, control, host, tls)
     if metrics:
         try:
@@ -291,7 +294,7 @@ def main() -> int:
     logs.configure(found.dir / "log" / f"{found.id}.log")
     add_owners_of(found.dir)
     service = partial(
-        serve, found.control, found.names, found.tls, found.host, found.metrics, found.deployment
+        serve, found.control, found.names, found.tls, found.host, found.metrics, found.deployment, found.dir
     )
     return run(with_tls_renewal(service, found.tls))
 

@@ -37,7 +37,10 @@ def control_address(dir: Path, control: str | None = None) -> ControlTarget:
     if spec.machine is None:
         is_ours = pids.search(data_dir, spec.control.id) is not None
         return ControlTarget(
-            spec.control.address, deployment=data_dir.deployment_id(), must_confirm=not is_ours
+            spec.control.address,
+            deployment=data_dir.deployment_id(),
+            must_confirm=not is_ours,
+            folders=(data_dir.path, data_dir.data_dir(spec.control.id)),
         )
     check_has_not_left(spec)
     check_no_conflict(data_dir)

@@ -64,6 +64,8 @@ class ControlTarget(NamedTuple):
     """Whether to verify the deployment ID first. It is set when none of that directory's control planes runs,
     so that one without an ID, which checks none, is not used.
     """
+    folders: tuple[Path, ...] = ()
+    """On loopback, the directories whose owners may run the deployment's processes, besides root and this user."""
 
 
 class ControlClient:
@@ -228,6 +230,7 @@ class ControlClient:
     def _run_with_transport(self, ask: Callable[[Transport], Awaitable[T]]) -> T:
         # The transport is slow to import. `sixfold --help` does not need it, and `sixfold up` starts
         # processes meanwhile.
+        from runtime.rpc.local_users import owners_of
         from runtime.rpc.socket_stream import PING_S
         from runtime.rpc.socket_transport import SocketTransport
         from runtime.tls.directory import Tls
@@ -237,9 +240,12 @@ class ControlClient:
                 # The event loop has not answered pings since then, so the other end may have closed the connection.
                 await self._transport.close()
                 self._transport = None
-            tls, token = self._target.tls, self._target.token
+            tls, token, folders = self._target.tls, self._target.token, self._target.folders
             self._transport = self._transport or SocketTransport(
-                Tls.load(tls) if tls else None, token, deployment=self._target.deployment
+                Tls.load(tls) if tls else None,
+                token,
+                deployment=self._target.deployment,
+                owners=owners_of(*folders) if folders else None,
             )
             try:
                 return await ask(self._transport)

@@ -27,6 +27,7 @@ _REPLY: Final = struct.Struct("=4xH10x xB2x48x12xII")
 """The type of struct nlmsghdr; state, user id and inode of struct inet_diag_msg."""
 
 _ESTABLISHED: Final = 1
+_SYN_RECEIVED: Final = 3
 _TRIES: Final = 3
 """The listing in /proc may skip a line while other sockets open and close."""
 
@@ -44,8 +45,23 @@ class _Socket(NamedTuple):
 
 def owner_of(own: str, peer: str) -> int | None:
     """Return the user ID of the socket with these two addresses (HOST:PORT), or None unless it is open and connected."""
-    found = _look_up(own, peer) if _has_sock_diag() else _search_proc(own, peer)
+    found = _find(own, peer)
     return found.user_id if found and found.state == _ESTABLISHED and found.inode else None
+
+
+def owner_of_server(server: str, client: str) -> int | None:
+    """Like `owner_of`, but a connection that the server has not accepted yet belongs to the listener's owner."""
+    # A listener resets its waiting connections when it closes. So if this one waits afterwards, it is this listener's.
+    listener = _find(server, "[::]:0" if server.startswith("[") else "0.0.0.0:0")
+    found = _find(server, client)
+    if found is None or found.state not in (_ESTABLISHED, _SYN_RECEIVED):
+        return None
+    owned = found if found.inode else listener
+    return owned.user_id if owned else None
+
+
+def _find(own: str, peer: str) -> _Socket | None:
+    return _look_up(own, peer) if _has_sock_diag() else _search_proc(own, peer)
 
 
 def keep_user_namespace() -> None:

@@ -1,12 +1,14 @@
-"""Keeps the other users of a machine away from a port on loopback. The kernel names a connection's user once."""
+"""Keeps the other users of a machine away from both ends of a connection on loopback. The kernel names its user once."""
 
 import os
 from pathlib import Path
 
 from runtime.logs import get_logger
 from runtime.network.addresses import host_and_port, is_loopback
+from runtime.network.socket_owner import owner_of_server
 from runtime.rpc.admission import AdmissionPolicy
 from runtime.rpc.callers import Caller
+from volume.errors import PeerUnavailable, VolumeError, WrongDeployment
 
 events = get_logger("runtime.admission")
 
@@ -16,9 +18,23 @@ def local_owners(listen: str, *folders: Path) -> frozenset[int] | None:
 
     Returns None if other hosts can reach the port, because user IDs prove nothing then.
     """
-    if not is_loopback(host_and_port(listen)[0]):
+    return owners_of(*folders) if is_loopback(host_and_port(listen)[0]) else None
+
+
+def owners_of(*folders: Path) -> frozenset[int]:
+    return frozenset({0, os.geteuid(), *(each.stat().st_uid for each in folders if os.path.exists(each))})
+
+
+def distrust(server: Caller, owners: frozenset[int]) -> VolumeError | None:
+    """Return why a client must send nothing to this server. Anyone can take the port of a process that is down."""
+    if not server.is_local or (user_id := owner_of_server(server.address, server.called)) in owners:
         return None
-    return frozenset({0, os.geteuid(), *(each.stat().st_uid for each in folders)})
+    if user_id is None:
+        return PeerUnavailable("the peer closed the connection")
+    return WrongDeployment(
+        f"a program of another user (ID {user_id}) listens there, so nothing was sent. Stop that program, or start this"
+        " deployment on other ports with `sixfold up --base-port PORT`"
+    )
 
 
 class OwnersOnly(AdmissionPolicy):
@@ -26,11 +42,11 @@ class OwnersOnly(AdmissionPolicy):
 
     def __init__(self, listen: str, folder: Path) -> None:
         """`folder` is the process's own directory. Its parent is the deployment's data directory."""
-        self._owners = local_owners(listen, folder, folder.parent)
+        self.owners = local_owners(listen, folder, folder.parent)
         self._logged: int | None = None
 
     def refusal(self, who: Caller) -> str:
-        if self._owners is None or who.name or who.user_id in self._owners:
+        if self.owners is None or who.name or who.user_id in self.owners:
             return ""
         if who.user_id not in (None, self._logged):
             self._logged = who.user_id

@@ -62,13 +62,20 @@ class SocketTransport:
     """The `Transport` over TCP sockets. It keeps one stream of calls open to each address."""
 
     def __init__(
-        self, tls: Tls | None = None, token: str = "", *, unused_s: float = 0.0, deployment: str = ""
+        self,
+        tls: Tls | None = None,
+        token: str = "",
+        *,
+        unused_s: float = 0.0,
+        deployment: str = "",
+        owners: frozenset[int] | None = None,
     ) -> None:
         """Without `tls`, a token that ends in a CA's hash enables TLS. Raises InvalidRequest.
 
-        Calls explains `unused_s`, and runtime/deployment.py the deployment ID.
+        Calls explains `unused_s`, runtime/deployment.py the deployment ID, and `connect` the owners.
         """
         self._deployment = deployment
+        self._owners = owners
         self._unused_s = unused_s
         self.tls: Final = tls
         self._token = token.strip()
@@ -96,7 +103,7 @@ class SocketTransport:
         return await calls.call(method, request, timeout_s)
 
     def open_stream(self, address: str, method: str) -> Stream:
-        return connect(address, method, self._client_tls, self._token, self._deployment)
+        return connect(address, method, self._client_tls, self._token, self._deployment, self._owners)
 
     async def serve(
         self, address: str, handlers: Handlers, policy: AdmissionPolicy | None = None

@@ -5,6 +5,8 @@ import ssl
 from typing import Final, cast
 
 from runtime.network.addresses import host_and_port
+from runtime.rpc.admission import caller_at
+from runtime.rpc.local_users import distrust
 from runtime.rpc.socket_stream import SocketStream
 from runtime.rpc.stream_format import ERROR, HEAD, RELAY_METHOD, WELCOME, hello_for
 from runtime.tls.directory import ClientTls
@@ -18,7 +20,13 @@ _REFUSAL_BYTES_MAX: Final = 1000
 class _Handshake(asyncio.BufferedProtocol):
     """The client's handshake: it sends a hello, and after the server's welcome passes the connection to the stream."""
 
-    def __init__(self, stream: asyncio.BaseProtocol, hello: bytes, tls: ClientTls | None = None) -> None:
+    def __init__(
+        self,
+        stream: asyncio.BaseProtocol,
+        hello: bytes,
+        tls: ClientTls | None = None,
+        owners: frozenset[int] | None = None,
+    ) -> None:
         self.answer = b""
         self.done = asyncio.Event()
         self.refusal: VolumeError | None = None
@@ -27,12 +35,17 @@ class _Handshake(asyncio.BufferedProtocol):
         self._stream = stream
         self._hello = hello
         self._tls = tls
+        self._owners = owners
         self._expected = len(WELCOME)
         self._buffer = memoryview(bytearray(_REFUSAL_BYTES_MAX))
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._socket = cast(asyncio.Transport, transport)
         self.completed_tls_handshake = isinstance(transport, TlsLayer)
+        if self._owners is not None and (error := distrust(caller_at(self._socket), self._owners)):
+            self.refusal = error
+            self._socket.abort()
+            return
         if self._tls is not None:
             name = transport.peer_name if isinstance(transport, TlsLayer) else None
             if refusal := self._tls.policy.refusal(name):
@@ -94,8 +107,12 @@ def connect(
     tls: ClientTls | None = None,
     token: str = "",
     deployment: str = "",
+    owners: frozenset[int] | None = None,
 ) -> SocketStream:
-    """Open a stream. It is usable immediately: `send` and `receive` wait for the connection."""
+    """Open a stream. It is usable immediately: `send` and `receive` wait for the connection.
+
+    A server on loopback needs a certificate, or must run as one of `owners` if they are given.
+    """
     doing = f"{method} at {address}"
     stream = SocketStream(doing)
     hello = hello_for(f"{method} {token}" if token else method, deployment)
@@ -114,7 +131,7 @@ def connect(
     async def reach(host: str, port: int) -> None:
         if tls is not None and await reach_with_tls(tls, host, port):
             return
-        if await _Handshake(stream, hello, tls).ask(host, port) != WELCOME:
+        if await _Handshake(stream, hello, tls, owners).ask(host, port) != WELCOME:
             raise PeerUnavailable(f"{doing}: the peer does not accept streams")
 
     async def establish() -> None:

@@ -9,7 +9,9 @@ import pytest
 
 from runtime.network.addresses import address_at
 from runtime.rpc.callers import Caller
-from runtime.rpc.local_users import OwnersOnly
+from runtime.rpc.local_users import OwnersOnly, owners_of
+from runtime.rpc.socket_transport import SocketTransport
+from volume.errors import DeadlineExceeded, WrongDeployment
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to act as other users")
 
@@ -26,6 +28,23 @@ def test_only_owners_are_admitted(tmp_path, user_id, is_admitted):
         os.fchown(client.fileno(), user_id, -1)
         who = Caller(address_at(*client.getsockname()), called=address_at(*server.getsockname()))
         assert (not OwnersOnly(who.called, tmp_path / "s1").refusal(who)) == is_admitted
+
+
+@needs_root
+@pytest.mark.parametrize(
+    ("user_id", "knows_owners", "is_trusted"),
+    [(0, True, True), (64001, True, True), (64002, True, False), (64002, False, True)],
+)
+async def test_a_client_sends_nothing_to_another_users_server(tmp_path, user_id, knows_owners, is_trusted):
+    os.chown(tmp_path, 64001, -1)
+    transport = SocketTransport(owners=owners_of(tmp_path) if knows_owners else None)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        os.fchown(server.fileno(), user_id, -1)
+        with pytest.raises(DeadlineExceeded if is_trusted else WrongDeployment):  # the server never answers
+            await transport.call(address_at(*server.getsockname()), "call", b"secret", timeout_s=0.5)
+        await transport.close()
+        with server.accept()[0] as accepted:
+            assert bool(accepted.recv(1)) == is_trusted
 
 
 def test_an_unknown_user_needs_a_certificate_only_on_loopback(tmp_path):
