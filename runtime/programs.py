@@ -50,6 +50,12 @@ def _data_home() -> Path:
     return Path("/", os.path.expanduser("~"), ".local/share")  # Path.home() raises for a user without a home
 
 
+def postgres_library(bindir: Path, name: str, major: str = "*") -> Path | None:
+    """Return the path of a shared library that comes with the PostgreSQL in this directory."""
+    folders = ("lib", "lib*/postgresql", "lib*/pgsql", "lib64", f"../lib*/postgresql{major}")
+    return next((it.resolve() for each in folders for it in bindir.parent.glob(f"{each}/{name}.so")), None)
+
+
 class Package(NamedTuple):
     """An engine's server and clients."""
 

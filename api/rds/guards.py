@@ -3,12 +3,16 @@
 A value that the resource has already passes, so that an existing configuration can be applied again.
 """
 
+import re
 from collections.abc import Mapping
 from typing import Final
 
+from api.control_client import ControlClient
+from api.rds.engine.engines import has_pgaudit
 from api.rds.inventory import Inventory
 from api.records import Fields
 from api.unenforced import Unenforced
+from proto.clusters_pb2 import Cluster
 from runtime.encryption.cluster_key import ENCRYPT_ALL
 from runtime.network.addresses import host_and_port, is_loopback
 from runtime.network.endpoint_network import endpoint_network
@@ -92,3 +96,20 @@ def check_parameter_guards(changes: Mapping[str, Fields], group: Fields) -> None
         value, before = each["ParameterValue"], group["Parameters"].get(name, {}).get("ParameterValue")
         if name in _AURORA_GUARDS and value.lower() not in _AURORA_GUARDS[name] and value != before:
             Unenforced(group).refuse(name, "only Aurora has this parameter")
+
+
+def check_audit(
+    control: ControlClient, cluster: Cluster | None, group: Fields, settings: Mapping[str, str]
+) -> None:
+    """An instance skips a missing library. `cluster` gets the group, or is a new one's source; None if that is empty."""
+    is_new = _preloads_pgaudit(settings) and not (cluster and _preloads_pgaudit(cluster.options.settings))
+    if is_new and not has_pgaudit(control, cluster):
+        Unenforced(group).refuse(
+            "pgaudit",
+            "the library is not installed, so nothing would be audited. Install it with `sixfold extensions add pgaudit"
+            " --cluster NAME` before the cluster gets this parameter",
+        )
+
+
+def _preloads_pgaudit(settings: Mapping[str, str]) -> bool:
+    return bool(re.search(r"\bpgaudit\b", settings.get("shared_preload_libraries", "")))

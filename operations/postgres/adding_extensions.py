@@ -46,9 +46,6 @@ class ExtensionInstaller:
         """Give every instance the extensions' files and libraries. Only the instances that lack any restart."""
         cluster = described(self._client, self._status.cluster)
         packages = {package for each in self._instances for package in self._missing_packages(each)}
-        with self._session(self._writer) as session:
-            if libraries := extensions.not_loaded(session, self._names):
-                extensions.check_preloadable(session, libraries, cluster.options.settings)
         if packages:
             requested = software_from(cluster.requested)
             wanted = replace(requested, extensions=tuple(sorted({*requested.extensions, *packages})))
@@ -56,8 +53,10 @@ class ExtensionInstaller:
                 fetch_everywhere(self._client, cluster.name, Software("", wanted.extensions)), allows_older
             )
             self._client.change(ChangeClusterRequest(name=cluster.name, software=software_message(wanted)))
-        if libraries:
-            with self._session(self._writer) as session:
+        # After the packages, because the API refuses a parameter group with pgaudit until the cluster has it.
+        with self._session(self._writer) as session:
+            if libraries := extensions.not_loaded(session, self._names):
+                extensions.check_preloadable(session, libraries, cluster.options.settings)
                 extensions.preload(session, libraries)
         for instance in [each for each in self._instances if self._needs_restart(each)]:
             say(f"Restarting {instance.instance}.")

@@ -17,7 +17,7 @@ from api.rds.cluster.secondaries import check_sets_password, create_secondary, j
 from api.rds.cluster.snapshots import make_final_snapshot, snapshot_record
 from api.rds.descriptions import cluster_answer, cluster_fields, window_s_of
 from api.rds.engine.engines import ENGINES, check_takes_tokens, engine_named, version_for_new_cluster
-from api.rds.engine.parameter_groups import CLUSTER_GROUPS, INSTANCE_GROUPS
+from api.rds.engine.parameter_groups import CLUSTER_GROUPS, INSTANCE_GROUPS, attach
 from api.rds.engine.upgrades import start_upgrade, upgrade_target
 from api.rds.engine.versions import check_release, checked_series, label_fields, running_series
 from api.rds.guards import check_cluster_guards, encrypts_all, needs_own_encryption
@@ -64,7 +64,7 @@ async def create_db_cluster(control: ControlClient, given: Fields) -> Fields:
     inventory, given = found.inventory, joining(found, given)
     if not found.source:  # with the record, the request fails if another cluster joins meanwhile
         return await _create_empty(control, inventory, given, found.record.saved())
-    request = new_cluster(inventory, given, inventory.clusters[found.source])
+    request = new_cluster(control, inventory, given, inventory.clusters[found.source])
     await create_secondary(control, found, request)
     return await cluster_answer(control, request.name)
 
@@ -74,19 +74,25 @@ async def _create_empty(
 ) -> Fields:
     engine = engine_named(given["Engine"])
     series = checked_series(engine, given["EngineVersion"]) if given.get("EngineVersion") else ""
-    new_cluster(inventory, given, None)  # an invalid request starts no download
+    new_cluster(control, inventory, given, None)  # an invalid request starts no download
     check_release(engine, given.get("EngineVersion", ""), accepted := Unenforced(given))
     version = await version_for_new_cluster(
         control, engine, series, accepted, needs_tokens=given.get("EnableIAMDatabaseAuthentication", False)
     )
-    request = new_cluster(inventory, given, None, version=version)
+    request = new_cluster(control, inventory, given, None, version=version)
     request.record.extend(records)
     await create(control, request)
     return await cluster_answer(control, request.name)
 
 
 def new_cluster(
-    inventory: Inventory, given: Fields, source: pb.Cluster | None, name: str = "", *, version: str = ""
+    control: ControlClient,
+    inventory: Inventory,
+    given: Fields,
+    source: pb.Cluster | None,
+    name: str = "",
+    *,
+    version: str = "",
 ) -> pb.MakeClusterRequest:
     """Build the request for an empty cluster, or for a clone of a cluster or snapshot. A clone keeps the
     master user. `version` is the series of an empty cluster, unless that is the default.
@@ -124,9 +130,8 @@ def new_cluster(
         request.capacity.CopyFrom(capacity_change(given[SCALING]))
     request.options.tokens = given.get("EnableIAMDatabaseAuthentication", False)
     if "DBClusterParameterGroupName" in given:
-        request.options.settings.update(
-            CLUSTER_GROUPS.attach(inventory, given["DBClusterParameterGroupName"], engine, request)
-        )
+        parameters = CLUSTER_GROUPS.for_engine(inventory, given["DBClusterParameterGroupName"], engine)
+        request.options.settings.update(attach(control, parameters, source, request))
     elif source is not None:
         request.options.settings.update(guards_in(source.options.settings.items()))
     if source is None:
@@ -232,9 +237,10 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
         request.window_s = window_s_of(record.fields | {"BackupRetentionPeriod": days})
     if "DBClusterParameterGroupName" in given:
         request.settings.SetInParent()
-        request.settings.all.update(
-            CLUSTER_GROUPS.attach(inventory, given["DBClusterParameterGroupName"], cluster.engine, request)
+        parameters = CLUSTER_GROUPS.for_engine(
+            inventory, given["DBClusterParameterGroupName"], cluster.engine
         )
+        request.settings.all.update(attach(control, parameters, cluster, request))
     request.record.extend(
         await changed_schedule(control, cluster.name, cluster_fields(inventory, cluster), given)
     )

@@ -10,7 +10,7 @@ from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combina
 from api.rds.cluster.renaming import new_instance_record, rename_instance, renamed_instance
 from api.rds.descriptions import ZONES, cluster_fields, instance_answer, instance_fields
 from api.rds.engine.engines import ENGINES, engine_named
-from api.rds.engine.parameter_groups import INSTANCE_GROUPS
+from api.rds.engine.parameter_groups import INSTANCE_GROUPS, attach
 from api.rds.engine.versions import check_runs
 from api.rds.guards import check_keys
 from api.rds.inventory import Inventory, create, read_inventory
@@ -74,7 +74,8 @@ async def create_db_instance(control: ControlClient, given: Fields) -> Fields:
         record=[record.saved()],
     )
     if group := given.get("DBParameterGroupName"):
-        request.settings.update(INSTANCE_GROUPS.attach(inventory, group, cluster.engine, request))
+        parameters = INSTANCE_GROUPS.for_engine(inventory, group, cluster.engine)
+        request.settings.update(attach(control, parameters, cluster, request))
     await create(control, request)
     return await instance_answer(control, record.name)
 
@@ -147,7 +148,8 @@ async def modify_db_instance(control: ControlClient, given: Fields) -> Fields:
     )
     if group := given.get("DBParameterGroupName"):
         request.settings.SetInParent()
-        request.settings.all.update(INSTANCE_GROUPS.attach(inventory, group, cluster.engine, request))
+        parameters = INSTANCE_GROUPS.for_engine(inventory, group, cluster.engine)
+        request.settings.all.update(attach(control, parameters, cluster, request))
     await control.change(request)
     if renamed:
         await rename_instance(control, instance.name, renamed)

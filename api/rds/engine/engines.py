@@ -17,9 +17,10 @@ from cluster.settings.aurora_parameters import translate
 from cluster.settings.formulas import size_on_machine
 from cluster.settings.parameters import validate_settings
 from launcher.data_directory import DataDirectory
+from proto.clusters_pb2 import Cluster
 from runtime.installation import module_name
 from runtime.logs import get_logger
-from runtime.programs import Package, package_of
+from runtime.programs import DEBIAN_EXTENSIONS, Package, package_of, postgres_library
 from runtime.system.cgroups import usable_bytes, usable_cpus
 
 events = get_logger("api")
@@ -103,6 +104,13 @@ def check_takes_tokens(control: ControlClient, engine: EngineName, series: str) 
         raise invalid_combination(
             f"IAM authentication is not available in {package.label}: upgrade to 17 or later"
         )
+
+
+def has_pgaudit(control: ControlClient, cluster: Cluster | None) -> bool:
+    """Return whether this cluster, or else a new and empty one, can load the library."""
+    if bindir := _bindir(control, EngineName.POSTGRES):
+        return postgres_library(Path(bindir).resolve(), "pgaudit") is not None
+    return cluster is not None and DEBIAN_EXTENSIONS in cluster.requested.extensions
 
 
 async def _fetch(package: Package) -> str | None:

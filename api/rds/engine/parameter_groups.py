@@ -10,7 +10,7 @@ from api.errors import ApiError, invalid, invalid_combination
 from api.rds.descriptions import default_group
 from api.rds.engine.default_parameters import defaults_of_family
 from api.rds.engine.engines import ENGINES, check_parameters, engine_named
-from api.rds.guards import check_parameter_guards
+from api.rds.guards import check_audit, check_parameter_guards
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.protocol.listing import filtered, paged
 from api.rds.tags import tags_in
@@ -27,6 +27,16 @@ _FILTERS: Final = {"parameter-name": "ParameterName"}
 
 def settings_in(group: Fields) -> dict[str, str]:
     return {name: each["ParameterValue"] for name, each in group.get("Parameters", {}).items()}
+
+
+def attach(
+    control: ControlClient, group: ApiRecord, cluster: pb.Cluster | None, request: _Request
+) -> dict[str, str]:
+    """Return the group's settings, and make the request fail if the group changes meanwhile."""
+    check_audit(control, cluster, group.fields, settings_in(group.fields))
+    if group.version:
+        request.record.append(group.saved())
+    return settings_in(group.fields)
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,13 +73,6 @@ class _Groups:
         if engine_named(group.fields["DBParameterGroupFamily"]) != engine:
             raise invalid_combination(f"{identifier} is not a group for {ENGINES[engine]}")
         return group
-
-    def attach(self, inventory: Inventory, identifier: str, engine: str, request: _Request) -> dict[str, str]:
-        """Return the group's settings, and make the request fail if the group changes meanwhile."""
-        group = self.for_engine(inventory, identifier, engine)
-        if group.version:
-            request.record.append(group.saved())
-        return settings_in(group.fields)
 
     async def create(self, control: ControlClient, given: Fields, parameters: Fields | None = None) -> Fields:
         name, family = given[f"{self.shape}Name"].lower(), given["DBParameterGroupFamily"]
@@ -121,6 +124,13 @@ class _Groups:
         group = self._own(inventory, given)
         check_parameter_guards(changes, group.fields)
         group = group.with_fields({"Parameters": group.fields["Parameters"] | changes})
+        for user in self._users(inventory, group):
+            cluster = (
+                inventory.clusters.get(user)
+                if self is CLUSTER_GROUPS
+                else inventory.instances.get(user, (None,))[0]
+            )
+            check_audit(control, cluster, group.fields, settings_in({"Parameters": changes}))
         await check_parameters(control, group.fields["DBParameterGroupFamily"], settings_in(group.fields))
         return await self._save(control, await read_inventory(control), group)
 

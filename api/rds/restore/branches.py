@@ -51,7 +51,7 @@ async def create_branch(control: ControlClient, given: Fields) -> Fields:
     _check_new(inventory, root_name, name)
     source, ttl_s = _source_and_ttl(inventory, root, given)
     identifier = _cluster_name(root_name, name)
-    request = new_cluster(inventory, _inherited(inventory, source), source, identifier)
+    request = new_cluster(control, inventory, _inherited(inventory, source), source, identifier)
     request.own_options = False  # also inherit settings that belong to no parameter group
     if scaling := given.get("ScalingConfiguration"):
         request.capacity.CopyFrom(capacity_change(scaling | {"MinCapacity": 0}))

@@ -24,7 +24,7 @@ async def restore_db_cluster_from_snapshot(control: ControlClient, given: Fields
         raise ApiError(
             "InvalidDBClusterSnapshotStateFault", f"{snapshot.name} is still being created; try again"
         )
-    request = new_cluster(inventory, given, snapshot)
+    request = new_cluster(control, inventory, given, snapshot)
     await create(control, request)
     return await cluster_answer(control, request.name)
 
@@ -32,7 +32,7 @@ async def restore_db_cluster_from_snapshot(control: ControlClient, given: Fields
 async def restore_db_cluster_to_point_in_time(control: ControlClient, given: Fields) -> Fields:
     inventory = await read_inventory(control)
     source, time_s = _source(inventory, given), _time_s(given)
-    request = new_cluster(inventory, given, source)
+    request = new_cluster(control, inventory, given, source)
     if time_s is not None:
         request.at.time_us = microseconds(time_s)
     try:

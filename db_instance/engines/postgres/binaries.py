@@ -20,7 +20,7 @@ from cluster.settings.postgres_settings import refused
 from db_instance.config import setting_of
 from db_instance.engines.engine import EngineError
 from db_instance.engines.private_arguments import run_check
-from runtime.programs import POSTGRES
+from runtime.programs import POSTGRES, postgres_library
 
 _OLDEST_MAJOR: Final = 15
 _TIMEOUT_S: Final = 30.0
@@ -44,9 +44,8 @@ class Binaries:
 
     def library(self, name: str) -> Path:
         """Return the path of a shared library that comes with the server."""
-        for folder in ("lib", "lib*/postgresql", "lib*/pgsql", "lib64", f"../lib*/postgresql{self.major}"):
-            for found in self.folder.parent.glob(f"{folder}/{name}.so"):
-                return found.resolve()
+        if found := postgres_library(self.folder, name, str(self.major)):
+            return found
         raise EngineError(
             f"--postgres {self.folder}: the library {name}.so is not in a directory `lib` beside it"
         )

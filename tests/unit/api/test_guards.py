@@ -5,11 +5,15 @@ import pytest
 from api.arns import arn
 from api.errors import ApiError
 from api.rds.engine.engines import _series_in
+from api.rds.engine.parameter_groups import CLUSTER_GROUPS
 from api.rds.guards import check_proxy_guards
+from api.rds.inventory import read_inventory
+from api.records import put_records
 from cluster.engine import EngineName
 from cluster.settings.stored_only import UNENFORCED_TAG
 from proto import clusters_pb2 as pb
 from runtime.network.addresses import host_and_port
+from runtime.programs import DEBIAN_EXTENSIONS
 from tests.unit.api.simulated_api import Api
 from tests.unit.control_plane.simulated_deployment import simulated
 
@@ -139,6 +143,32 @@ async def test_a_parameter_that_only_aurora_enforces_is_refused(world):
     name = "rds.restrict_password_commands"
     parameters = [{"ParameterName": name, "ParameterValue": "1", "ApplyMethod": "immediate"}]
     await check_refused(rds, "ModifyDBClusterParameterGroup", name, **group, Parameters=parameters)
+
+
+@simulated
+async def test_a_cluster_gets_pgaudit_only_once_it_has_the_library(world):
+    await world.deploy()
+    rds, main = Api(world), {"DBClusterIdentifier": "main"}
+    empty, audited = ({"DBClusterParameterGroupName": name} for name in ("empty", "audited"))
+    for group in (empty, audited):
+        family = {"DBParameterGroupFamily": "aurora-postgresql17", "Description": "-"}
+        await rds.must("CreateDBClusterParameterGroup", **group, **family)
+    value = {"ParameterName": "shared_preload_libraries", "ParameterValue": "pg_stat_statements,pgaudit"}
+    await rds.must("ModifyDBCluster", **main, **empty)
+    await check_refused(rds, "ModifyDBClusterParameterGroup", "pgaudit", **empty, Parameters=[value])
+
+    stored = CLUSTER_GROUPS.find(await read_inventory(rds.control), "audited")  # no engine checks it here
+    await put_records(
+        rds.control, stored.with_fields({"Parameters": {value["ParameterName"]: value}}).saved()
+    )
+    await check_refused(rds, "ModifyDBCluster", "pgaudit", **main, **audited)
+    await check_refused(rds, "CreateDBCluster", "pgaudit", **NEW, Engine="aurora-postgresql", **audited)
+    await check_refused(rds, "RestoreDBClusterToPointInTime", "pgaudit", **CLONE, **audited)
+    await rds.control.change(
+        pb.ChangeClusterRequest(name="main", software={"extensions": [DEBIAN_EXTENSIONS]})
+    )
+    await rds.must("ModifyDBCluster", **main, **audited)
+    await rds.must("RestoreDBClusterToPointInTime", **CLONE, **audited)
 
 
 @simulated
