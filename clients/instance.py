@@ -61,12 +61,18 @@ async def ask_writer(
     for_rebase: bool = False,
     reader: str = "",
     needs_log_from: int = 0,
+    needs_full_pages: bool = False,
 ) -> WriterState:
     """Fetch the writer's read point. Raises VolumeError, also if the writer has another volume."""
     point = await INSTANCE.ask(
         transport,
         writer,
-        pb.GetReadPointRequest(for_rebase=for_rebase, reader=reader, needs_log_from=needs_log_from),
+        pb.GetReadPointRequest(
+            for_rebase=for_rebase,
+            reader=reader,
+            needs_log_from=needs_log_from,
+            needs_full_pages=needs_full_pages,
+        ),
         pb.ReadPoint,
         _REBASE_POINT_S if for_rebase else CALL_TIMEOUT_S,
     )

@@ -3,12 +3,15 @@
 import asyncio
 import subprocess
 
+import psycopg
 import pytest
 
 from cluster.settings.parameters import Sibling
 from db_instance.engines.engine import DesiredParameters
+from db_instance.engines.postgres.binaries import find_binaries
 from tests.harness.engine_host import EngineHost, nothing
-from tests.harness.waiting import wait_until_async
+from tests.harness.real_cluster import Cluster
+from tests.harness.waiting import wait_until, wait_until_async
 
 
 async def _writes_full_pages(host):
@@ -56,3 +59,25 @@ async def test_another_standby_turns_them_on_but_a_reader_does_not(host_folder):
             for each in receivers:
                 each.kill()
                 await asyncio.to_thread(each.wait)
+
+
+@pytest.mark.long
+def test_a_standby_of_a_reader_turns_them_on(tmp_path):
+    def setting():
+        with psycopg.connect(cluster.dsn) as writer:
+            return writer.execute("SHOW full_page_writes").fetchone()[0]
+
+    cluster = Cluster(tmp_path)
+    try:
+        cluster.up("--readers", "1")
+        assert setting() == "off"
+        (folder := tmp_path / "wal").mkdir()
+        source = f"postgresql://sixfold@{cluster.spec().process('db2').sql}"
+        program = find_binaries(None).program("pg_receivewal")
+        with subprocess.Popen([program, "-d", source, "-D", folder]) as receiver:
+            try:
+                wait_until(lambda: setting() == "on")
+            finally:
+                receiver.kill()
+    finally:
+        cluster.down()

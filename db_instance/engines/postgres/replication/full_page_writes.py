@@ -33,7 +33,7 @@ _WRITE: Final = (
 
 
 class FullPageWrites:
-    """Watches the consumers of the WAL in one run of a writer."""
+    """Watches the consumers of the WAL in one run of a writer or a reader."""
 
     def __init__(self, server: Postmaster, monitor: Monitor) -> None:
         self._server = server
@@ -47,11 +47,17 @@ class FullPageWrites:
 
     async def update(self) -> None:
         """Call this regularly. Raises psycopg.Error."""
-        if self._is_requested:
-            return
+        if not self._is_requested and await self.has_consumer():
+            self.request()
+
+    async def has_consumer(self) -> bool:
+        """Return whether this server's WAL leaves the deployment. Raises psycopg.Error."""
         row = await self._monitor.query(_CONSUMERS)
         self._monitor.load_queries += 1
-        if row.keeps_copy or not all(it in self._instances or is_of_region(it) for it in row.standbys):
+        return row.keeps_copy or not all(it in self._instances or is_of_region(it) for it in row.standbys)
+
+    def request(self) -> None:
+        if not self._is_requested:
             self._is_requested = True
             self._server.run_in_background(self._turn_on())
 
