@@ -30,16 +30,17 @@ def describe_row(table: Table, row: Row, names: Collection[str], width: int | No
     return printable(f"{table.name} ({shown})")
 
 
-def change_line(table: Table, change: RowChange) -> str:
+def change_line(table: Table, change: RowChange, width: int | None = None) -> str:
+    """`width` limits each value."""
     if change.old and change.new:
         changed = (
-            f"{name} {_value_text(old)} -> {_value_text(new)}"
+            f"{name} {_value_text(old, width)} -> {_value_text(new, width)}"
             for name, old, new in zip(table.names, change.old.values, change.new.values, strict=True)
             if old != new
         )
-        return f"~ {describe_row(table, change.new, table.key)}: {printable(', '.join(changed))}"
+        return f"~ {describe_row(table, change.new, table.key, width)}: {printable(', '.join(changed))}"
     times = f", {change.copies} times" if change.copies > 1 else ""
-    return f"{'+' if change.new else '-'} {describe_row(table, change.row, table.names)}{times}"
+    return f"{'+' if change.new else '-'} {describe_row(table, change.row, table.names, width)}{times}"
 
 
 def change_json(table: Table, change: RowChange) -> dict[str, Any]:

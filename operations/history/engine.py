@@ -1,6 +1,6 @@
 """The engine-specific part of `when`, `diff`, `undo`, `restore-table` and `sql --json`."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Final, NamedTuple, Protocol
 
@@ -10,6 +10,7 @@ from operations.comparison.coverage import Compared
 from operations.comparison.tables import Table, TableReader, Value
 from operations.errors import CommandFailed
 from operations.history.undo_dialect import UndoDialect
+from operations.history.writes import Writes
 from operations.text import counted
 
 ANSWER_ROWS_MAX: Final = 1000
@@ -77,6 +78,8 @@ class Transaction(NamedTuple):
     """The time of its commit, by the engine's clock."""
     position: int
     """Where its commit record begins in the WAL, or its first event in the binary log."""
+    end: int = 0
+    """The position after that record, or after its last event."""
 
 
 class Log(NamedTuple):
@@ -122,6 +125,9 @@ class HistoryEngine(Protocol):
 
     def read_log(self, clone: Server, since: int = 0) -> Log:
         """Return the log from a position on, or else its last megabytes. Raises Inseparable."""
+
+    def writes_of(self, clone: Server, transactions: Sequence[Transaction]) -> list[Writes]:
+        """Return what each of these transactions of the clone has written, as far as its log tells."""
 
     def roll_back_prepared(self, server: Server) -> int:
         """Roll back all prepared transactions, and return their number."""

@@ -35,10 +35,11 @@ def history_engine(engine: EngineName) -> HistoryEngine:
 
 
 class Cut(NamedTuple):
-    """A point between two transactions that one commit of the volume has made durable."""
+    """A point within the log that one commit of the volume has made durable."""
 
-    last_kept: Transaction
-    first_discarded: Transaction
+    log_end: int
+    last_kept: Transaction | None
+    """None if no earlier transaction is known."""
 
 
 class State(NamedTuple):
@@ -104,7 +105,8 @@ class Past:
 
     def _check_cut(self, clone: Server, cut: Cut) -> None:
         """Raise Inseparable unless the clone's log ends at the cut."""
-        if self.engine.read_log(clone, cut.last_kept.position).transactions != [cut.last_kept]:
+        log = self.engine.read_log(clone, cut.last_kept.position if cut.last_kept else 0).transactions
+        if log != [cut.last_kept] if cut.last_kept else any(each.position >= cut.log_end for each in log):
             raise Inseparable("a temporary clone did not stop between two transactions of one flush")
 
     @contextmanager
@@ -118,7 +120,7 @@ class Past:
         with ExitStack() as stack:
             clones = []
             for source, time_us, cut in states:
-                log_end = cut.first_discarded.position if cut else 0
+                log_end = cut.log_end if cut else 0
                 clone = temporary_clone(self.client, source, time_us, keeps_wal=True, log_end=log_end)
                 clones.append(stack.enter_context(clone))
             yield list(map(self._server_of, clones))

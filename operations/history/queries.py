@@ -1,36 +1,66 @@
-"""`when` and `diff` as operations, for the console. Their results have the fields of the commands' --json."""
+"""`when` and `diff` as operations, for the console. Their results have most fields of the commands' --json."""
 
 import signal
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict
 from difflib import unified_diff
 from typing import Any, Final
 
+from cluster.engines.table_name import TableName
 from cluster.operations import OperationStep
-from operations.comparison.compare import compare, other_differences
+from operations.comparison.compare import RowChange, compare, other_differences
 from operations.comparison.coverage import Compared
-from operations.comparison.text import difference_json
-from operations.history.engine import HistoryEngine, Server, Transaction
+from operations.comparison.tables import Table
+from operations.comparison.text import change_line, difference_json
+from operations.history.bisection import Change
+from operations.history.causes import Listed
+from operations.history.engine import Answer, HistoryEngine, Server
 from operations.history.past import Past, State, open_past
 from operations.history.search import Found, commit_time, find_change
 from operations.history.selection import select_tables
 from operations.history.transactions import id_of, parse_ids, spans_of
+from operations.history.writes import VERBS
 from operations.stored.run import Run
 
 _RUN_S_MAX: Final = 130
 """The console cancels a query earlier. After this time it must be gone, so the worker exits."""
 _SCHEMA_CHARACTERS_MAX: Final = 100_000
+_ROWS_MAX, _TABLE_ROWS_MAX, _ROW_WIDTH, _VALUE_WIDTH = 200, 50, 1000, 200
+
+
+class _Sample:
+    """The first changed rows of each table, as `diff --rows` prints them."""
+
+    def __init__(self) -> None:
+        self.lines: list[str] = []
+        self.omitted = 0
+        self._shown = Counter[TableName]()
+
+    def add(self, table: Table, change: RowChange) -> None:
+        if len(self.lines) == _ROWS_MAX or self._shown[table.name] == _TABLE_ROWS_MAX:
+            self.omitted += change.copies
+            return
+        self._shown[table.name] += 1
+        line = change_line(table, change, _VALUE_WIDTH)
+        self.lines.append(line[:_ROW_WIDTH] + "..." * (len(line) > _ROW_WIDTH))
 
 
 def when(run: Run) -> None:
     with _past(run) as past:
-        found = find_change(past, run.cluster, run.arguments["sql"], run.arguments["since_us"], 0)
+        found = find_change(
+            past,
+            run.cluster,
+            run.arguments["sql"],
+            run.arguments["since_us"],
+            run.arguments.get("until_us", 0),
+        )
     run.saved.update(cluster=run.cluster, **found_json(found))
 
 
 def diff(run: Run) -> None:
-    compared = Compared()
+    compared, sample = Compared(), _Sample()
     with (
         _past(run) as past,
         past.opened(*_states(past, run)) as sides,
@@ -39,7 +69,7 @@ def diff(run: Run) -> None:
     ):
         only, notices = select_tables(past.engine, sides, (old, new), ())
         schema = "\n".join(schema_diff(past.engine, *sides))
-        tables, other = compare(old, new, only, compared=compared), other_differences(old, new)
+        tables, other = compare(old, new, only, None, sample.add, compared), other_differences(old, new)
     if len(schema) > _SCHEMA_CHARACTERS_MAX:
         schema = f"{schema[:_SCHEMA_CHARACTERS_MAX]}\n... `sixfold diff` prints the rest."
     before, after = ({"source": run.cluster, "time_s": each.time_us / 1e6} for each in sides)
@@ -48,7 +78,8 @@ def diff(run: Run) -> None:
         new=after,
         schema=schema,
         notices=notices,
-        rows=[],
+        rows=sample.lines,
+        more_rows=sample.omitted,
         tables=list(map(difference_json, tables)),
         other=other,
         compared=asdict(compared),
@@ -71,20 +102,34 @@ def _past(run: Run) -> Iterator[Past]:
 
 
 def found_json(found: Found) -> dict[str, Any]:
-    change, cause = found.change, found.cause
-    return {
-        "old": _time_json(change.old_us) | change.old._asdict(),
-        "new": _time_json(change.new_us) | change.new._asdict(),
+    blamed, before, after = found.cause or (None, [], [])
+    return _change_json(found.change) | {
         "transactions": found.transactions._asdict(),
-        "transaction": _transaction_json(cause.transaction) if cause else None,
-        "before": list(map(_transaction_json, cause.before if cause else ())),
-        "after": list(map(_transaction_json, cause.after if cause else ())),
+        "transaction": _transaction_json(blamed) if blamed else None,
+        "between_commits": bool(found.cause and not blamed),
+        "before": list(map(_transaction_json, before)),
+        "after": list(map(_transaction_json, after)),
+        "steps": list(map(_change_json, found.steps)),
         "clones": found.clones,
     }
 
 
-def _transaction_json(transaction: Transaction) -> dict[str, Any]:
-    return {"id": str(id_of(transaction))} | _time_json(transaction.time_us)
+def _change_json(change: Change[Answer]) -> dict[str, Any]:
+    return {
+        "old": _time_json(change.old_us) | change.old._asdict(),
+        "new": _time_json(change.new_us) | change.new._asdict(),
+    }
+
+
+def _transaction_json(listed: Listed) -> dict[str, Any]:
+    transaction, writes = listed
+    return {
+        "id": str(id_of(transaction)),
+        **_time_json(transaction.time_us),
+        "tables": {name: {verb: rows[verb] for verb in VERBS} for name, rows in writes.tables.items()},
+        "is_complete": writes.is_complete,
+        "summary": str(writes),
+    }
 
 
 def _time_json(time_us: int) -> dict[str, Any]:

@@ -1,33 +1,26 @@
 """Finds the transaction that changed a query's answer, for `sixfold when`."""
 
-from bisect import bisect_left
-from collections.abc import Callable
+import re
 from datetime import UTC, datetime, timedelta
-from functools import partial
 from typing import Final, NamedTuple
 
 from operations.clusters.creation import backup_hint
 from operations.comparison.text import printable
 from operations.errors import CommandFailed
-from operations.history.bisection import Bisection, Change
-from operations.history.engine import ANSWER_ROWS_MAX, Answer, Inseparable, Server, Transaction, Transactions
+from operations.history.bisection import Bisection, Change, looking_back
+from operations.history.causes import Cause, find_cause
+from operations.history.engine import ANSWER_ROWS_MAX, Answer, Server, Transactions
 from operations.history.past import Past, State
-from operations.history.transactions import Flush, Span, flush_of
+from operations.history.steps import largest_steps, size_of
+from operations.history.transactions import Span
 from operations.reporting import Update, notice, progress
 from operations.text import counted
 from operations.times import format_time_us
 
+_COUNT: Final = re.compile(r"\s*select\s+count\s*\(", re.IGNORECASE)
 _ANSWER_WIDTH: Final = 200
 _SETTLED_US: Final = 5_000_000
 """If the answer has also changed this shortly before, both changes may belong to one mistake."""
-
-
-class Cause(NamedTuple):
-    """The transaction that has changed an answer, and its neighbours in commit order."""
-
-    transaction: Transaction
-    before: list[Transaction]
-    after: list[Transaction]
 
 
 class Found(NamedTuple):
@@ -37,13 +30,16 @@ class Found(NamedTuple):
     transactions: Transactions
     """Those between the two times of the change."""
     cause: Cause | None
-    """None if no transaction has made the change, or if it cannot be separated from others."""
+    """None if the transactions of the change cannot be separated."""
     clones: int
     """How many were asked."""
+    steps: list[Change[Answer]]
+    """If the answer is a number, and had larger steps than its last: those, the largest first, and then the last."""
 
 
 def find_change(past: Past, cluster: str, query: str, since_us: int, until_us: int) -> Found:
-    """A time of 0 means no limit."""
+    """Find the last change of the answer, or the largest decrease of a count if that is larger. 0 means no limit."""
+    is_count = bool(_COUNT.match(query))
     with progress() as show:
         now_us = past.now_us(cluster)
         until_us = min(until_us or now_us, now_us)
@@ -59,44 +55,40 @@ def find_change(past: Past, cluster: str, query: str, since_us: int, until_us: i
             raise CommandFailed(
                 f"found no change: the answer is {answer_text(search.state_at(until_us)[1])} at"
                 f" {format_time_us(start_us)} and at {format_time_us(until_us)}.{earlier} If it differed in"
-                " between, pass such a time as --since"
+                " between, search from such a time: pass it as --since"
             )
+        steps = _steps(search, change, is_count, 0 if since_us else start_us, until_us)
+        if is_count:
+            change = next((each for each in steps if size_of(each) < 0), change)
         earlier_us = max(start_us, change.old_us - _SETTLED_US)
-        if (answer := search.state_at(earlier_us)[1]) != change.old and not answer.error:
+        answer = search.state_at(earlier_us)[1]
+        if answer != change.old and not answer.error and not steps:
             notice(
                 f"the answer was still {answer_text(answer)} at {commit_time(earlier_us)}. If the mistake had several"
                 " transactions, this is its last one, and it was half done before. To find the previous one, add"
                 f" --until '{commit_time(change.old_us)}'"
             )
-        show("Reading the transactions of the change")
-        flush, transactions = _read_flush(
-            past, Span(State(cluster, change.old_us), State(cluster, change.new_us))
-        )
-        cause = _find_cause(past, flush, lambda state: asker.answer_in(state) == change.new, now_us)
-        return Found(change, transactions, cause, asker.clones)
+        span = Span(State(cluster, change.old_us), State(cluster, change.new_us))
+        asker.known |= {span.old: change.old, span.new: change.new}
+        cause, transactions = find_cause(past, span, asker.answer_in, now_us)
+        return Found(change, transactions, cause, asker.clones, steps)
 
 
-def _read_flush(past: Past, span: Span) -> tuple[Flush, Transactions]:
-    with past.opened(*span) as (old, new):
-        try:
-            flush = flush_of(span, past.engine.read_log(old), partial(past.engine.read_log, new))
-        except Inseparable as error:
-            notice(f"the change cannot be traced to one transaction: {error}")
-            return Flush(span, [], []), past.transactions_between(old, new)
-    return flush, Transactions(len(flush.transactions))
-
-
-def _find_cause(past: Past, flush: Flush, is_changed: Callable[[State], bool], now_us: int) -> Cause | None:
-    """Bisect the flush. The answer is known to have changed after its last transaction."""
-    if not flush.transactions:
-        return None
-    try:
-        counts = range(1, len(flush.transactions))
-        index = bisect_left(counts, True, key=lambda count: is_changed(flush.state_after(past, count)))
-    except Inseparable as error:
-        notice(f"the change cannot be traced to one transaction: {error}")
-        return None
-    return Cause(flush.transactions[index], flush.before(index), flush.after(past, index, now_us))
+def _steps(
+    search: Bisection[Answer], last: Change[Answer], is_count: bool, earliest_us: int, until_us: int
+) -> list[Change[Answer]]:
+    """Return `Found.steps`. With `earliest_us`, a count that has grown is followed back until it was higher."""
+    if not size_of(last) or last.new.error:
+        return []
+    if is_count and earliest_us and size_of(last) > 0:
+        for since_us, _ in looking_back(earliest_us, until_us):
+            if (
+                any(size_of(each) < -size_of(last) for each in search.spans())
+                or search.state_at(since_us)[1].error
+            ):
+                break
+    larger = largest_steps(search, last)
+    return [*larger, last] if larger else []
 
 
 def searchable_from(cluster: str, earliest_us: int, until_us: int) -> int:
@@ -119,11 +111,14 @@ class _Asker:
     def __init__(self, past: Past, cluster: str, query: str, show: Update) -> None:
         self._past, self._cluster, self._query, self._show = past, cluster, query, show
         self.clones = 0
+        self.known: dict[State, Answer] = {}
 
     def answer_at(self, time_us: int) -> Answer:
         return self.answer_in(State(self._cluster, time_us))
 
     def answer_in(self, state: State) -> Answer:
+        if state in self.known:
+            return self.known[state]
         self._show(f"Asking {self._cluster} as of {format_time_us(state.time_us)}")
         with self._past.opened(state) as (clone,):
             answer = self._ask(clone)
@@ -133,6 +128,7 @@ class _Asker:
                     " random()"
                 )
         self.clones += 1
+        self.known[state] = answer
         return answer
 
     def _ask(self, clone: Server) -> Answer:

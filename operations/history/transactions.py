@@ -20,8 +20,6 @@ NEIGHBORS: Final = 3
 """How many transactions are reported on each side of a change."""
 IDS_MAX: Final = 100
 
-_LATER_US: Final = (1_000_000, 60_000_000)
-"""How long after a flush the next transactions are looked for."""
 _FLUSH_DELAYS_US: Final = tuple(2000 * 4**each for each in range(9))
 """How far from a transaction's own time its flush is looked for: up to about two minutes."""
 
@@ -81,36 +79,33 @@ class Flush(NamedTuple):
         old, new = self.span
         if count in (0, len(self.transactions)):
             return new if count else old
+        return self._cut_at(past, self.transactions[count].position, count)
+
+    def around_commit(self, past: Past, index: int) -> Span:
+        """Return the states that differ only by this transaction's commit, without the log beside it. Raises Inseparable."""
+        own = self.transactions[index]
+        return Span(self._cut_at(past, own.position, index), self._cut_at(past, own.end, index + 1))
+
+    def _cut_at(self, past: Past, position: int, count: int) -> State:
+        old, new = self.span
         if past.commit_at(new, lsn_max=past.commit_at(new).lsn - 1) != past.commit_at(old):
             raise Inseparable(
                 "several commits of the volume have the same time, as after a clock was set back"
             )
-        return new._replace(cut=Cut(*self.transactions[count - 1 : count + 1]))
+        return new._replace(cut=Cut(position, next(reversed(self.before(count)), None)))
 
     def before(self, index: int) -> list[Transaction]:
         return [*self.earlier, *self.transactions[:index]][-NEIGHBORS:]
-
-    def after(self, past: Past, index: int, now_us: int) -> list[Transaction]:
-        """Return the next transactions, as far as they follow within a minute."""
-        found, last, new = self.transactions[index + 1 :], self.transactions[-1], self.span.new
-        read = past.commit_at(new)
-        with suppress(Inseparable):
-            for delay_us in _LATER_US:
-                later = State(new.source, min(new.time_us + delay_us, now_us))
-                if len(found) < NEIGHBORS and (commit := past.commit_at(later)) != read:
-                    log = _log_of(past, later, last.position)
-                    found, read = self.transactions[index + 1 :] + _following(last, log), commit
-        return found[:NEIGHBORS]
 
 
 def flush_of(span: Span, old: Log, read_new: Callable[[int], Log]) -> Flush:
     """`read_new` returns the newer state's log from a position on. Raises Inseparable."""
     if not (earlier := old.transactions[-NEIGHBORS:]):
         return Flush(span, [], read_new(old.start).transactions)
-    return Flush(span, earlier, _following(earlier[-1], read_new(earlier[-1].position)))
+    return Flush(span, earlier, following(earlier[-1], read_new(earlier[-1].position)))
 
 
-def _following(last: Transaction, log: Log) -> list[Transaction]:
+def following(last: Transaction, log: Log) -> list[Transaction]:
     if log.transactions[:1] != [last]:
         raise Inseparable("the log does not continue there, as after a backtrack or an upgrade")
     return log.transactions[1:]

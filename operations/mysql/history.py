@@ -11,6 +11,7 @@ from pymysql.constants import ER
 from cluster.engines.mysql_names import quote_name
 from operations.history.engine import ANSWER_ROWS_MAX, Answer, Result, Server, Transactions
 from operations.mysql.binary_log import read_log as read_log
+from operations.mysql.binary_log import writes_of as writes_of
 from operations.mysql.connections import connect as connect
 from operations.mysql.connections import connect_as_user
 from operations.mysql.connections import execute as execute

@@ -18,6 +18,7 @@ from operations.postgres.connections import error_text as error_text
 from operations.postgres.connections import is_disconnect as is_disconnect
 from operations.postgres.table_reader import PostgresReader
 from operations.postgres.table_restore.restore_table import restore_table as restore_table
+from operations.postgres.transaction_writes import writes_of as writes_of
 from operations.postgres.transactions import read_log as read_log
 from operations.postgres.transactions import transactions_between as transactions_between
 from operations.postgres.undo_dialect import PostgresUndo

@@ -3,9 +3,9 @@
 The commit log would not do, because it cannot tell a transaction from its savepoints.
 """
 
-from collections.abc import Sequence
-from contextlib import closing
-from typing import Final
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from typing import Any, Final
 
 import psycopg
 
@@ -13,8 +13,8 @@ from operations.history.engine import UNCOUNTED, Inseparable, Log, Server, Trans
 from operations.postgres import connections
 from operations.reporting import notice
 
-_LAST_BYTES: Final = 16 << 20
-_BYTES_MAX: Final = 64 << 20
+LAST_BYTES: Final = 16 << 20
+BYTES_MAX: Final = 64 << 20
 """How much of the end of the WAL is read without a position, and with one."""
 
 _PREPARE: Final = """
@@ -37,7 +37,7 @@ _RECORDS: Final = r"""
 SELECT CASE kind WHEN 'COMMIT' THEN xid::text WHEN 'COMMIT_PREPARED' THEN substring(description, '^\d+') END,
        CASE manager WHEN 'Transaction' THEN
            (extract(epoch FROM substring(description, '\d{4}-\d\d-\d\d [\d:.]+')::timestamptz) * 1000000)::bigint END,
-       (start_lsn - '0/0')::bigint
+       (start_lsn - '0/0')::bigint, (end_lsn - '0/0')::bigint
 FROM pg_temp.wal_records('0/0'::pg_lsn + %s::numeric, '0/0'::pg_lsn + %s::numeric)
 WHERE manager = 'Transaction' AND kind IN ('COMMIT', 'COMMIT_PREPARED')
    OR manager = 'XLOG' AND kind IN ('END_OF_RECOVERY', 'CHECKPOINT_SHUTDOWN')
@@ -63,13 +63,20 @@ def read_log(clone: Server, since: int = 0) -> Log:
     return log
 
 
+@contextmanager
+def wal_session(clone: Server) -> Iterator[tuple[psycopg.Connection[Any], int, int]]:
+    """Yield a session that has `pg_temp.wal_records`, and where the clone's WAL begins and ends."""
+    with closing(connections.connect(connections.in_database(clone, "template1"))) as session:
+        session.execute(f"BEGIN; {_PREPARE}")
+        ((first, end),) = session.execute(_EXTENT).fetchall()
+        yield session, first, end
+
+
 def _read(clone: Server, since: int) -> Log:
     """Return as much of the log from `since` on as the clone has, within the limit."""
     try:
-        with closing(connections.connect(connections.in_database(clone, "template1"))) as session:
-            session.execute(f"BEGIN; {_PREPARE}")
-            ((first, end),) = session.execute(_EXTENT).fetchall()
-            start = max(since, first, end - (_BYTES_MAX if since else _LAST_BYTES))
+        with wal_session(clone) as (session, first, end):
+            start = max(since, first, end - (BYTES_MAX if since else LAST_BYTES))
             records = [Transaction(*each) for each in session.execute(_RECORDS, [start, end])]
     except psycopg.Error as error:  # for example, pg_walinspect is not installed
         raise Inseparable(f"the WAL cannot be read: {connections.error_text(error)}") from error

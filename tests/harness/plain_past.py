@@ -211,7 +211,7 @@ class PlainPast(Past):
         for name in ("postmaster.pid", "auto.cnf", "mysql.sock", "mysql.sock.lock"):
             (folder / "data" / name).unlink(missing_ok=True)
         if cut:
-            asyncio.run(self._cut(folder, cut.first_discarded.position))
+            asyncio.run(self._cut(folder, cut.log_end))
         keeps_wal = ["--wal-keep-size=128MB"] if self.name is EngineName.POSTGRES else []
         url, _ = stack.enter_context(serving(self.name, folder, *_OPTIONS[self.name].split(), *keeps_wal))
         return self._server_at(url)._replace(time_us=commit.time_us)

@@ -13,6 +13,7 @@ from operations.history.search import commit_time
 from sixfold.testing.drivers import DRIVERS, rows
 from tests.harness.busy_histories import Ending, Work, begin, check_undo, execute, plain_session, succeed
 from tests.harness.plain_past import PlainPast
+from tests.harness.waiting import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
@@ -171,6 +172,66 @@ def test_a_mistake_in_several_steps_is_reported(past: PlainPast) -> None:
     since = ("--since", commit_time(min(past.commits).time_us))
     assert "the answer was still 2" in past.run("when", "SELECT count(*) FROM numbers", *since).stderr
     assert past.run("when", _QUESTION, *since).stderr == ""
+
+
+def test_each_neighbour_has_its_tables_and_counts(past: PlainPast) -> None:
+    _flush(past, "INSERT INTO numbers VALUES (3, NULL), (4, repeat(md5('a'), 999)), (5, '')")
+    work = ["UPDATE numbers SET n = 'x' WHERE id > 3", "SAVEPOINT a", "DELETE FROM numbers WHERE id = 2"]
+    work += ["ROLLBACK TO a", "SAVEPOINT b", _MISTAKE]
+    with closing(DRIVERS[past.name].connect(past.url)) as client:
+        past.commit_together([Ending(client, begin(past.name, client, Work(work)))])
+    execute(past.session, "CREATE INDEX by_id ON numbers (id)")
+    past.record()
+    found, table = _when(past), "public.numbers" if past.name is EngineName.POSTGRES else "main.numbers"
+    assert found["transaction"]["tables"] == {table: {"inserted": 0, "updated": 2, "deleted": 1}}
+    assert [each["summary"] for each in (found["before"][-1], *found["after"])] == [
+        f"{table}: 3 inserted",
+        "definitions",
+    ]
+    assert f"{table}: 2 updated, 1 deleted" in succeed(past, "when", _QUESTION)
+
+
+@pytest.mark.parametrize("shares_flush", [False, True])
+def test_a_count_finds_a_deletion_between_inserts(past: PlainPast, shares_flush: bool) -> None:
+    _flush(past, "INSERT INTO numbers VALUES " + ", ".join(f"({n}, '')" for n in range(10, 30)))
+    statements = [_insert(3), "DELETE FROM numbers WHERE id BETWEEN 10 AND 19", _insert(4)]
+    for group in [statements] if shares_flush else [[each] for each in statements]:
+        _flush(past, *group)
+    _flush(past, _insert(5))
+    found = _when(past, "SELECT count(*) FROM numbers")
+    assert found["transaction"]["summary"].endswith("numbers: 10 deleted")
+    assert [each["new"]["rows"] for each in found["steps"]] == [[["22"]], found["new"]["rows"], [["15"]]]
+    assert _when(past, "SELECT sum(1) FROM numbers")["transaction"]["summary"].endswith("1 inserted")
+
+
+@_only_postgres
+@pytest.mark.parametrize("is_first", [True, False])
+def test_no_commit_is_blamed_for_a_sequence(past: PlainPast, is_first: bool) -> None:
+    """Another client commits in the flush that makes `setval` durable, after it or before it."""
+    execute(
+        past.session, "CREATE SEQUENCE invoices START 5000 OWNED BY numbers.id", "SELECT nextval('invoices')"
+    )
+    execute(past.session, _insert(3))
+    past.record()
+    with closing(DRIVERS[past.name].connect(past.url)) as client:
+        steps = [(client, "SELECT setval('invoices', 1)"), (past.session, _insert(4))]
+        execute(client, "BEGIN")
+        for session, statement in steps if is_first else reversed(steps):
+            execute(session, statement)
+        flushed = "SELECT pg_current_wal_flush_lsn() >= %s"
+        [(end,)] = rows(client, "SELECT pg_switch_wal()::text")
+        wait_until(lambda: client.execute(flushed, [end]).fetchone()[0])
+        past.record()
+        execute(client, "COMMIT")
+    past.record()
+    question = "SELECT last_value < 5000 FROM invoices"
+    found = _when(past, question)
+    assert (found["transaction"], found["between_commits"]) == (None, True)
+    assert [each["summary"] for each in found["after"]] == [
+        *["public.numbers: 1 inserted"] * is_first,
+        "sequence public.invoices",
+    ]
+    assert "sixfold undo" not in succeed(past, "when", question)
 
 
 @_only_postgres

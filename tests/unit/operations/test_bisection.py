@@ -8,7 +8,9 @@ from hypothesis import strategies as st
 
 from operations.errors import CommandFailed
 from operations.history.bisection import Bisection, Change, Commit
+from operations.history.engine import Answer
 from operations.history.search import searchable_from
+from operations.history.steps import SPLITS_MAX, largest_steps, number_in, size_of
 
 _DAY_US = 86_400_000_000
 
@@ -66,3 +68,43 @@ def test_a_backtrack_is_found_at_its_own_time() -> None:
 def test_a_search_without_history_is_refused_instead_of_finding_no_change(earliest_us, why):
     with pytest.raises(CommandFailed, match=why):
         searchable_from("main", earliest_us, 5_000_000)
+
+
+def _steps(*sizes: int) -> tuple[list[int], int]:
+    """Return the steps that are found in a count with these changes, and how many more answers that takes."""
+    counts, asked = list(accumulate(sizes, initial=0)), []
+
+    def answer_at(time_us: int) -> Answer:
+        asked.append(time_us)
+        return Answer(((str(counts[time_us // 1000]),),))
+
+    search = Bisection(lambda time_us: Commit(0, time_us // 1000 * 1000), answer_at)
+    last = search.between(0, len(sizes) * 1000 + 5)
+    asked.clear()
+    steps = largest_steps(search, last)
+    assert all(0 < each.new_us - each.old_us <= 1000 for each in steps)
+    return [size_of(each) for each in steps], len(asked)
+
+
+@pytest.mark.parametrize("before", range(0, 1000, 111))
+def test_a_deletion_is_found_between_inserts(before: int) -> None:
+    assert _steps(5000, *[1] * before, -300, *[1] * (1000 - before))[0] == [5000, -300]
+
+
+def test_larger_increases_do_not_displace_a_decrease() -> None:
+    assert _steps(1, 900, 1, 800, 1, 700, 1, 600, 1, -20, 1)[0] == [900, 800, 700, -20]
+
+
+def test_steady_growth_has_no_steps_and_takes_few_answers() -> None:
+    assert _steps(*[1] * 100_000) == ([], 10)
+
+
+@given(st.lists(st.integers(-1000, 1000).filter(bool), min_size=1, max_size=300).filter(sum))
+def test_the_search_for_steps_has_a_budget(sizes: list[int]) -> None:
+    steps, asked = _steps(*sizes)
+    assert asked <= SPLITS_MAX and set(steps) <= set(sizes)
+
+
+@pytest.mark.parametrize("text", ["t", "", "NaN", "Infinity", "1e999999999", "2026-01-01"])
+def test_other_values_are_no_numbers(text: str) -> None:
+    assert number_in(Answer(((text,),))) is None

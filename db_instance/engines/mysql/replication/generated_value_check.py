@@ -15,12 +15,12 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Final
 
+from cluster.engines import binlog_events as log
+from cluster.engines.binlog_events import Event
+from cluster.engines.binlog_values import LoggedColumn
 from cluster.engines.mysql_names import quote_name
-from db_instance.engines.mysql.replication import binlog_events as log
 from db_instance.engines.mysql.replication import gtids
-from db_instance.engines.mysql.replication.binlog_events import Event
 from db_instance.engines.mysql.replication.generated_column_watch import dependent_tables
-from db_instance.engines.mysql.replication.row_values import LoggedColumn
 from db_instance.engines.mysql.sessions import SqlError, SqlSession, query_client_text
 from runtime.loops import ErrorLog
 
@@ -162,7 +162,7 @@ class GeneratedValueCheck:
 
     async def _stream(self, executed: str) -> AsyncGenerator[tuple[int, bytes], None]:
         """Yield the type and the body of the writer's events after these GTIDs. Raises SqlError."""
-        request, checksum_bytes = log.dump_request(1 + secrets.randbelow(2**32 - 1), executed), 0
+        request, checksum_bytes = gtids.dump_request(1 + secrets.randbelow(2**32 - 1), executed), 0
         with closing(self._to_source()) as source:
             async for packet in source.stream(_BEFORE_DUMP, _BINLOG_DUMP_GTID, request, _SILENCE_S_MAX):
                 kind = packet[5]

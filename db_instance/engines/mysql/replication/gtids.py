@@ -1,12 +1,16 @@
 """GTID sets in MySQL's text format: `UUID:1-5:7,UUID:tag:1`. Pure."""
 
 import re
+import struct
 from typing import Final
+from uuid import UUID
 
 from db_instance.engines.engine import EngineError
 
 NONE: Final = "none"
 """The text of the empty set, since an empty position means an unknown one."""
+
+_THROUGH_GTIDS: Final = 4
 
 _OF_SERVER: Final = re.compile(
     r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(:(\d{1,19}(-\d{1,19})?|[a-z_]\w{0,31}))+"
@@ -54,3 +58,15 @@ def ranges(gtids: str) -> list[tuple[str, int, int]]:
             else:
                 source = f"{uuid}:{word}"
     return found
+
+
+def dump_request(server_id: int, executed: str) -> bytes:
+    """Return the argument of COM_BINLOG_DUMP_GTID that asks for all transactions but these."""
+    sources: dict[str, list[bytes]] = {}
+    for source, first, last in ranges(executed):
+        if ":" not in source:  # a tag
+            sources.setdefault(source, []).append(struct.pack("<QQ", first, last + 1))
+    encoded = struct.pack("<Q", len(sources)) + b"".join(
+        UUID(source).bytes + struct.pack("<Q", len(each)) + b"".join(each) for source, each in sources.items()
+    )
+    return struct.pack("<HIIQI", _THROUGH_GTIDS, server_id, 0, 4, len(encoded)) + encoded

@@ -1,17 +1,15 @@
-"""The events of MySQL's binary log, as far as generated_value_check.py needs them. Pure.
+"""The events of MySQL's binary log, as far as readers and `when` need them. Pure.
 
 The functions take an event's body, without its header and checksum. They raise LookupError or ValueError for
 one that they cannot read.
 """
 
-import struct
 from collections.abc import Iterator
 from enum import IntEnum
 from typing import Final
 from uuid import UUID
 
-from db_instance.engines.mysql.replication import gtids
-from db_instance.engines.mysql.replication.row_values import METADATA_BYTES, LoggedColumn, little
+from cluster.engines.binlog_values import METADATA_BYTES, LoggedColumn, little
 
 HEADER_BYTES: Final = 19
 CHECKSUM_BYTES: Final = 4
@@ -26,6 +24,7 @@ class Event(IntEnum):
     TABLE_MAP = 19
     WRITE_ROWS = 30
     UPDATE_ROWS = 31
+    DELETE_ROWS = 32
     GTID = 33
     XA_PREPARE = 38
     PARTIAL_UPDATE_ROWS = 39
@@ -33,27 +32,20 @@ class Event(IntEnum):
     TAGGED_GTID = 42
 
 
+_HAS_ORIGINAL_TIME: Final = 1 << 55
 _TIME_ZONE, _CATALOG = 5, 6
 _BEFORE_TIME_ZONE: Final = {0: 4, 1: 8, 3: 4, 4: 6}
 """The sizes of the status variables of a Query event that precede its time zone, apart from the catalog."""
 
-_THROUGH_GTIDS: Final = 4
-
-
-def dump_request(server_id: int, executed: str) -> bytes:
-    """Return the argument of COM_BINLOG_DUMP_GTID that asks for all transactions but these."""
-    sources: dict[str, list[bytes]] = {}
-    for source, first, last in gtids.ranges(executed):
-        if ":" not in source:  # a tag
-            sources.setdefault(source, []).append(struct.pack("<QQ", first, last + 1))
-    encoded = struct.pack("<Q", len(sources)) + b"".join(
-        UUID(source).bytes + struct.pack("<Q", len(each)) + b"".join(each) for source, each in sources.items()
-    )
-    return struct.pack("<HIIQI", _THROUGH_GTIDS, server_id, 0, 4, len(encoded)) + encoded
-
 
 def gtid_of(body: bytes) -> str:
     return f"{UUID(bytes=body[1:17])}:{little(body[17:25])}"
+
+
+def commit_of(body: bytes) -> tuple[int, int]:
+    """Return a GTID event's time of the commit on this server, in microseconds, and the size of its transaction."""
+    time_us = little(body[42:49])
+    return time_us & ~_HAS_ORIGINAL_TIME, _packed(body, 56 if time_us & _HAS_ORIGINAL_TIME else 49)[0]
 
 
 def query_of(body: bytes) -> tuple[bytes, str]:
@@ -98,7 +90,7 @@ def _counted(body: bytes, at: int) -> tuple[bytes, int]:
 
 
 def new_rows(kind: int, body: bytes, columns: list[LoggedColumn]) -> Iterator[dict[int, bytes | None]]:
-    """Yield the rows that an event stores, each with its logged values by the place of their columns."""
+    """Yield the rows that an event stores or deletes, each with its logged values by the place of their columns."""
     count, at = _packed(body, 8 + little(body[8:10]))
     images = []
     for _ in range(2 if kind == Event.UPDATE_ROWS else 1):
