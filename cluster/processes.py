@@ -11,6 +11,9 @@ from typing import Final
 WARNING_CATEGORY: Final = "failure"
 """The category of the events that say that a deadline has led to a weaker result. It is one of AWS's."""
 
+LOOPBACK: Final = "own"
+"""The name of the only machine of a loopback deployment."""
+
 RESTART_DELAY_S: Final = 0.2
 RESTART_DELAY_S_MAX: Final = 5.0
 """The longest back-off between restarts. It is short, because the user of a local deployment waits for it."""

@@ -7,24 +7,23 @@ process is recorded, the metadata defines it, and cluster.json has a copy.
 from dataclasses import replace
 
 from cluster.engines.software import Software, parse_version
+from cluster.processes import LOOPBACK
 from cluster.routing.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, Endpoint
 from cluster.versions import VERSION
 from control_plane.config import Config, instance_of
 from control_plane.machines.join_rules import found
 from control_plane.machines.loopback import endpoints_at
-from control_plane.machines.process_rules import managed_ids
 from control_plane.metadata.metadata import Metadata
 from control_plane.state.clusters.cluster_specs import as_configured, move_to_port
 from control_plane.state.clusters.multi_writer import put_members
 from control_plane.state.clusters.software import request_software
-from control_plane.state.models.core import Node, NodeId
+from control_plane.state.models.core import Instance, Node, NodeId
 from control_plane.state.models.history import DEFAULT_BUDGET
-from control_plane.state.models.machines import LOOPBACK, Machine, SharedSettings
+from control_plane.state.models.machines import Machine, SharedSettings
 from control_plane.state.rules import change_spec, create_volume, put_endpoints, put_nodes
 from control_plane.state.state import State
 from control_plane.state.volumes.budget import set_history_budget
 from launcher.data_directory import DataDirectory, DeploymentSpec
-from launcher.local_instances import instance_at
 from runtime.clock import RealClock
 from runtime.network.addresses import host_and_port
 from volume.errors import InvalidRequest
@@ -33,12 +32,14 @@ from volume.ids import MAIN_VOLUME
 
 async def record_processes(config: Config, metadata: Metadata) -> SharedSettings:
     """Record the configured processes, and return the deployment's settings."""
-    state, path = await metadata.state(), config.machine or config.local_cluster
+    state = await metadata.state()
     if state.machines:
-        if not config.machine:
+        if not config.machine or config.deployment:  # only loopback has that option
             raise InvalidRequest("this deployment runs on several machines: start it with `sixfold up`")
         return state.shared
-    if config.machine and not config.first_machine:
+    folder = DataDirectory(config.machine) if config.machine else None
+    own = folder.load().machine if folder else None
+    if own and not own.is_first:
         raise InvalidRequest("the metadata lists no machine, and this is not the deployment's first machine")
     # An upgrade must delete no history, so only a new deployment gets a budget.
     if not (state.records or state.nodes):
@@ -47,17 +48,16 @@ async def record_processes(config: Config, metadata: Metadata) -> SharedSettings
     instances = [as_configured(state, replace(each, engine=engine)) for each in config.instances]
     await metadata.change(put_nodes, config.nodes, instances)
     settings = SharedSettings(config.id, config.segment_size, engine=engine)
-    if path:
-        await _record_group(folder := DataDirectory(path), metadata)
+    if folder:
+        await _record_group(folder, metadata)
         settings = (await metadata.change(adopt, folder.load())).shared
     has_options = config.engine_version or config.aurora_defaults
     if has_options and not (state.has_volume(MAIN_VOLUME) or config.awaits_restore):
         await metadata.change(_create_main, config, settings)
     if config.reader_endpoint:
         await metadata.change(put_endpoints, [Endpoint(READER_ENDPOINT, config.reader_endpoint)])
-    if config.machine:
-        (name, az), host = config.first_machine, host_and_port(config.listen)[0]
-        machine = Machine(name, az, host, settings.base_port, runs_control=True, version=VERSION)
+    if own:
+        machine = Machine(own.name, own.az, own.host, settings.base_port, runs_control=True, version=VERSION)
         await metadata.change(found, machine, settings)
     return settings
 
@@ -71,19 +71,19 @@ def _create_main(state: State, config: Config, settings: SharedSettings) -> Stat
 
 
 def adopt(state: State, spec: DeploymentSpec) -> State:
-    """Record the settings of a loopback deployment's cluster.json, and the processes that are new in it.
+    """Record the options of `sixfold up` that a loopback deployment's cluster.json has, and its new processes.
 
-    All processes are recorded again if `up` has moved the ports, or a restore has chosen another engine. That
-    includes the first start with the metadata of an earlier release, which has no base port.
+    All processes are new in metadata without a base port: that of a new deployment, or of an early release.
     """
     if state.nodes and state.copies != spec.copies:
         raise InvalidRequest(
             f"cluster.json has {spec.copies} as the number of copies, but the metadata has {state.copies}"
         )
-    state, recorded = replace(state, copies=spec.copies), managed_ids(state)
-    if (state.shared.base_port, state.shared.engine) != (spec.base_port, spec.engine):
-        recorded, spec = set(), _with_unlisted_instances(spec, state)
-    new = [each for each in spec.processes if each.id not in recorded]
+    state = replace(_moved(state, spec), copies=spec.copies)
+    recorded = {it.id for it in state.nodes if it.machine} | {it.id for it in state.instances if it.machine}
+    # Any other instance has been removed. A storage node is always kept, because the agent would delete its data.
+    added = {*spec.unreported, *(it.id for it in state.instances), *(it.id for it in spec.of_role("storage"))}
+    new = [it for it in spec.processes if it.id not in recorded and (it.id in added or not state.is_loopback)]
     nodes = [Node(NodeId(it.id), it.az, it.address, machine=LOOPBACK) for it in new if it.role == "storage"]
     instances = [replace(instance_of(it), machine=LOOPBACK) for it in new if it.role == "instance"]
     state = put_nodes(state, nodes, [as_configured(state, each) for each in instances])
@@ -100,15 +100,24 @@ def adopt(state: State, spec: DeploymentSpec) -> State:
     return _with_endpoints(replace(state, shared=shared), spec)
 
 
-def _with_unlisted_instances(spec: DeploymentSpec, state: State) -> DeploymentSpec:
-    """Add the instances that were recorded just before a crash, so that their ports move with the others."""
-    for each in state.instances:
-        if each.machine and each.id not in spec.ids:
-            host = host_and_port(each.sql)[0]
-            spec = spec.with_process(
-                instance_at(spec, each.id, each.az, host, spec.base_port, each.cluster, each.engine)
-            )
-    return spec
+def _moved(state: State, spec: DeploymentSpec) -> State:
+    """Give the processes the base port that `up` has chosen, and `main` the engine that a restore has chosen."""
+    if not state.is_loopback:
+        return state
+
+    def shifted(address: str) -> str:
+        host, port = host_and_port(address)
+        return f"{host}:{port + spec.base_port - state.shared.base_port}"
+
+    def moved(it: Instance) -> Instance:
+        engine = (
+            spec.engine if it.cluster == MAIN_VOLUME and spec.engine != state.shared.engine else it.engine
+        )
+        sql = f"{host_and_port(it.sql)[0]}:{state.spec(it.cluster).port or spec.base_port}"
+        return replace(it, address=shifted(it.address), sql=sql, engine=engine)
+
+    nodes = [replace(it, address=shifted(it.address)) for it in state.nodes if it.machine]
+    return put_nodes(state, nodes, [moved(it) for it in state.instances if it.machine])
 
 
 def _with_endpoints(state: State, spec: DeploymentSpec) -> State:
@@ -116,10 +125,11 @@ def _with_endpoints(state: State, spec: DeploymentSpec) -> State:
 
     That includes clusters without instances, which cluster.json does not list.
     """
-    if spec.machine:  # the first machine is being recorded, and the addresses are still those of loopback
-        spec = replace(spec, endpoint=f"127.0.0.1:{spec.base_port}")
+    spec = replace(spec, endpoint=f"127.0.0.1:{spec.base_port}")  # also just before `up --listen` moves it
     complete = {each.cluster for each in state.endpoints if each.name == SAME_PORT_READER_ENDPOINT}
-    clusters = sorted({MAIN_VOLUME, *({each.cluster for each in spec.instances} - complete)})
+    clusters = sorted(
+        {MAIN_VOLUME, *({it.cluster for it in spec.instances if state.instances_of(it.cluster)} - complete)}
+    )
     state = put_endpoints(state, [each for it in clusters for each in endpoints_at(spec.endpoint_of(it), it)])
     for name in sorted({each.cluster for each in state.endpoints} - {MAIN_VOLUME}):
         state = move_to_port(state, name, state.spec(name).port or spec.base_port)
@@ -132,5 +142,5 @@ async def _record_group(folder: DataDirectory, metadata: Metadata) -> None:
             await metadata.change(put_members, addresses, RealClock().now())
     except InvalidRequest:
         # Without the multi-writer flag the next start succeeds, with one writer.
-        folder.change(lambda spec: replace(spec, is_group=False))
+        folder.change(lambda spec: replace(spec, is_group=False, unreported=()))
         raise

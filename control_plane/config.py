@@ -25,8 +25,6 @@ class Config:
     dir: Path
     listen: str
     metrics: str
-    local_cluster: Path | None
-    """The data directory of the loopback deployment whose processes this control plane runs, if any."""
     nodes: Sequence[Node]
     instances: Sequence[Instance]
     segment_size: int
@@ -43,9 +41,7 @@ class Config:
     cluster_key: ClusterKey | None = None
     tls: Tls | None = None
     machine: Path | None = None
-    """The data directory of this control plane's machine, in a deployment that listens beyond loopback."""
-    first_machine: Sequence[str] = ()
-    """That machine's name and zone, if it is the deployment's first machine."""
+    """The data directory of this control plane's machine; None if the user starts the processes."""
     deployment: str = ""
     """The deployment ID on loopback."""
 
@@ -56,7 +52,7 @@ def parse(words: Sequence[str] | None = None) -> Config:
     parser.add_argument("--dir", type=Path, required=True, help="directory of the metadata")
     parser.add_argument("--listen", default="127.0.0.1:5450", type=address_argument, metavar="HOST:PORT")
     parser.add_argument("--metrics", default="127.0.0.1:5470", type=address_argument, metavar="HOST:PORT")
-    _add_machine_options(parser)
+    parser.add_argument("--machine", type=Path, metavar="DIR", help="the data directory of its machine")
     _add_external_processes(parser)
     parser.add_argument(
         "--engine",
@@ -86,26 +82,7 @@ def parse(words: Sequence[str] | None = None) -> Config:
     add_deployment_option(parser)
     add_encryption_option(parser)
     add_cluster_key_option(parser)
-    config = Config(**vars(parser.parse_args(words)))
-    if config.machine and (config.local_cluster or not config.tls):
-        parser.error("--machine needs --tls, and excludes --local-cluster")
-    return config
-
-
-def _add_machine_options(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument(
-        "--local-cluster", type=Path, metavar="DIR", help="run the processes of DIR/cluster.json"
-    )
-    parser.add_argument(
-        "--machine", type=Path, metavar="DIR", help="the data directory of the machine that runs it"
-    )
-    parser.add_argument(
-        "--first-machine",
-        type=lambda text: _parts(text, "NAME,AZ"),
-        default=(),
-        metavar="NAME,AZ",
-        help="while the deployment has no machines: adopt the processes in that directory's cluster.json",
-    )
+    return Config(**vars(parser.parse_args(words)))
 
 
 def _add_external_processes(parser: argparse.ArgumentParser) -> None:

@@ -4,7 +4,6 @@ import asyncio
 import math
 import os
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Final
 
 from clients.control import CONTROL
@@ -32,7 +31,6 @@ from control_plane.state.clusters import multi_writer
 from control_plane.state.clusters.cluster_specs import check_not_idle, idle_reason
 from control_plane.state.clusters.software import misleading_label
 from control_plane.state.models.core import Node, NodeId, PlacedVolume, segments_by_node
-from control_plane.state.models.machines import LOOPBACK
 from control_plane.state.state import State
 from control_plane.status.api_settings import settings_without_effect
 from control_plane.status.cluster_status import StatusSources, add_segments, budget_message, describe
@@ -125,11 +123,10 @@ class ControlServer:
         return message
 
     async def add_node(self, request: pb.AddNodeRequest) -> pb.AddNodeReply:
-        if (await self._metadata.state()).machines and not (request.node or request.address):
+        if not (request.node or request.address):
             added = await start_node(self._metadata, self._machines, request.az)
         else:
             added = await self._add_running_node(request)
-        self._machines.wake()  # on loopback, the command line has added the process to cluster.json
         return pb.AddNodeReply(node=added.id, az=added.az, address=added.address)
 
     async def _add_running_node(self, request: pb.AddNodeRequest) -> Node:
@@ -145,10 +142,7 @@ class ControlServer:
                 raise InvalidRequest(f"cannot add {added.id}: {node.address} is the address of {node.id}")
             if node.id == added.id and node.machine:
                 return node
-        if self._machines.has("storage", added.id):
-            added = replace(added, machine=LOOPBACK)
-        else:
-            await self._check_identity(added)
+        await self._check_identity(added)
         await self._metadata.change(rules.put_nodes, [added], [])
         return added
 
@@ -206,11 +200,9 @@ class ControlServer:
         return pb.DrainReply(segments=segments_by_node((await self._metadata.state()).volumes())[node])
 
     async def remove_node(self, request: pb.RemoveNodeRequest) -> None:
-        """Remove a storage node. A retry completes a removal that was interrupted."""
-        known = {node.id for node in (await self._metadata.state()).nodes}
-        if request.node in known or not self._machines.has("storage", request.node):
-            await self._metadata.change(rules.remove_node, NodeId(request.node))
-        await self._machines.remove(request.node)
+        await self._machines.remove(
+            request.node, lambda state: rules.remove_node(state, NodeId(request.node))
+        )
 
     async def scrub(self, request: pb.ScrubRequest) -> pb.ScrubReply:
         state = await self._metadata.state()
@@ -234,6 +226,7 @@ class ControlServer:
         )
 
     async def status(self, request: pb.StatusRequest) -> pb.StatusReply:
+        await self._machines.until_reported()
         await self._poller.poll(STATUS_POLL_S)
         cluster = request.cluster or MAIN_VOLUME
         state = await self._metadata.state()
@@ -268,7 +261,7 @@ class ControlServer:
             for machine in status.machines:
                 machine.master_key = self._machines.master_key_of(machine.name)
             add_metadata(status, state, self._own.address)
-            add_rotation(status, state, self._machines.rotation_waits())
+        add_rotation(status, state, self._machines.rotation_waits())
         if self._conflicts:
             status.foreign_hosts.extend(sorted(self._conflicts.foreign_hosts))
             status.claimed_by.extend(self._conflicts.claimed_by())

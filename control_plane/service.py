@@ -1,10 +1,9 @@
 """The control plane's process: waits for the leadership, then serves RPCs and runs the loops of wiring.py."""
 
 import asyncio
-import random
 import sqlite3
 import sys
-from typing import Any
+from typing import Any, Final
 
 from clients.pki import with_tls_renewal
 from control_plane.auth.audit import AuditLog
@@ -12,9 +11,7 @@ from control_plane.auth.interceptor import AuthInterceptor
 from control_plane.bootstrap import record_processes
 from control_plane.config import Config
 from control_plane.election.leadership import Leadership
-from control_plane.machines.external import ExternalProcesses
-from control_plane.machines.loopback import LoopbackMachine
-from control_plane.machines.process_rules import managed_ids
+from control_plane.machines.process_rules import without_stale_overrides
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.pki.certificate_authority import adopt_ca
@@ -22,14 +19,13 @@ from control_plane.state.addresses import with_released_addresses
 from control_plane.state.event_log import with_events
 from control_plane.state.state import State
 from control_plane.wiring import Components
+from launcher import pids
+from launcher.command_lines import agent_command_line
 from launcher.data_directory import DataDirectory, DataDirectoryError
-from launcher.fork_server import ForkServer
-from launcher.local_processes import ProcessSupervisor
-from launcher.supervisor import SupervisorProcess
 from runtime import lifecycle, logs
-from runtime.clock import Clock, RealClock
+from runtime.clock import RealClock
 from runtime.encryption.master_key import load_data_key
-from runtime.loops import cancel_and_wait
+from runtime.loops import ErrorLog, cancel_and_wait, run_loop
 from runtime.metrics import serve_metrics
 from runtime.network.addresses import host_and_port
 from runtime.rpc.local_users import local_owners
@@ -37,8 +33,10 @@ from volume.errors import VolumeError
 
 log = logs.get_logger("control")
 
+_AGENT_CHECK_S: Final = 2.0
 
-async def serve(config: Config, fork_server: ForkServer | None, stop: asyncio.Event) -> int:
+
+async def serve(config: Config, stop: asyncio.Event) -> int:
     clock = RealClock()
     key = load_data_key(config.encryption)  # now, so that becoming the leader does not wait for a key service
     logs.encrypt_with(key)
@@ -47,20 +45,21 @@ async def serve(config: Config, fork_server: ForkServer | None, stop: asyncio.Ev
         return 0
 
     def annotate(old: State, new: State) -> State:
-        return leadership.files.replicate(with_events(old, with_released_addresses(old, new), clock.now()))
+        new = with_released_addresses(old, without_stale_overrides(new))
+        return leadership.files.replicate(with_events(old, new, clock.now()))
 
     metadata = Metadata(store, annotate, key, config.cluster_key)
     settings = await record_processes(config, metadata)
-    machines = _machine_registry(config, metadata, fork_server, clock)
-    machines.start(managed_ids(metadata.known))
+    folder = DataDirectory(config.machine) if config.machine else None
+    machines = MachineRegistry(metadata, clock, config.listen, folder)
     await adopt_ca(metadata, config.tls)
     components = Components(config, settings, metadata, machines, clock)
     await components.assemble(leadership, stop.set)
-    if config.local_cluster and fork_server:
-        components.loops.append(SupervisorProcess(DataDirectory(config.local_cluster), fork_server).run)
+    if folder and metadata.known.is_loopback:
+        components.loops.append(lambda: _keep_agent_running(folder, machines))
 
     audit = AuditLog(metadata, clock, components.registry)
-    owners = None if config.tls else local_owners(config.listen, config.local_cluster or config.dir)
+    owners = None if config.tls else local_owners(config.listen, config.machine or config.dir)
     interceptor = AuthInterceptor(metadata, audit, owners, clock)
     leadership.free_address()
     server = await components.transport.serve(
@@ -89,16 +88,17 @@ async def serve(config: Config, fork_server: ForkServer | None, stop: asyncio.Ev
         await metadata.close()
 
 
-def _machine_registry(
-    config: Config, metadata: Metadata, fork_server: ForkServer | None, clock: Clock
-) -> MachineRegistry:
-    if config.machine:
-        return MachineRegistry(metadata, clock, config.listen)
-    if not config.local_cluster:
-        return ExternalProcesses(metadata, clock)
-    folder = DataDirectory(config.local_cluster)
-    supervisor = ProcessSupervisor(folder, clock, random.Random(), fork_server=fork_server)
-    return LoopbackMachine(metadata, clock, supervisor)
+async def _keep_agent_running(folder: DataDirectory, machines: MachineRegistry) -> None:
+    """Restart the agent of a loopback deployment, which usually has no service manager to do that."""
+
+    async def check() -> None:
+        if not (
+            machines.heard() or machines.is_stopping or pids.search(folder, (spec := folder.load()).agent)
+        ):
+            pids.start(folder, spec.agent, agent_command_line(folder, spec))
+
+    await machines.until_reported()  # `sixfold up` starts the agent after the control plane
+    await run_loop(check, _AGENT_CHECK_S, errors=ErrorLog("process.not_started", OSError, DataDirectoryError))
 
 
 async def _until_stopped(loops: asyncio.Future[Any], stop: asyncio.Event) -> int:
@@ -109,11 +109,10 @@ async def _until_stopped(loops: asyncio.Future[Any], stop: asyncio.Event) -> int
     return 0
 
 
-def run(config: Config, fork_server: ForkServer | None) -> int:
-    """Run the control plane. `fork_server` is the fork server for the processes of a loopback deployment."""
+def run(config: Config) -> int:
     logs.configure(config.dir / "log" / f"{config.id}.log")
     try:
-        return lifecycle.run(with_tls_renewal(lambda stop: serve(config, fork_server, stop), config.tls))
+        return lifecycle.run(with_tls_renewal(lambda stop: serve(config, stop), config.tls))
     except (OSError, sqlite3.Error, DataDirectoryError, VolumeError) as error:
         print(f"control_plane: {type(error).__name__}: {error}", file=sys.stderr)
         return 1

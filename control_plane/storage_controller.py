@@ -1,10 +1,5 @@
-"""The main reconcile loops for storage and for processes. Nothing on the data path waits for them.
+"""The main reconcile loop for storage. Nothing on the data path waits for it."""
 
-One loop checks this machine's processes, which is fast, and one polls the storage nodes over the network. So
-a crashed process is restarted at once, even while the other loop waits for an unreachable node.
-"""
-
-import asyncio
 import random
 from typing import Final
 
@@ -15,7 +10,6 @@ from control_plane.state.models.core import NodeId
 from control_plane.status.gauges import Gauges
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.repair_controller import RepairController
-from launcher.data_directory import DataDirectoryError
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog
@@ -34,7 +28,7 @@ POLL_S_MAX: Final = 1.0
 
 
 class StorageController:
-    """The controller that drives segment creation, repairs, retention windows and process restarts."""
+    """The controller that drives segment creation, repairs and retention windows."""
 
     def __init__(
         self,
@@ -60,13 +54,7 @@ class StorageController:
         self._seen: object = None
 
     async def run(self) -> None:
-        """Run both loops until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._reconcile_loop())
-            tasks.create_task(self._machines.run())
-
-    async def _reconcile_loop(self) -> None:
-        errors = ErrorLog("supervisor.round_failed", VolumeError, OSError, DataDirectoryError)
+        errors = ErrorLog("supervisor.round_failed", VolumeError, OSError)
         while True:
             await self._node_poller.poll(POLL_S_MAX)
             with errors:

@@ -310,7 +310,7 @@ class Components:
         self.loops.append(scheduler.run)
 
     def _add_notifications(self) -> EventPublisher:
-        folder = DataDirectory(self._config.machine or self._config.local_cluster or self._config.dir)
+        folder = DataDirectory(self._config.machine or self._config.dir)
         publisher = EventPublisher(
             self._metadata, folder.data_dir("api") / FALLBACK_FILE, self._clock, self._rng
         )
@@ -335,26 +335,19 @@ class Components:
         self.loops.append(handlers.run)
 
     def _add_machines(self, leadership: Leadership) -> None:
-        metadata, clock = self._metadata, self._clock
-        machine_registry = self._machines if self._config.machine else None
+        metadata, machines, clock = self._metadata, self._machines, self._clock
         self.handlers |= MACHINES.handlers_of(
-            MachineHandlers(metadata, machine_registry, self._config.machine, clock, self._conflicts)
+            MachineHandlers(metadata, machines, self._config.machine, clock, self._conflicts)
         )
         if self._conflicts:
             self.loops.append(self._conflicts.run)
-        if machine_registry:
-            etcd_cluster = EtcdMembershipController(
-                metadata, leadership, machine_registry.heard, machine_registry.wake, clock
-            )
-            self.handlers |= ETCD_MEMBERSHIP.handlers_of(etcd_cluster)
-            self.loops.extend(
-                (RebalanceController(metadata, machine_registry, self._clusters, clock).run, etcd_cluster.run)
-            )
+        if metadata.known.machines:
+            etcd = EtcdMembershipController(metadata, leadership, machines.heard, machines.wake, clock)
+            self.handlers |= ETCD_MEMBERSHIP.handlers_of(etcd)
+            self.loops.extend((RebalanceController(metadata, machines, self._clusters, clock).run, etcd.run))
 
     def _add_pki(self) -> None:
-        is_local = self._config.local_cluster is not None
-        handlers = PkiHandlers(self._metadata, self.transport, self._clock, is_local=is_local)
-        self.handlers |= TRUST.handlers_of(handlers)
+        self.handlers |= TRUST.handlers_of(PkiHandlers(self._metadata, self.transport, self._clock))
 
     async def cancel_requests(self) -> None:
         """Cancel the pending requests to storage nodes. Call this after the loops have stopped."""

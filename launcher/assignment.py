@@ -30,13 +30,12 @@ def settings_of(spec: DeploymentSpec) -> pb.Settings:
 
 
 def with_settings(spec: DeploymentSpec, settings: pb.Settings) -> DeploymentSpec:
-    assert spec.machine is not None
     return replace(
         spec,
         name=settings.name,
         segment_size=settings.segment_size,
         base_port=settings.base_port,
-        endpoint=spec.machine.at(settings.base_port),
+        endpoint=spec.machine.at(settings.base_port) if spec.machine else spec.endpoint,
         engine=parse_engine_name(settings.engine),
         settings=tuple(settings.engine_settings),
         locale=settings.locale,
@@ -47,41 +46,35 @@ def with_settings(spec: DeploymentSpec, settings: pb.Settings) -> DeploymentSpec
 
 def with_assignment(spec: DeploymentSpec, assignment: pb.ReportReply) -> DeploymentSpec:
     """Return the machine's cluster.json with an assignment of the control plane applied."""
-    assert spec.machine is not None
     before = {each.id: each for each in spec.processes}
-    processes = (
-        with_local_fields(process_from(it), before.get(it.id), keeps_fault=it.role in ("control", "etcd"))
-        for it in assignment.process
-    )
-    return replace(
-        with_settings(spec, assignment.settings),
-        processes=tuple(processes),
-        machine=replace(spec.machine, stage=Stage.MEMBER),
-    )
+    assigned = {
+        it.id: _with_local_fields(_process_from(it), before.get(it.id), spec) for it in assignment.process
+    }
+    # The order of the instances determines the ports of a multi-writer cluster.
+    kept = tuple(assigned.pop(id) for id in before if id in assigned)
+    spec = replace(with_settings(spec, assignment.settings), processes=kept)
+    for each in assigned.values():
+        spec = spec.with_process(each)
+    return spec.with_machine(stage=Stage.MEMBER) if spec.machine else spec
 
 
-def process_from(assigned: pb.Process) -> ProcessSpec:
-    return ProcessSpec(
-        assigned.id,
-        assigned.role,
-        assigned.az,
-        assigned.address,
-        assigned.metrics,
-        assigned.sql,
-        cluster=assigned.cluster or MAIN_VOLUME,
-        wanted=DesiredState(assigned.wanted),
-        engine=parse_engine_name(assigned.engine),
-    )
+def _process_from(assigned: pb.Process) -> ProcessSpec:
+    fields = {each.name: getattr(assigned, each.name) for each in assigned.DESCRIPTOR.fields}
+    fields |= {"wanted": DesiredState(assigned.wanted), "engine": parse_engine_name(assigned.engine)}
+    return replace(ProcessSpec(**fields), cluster=assigned.cluster or MAIN_VOLUME)
 
 
-def with_local_fields(assigned: ProcessSpec, before: ProcessSpec | None, *, keeps_fault: bool) -> ProcessSpec:
+def _with_local_fields(
+    assigned: ProcessSpec, before: ProcessSpec | None, spec: DeploymentSpec
+) -> ProcessSpec:
     """Complete an assigned process with what only the machine knows.
 
-    That is its options, the API's address, the metrics port of a process that stays at its address, and with
-    `keeps_fault` whether it was killed or frozen.
+    That is its options, the API's address, the metrics port of a process that stays at its address, and a
+    kill or freeze that the metadata does not have.
     """
     if before is None:
         return assigned
+    keeps_fault = assigned.role in ("control", "etcd") or assigned.id in spec.unreported
     is_faulty = keeps_fault and DesiredState.STOPPED not in (assigned.wanted, before.wanted)
     return replace(
         assigned,

@@ -2,21 +2,20 @@
 
 import argparse
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 from cluster.engine import EngineName
 from cluster.routing.ports import CONTROL_METRICS_PORT, CONTROL_PORT, GATEWAY_METRICS_PORT
-from launcher.data_directory import AGENT, MODULES, SUPERVISOR, DataDirectory, DeploymentSpec, ProcessSpec
+from launcher.data_directory import MODULES, DataDirectory, DeploymentSpec, ProcessSpec
 from runtime.aws.signature import KEY_FILE
 from runtime.installation import module_name
 
-
-def machine_command_line(folder: DataDirectory) -> list[str]:
-    return _base_command(folder, "launcher.machine", AGENT)
+CommandLine = Callable[[DataDirectory, DeploymentSpec, ProcessSpec], list[str]]
 
 
-def supervisor_command_line(folder: DataDirectory) -> list[str]:
-    return _base_command(folder, "launcher.supervisor", SUPERVISOR)
+def agent_command_line(folder: DataDirectory, spec: DeploymentSpec) -> list[str]:
+    return _base_command(folder, "launcher.machine", spec.agent)
 
 
 def _base_command(folder: DataDirectory, module: str, id: str) -> list[str]:
@@ -35,7 +34,7 @@ def argument_parser(module: str, description: str | None) -> argparse.ArgumentPa
 def command_line(folder: DataDirectory, spec: DeploymentSpec, process: ProcessSpec) -> list[str]:
     """Return a process's command line. It contains the name and directory by which pids.py recognises it."""
     words, machine = _base_command(folder, MODULES[process.role], process.id), spec.machine
-    control = ["--control", str(folder.control_planes_file) if machine else spec.control.address]
+    control = ["--control", folder.control_address(spec)]
     listening = ["--listen", process.address, "--metrics", process.metrics]
     if folder.is_encrypted and process.role in ("control", "storage", "instance", "api"):
         words += ["--encryption", str(folder.encryption_file)]
@@ -58,13 +57,13 @@ def command_line(folder: DataDirectory, spec: DeploymentSpec, process: ProcessSp
             words += [*listening, "--az", process.az]
         case "instance":
             words += [*listening, "--az", process.az, *control, *_instance_words(folder, spec, process)]
-        case "control" if machine:
-            words += ["--listen", machine.at(spec.base_port + CONTROL_PORT)]
-            words += ["--metrics", machine.at(spec.base_port + CONTROL_METRICS_PORT)]
-            words += ["--machine", str(folder.path)]
-            words += ["--first-machine", f"{machine.name},{machine.az}"] if machine.is_first else []
         case "control":
-            words += [*listening, "--local-cluster", str(folder.path)]
+            if machine:  # cluster.json of the first machine still has the addresses of loopback
+                own, metrics = (
+                    machine.at(spec.base_port + it) for it in (CONTROL_PORT, CONTROL_METRICS_PORT)
+                )
+                listening = ["--listen", own, "--metrics", metrics]
+            words += [*listening, "--machine", str(folder.path)]
     return [*words, *(["--tls", str(folder.tls_dir)] if machine else []), *process.options]
 
 

@@ -6,11 +6,10 @@
     ID/               its data
     ID/log/           its events in ID.log, and everything else that it has printed in ID.stderr
 
-cluster.json alone defines the desired processes. The command line and the control plane both change it, by
-replacing the whole file while they hold a lock.
+cluster.json has the options of `sixfold up`, and a copy of this machine's assignment. The command line and the agent
+both change it, by replacing the whole file while they hold a lock.
 
-In a deployment of several machines, cluster.json is a copy of this machine's assignment, and there are more
-files:
+A deployment of several machines has more files:
 
     control-planes    the addresses of the control planes
     password          the password of the engines' user `sixfold`
@@ -24,7 +23,7 @@ import json
 import os
 import re
 import secrets
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
@@ -65,13 +64,10 @@ AWAITS_RESTORE: Final = "--awaits-restore"
 """An option of the control plane: `main` is restored from a backup."""
 
 AGENT: Final = "machine"
-"""The machine's agent: the process that runs all others on one of several machines."""
+"""The machine's agent: the process that runs all others."""
 
-SUPERVISOR: Final = "control.supervisor"
-"""The process that restarts the control plane on loopback. No instance can have this name."""
-
-CONTROL_LOCK: Final = "control.lock"
-"""Whoever starts the control plane on loopback holds this lock."""
+LOOPBACK_AGENT: Final = "control.supervisor"
+"""The agent's name on loopback, where an instance may be named `machine`."""
 
 MODULES: Final = {
     "control": "control_plane",
@@ -177,6 +173,8 @@ class DeploymentSpec:
     """The value of `up --cache-dir` on this machine; empty if the caches are in the data directory."""
     copies: int = COPIES
     """The value of `up --copies` when the deployment was created."""
+    unreported: tuple[str, ...] = ()
+    """The processes that a command has added, killed, frozen or restarted while no control plane responded."""
 
     @property
     def shared_options(self) -> tuple[object, ...]:
@@ -184,9 +182,18 @@ class DeploymentSpec:
         return self.settings, self.local_cache_mib, self.read_zones
 
     @property
+    def agent(self) -> str:
+        return AGENT if self.machine else LOOPBACK_AGENT
+
+    @property
+    def first_process(self) -> str:
+        """The process that `sixfold up` starts first. The deployment runs on this machine if it does."""
+        return AGENT if self.machine else self.control.id
+
+    @property
     def ids(self) -> list[str]:
         """The names of all processes. The first one runs the others."""
-        return [*([AGENT] if self.machine else []), *(process.id for process in self.processes)]
+        return [self.agent, *(process.id for process in self.processes)]
 
     def process(self, id: str) -> ProcessSpec:
         return next(process for process in self.processes if process.id == id)
@@ -269,23 +276,13 @@ class DeploymentSpec:
         changed = (replace(each, wanted=wanted) if each.id in ids else each for each in self.processes)
         return replace(self, processes=tuple(changed))
 
+    def with_unreported(self, ids: Iterable[str]) -> "DeploymentSpec":
+        return replace(self, unreported=tuple(sorted({*self.unreported, *ids})))
+
     def with_changed(self, changed: ProcessSpec) -> "DeploymentSpec":
         return replace(
             self, processes=tuple(changed if each.id == changed.id else each for each in self.processes)
         )
-
-    def for_faults(self, target: str) -> tuple[ProcessSpec, ...]:
-        """Like `matching`, without the instances of stopped clusters.
-
-        Raises DataDirectoryError if the target is one.
-        """
-        for each in self.instances:
-            if each.id == target and each.wanted is DesiredState.STOPPED:
-                raise DataDirectoryError(
-                    f"{target} belongs to {each.cluster}, which is stopped or paused; start it with"
-                    f" `sixfold clusters start {each.cluster}`"
-                )
-        return tuple(each for each in self.matching(target) if each.wanted is not DesiredState.STOPPED)
 
     def with_process(self, added: ProcessSpec) -> "DeploymentSpec":
         """Add a process after the others of its role."""
@@ -313,41 +310,20 @@ class DeploymentSpec:
                     f"this deployment was created by another release (format {found['format']}; this"
                     f" release supports {FORMAT}): choose another data directory with --dir"
                 )
-            processes = tuple(_process_from(each) for each in found["processes"])
-            machine = found.get("machine")
-            if not machine and [each.role for each in processes].count("control") != 1:
-                raise ValueError("it names no control plane, or several")
-            return cls(
-                str(found["name"]),
-                int(found["segment_size"]),
-                int(found["base_port"]),
-                str(found["endpoint"]),
-                processes,
-                str(found["postgres"]),
-                tuple(str(setting) for setting in found["settings"]),
-                str(found.get("locale", "")),
-                None if (mib := found.get("local_cache_mib")) is None else int(mib),
-                EngineName(found.get("engine", EngineName.POSTGRES)),
-                str(found.get("mysql", "")),
-                bool(found.get("is_group", False)),
-                MachineSpec(**{**machine, "stage": Stage(machine["stage"])}) if machine else None,
-                int(found.get("first_writers", 1)),
-                str(found.get("read_zones", "")),
-                str(found.get("cache_dir", "")),
-                QUORUMS[found.get("copies", COPIES)].copies,
+            for each in found["processes"]:
+                if "endpoint" not in each and each.get("cluster", MAIN_VOLUME) != MAIN_VOLUME:  # format 2
+                    each["endpoint"] = re.sub(r"\d+:", "1:", each["sql"])
+            spec: DeploymentSpec = typed(
+                cls, {key: found[key] for key in cls.__dataclass_fields__ if key in found}
             )
-        except (KeyError, TypeError, ValueError) as error:
+            roles = [each.role for each in spec.processes]
+            if not MODULES.keys() >= set(roles) or spec.copies not in QUORUMS:
+                raise ValueError("it has an unknown role or number of copies")
+            if not spec.machine and roles.count("control") != 1:
+                raise ValueError("it names no control plane, or several")
+            return spec
+        except MALFORMED as error:
             raise DataDirectoryError(f"cluster.json is corrupt: {type(error).__name__}: {error}") from error
-
-
-def _process_from(found: dict[str, Any]) -> ProcessSpec:
-    if found["role"] not in MODULES:
-        raise ValueError(f"unknown process role {found['role']!r}")
-    wanted, options = DesiredState(found["wanted"]), tuple(str(option) for option in found["options"])
-    if "endpoint" not in found and found.get("cluster", MAIN_VOLUME) != MAIN_VOLUME:  # format 2
-        found["endpoint"] = re.sub(r"\d+:", "1:", found["sql"])
-    engine = EngineName(found.get("engine", EngineName.POSTGRES))
-    return ProcessSpec(**{**found, "wanted": wanted, "options": options, "engine": engine})
 
 
 class DataDirectory:
@@ -396,6 +372,10 @@ class DataDirectory:
             return self.encryption_file
         has_key = os.path.lexists(self.cluster_key_file) or self.has_encrypted_clusters
         return self.cluster_key_file if has_key else None
+
+    def control_address(self, spec: DeploymentSpec) -> str:
+        """Where this machine's processes find the control plane: a file with addresses, or one address."""
+        return str(self.control_planes_file) if spec.machine else spec.control.address
 
     def data_dir(self, id: str) -> Path:
         return self.path / id

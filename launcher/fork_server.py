@@ -22,11 +22,8 @@ from runtime.system import forks, linux
 
 _PROGRAM: Final = [sys.executable, "-P", "-m"]
 _FORK_SERVER: Final = [*_PROGRAM, module_name("launcher.fork_server")]
-_SERVICES: Final = [
-    module_name(module) for role, module in MODULES.items() if role not in ("control", "etcd")
-]
-_SUPERVISOR: Final = module_name("launcher.supervisor")
-_MODULES: Final = {**{each: f"{each}.__main__" for each in _SERVICES}, _SUPERVISOR: _SUPERVISOR}
+FORKED_ROLES: Final = ("storage", "endpoints", "api", "instance")
+_MODULES: Final = {name: f"{name}.__main__" for name in (module_name(MODULES[it]) for it in FORKED_ROLES)}
 """By the name on a command line: the module that has `main`."""
 _COMMAND_LINE_BYTES: Final = 8192
 

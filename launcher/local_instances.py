@@ -10,8 +10,9 @@ from typing import Final
 
 from cluster.engine import EngineName
 from cluster.routing.ports import INSTANCE_METRICS_PORT, INSTANCE_PORT
-from launcher.data_directory import DataDirectoryError, DeploymentSpec, ProcessSpec
+from launcher.data_directory import DeploymentSpec, ProcessSpec
 from runtime.network.addresses import host_and_port
+from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_DEFAULT
 
@@ -37,7 +38,7 @@ def next_instance(
 ) -> ProcessSpec:
     """Plan a new instance of a cluster, on the first free host.
 
-    By default it has the first free name, and the cluster's engine and endpoint. Raises DataDirectoryError if
+    By default it has the first free name, and the cluster's engine and endpoint. Raises InvalidRequest if
     the cluster is full.
     """
     others = spec.instances_of(cluster)
@@ -48,27 +49,16 @@ def next_instance(
     taken = {host_and_port(each.sql)[0] for each in others}
     host = next(it for number in count(11) if (it := f"{_network(host)}.{number}") not in taken)
     id = id or next_name(cluster, {process.id for process in spec.processes})
-    planned = instance_at(spec, id, az, host, port, cluster, engine or spec.engine_of(cluster))
-    return replace(planned, tier=tier)
-
-
-def instance_at(
-    spec: DeploymentSpec, id: str, az: str, host: str, port: int, cluster: str, engine: EngineName
-) -> ProcessSpec:
     address, metrics = (f"{host}:{spec.base_port + offset}" for offset in INSTANCE_PORTS)
+    process = ProcessSpec(id, "instance", az, address, metrics, f"{host}:{port}", tier, cluster)
     endpoint = "" if cluster == MAIN_VOLUME else f"{_network(host)}.1:{port}"
-    sql = f"{host}:{port}"
-    return ProcessSpec(
-        id, "instance", az, address, metrics, sql, cluster=cluster, endpoint=endpoint, engine=engine
-    )
+    return replace(process, endpoint=endpoint, engine=engine or spec.engine_of(cluster))
 
 
 def check_instance_limit(instances: int) -> None:
-    """Raises DataDirectoryError if a cluster with so many instances is full."""
+    """Raises InvalidRequest if a cluster with so many instances is full."""
     if instances >= INSTANCES_MAX:
-        raise DataDirectoryError(
-            f"a cluster can have at most {INSTANCES_MAX} instances, including the writer"
-        )
+        raise InvalidRequest(f"a cluster can have at most {INSTANCES_MAX} instances, including the writer")
 
 
 def next_name(cluster: str, taken: Collection[str]) -> str:
@@ -89,7 +79,7 @@ def free_endpoint(
     hosts = (f"127.0.{number}.1" for number in range(1, CLONES_MAX + 1))
     if free := [each for each in hosts if _network(each) not in taken]:
         return f"{min(free, key=rank)}:{spec.base_port}"
-    raise DataDirectoryError(
+    raise InvalidRequest(
         f"a deployment on one machine can have at most {CLONES_MAX} clones; delete one first"
     )
 
@@ -98,13 +88,13 @@ def _network(address: str) -> str:
     return address.rpartition(".")[0]
 
 
-def emptiest_zone(spec: DeploymentSpec, role: str, avoided: Collection[str] = ()) -> str:
-    """The zone with the fewest processes of this role; one of `avoided` only if there is no other."""
-    taken = [process.az for process in spec.of_role(role)]
+def emptiest_zone(spec: DeploymentSpec, avoided: Collection[str] = ()) -> str:
+    """The zone with the fewest instances; one of `avoided` only if there is no other."""
+    taken = [process.az for process in spec.instances]
     return min(spec.zones, key=lambda az: (az in avoided, taken.count(az), az))
 
 
 def check_zone(spec: DeploymentSpec, az: str | None) -> None:
-    """Raises DataDirectoryError if an operator has chosen a zone that does not exist."""
+    """Raises InvalidRequest if an operator has chosen a zone that does not exist."""
     if az is not None and az not in spec.zones:
-        raise DataDirectoryError(f"unknown zone {az!r}; choose one of {', '.join(spec.zones)}")
+        raise InvalidRequest(f"unknown zone {az!r}; choose one of {', '.join(spec.zones)}")

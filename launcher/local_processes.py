@@ -1,13 +1,14 @@
 """Supervises the processes of a data directory: starts, freezes, resumes and kills them as cluster.json says.
 
-The processes outlive the control plane. After a restart, the control plane finds them again through their pid
-files. `step` observes all processes, plans the actions (cluster/processes.py), and executes them.
+The processes outlive their agent. After a restart, it finds them again through their pid files.
+`step` observes all processes, plans the actions (cluster/processes.py), and executes them.
 """
 
 import asyncio
 import os
 import random
 import shutil
+import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass
@@ -23,16 +24,15 @@ from cluster.processes import (
     restart_delay_s,
 )
 from launcher import pids
-from launcher.command_lines import command_line
+from launcher.command_lines import CommandLine, command_line
 from launcher.data_directory import DataDirectory, DataDirectoryError, DeploymentSpec, ProcessSpec
-from launcher.fork_server import ForkServer
-from runtime.clock import LONG_IDLE_TICK_S, Clock, until_tick
-from runtime.files import engine_lock
+from launcher.fork_server import FORKED_ROLES, ForkServer
+from runtime.clock import LONG_IDLE_TICK_S, until_tick
 from runtime.files.shutdown_files import ShutdownFiles, Warnings
 from runtime.logs import get_logger
 from runtime.loops import NO_DEADLINE_S, ErrorLog, Signal, poll_until, wait_while
 from runtime.system import linux
-from volume.errors import InvalidRequest, VolumeBusy
+from volume.errors import VolumeBusy
 
 events = get_logger("control.processes")
 
@@ -47,10 +47,8 @@ POLL_S: Final = 0.01
 _RECONCILE_S: Final = 1.0
 """The poll interval. An operator may have frozen a process by hand, or edited cluster.json."""
 
-_STARTUP_POLL_S: Final = 0.02
-"""The poll interval while the fork server is starting."""
-
-CommandLine = Callable[[DataDirectory, DeploymentSpec, ProcessSpec], list[str]]
+_SHORT_POLL_S: Final = 0.02
+"""The poll interval while the fork server is starting, and until a signal has taken effect."""
 
 
 @dataclass(slots=True)
@@ -59,7 +57,7 @@ class _ProcessRecord:
 
     pid: int | None = None
     child: pids.Child | None = None
-    """Set if this control plane has started the process; then it must also reap the process."""
+    """Set if this agent has started the process; then it must also reap the process."""
     since: float = 0.0
     """When the process was started, or found for the first time."""
     crashes: int = 0
@@ -76,16 +74,9 @@ class ProcessSupervisor:
     """The supervisor that reconciles this machine's processes with cluster.json."""
 
     def __init__(
-        self,
-        folder: DataDirectory,
-        clock: Clock,
-        rng: random.Random,
-        command: CommandLine = command_line,
-        fork_server: ForkServer | None = None,
+        self, folder: DataDirectory, fork_server: ForkServer | None, command: CommandLine = command_line
     ) -> None:
         self.folder = folder
-        self._clock = clock
-        self._rng = rng
         self._command = command
         self._fork_server = fork_server
         self._records: dict[str, _ProcessRecord] = {}
@@ -94,6 +85,7 @@ class ProcessSupervisor:
         self.is_stopping = False
         """True while all processes are being stopped."""
         self._wake = Signal()
+        self._has_signalled = False
 
     def spec(self) -> DeploymentSpec:
         """The content of cluster.json. The file is only read again if it was replaced."""
@@ -105,11 +97,7 @@ class ProcessSupervisor:
 
     def statuses(self) -> list[ProcessStatus]:
         """Return the current state of each process, and record which ones have exited since the last poll."""
-        return [self._observe(process) for process in self._managed()]
-
-    def crashes(self) -> dict[str, int]:
-        """Return each process's number of consecutive crashes soon after its start, as of the last poll."""
-        return {id: record.crashes for id, record in self._records.items()}
+        return [self._observe(process) for process in self.spec().processes]
 
     async def run(self) -> None:
         """Reconcile the processes until cancelled."""
@@ -119,110 +107,68 @@ class ProcessSupervisor:
                 self.step()
             await self.wait_for_change()
 
-    def step(self) -> None:
-        if self.is_stopping or (self._fork_server is not None and not self._fork_server.is_ready()):
-            return
-        for id, action in plan_processes(self.statuses()).items():
-            if action is Action.START:
-                self._start(id)
-            else:
+    def step(self) -> list[ProcessStatus]:
+        """Returns the state of the processes afterwards."""
+        statuses = self.statuses()
+        actions = {} if self.is_stopping else plan_processes(statuses)
+        for id, action in actions.items():
+            if action is not Action.START:
                 self._signal(id, pids.SIGNALS[action])
+            elif self._may_start(self._spec.process(id)):
+                self._start(id)
+        return self.statuses() if actions else statuses
+
+    def _may_start(self, process: ProcessSpec) -> bool:
+        return process.role not in FORKED_ROLES or not self._is_starting()
+
+    def _is_starting(self) -> bool:
+        return self._fork_server is not None and not self._fork_server.is_ready()
 
     async def wait_for_change(self) -> None:
         """Return when a process has exited, after `wake`, or when the next poll is due."""
-        now = self._clock.monotonic()
+        now = time.monotonic()
         restarts = [each.start_at - now for each in self._records.values() if each.start_at > now]
-        is_starting = self._fork_server is not None and not self._fork_server.is_ready()
-        interval_s = until_tick(LONG_IDLE_TICK_S if self._is_idle() else _RECONCILE_S)
-        await self._wake.wait(_STARTUP_POLL_S if is_starting else min([interval_s, *restarts]))
+        is_soon = self._has_signalled or self._is_starting()
+        self._has_signalled, interval_s = (
+            False,
+            until_tick(LONG_IDLE_TICK_S if self._is_idle() else _RECONCILE_S),
+        )
+        await self._wake.wait(_SHORT_POLL_S if is_soon else min([interval_s, *restarts]))
 
     def _is_idle(self) -> bool:
         """Are rare polls enough? The exit of a process is noticed at once in any case."""
-        return {each.wanted for each in self._spec.instances} == {DesiredState.STOPPED}
+        states = {(each.role == "instance", each.wanted) for each in self._spec.processes}
+        return states == {(True, DesiredState.STOPPED), (False, DesiredState.RUNNING)}
 
     def wake(self) -> None:
         """Make `wait_for_change` return at once, because cluster.json has changed."""
         self._wake.set()
 
-    async def set_wanted(self, target: str, wanted: DesiredState) -> list[str]:
-        """Set the desired state of a process or a zone, and wait until it is reached. Returns the processes.
-
-        Raises VolumeBusy while the deployment is stopping.
-        """
-        if self.is_stopping:
-            raise VolumeBusy(f"{target}: the deployment is stopping")
-        try:
-            ids = {process.id for process in self.spec().for_faults(target) if process.role != "control"}
-        except DataDirectoryError as error:
-            raise InvalidRequest(str(error)) from error
-        if not ids:
-            raise InvalidRequest(f"no process or zone of this deployment is named {target!r}")
-        if wanted is DesiredState.PAUSED:
-            ids = {status.id for status in self._statuses_of(ids) if status.pid is not None}
-            if not ids:
-                raise InvalidRequest(f"cannot pause {target}: it is not running")
-        await self._set_desired_state(ids, wanted)
-        return sorted(ids)
-
-    async def _set_desired_state(self, ids: set[str], wanted: DesiredState) -> None:
-        if self.is_stopping:
-            raise VolumeBusy(f"{', '.join(sorted(ids))}: the deployment is stopping")
-        self.change(lambda spec: spec.with_wanted(ids, wanted))
-        for id in ids:
-            self._reset_back_off(id)
-        self.step()
-        await poll_until(lambda: not plan_processes(self._statuses_of(ids)), POLL_S, SETTLE_S_MAX)
-
     def _reset_back_off(self, id: str) -> None:
         self._record_of(id).crashes = 0
         self._record_of(id).start_at = 0.0
 
-    async def stop(self, ids: Collection[str]) -> None:
-        """Stop these processes cleanly, and do not restart them. Raises VolumeBusy if one does not exit."""
-        managed = [process for process in self._managed() if process.id in ids]
-        if any(process.wanted is not DesiredState.STOPPED for process in managed):
-            self.change(lambda spec: spec.with_wanted(set(ids), DesiredState.STOPPED))
-        await self._terminate(managed)
-        if not self._all_dead(list(ids)):
-            raise VolumeBusy(f"cannot stop {', '.join(ids)}: a process has not exited yet; try again")
-        for process in managed:
-            # It must not count as lost at its next start.
-            self._records[process.id] = _ProcessRecord()
-
-    def has(self, role: str, id: str) -> bool:
-        return any((process.role, process.id) == (role, id) for process in self._managed())
-
-    def may_engine_be_alive(self, id: str) -> bool:
-        """Is any process of the instance's database engine still alive?"""
-        return engine_lock.is_held(self.folder.data_dir(id))
+    async def stop(self, id: str) -> None:
+        """Stop a process whose desired state is stopped. Raises VolumeBusy if it does not exit."""
+        await self._terminate([self.spec().process(id)])
+        if not self._all_dead([id]):
+            raise VolumeBusy(f"cannot stop {id}: its process has not exited yet")
 
     async def remove(self, id: str) -> None:
-        """Kill a process permanently, and delete its directory.
-
-        Retry after VolumeBusy: it has not exited yet.
-        """
-        if all(process.id != id for process in self._managed()):
-            return
-        await self._set_desired_state({id}, DesiredState.KILLED)
-        if not self._all_dead([id]):
-            raise VolumeBusy(f"cannot remove {id}: its process has not exited yet; try again")
+        """Like `stop`, and delete the process's directories and its entry."""
+        await self.stop(id)
         if cache_dir := self.folder.cache_dir(self.spec(), id):
             await asyncio.to_thread(shutil.rmtree, cache_dir, ignore_errors=True)
         try:
             await asyncio.to_thread(shutil.rmtree, self.folder.data_dir(id))
+        except FileNotFoundError:
+            pass  # it was never started
         except OSError as error:
             events.warning("process.folder_left", id=id, reason=str(error))
         self.change(lambda spec: spec.without(id))  # last, so that an interrupted removal can be finished
         self._records.pop(id, None)
         self.folder.pid_file(id).unlink(missing_ok=True)
         events.info("process.removed", id=id)
-
-    async def stop_all(self) -> None:
-        """Stop all processes, and restart none. Instances stop first, because they need the others."""
-        managed = self._managed()
-        self.is_stopping = True
-        await self._terminate([process for process in managed if process.role == "instance"])
-        await self._terminate(managed)
 
     def change(self, edit: Callable[[DeploymentSpec], DeploymentSpec]) -> None:
         """Edit cluster.json. Raises VolumeBusy."""
@@ -232,17 +178,14 @@ class ProcessSupervisor:
             raise VolumeBusy(f"cannot save the desired state: {error}") from error
         self.wake()
 
-    def _managed(self) -> list[ProcessSpec]:
-        return [process for process in self.spec().processes if process.role != "control"]
-
     def _statuses_of(self, ids: Collection[str]) -> list[ProcessStatus]:
-        return [status for status in self.statuses() if status.id in ids]
+        return [self._observe(process) for process in self.spec().processes if process.id in ids]
 
     def _record_of(self, id: str) -> _ProcessRecord:
         return self._records.setdefault(id, _ProcessRecord())
 
     def _observe(self, process: ProcessSpec) -> ProcessStatus:
-        now = self._clock.monotonic()
+        now = time.monotonic()
         record = self._record_of(process.id)
         alive = self._find(process.id, record)
         if record.pid is not None and (alive is None or alive.pid != record.pid):
@@ -287,6 +230,8 @@ class ProcessSupervisor:
             events.info("process.ended", id=process.id, pid=record.pid, how=record.last_exit)
         else:
             self._back_off("process.crashed", process.id, now - record.since, now)
+        if process.wanted is DesiredState.STOPPED:
+            record.last_exit = ""  # it must not count as lost at its next start
         record.pid = record.child = record.warnings = None
         record.is_terminating = False
 
@@ -294,22 +239,22 @@ class ProcessSupervisor:
         """Delay the next start after a crash."""
         record = self._record_of(id)
         record.crashes = crashes_after_exit(record.crashes, lived_s)
-        delay = restart_delay_s(record.crashes, self._rng.random())
+        delay = restart_delay_s(record.crashes, random.random())
         record.start_at = now + delay
         events.warning(event, id=id, pid=record.pid, how=record.last_exit, restart_in_s=round(delay, 2))
 
     def _start(self, id: str) -> None:
-        record, spec = self._record_of(id), self.spec()
+        record, process = self._record_of(id), self._spec.process(id)
         try:
-            words = self._command(self.folder, spec, spec.process(id))
-            run = self._fork_server.run if self._fork_server is not None else pids.run
+            words = self._command(self.folder, self._spec, process)
+            run = self._fork_server.run if self._fork_server and process.role in FORKED_ROLES else pids.run
             record.child = pids.start(self.folder, id, words, run)
         except OSError as error:
             # Usually the disk is full. The other processes must be started all the same.
             record.last_exit = f"not started: {error}"
-            self._back_off("process.not_started", id, 0.0, self._clock.monotonic())
+            self._back_off("process.not_started", id, 0.0, time.monotonic())
             return
-        record.pid, record.since = record.child.pid, self._clock.monotonic()
+        record.pid, record.since = record.child.pid, time.monotonic()
         self._wake_on_exit(record.pid)
         events.info("process.started", id=id, pid=record.pid)
 
@@ -332,14 +277,17 @@ class ProcessSupervisor:
         alive = self._find(id, self._record_of(id))
         if alive is not None:
             pids.send(alive.pid, what)
+            self._has_signalled = what is not Signals.SIGKILL  # an exit wakes the loop
             events.info("process.signalled", id=id, pid=alive.pid, signal=what.name)
 
     async def _terminate(self, processes: list[ProcessSpec]) -> None:
         ids = [process.id for process in processes]
         for id in ids:
-            if (alive := self._find(id, self._record_of(id))) is not None:
+            record = self._record_of(id)
+            # A second SIGTERM would make most processes exit at once.
+            if not record.is_terminating and (alive := self._find(id, record)) is not None:
                 pids.terminate(alive)
-                self._record_of(id).is_terminating = True
+                record.is_terminating = True
         with suppress(TimeoutError):
             exits = poll_until(lambda: self._all_dead(ids), POLL_S, NO_DEADLINE_S)
             await wait_while(exits, lambda: any(it.shutdown for it in self._statuses_of(ids)), STOP_S_MAX)

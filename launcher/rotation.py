@@ -23,7 +23,7 @@ from runtime.tls.directory import AUTHORITY_FILE, CERTIFICATE_FILE, CONFIRMATION
 from volume.errors import VolumeError
 
 _SETTLE_S: Final = 3.0
-"""How long etcd and the control plane run again before the next machine restarts its own."""
+"""How long a restarted process runs before the step is complete, and the next machine restarts its own."""
 
 
 class RotationInstaller:
@@ -34,11 +34,12 @@ class RotationInstaller:
         self._folder = folder
         self._processes = processes
         self._transport = transport
-        self._control = str(folder.control_planes_file)
+        self._control = folder.control_address(processes.spec())
+        self._confirms_in = folder.tls_dir if processes.spec().machine else folder.path
 
     async def perform(self, step: pb.RotationStep) -> None:
         """Work on the step, and update `report`. Call this until the step is empty."""
-        confirmations = self._folder.tls_dir / CONFIRMATIONS
+        confirmations = self._confirms_in / CONFIRMATIONS
         if not step.id:
             shutil.rmtree(confirmations, ignore_errors=True)
             return
@@ -57,7 +58,7 @@ class RotationInstaller:
                 write_privately(self._folder.data_dir("api") / KEY_FILE, step.api_key_file)
                 write_password(file, step.password)
                 write_replica_password(file, step.replica_password)  # last, because instances watch this one
-        return self._unconfirmed(step.replica_password, "instance")
+        return self._starting("api") + self._unconfirmed(step.replica_password, "instance")
 
     async def _install_cas(self, step: pb.RotationStep) -> list[str]:
         """Return the processes that do not use the new certificates yet."""
@@ -66,15 +67,18 @@ class RotationInstaller:
         await self._reissue_certificate(step.authority)
         if not await self._reissue_etcd_certificate(step.etcd_authority):
             return [ETCD_ID]
-        restarted = (each for each in self._processes.statuses() if each.role in ("etcd", "control"))
-        starting = [each.id for each in restarted if each.age_s < _SETTLE_S]
-        return starting + self._unconfirmed(step.authority, "instance", "endpoints")
+        return self._starting("etcd", "control") + self._unconfirmed(step.authority, "instance", "endpoints")
+
+    def _starting(self, *roles: str) -> list[str]:
+        """The database works without the API, so nothing waits for one that was killed or cannot start."""
+        found = (it for it in self._processes.statuses() if it.role in roles and it.age_s < _SETTLE_S)
+        return [it.id for it in found if it.role != "api" or (it.wanted == "running" and not it.crashes)]
 
     def _unconfirmed(self, installed: str, *roles: str) -> list[str]:
         """A process that does not run needs no confirmation, because it reads the files when it starts."""
         running = (each for each in self._processes.statuses() if each.pid and each.role in roles)
         names = ("gateway" if each.role == "endpoints" else each.id for each in running)
-        return [each for each in names if not confirmation(self._folder.tls_dir, each, installed).exists()]
+        return [each for each in names if not confirmation(self._confirms_in, each, installed).exists()]
 
     async def _reissue_certificate(self, authority: str) -> None:
         from runtime.tls import certificates  # a large import
@@ -96,7 +100,7 @@ class RotationInstaller:
         """Return False if this machine is still joining etcd. etcd and its client read their CAs only at the start."""
         from runtime.tls import certificates
 
-        if not self._processes.has("etcd", ETCD_ID):
+        if not self._processes.spec().of_role("etcd"):
             return True
         files = EtcdFiles(self._folder.path)
         if (member := files.etcd_member()) is None or member.authority == authority:

@@ -99,7 +99,7 @@ class SixfoldSide:
                 time.sleep(POLL_EVERY_S)
 
     def pids(self) -> list[int]:
-        ids = [process.id for process in self.folder.load().processes]
+        ids = self.folder.load().ids
         return [alive.pid for id in ids if (alive := pids.find(self.folder, id)) is not None]
 
     def log_bytes(self) -> float:

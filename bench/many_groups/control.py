@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 from prometheus_client import CollectorRegistry
 
 from clients.storage import STORAGE
-from control_plane.machines.external import ExternalProcesses
+from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.health import RepairTimeouts
@@ -167,7 +167,7 @@ async def measure(groups: int, nodes: int, folder: Path) -> list[str]:
         node_poller,
         volumes,
         repairs,
-        ExternalProcesses(metadata, world),
+        MachineRegistry(metadata, world),
         gauges,
         None,
         world,

@@ -33,18 +33,17 @@ KINDS: Final = {
 
 
 def classes(side: SixfoldSide) -> dict[int, ProcessClass]:
-    """Classify the processes. The fork server counts as part of the control plane, and a watchdog as part of its
+    """Classify the processes. The fork server counts as part of the agent, and a watchdog as part of its
     instance."""
     by_role = {
         "storage": ProcessClass.STORAGE_NODES,
         "instance": ProcessClass.WRITER_INSTANCE,
         "control": ProcessClass.CONTROL_PLANE,
     }
-    return {
-        alive.pid: by_role.get(each.role, ProcessClass.OTHERS)
-        for each in side.folder.load().processes
-        if (alive := pids.find(side.folder, each.id))
-    }
+    spec = side.folder.load()
+    kinds = {each.id: by_role.get(each.role, ProcessClass.OTHERS) for each in spec.processes}
+    kinds[spec.agent] = ProcessClass.OTHERS
+    return {alive.pid: kind for id, kind in kinds.items() if (alive := pids.find(side.folder, id))}
 
 
 def by_kind(values: Mapping[ProcessClass, float]) -> list[float]:

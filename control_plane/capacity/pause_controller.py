@@ -24,7 +24,6 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state.models.core import InstanceReport
 from control_plane.state.state import State
-from launcher.data_directory import DataDirectoryError
 from runtime.clock import LONG_IDLE_TICK_S, Clock, until_tick
 from runtime.logs import get_logger
 from runtime.loops import Signal, run_loop
@@ -125,7 +124,7 @@ class AutoPauseController:
                 return
             try:
                 why = await self._pause(name)
-            except (VolumeError, OSError, DataDirectoryError) as error:
+            except (VolumeError, OSError) as error:
                 why = str(error) or type(error).__name__
             finally:
                 self._gateways.release(name)
@@ -186,11 +185,12 @@ class AutoPauseController:
 
     async def _start_writer(self, state: State, name: str) -> None:
         writer = state.writer_of(name)
-        writers = [each.id for each in state.instances_of(name) if each.id == writer]
-        self._machines.start(writers)
-        await self._clusters.reconcile_controllers()
-        if writers:
-            await self._until_serving(name, any, _HEAD_START_S)
+        ids = {each.id for each in state.instances_of(name)}
+        with self._machines.delaying(ids - {writer}):
+            self._machines.wake()
+            await self._clusters.reconcile_controllers()
+            if writer in ids:
+                await self._until_serving(name, any, _HEAD_START_S)
 
     async def _until_serving(self, name: str, enough: Callable[[list[bool]], bool], within_s: float) -> None:
         table = self._clusters.routing_table

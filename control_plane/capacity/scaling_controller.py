@@ -14,7 +14,6 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.state.models.core import ClusterSpec, Instance, InstanceReport
 from control_plane.state.state import State
-from launcher.data_directory import DataDirectoryError
 from runtime.clock import Clock
 from runtime.logs import get_logger
 from runtime.loops import run_loop
@@ -88,7 +87,7 @@ class Autoscaler:
             try:
                 if step := self._next_step(await self._metadata.state(), name):
                     await self._apply(name, step)
-            except (VolumeError, OSError, DataDirectoryError) as error:
+            except (VolumeError, OSError) as error:
                 events.warning("scaling.put_off", cluster=name, reason=f"{type(error).__name__}: {error}")
                 self._backoff_until_s[name] = now_s + _RETRY_S
 

@@ -2,11 +2,11 @@
 
 from dataclasses import replace
 
+from cluster.processes import LOOPBACK
 from control_plane.clusters.rpc import ClusterHandlers
 from control_plane.state import rules
 from control_plane.state.clusters.cluster_specs import check_tier
 from control_plane.state.models.core import Instance
-from control_plane.state.models.machines import LOOPBACK
 from proto import control_pb2 as pb
 from proto.clusters_pb2 import (
     MakeSnapshotAtRequest,

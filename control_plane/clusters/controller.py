@@ -4,9 +4,10 @@ Desired state is stored before any process is touched, so the next leader comple
 """
 
 from contextlib import nullcontext
+from functools import partial
 from typing import Final
 
-from cluster.phase import PAUSED_PHASES, Phase, Transition
+from cluster.phase import Phase, Transition
 from control_plane.clusters.deletion_rules import is_due, without_outlived_ttl
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.machines.registry import MachineRegistry
@@ -16,7 +17,6 @@ from control_plane.state import rules
 from control_plane.state.clusters import cluster_specs
 from control_plane.state.clusters.local_regions import check_can_be_headless
 from control_plane.state.state import Rule, State
-from launcher.data_directory import DataDirectoryError
 from runtime.clock import LONG_IDLE_TICK_S, until_tick
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, run_loop
@@ -51,7 +51,7 @@ class ClusterController:
 
     async def _reconcile(self) -> None:
         for name in self._due(await self._metadata.state()):
-            with ErrorLog("upkeep.put_off", VolumeError, OSError, DataDirectoryError, cluster=name):
+            with ErrorLog("upkeep.put_off", VolumeError, OSError, cluster=name):
                 await self._reconcile_cluster(name)
 
     def _due(self, state: State) -> list[str]:
@@ -131,16 +131,12 @@ class ClusterController:
         instances, phase = state.instances_of(name), state.phase(name)
         for id in (each.id for each in instances if each.leaving):
             await self._machines.stop([id])
-            await self._machines.remove(id)
-            await self._metadata.change(rules.remove_instance, id)
+            await self._machines.remove(id, partial(rules.remove_instance, id=id))
         if phase is not Phase.RUNNING:
             await self._clusters.stop_controller(name)
-            if phase in PAUSED_PHASES:  # the writer's clean shutdown waits for its readers
-                writer = state.writer_of(name)
-                await self._machines.stop([each.id for each in instances if each.id != writer])
             await self._machines.stop([each.id for each in instances])
             await self._metadata.change(rules.transition, name, Transition.HALTED)
-        self._machines.start([each.id for each in (await self._metadata.state()).instances_of(name)])
         self._clusters.routing_table.note_change()
         self._clusters.wake()
+        await self._machines.start([each.id for each in (await self._metadata.state()).instances_of(name)])
         self._dirty.discard(name)

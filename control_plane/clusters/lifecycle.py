@@ -8,6 +8,7 @@ import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
+from functools import partial
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -307,9 +308,9 @@ class Clusters:
     async def _delete(self, name: str) -> None:
         state = await self._metadata.state()
         instances = [each.id for each in state.instances_of(name)]
+        await self._machines.stop(instances)
         for id in instances:
-            await self._machines.remove(id)
-            await self._metadata.change(rules.remove_instance, id)
+            await self._machines.remove(id, partial(rules.remove_instance, id=id))
         for volume in (*state.earlier_volumes(name), name):
             await self._metadata.change(rules.delete_volume, volume)
         self.routing_table.note_change()

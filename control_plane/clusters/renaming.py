@@ -6,7 +6,6 @@ If the control plane stops in between, the next leader finishes the restart, und
 from contextlib import AsyncExitStack
 
 from cluster.phase import Transition
-from cluster.routing.endpoint import Endpoint
 from control_plane.clusters import rename_rules
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
@@ -14,8 +13,6 @@ from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.state import rules
 from control_plane.state.state import Rule, State
-from launcher.data_directory import DataDirectoryError
-from volume.errors import InvalidRequest
 
 
 class Renamer:
@@ -32,7 +29,7 @@ class Renamer:
     async def rename_cluster(self, old: str, new: str, finish: Rule) -> None:
         def rule(state: State) -> State:
             renamed = rename_rules.rename_cluster(state, old, new)
-            return finish(rename_rules.move_cluster(renamed, new, self._endpoints_for(state, new)))
+            return finish(rename_rules.move_cluster(renamed, new, self._machines.endpoints_for(new, 0)))
 
         async with AsyncExitStack() as stack:
             for name in sorted({old, new}):
@@ -56,16 +53,9 @@ class Renamer:
             rule(await self._metadata.state())
             try:
                 await self._halt(cluster)
-                await self._machines.remove(old)
-                await self._metadata.change(rule)
+                await self._machines.remove(old, rule)
             finally:
                 await self._controller.settle(cluster)
-
-    def _endpoints_for(self, state: State, name: str) -> list[Endpoint]:
-        try:
-            return self._machines.endpoints_for(name, 0, state.endpoints)
-        except DataDirectoryError as error:
-            raise InvalidRequest(f"no address is free for the name {name}: {error}") from error
 
     async def _halt(self, cluster: str) -> None:
         state = await self._metadata.change(rules.transition, cluster, Transition.RESTART)

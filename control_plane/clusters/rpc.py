@@ -228,7 +228,7 @@ class ClusterHandlers:
         present = present or [each.sql for each in state.instances_of(name)]
         if not wanted or any(host_and_port(each)[1] == wanted for each in present):
             return state
-        self._machines.endpoints_for(name, port, state.endpoints)  # raises if the port is unavailable
+        self._machines.endpoints_for(name, port)  # raises if the port is unavailable
         return cluster_specs.set_port(state, name, port, self._machines.default_port)
 
     async def make_instance(self, request: pb.MakeInstanceRequest) -> None:
@@ -289,8 +289,6 @@ class ClusterHandlers:
             cluster_specs.check_not_idle(state, found.cluster)
             async with self._clusters.awake(found.cluster, f"the removal of {id}"):
                 await uninterrupted(self._controller.drop(id, only_reader=True))
-        elif self._machines.has("instance", id):
-            await self._machines.remove(id)
         else:
             raise InvalidRequest(f"cannot remove {id}: there is no instance of that name")
 

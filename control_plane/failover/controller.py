@@ -42,7 +42,6 @@ from control_plane.state.event_log import with_warning
 from control_plane.state.models.core import Instance, WriterTerm
 from control_plane.state.state import State
 from control_plane.state.volumes.budget import binlog_bytes_max
-from launcher.data_directory import DataDirectoryError
 from launcher.local_instances import next_name
 from runtime.clock import Clock, until_tick
 from runtime.files.shutdown_files import AFTER_CRASH
@@ -108,9 +107,7 @@ class FailoverController:
 
     async def run(self) -> None:
         """Reconcile the cluster's writer until cancelled."""
-        errors = ErrorLog(
-            "failover.round_failed", VolumeError, OSError, DataDirectoryError, cluster=self._cluster
-        )
+        errors = ErrorLog("failover.round_failed", VolumeError, OSError, cluster=self._cluster)
         try:
             while True:
                 self._settled_in = None

@@ -41,7 +41,6 @@ from control_plane.state.state import State
 from control_plane.state.volumes.fork_points import Bound, RestorePoint
 from control_plane.state.volumes.ways_back import Departure, record_departure
 from control_plane.volumes.forks import Forks, format_restore_point
-from launcher.data_directory import DataDirectoryError
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, Signal, run_loop
@@ -147,7 +146,7 @@ class MultiWriterController:
                 self._instance_health.refresh()
                 await reconcile()
 
-        errors = ErrorLog("writers.round_failed", VolumeError, OSError, DataDirectoryError)
+        errors = ErrorLog("writers.round_failed", VolumeError, OSError)
         await run_loop(step, lambda: until_tick(self._instance_watch.wait_s), wake=wake, errors=errors)
 
     async def _send_assignments(self) -> None:

@@ -11,17 +11,12 @@ from itertools import count, cycle
 from typing import Any, Final
 
 from cluster.instance_names import RESERVED_NAMES
+from cluster.processes import LOOPBACK
 from cluster.routing.endpoint import BUILT_IN_ENDPOINTS, WRITER_ENDPOINT
 from control_plane.machines import placement_rules
 from control_plane.machines.rebalance_rules import rebalance
 from control_plane.state.models.core import Instance
-from control_plane.state.models.machines import (
-    LOOPBACK,
-    JoinToken,
-    Machine,
-    SharedSettings,
-    is_full_name,
-)
+from control_plane.state.models.machines import JoinToken, Machine, SharedSettings, is_full_name
 from control_plane.state.rules import check_has_six_copies, put_endpoints, put_nodes
 from control_plane.state.state import State
 from control_plane.volumes.deletion_rules import skip_volume_ids

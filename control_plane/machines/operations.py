@@ -1,11 +1,8 @@
 """The operations that place processes, record them in the metadata, and start them."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from control_plane.machines.placement_rules import next_node
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.state.clusters.cluster_specs import check_instance_name, check_not_stopped, check_tier
@@ -13,8 +10,6 @@ from control_plane.state.clusters.networks import inherit_networks
 from control_plane.state.models.core import Instance, Node
 from control_plane.state.rules import begin_cluster, put_nodes
 from control_plane.state.state import Rule, State, unchanged
-from launcher.data_directory import DataDirectoryError
-from volume.errors import InvalidRequest
 from volume.limits import TIER_DEFAULT
 
 
@@ -54,11 +49,10 @@ async def start_instance(
 
         check_not_stopped(state, cluster)
         spec = Instance(id, az, "", tier=tier, cluster=cluster, engine=state.engine_of(cluster))
-        with _as_refusal():
-            placed = replace(machines.place(spec, state.endpoints), is_new=True, scaled=scaled)
+        placed = replace(machines.place(spec, state.endpoints), is_new=True, scaled=scaled)
         await metadata.change(record)
-        machines.start([placed.id])
-        return placed
+    await machines.start([placed.id])
+    return placed
 
 
 async def start_cluster(
@@ -74,33 +68,25 @@ async def start_cluster(
     """
     async with machines.placement_lock:
         state, placed = await metadata.state(), None
-        with _as_refusal():
-            endpoints = machines.endpoints_for(name, start.port, state.endpoints)
-            if start.with_writer:
-                spec = Instance("", "", "", cluster=name, engine=state.engine_of(fork))
-                placed = replace(machines.place(spec, [*state.endpoints, *endpoints]), is_new=True)
+        endpoints = machines.endpoints_for(name, start.port)
+        if start.with_writer:
+            spec = Instance("", "", "", cluster=name, engine=state.engine_of(fork))
+            placed = replace(machines.place(spec, [*state.endpoints, *endpoints]), is_new=True)
         await metadata.change(
             lambda now: start.finish(
                 inherit_networks(begin_cluster(now, fork, name, placed, endpoints), name)
             )
         )
-        if placed is None:
-            return ""
-        machines.start([placed.id])
-        return placed.id
+    if placed is None:
+        return ""
+    await machines.start([placed.id])
+    return placed.id
 
 
 async def start_node(metadata: Metadata, machines: MachineRegistry, az: str) -> Node:
     """Record a new storage node on one of the metadata's machines, which then starts it."""
     async with machines.placement_lock:
-        added = next_node(await metadata.state(), az)
+        added = machines.place_node(await metadata.state(), az)
         await metadata.change(put_nodes, [added], [])
-        return added
-
-
-@contextmanager
-def _as_refusal() -> Iterator[None]:
-    try:
-        yield
-    except DataDirectoryError as error:
-        raise InvalidRequest(str(error)) from error
+    await machines.start([added.id])
+    return added

@@ -7,7 +7,6 @@ zone gets a machine. control_plane/volumes/repair_rules.py moves their segments,
 from collections.abc import Collection
 from dataclasses import replace
 
-from cluster.processes import DesiredState
 from control_plane.machines import placement_rules
 from control_plane.state.clusters.cluster_specs import change_instance
 from control_plane.state.models.core import Instance, segments_by_node
@@ -25,9 +24,7 @@ def rebalance(state: State, gone: Collection[str] = ()) -> State:
             < COPIES_PER_ZONE
         ):
             state = placement_rules.with_node(state, az)
-    return _with_advertised_host(
-        _without_stale_overrides(_without_empty_machines(_drain_misplaced(state))), gone
-    )
+    return _with_advertised_host(_without_empty_machines(_drain_misplaced(state)), gone)
 
 
 def _drain_misplaced(state: State) -> State:
@@ -48,21 +45,6 @@ def _without_empty_machines(state: State) -> State:
         for each in state.machines
     )
     return replace(state, machines=tuple(machines))
-
-
-def _without_stale_overrides(state: State) -> State:
-    """Remove the overrides of removed processes, stopped clusters and cancelled moves."""
-    machines = {each.name for each in state.present_machines()}
-    running = {each.id for each in state.instances if state.spec(each.cluster).runs}
-    known = running | {each.id for each in state.nodes}
-    moving = {each.id for each in instances_to_move(state)}
-    holds = (
-        each
-        for each in state.overrides
-        if each.process in (moving if each.wanted is DesiredState.STOPPED else known)
-        or each.process.partition("@")[2] in machines
-    )
-    return replace(state, overrides=tuple(holds))
 
 
 def _with_advertised_host(state: State, gone: Collection[str]) -> State:

@@ -3,31 +3,30 @@
 Each machine's desired processes are derived from the metadata alone. A machine reports every second, and the
 response carries its assignment. Only the latest reports are kept in memory. The processes of an unreachable
 machine may still be running.
-
-Two subclasses describe machines that the metadata does not list, and give them their own address plans:
-loopback.py and containers.py.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from cluster.processes import DesiredState, ProcessStatus, plan_processes
+from cluster.processes import LOOPBACK, DesiredState, ProcessStatus, plan_processes
 from cluster.routing.endpoint import Endpoint
-from control_plane.machines import placement_rules
+from control_plane.machines import loopback, placement_rules
 from control_plane.machines.process_rules import full_name, hold, processes_of, targets_of
 from control_plane.metadata.metadata import Metadata
 from control_plane.state.clusters.cluster_specs import PORTS
 from control_plane.state.event_log import with_process_warnings
-from control_plane.state.models.core import Instance
-from control_plane.state.state import State
-from launcher.data_directory import ProcessSpec
+from control_plane.state.models.core import Instance, Node
+from control_plane.state.rules import check_has_six_copies
+from control_plane.state.state import Rule, State
+from launcher.data_directory import DataDirectory, ProcessSpec
 from launcher.local_instances import check_instance_limit, next_name
 from launcher.local_processes import SETTLE_S_MAX, STOP_S_MAX
 from proto import machines_pb2 as pb
 from runtime.clock import Clock
+from runtime.files import engine_lock
 from runtime.loops import NO_DEADLINE_S, ErrorLog, Signal, poll_until, wait_while
 from volume.errors import InvalidRequest, VolumeBusy, VolumeError
 from volume.ids import MAIN_VOLUME
@@ -43,6 +42,9 @@ _FIRST_REPORT_S: Final = 1.5
 """By this time, a new leader has usually heard from every running machine."""
 
 _POLL_S: Final = 0.02
+_START_S: Final = 1.0
+
+_EXTERNAL: Final = "the processes of this deployment are managed externally"
 
 
 class _MachineReport(NamedTuple):
@@ -57,13 +59,18 @@ class _MachineReport(NamedTuple):
 class MachineRegistry:
     """The machine registry. It controls processes through the machines' assignments and reports."""
 
-    def __init__(self, metadata: Metadata, clock: Clock, own_address: str = "") -> None:
+    def __init__(
+        self, metadata: Metadata, clock: Clock, own_address: str = "", folder: DataDirectory | None = None
+    ) -> None:
+        """`folder` is the data directory of this control plane's machine."""
         self.is_stopping = False
         """True while an operator is stopping the deployment."""
         self.placement_lock = asyncio.Lock()
         self._metadata = metadata
         self._clock = clock
         self._own_address = own_address
+        self._folder = folder
+        self._delayed: set[str] = set()
         self._started_s = clock.monotonic()
         self._reports: dict[str, _MachineReport] = {}
         self._told_to_exit: set[str] | None = None
@@ -74,9 +81,9 @@ class MachineRegistry:
         self.changed = Signal()
         """Set when an assignment may have changed."""
 
-    def _state(self) -> State:
-        """Return the metadata, with the machines that can run processes."""
-        return self._metadata.known
+    def _check_managed(self, advice: str = "start and stop them yourself") -> None:
+        if not self._metadata.known.managed_machines():
+            raise InvalidRequest(f"{_EXTERNAL}: {advice}")
 
     # Reports
 
@@ -87,6 +94,12 @@ class MachineRegistry:
             report.master_key,
             report.rotation.waits_for,
         )
+
+    async def until_reported(self) -> None:
+        """Wait for the first report, if this control plane has just started."""
+        left_s = self._started_s + _UNREACHABLE_S - self._clock.monotonic()
+        if self._metadata.known.managed_machines():
+            await poll_until(lambda: bool(self._reports), _POLL_S, left_s)
 
     def master_key_of(self, name: str) -> str:
         """Return the id of the master key that this machine has reported; empty if there is none."""
@@ -134,7 +147,7 @@ class MachineRegistry:
         return [
             self._status_of(each, name)
             for name in sorted(self.heard())
-            for each in self._processes_of(name)
+            for each in processes_of(self._metadata.known, name)
             if each.address != self._own_address
         ]
 
@@ -173,27 +186,28 @@ class MachineRegistry:
 
     def may_engine_be_alive(self, id: str) -> bool:
         """Return True unless every process of the instance's engine has certainly exited."""
+        if self._folder and LOOPBACK in self.heard():
+            return engine_lock.is_held(self._folder.data_dir(id))
         return True  # a report may be stale, so a new writer waits for the old one's response or lease
 
-    def has(self, role: str, id: str) -> bool:
-        """Does a machine run this storage node or instance? Otherwise it is unknown, or managed externally."""
-        state = self._metadata.known
-        return any(
-            it.id == id and it.machine for it in (state.nodes if role == "storage" else state.instances)
-        )
-
     # Assignments
-
-    def _processes_of(self, machine: str) -> list[ProcessSpec]:
-        return processes_of(self._state(), machine)
 
     def desired_processes(self, machine: str) -> list[ProcessSpec]:
         return [
             replace(each, wanted=DesiredState.STOPPED)
-            if self.is_stopping and each.role == "instance"
+            if each.role == "instance" and (self.is_stopping or each.id in self._delayed)
             else each
-            for each in self._processes_of(machine)
+            for each in processes_of(self._metadata.known, machine)
         ]
+
+    @contextmanager
+    def delaying(self, ids: Collection[str]) -> Iterator[None]:
+        """Keep these stopped instances from starting during the block."""
+        self._delayed.update(ids)
+        try:
+            yield
+        finally:
+            self._delayed.difference_update(ids)
 
     def must_exit(self, machine: str) -> bool:
         """Should the response tell this machine to exit?
@@ -213,27 +227,33 @@ class MachineRegistry:
     def wake(self) -> None:
         self.changed.set()
 
-    async def run(self) -> None:
-        """Do nothing: the machines restart their processes themselves."""
-
     # Address plan
 
     @property
     def default_port(self) -> int:
         """The port of clusters that have none of their own; 0 if there is no such shared port."""
-        return 0
+        return self._metadata.known.shared.base_port if self._metadata.known.is_loopback else 0
 
-    def endpoints_for(self, cluster: str, port: int, endpoints: Sequence[Endpoint]) -> list[Endpoint]:
+    def endpoints_for(self, cluster: str, port: int) -> list[Endpoint]:
         """Plan a cluster's endpoints beside the existing ones. Raises InvalidRequest if the port is unavailable."""
+        if port:
+            self._check_managed("omit the port")
+        if not (state := self._metadata.known).machines:
+            return loopback.endpoints_for(state, cluster, port) if state.is_loopback else []
         if cluster == MAIN_VOLUME:
             raise InvalidRequest("the port of main is the base port, and cannot be changed")
         if port and port not in PORTS:
             raise InvalidRequest(f"choose a port from {PORTS[0]} to {PORTS[-1]}")
-        return placement_rules.endpoints_for(self._metadata.known, cluster, port)
+        return placement_rules.endpoints_for(state, cluster, port)
 
     def place(self, spec: Instance, endpoints: Sequence[Endpoint]) -> Instance:
         """Plan an instance's machine and addresses, and its name if it has none. Changes nothing."""
-        state = replace(self._state(), endpoints=tuple(endpoints))
+        self._check_managed()
+        state = replace(self._metadata.known, endpoints=tuple(endpoints))
+        if state.is_loopback:
+            if spec.id and self._folder and (path := self._folder.data_dir(spec.id)).exists():
+                raise InvalidRequest(f"{path} already exists; choose another name")
+            return loopback.place_instance(state, spec)
         check_instance_limit(len(state.instances_of(spec.cluster)))
         id = spec.id or next_name(spec.cluster, {each.id for each in state.instances})
         return self._with_addresses(state, replace(spec, id=id))
@@ -246,17 +266,27 @@ class MachineRegistry:
         able = self.heard() or {each.name for each in state.machines if is_new}
         return placement_rules.instance_on(state, spec, placement_rules.machine_for(state, spec, able))
 
+    def place_node(self, state: State, az: str) -> Node:
+        """Plan a storage node, by default in the zone with the fewest. Changes nothing."""
+        self._check_managed("start the node, and name it with --id, --az and --address")
+        check_has_six_copies(state, "add a storage node")
+        return (loopback.place_node if state.is_loopback else placement_rules.next_node)(state, az)
+
     # Requests
 
-    def start(self, ids: Collection[str]) -> None:
-        """Have these processes run as the metadata says. Idempotent. Externally managed ones are ignored."""
-        self.wake()
+    async def start(self, ids: Collection[str]) -> None:
+        """Wait briefly until these processes run as the metadata says. Externally managed ones are ignored."""
+        await self._until_settled(ids, _START_S)
+
+    async def _until_settled(self, ids: Collection[str], within_s: float) -> None:
+        await self._until(lambda: not plan_processes(it for it in self.statuses() if it.id in ids), within_s)
 
     async def stop(self, ids: Sequence[str]) -> None:
         """Wait for the clean shutdown of instances that the metadata already marks as stopped.
 
         An unreachable machine stops them later. Raises VolumeBusy if one does not exit.
         """
+        await self.until_reported()
         try:
             await wait_while(
                 self._until(lambda: not self._running(ids), NO_DEADLINE_S),
@@ -269,15 +299,15 @@ class MachineRegistry:
             ) from None
         await self.store_warnings()
 
-    async def remove(self, id: str) -> None:
-        """Stop the process.
-
-        Its machine deletes the directory once the process is removed from the metadata.
-        """
-        await self.stop([id])
+    async def remove(self, id: str, rule: Rule) -> None:
+        """Remove a process from the metadata with `rule`, and wait until its machine has deleted its directory."""
+        await self._metadata.change(rule)
+        await self._until(lambda: all(id not in self._reports[it].running for it in self.heard()), STOP_S_MAX)
 
     async def set_wanted(self, target: str, wanted: DesiredState) -> list[str]:
         """Kill, freeze or resume a process, a zone or a machine. Returns the affected processes."""
+        self._check_managed()
+        await self.until_reported()
         if self.is_stopping:
             raise VolumeBusy(f"{target}: the deployment is stopping")
         machines = targets_of(await self._metadata.state(), target)
@@ -289,13 +319,12 @@ class MachineRegistry:
         ):
             raise InvalidRequest(f"cannot pause {target}: it is not running")
         await self._metadata.change(lambda state: hold(state, ids, wanted))
-        await self._until(
-            lambda: not plan_processes(it for it in self.statuses() if it.id in ids), SETTLE_S_MAX
-        )
+        await self._until_settled(ids, SETTLE_S_MAX)
         return sorted(ids)
 
     async def stop_all(self) -> None:
         """Stop the whole deployment. Instances stop first, because they need the other processes."""
+        self._check_managed()
         self.is_stopping = True
         with suppress(VolumeBusy):
             await self.stop([each.id for each in self._metadata.known.instances])

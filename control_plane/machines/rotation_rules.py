@@ -36,7 +36,7 @@ def start(state: State, new: Rotation, reporting: Collection[str]) -> State:
     if state.rotation is not None and is_passwords == (state.rotation.step is RotationStep.PASSWORDS):
         return replace(state, rotation=replace(state.rotation, pauses=new.pauses))
     check_not_rotating(state, "start another rotation")
-    for name in (each.name for each in state.present_machines()):
+    for name in (each.name for each in state.managed_machines()):
         if name not in reporting:
             raise InvalidRequest(f"nothing was changed, because {_unreachable(name)}")
     if state.writer_group:
@@ -56,13 +56,17 @@ def start(state: State, new: Rotation, reporting: Collection[str]) -> State:
 def step_id(state: State) -> str:
     """Return a name of the current step that no other step or rotation has."""
     assert state.rotation is not None
-    return hashlib.sha256((trusted_cas(state) + state.rotation.replica_password).encode()).hexdigest()[:16]
+    return hashlib.sha256((step_cas(state) + state.rotation.replica_password).encode()).hexdigest()[:16]
+
+
+def step_cas(state: State) -> str:
+    return trusted_cas(state) if state.pki else ""
 
 
 def pending(state: State) -> list[str]:
     """Return the machines that have not confirmed the current step."""
     rotation = state.rotation
-    return [each.name for each in state.present_machines() if rotation and each.name not in rotation.done]
+    return [each.name for each in state.managed_machines() if rotation and each.name not in rotation.done]
 
 
 def in_turn(state: State, reporting: Collection[str]) -> list[str]:
@@ -72,12 +76,12 @@ def in_turn(state: State, reporting: Collection[str]) -> list[str]:
     """
     if state.rotation is None or state.rotation.step is RotationStep.PASSWORDS:
         return pending(state)
-    return pending(state)[:1] if all(each.name in reporting for each in state.present_machines()) else []
+    return pending(state)[:1] if all(each.name in reporting for each in state.managed_machines()) else []
 
 
 def obstacles(state: State, reporting: Collection[str]) -> list[str]:
     """Explain which unreachable machines keep the rotation from continuing."""
-    return [_unreachable(each.name) for each in state.present_machines() if each.name not in reporting]
+    return [_unreachable(each.name) for each in state.managed_machines() if each.name not in reporting]
 
 
 def _unreachable(name: str) -> str:

@@ -7,13 +7,14 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Final
 
+from cluster.processes import LOOPBACK
 from cluster.versions import VERSION, check_peer
 from control_plane.machines import join_rules, rotation_rules
 from control_plane.machines.address_conflicts import AddressConflicts
-from control_plane.machines.process_rules import release
+from control_plane.machines.process_rules import record_faults
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
-from control_plane.pki.certificate_authority import certify, policy_of, trusted_cas, trusted_etcd_cas
+from control_plane.pki.certificate_authority import certify, policy_of, trusted_etcd_cas
 from control_plane.state.machine_versions import record_version
 from control_plane.state.models.core import segments_by_node
 from control_plane.state.models.machines import JoinToken
@@ -57,8 +58,8 @@ class MachineHandlers:
         self._clock = clock
         self._conflicts = conflicts
 
-    def _registry_and_directory(self) -> tuple[MachineRegistry, Path]:
-        if self._parts is None:
+    def _registry_and_directory(self, *, allows_loopback: bool = False) -> tuple[MachineRegistry, Path]:
+        if self._parts is None or (self._metadata.known.is_loopback and not allows_loopback):
             raise InvalidRequest(_NO_MACHINES)
         return self._parts
 
@@ -123,8 +124,9 @@ class MachineHandlers:
         )
 
     async def report(self, request: pb.ReportRequest) -> pb.ReportReply:
-        (machine_registry, _), name = self._registry_and_directory(), request.machine
-        if not name or caller().name != name:
+        (machine_registry, _), name = self._registry_and_directory(allows_loopback=True), request.machine
+        # Without a certificate or a token, the interceptor admits only the owner of a loopback deployment.
+        if caller().token or name != (caller().name or LOOPBACK):
             raise NotTrusted(
                 f"only the machine {name[:80]!r} may report for itself, with its own certificate"
             )
@@ -133,11 +135,12 @@ class MachineHandlers:
             if machine.version != request.version:  # also one that is refused, so that `status` shows it
                 await self._metadata.change(record_version, name, request.version)
             check_peer(name, request.version)
-            machine_registry.note(request)
-        if request.fresh or not machine.arrived:
+        if request.fresh or request.wanted or not machine.arrived:
             async with machine_registry.placement_lock:
-                await self._metadata.change(lambda state: release(join_rules.arrive(state, name), name))
+                await self._metadata.change(_record_requests, request)
             machine_registry.wake()
+        if not machine.removed:
+            machine_registry.note(request)
         if rotation_rules.confirm(known := self._metadata.known, name, request.rotation.done) is not known:
             await self._metadata.change(rotation_rules.confirm, name, request.rotation.done)
             machine_registry.wake()
@@ -178,7 +181,7 @@ class MachineHandlers:
         )
 
     async def rotate(self, request: pb.RotateRequest) -> None:
-        if self._parts is None:
+        if self._parts is None or (self._metadata.known.is_loopback and not request.passwords):
             raise InvalidRequest(
                 "only a deployment that was started with `up --listen` can rotate its CA:"
                 " docs/operate/rotation.md describes the others"
@@ -189,6 +192,7 @@ class MachineHandlers:
             key_file = self._parts[1] / "api" / KEY_FILE
             new = rotation_rules.with_chosen_password(new, request.password, key_file.read_text())
         # A new leader has not heard from every machine yet.
+        await machine_registry.until_reported()
         await asyncio.gather(
             *(machine_registry.confirm_lost(each.name) for each in self._metadata.known.present_machines())
         )
@@ -210,6 +214,11 @@ class MachineHandlers:
 
         await self._metadata.change(rule)
         machine_registry.wake()
+
+
+def _record_requests(state: State, report: pb.ReportRequest) -> State:
+    state = join_rules.arrive(state, report.machine)
+    return record_faults(state, report.machine, report.wanted, clears_others=report.fresh)
 
 
 def _assignment(state: State, machine_registry: MachineRegistry, name: str) -> pb.ReportReply:
@@ -255,7 +264,7 @@ def _rotation_step(state: State) -> pb.RotationStep:
     assert state.rotation is not None
     return pb.RotationStep(
         id=rotation_rules.step_id(state),
-        authority=trusted_cas(state),
+        authority=rotation_rules.step_cas(state),
         etcd_authority=trusted_etcd_cas(state),
         password=state.rotation.password,
         api_key_file=state.rotation.api_key_file.encode(),

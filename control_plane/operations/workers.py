@@ -30,7 +30,7 @@ class Workers:
     """The worker processes that this control plane starts."""
 
     def __init__(self, config: Config) -> None:
-        self.data_dir: Final = config.machine or config.local_cluster
+        self.data_dir: Final = config.machine
         """None if the processes are managed externally. A worker then has no password for the engines."""
         self._config = config
         self._children: list[subprocess.Popen[bytes]] = []

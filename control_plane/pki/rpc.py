@@ -30,12 +30,10 @@ _PROBE_S: Final = 3.0
 class PkiHandlers:
     """The RPC handlers for certificates, the TLS policy and the tokens of other regions."""
 
-    def __init__(self, metadata: Metadata, transport: SocketTransport, clock: Clock, is_local: bool) -> None:
-        """`is_local` means that the control plane runs the whole deployment itself, on loopback."""
+    def __init__(self, metadata: Metadata, transport: SocketTransport, clock: Clock) -> None:
         self._metadata = metadata
         self._transport = transport
         self._clock = clock
-        self._is_local = is_local
 
     async def certify(self, request: pb.CertifyRequest) -> pb.CertifyReply:
         state, name, hosts = await self._metadata.state(), request.name, list(request.hosts)
@@ -132,7 +130,7 @@ class PkiHandlers:
         return state
 
     def _refuse_local(self) -> None:
-        if self._is_local:
+        if self._metadata.known.is_loopback:
             raise InvalidRequest(
                 "a deployment on loopback needs no certificates; `sixfold up --listen` creates them"
             )

@@ -15,7 +15,6 @@ from prometheus_client.core import GaugeMetricFamily
 from control_plane.metadata.metadata import Metadata
 from control_plane.schedules.rules import StoredSchedule, is_current, schedules_in, with_retention
 from control_plane.state.state import State
-from launcher.data_directory import DataDirectoryError
 from runtime.clock import LONG_IDLE_TICK_S, Clock
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, cancel_and_wait, run_loop
@@ -91,7 +90,7 @@ class Scheduler:
         about = {"cluster": due.cluster, "schedule": due.schedule.name, "job": due.schedule.job}
         try:
             await self._jobs[due.schedule.job](due, self._clock.now())
-        except (VolumeError, OSError, DataDirectoryError) as error:
+        except (VolumeError, OSError) as error:
             delay_s = min(2 * retry.delay_s, _RETRY_S_MAX)
             at_s = self._clock.monotonic() + delay_s * self._rng.uniform(0.5, 1)
             self._retries[due] = _Retry(delay_s, at_s)

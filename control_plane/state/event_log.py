@@ -10,11 +10,11 @@ from itertools import chain
 from typing import Final
 
 from cluster.faults import FAULT_CATEGORY, FaultKind
-from cluster.processes import WARNING_CATEGORY
+from cluster.processes import LOOPBACK, WARNING_CATEGORY
 from cluster.states import Step
 from control_plane.state.clusters.upgrades import TERM_REASON
 from control_plane.state.models.core import Event, Instance
-from control_plane.state.models.machines import LOOPBACK, Machine
+from control_plane.state.models.machines import Machine
 from control_plane.state.models.upgrades import Upgrade
 from control_plane.state.region_events import region_events
 from control_plane.state.state import State, VolumeRecord

@@ -5,10 +5,11 @@ from dataclasses import dataclass, field
 
 from cluster.engine import Database, EngineName
 from cluster.phase import PAUSED_PHASES, STOPPED_PHASES, Phase, phase_of
+from cluster.processes import LOOPBACK
 from cluster.regions import NO_REGION_STATE, Region, RegionState
 from cluster.routing.endpoint import Endpoint
 from cluster.routing.ports import CONTROL_PORT
-from cluster.versions import OLDEST_PEER, is_supported
+from cluster.versions import OLDEST_PEER, VERSION, is_supported
 from cluster.volume_names import USER_NAME, without_member
 from control_plane.state.access_tokens import AccessToken
 from control_plane.state.audit_entries import AuditEntry
@@ -133,13 +134,24 @@ class State:
         return QUORUMS[self.copies]
 
     def machine(self, name: str) -> Machine:
-        for each in self.machines:
+        for each in self.machines or self.managed_machines():
             if each.name == name:
                 return each
         raise InvalidRequest(f"no machine is named {name[:80]!r}; `sixfold status` lists them")
 
     def present_machines(self) -> list[Machine]:
         return [each for each in self.machines if not each.removed]
+
+    @property
+    def is_loopback(self) -> bool:
+        """Does the deployment listen only on loopback? Its one machine then has no record in `machines`."""
+        return bool(self.shared.base_port) and not self.machines
+
+    def managed_machines(self) -> list[Machine]:
+        """Return the machines that have an agent. There are none if the user starts the processes."""
+        if self.is_loopback:
+            return [Machine(LOOPBACK, "", "127.0.0.1", self.shared.base_port, True, version=VERSION)]
+        return self.present_machines()
 
     def machines_running(self, versions: Collection[str]) -> list[str]:
         """Return the machines that run one of these releases.

@@ -11,7 +11,6 @@ from control_plane.state.models.upgrades import Upgrade
 from control_plane.state.state import State
 from control_plane.upgrades import major, minor
 from control_plane.upgrades.context import UpgradeContext, Waiting
-from launcher.data_directory import DataDirectoryError
 from runtime.logs import get_logger
 from runtime.loops import Signal, run_loop
 from volume.errors import InvalidRequest, VolumeError
@@ -59,7 +58,7 @@ class UpgradeController:
         while upgrade := _unfinished(self._context.metadata.known, name):
             try:
                 await self._step_or_fail(upgrade, is_stalled=clock.monotonic() - progress_s > STALL_S_MAX)
-            except (Waiting, VolumeError, OSError, DataDirectoryError) as error:
+            except (Waiting, VolumeError, OSError) as error:
                 self.waits_for[name] = str(error)
                 progress_s = clock.monotonic() if isinstance(error, Waiting) else progress_s
                 is_urgent = upgrade.is_offline or upgrade.step is Step.STARTING

@@ -25,7 +25,7 @@ def make_cluster(
     With `or_from_backup`, a time before the source's history is restored from its backup, which takes longer.
     """
     if not client.token:  # a clone token may not ask about `main`
-        client.status()  # raises if the control plane is too old for this
+        client.status()  # this fails within seconds if the control plane hangs
     request.with_writer = True
     with explaining_early_times(client, request.source):
         try:

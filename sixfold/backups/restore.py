@@ -101,7 +101,7 @@ def restore_from(
         )
     status_command = command("status", dir=dir, control=control, cluster=cluster)
     with connect(dir, control) as client:
-        status_with_retry(client)  # raises if the control plane is too old for this
+        status_with_retry(client)  # the control plane may be restarting
         location = ObjectAccess(url=access.url, keys=access.keys)
         client.change(RestoreRequest(access=location, name=cluster, time_us=time_us, snapshot=snapshot))
         try:

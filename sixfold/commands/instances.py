@@ -77,7 +77,7 @@ def add(
     """
     started_s = time.monotonic()
     with connect(dir, control) as client:
-        client.status()  # raises if the control plane is too old for this
+        client.status()  # this fails within seconds if the control plane hangs
         request = AddReaderRequest(cluster=cluster, az=az or "", tier=tier)
         added = client.ask(request, AddInstanceReply, SLOW_S_MAX)
         status = wait_until_ready(DataDirectory(dir), added.instance, client, cluster)

@@ -56,7 +56,7 @@ def _spec_of(state: State) -> DeploymentSpec:
     for each in spec.instances:
         spec = spec.without(each.id)
     for node in state.nodes:
-        process = usual.pop(node.id, None) or next_storage(spec, node.az, lambda _: True)
+        process = usual.pop(node.id, None) or next_storage(spec, node.az)
         spec = spec.without(node.id).with_process(replace(process, id=node.id, az=node.az))
     for removed in usual:
         spec = spec.without(removed)

@@ -127,7 +127,7 @@ def _run_in_foreground(folder: DataDirectory, spec: DeploymentSpec, notify_socke
         stop(folder, folder.load())
     if spec.machine and running(folder, folder.load()):
         stop(folder, folder.load())  # a container runtime restarts it
-        raise did_not_start(folder, spec.ids[0], "it crashed, so all other processes were stopped")
+        raise did_not_start(folder, spec.agent, "it crashed, so all other processes were stopped")
     check_no_conflict(folder)
     console.out("Stopped.")
 

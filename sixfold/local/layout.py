@@ -11,9 +11,7 @@ cluster/routing/ports.py has the ports. The hosts are:
 """
 
 import re
-from collections.abc import Callable
 from dataclasses import replace
-from itertools import islice
 from typing import Final
 
 from cluster.engine import EngineName
@@ -81,19 +79,17 @@ def with_readers(spec: DeploymentSpec, readers: int) -> DeploymentSpec:
     instances.
     """
     while len(spec.instances_of(MAIN_VOLUME)) <= readers:
-        spec = spec.with_process(next_instance(spec, emptiest_zone(spec, "instance")))
+        spec = spec.with_process(next_instance(spec, emptiest_zone(spec)))
     return spec
 
 
-def next_storage(spec: DeploymentSpec, az: str, is_free: Callable[[int], bool]) -> ProcessSpec:
-    """Return a new storage node, with the next name and free ports above those of all other processes."""
+def next_storage(spec: DeploymentSpec, az: str) -> ProcessSpec:
+    """Return a new storage node, with the next name and the ports above those of all other processes."""
     numbers = [int(process.id[1:]) for process in spec.processes if re.fullmatch(r"s\d+", process.id)]
     after = max(host_and_port(address)[1] for address, _, what in listeners(spec) if what != "api")
-    free = list(islice(filter(is_free, range(after + 1, PORT_MAX + 1)), 2))
-    if len(free) < 2:
-        raise CommandFailed(f"no two free ports were found above {after}")
-    address, metrics = (f"{HOST}:{port}" for port in free)
-    return ProcessSpec(f"s{max(numbers, default=0) + 1}", "storage", az, address, metrics)
+    return ProcessSpec(
+        f"s{max(numbers, default=0) + 1}", "storage", az, f"{HOST}:{after + 1}", f"{HOST}:{after + 2}"
+    )
 
 
 def moved(spec: DeploymentSpec, base_port: int) -> DeploymentSpec:

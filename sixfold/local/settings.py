@@ -266,6 +266,7 @@ def _with_settings(before: DeploymentSpec, settings: Settings) -> DeploymentSpec
     if not before.machine:  # else the control plane places instances
         here = moved(before, settings.base_port or before.base_port)
         here = with_readers(here, max(settings.readers, writers - 1))
+        here = here.with_unreported(set(here.ids) - set(before.ids))
     here = with_dns(with_api(here, settings.api), settings.dns)
     cache_mib = before.local_cache_mib if settings.local_cache_mib is None else settings.local_cache_mib
     here = replace(

@@ -1,15 +1,14 @@
 """Starts the processes of a data directory, and waits until they are ready."""
 
 from collections.abc import Callable
-from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
 from launcher import pids
-from launcher.command_lines import command_line, machine_command_line
+from launcher.command_lines import agent_command_line, command_line
 from launcher.conflict_files import ConflictFiles
-from launcher.data_directory import CONTROL_LOCK, DataDirectory, DeploymentSpec, Stage
+from launcher.data_directory import DataDirectory, DeploymentSpec, Stage
 from launcher.etcd_files import EtcdFiles
 from operations.deployment.access import check_no_conflict, connect
 from operations.errors import CommandFailed
@@ -33,7 +32,7 @@ from sixfold.local.settings import (
     software_of_main,
 )
 from sixfold.local.startup_wait import has_crash_loop, wait_for_control_plane, wait_for_startup
-from sixfold.local.stop import kill_moved, running, stop
+from sixfold.local.stop import kill, kill_moved, running, stop
 from sixfold.multi_writer import check_tables, check_writers_on_machines, writers_of
 
 
@@ -83,11 +82,7 @@ _Wait = Callable[[DataDirectory, pids.Child | None], str]
 
 def _start_with_lock(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResult:
     try:
-        with (
-            folder.lock("up.lock", wait=False),
-            # The supervisor must remain able to restart a control plane that this command only waits for.
-            nullcontext() if _is_running(folder) else folder.lock(CONTROL_LOCK),
-        ):
+        with folder.lock("up.lock", wait=False):
             return _start(folder, settings, wait)
     except BlockingIOError as error:
         raise CommandFailed(f"another `sixfold up` is starting the deployment in {folder.path}") from error
@@ -192,8 +187,7 @@ def _launch(
         spec = machine_up.bootstrap(folder, settings)
     elif not (spec.machine and spec.machine.stage is Stage.FOUNDING):
         check_ports(spec, ran_before)
-    words = machine_command_line(folder) if spec.machine else command_line(folder, spec, spec.control)
-    control = pids.start(folder, spec.ids[0], words)
+    control = _start_agent(folder, spec)
     rollback.has_started = True
     try:
         return wait(folder, control)
@@ -208,11 +202,22 @@ def _launch(
         raise CommandFailed("interrupted; the deployment was stopped") from None
 
 
+def _start_agent(folder: DataDirectory, spec: DeploymentSpec) -> pids.Child:
+    """Start the agent. Returns the process whose exit means that the start has failed."""
+    if spec.machine:
+        return pids.start(folder, spec.agent, agent_command_line(folder, spec))
+    kill(folder, [spec.agent, spec.control.id])  # the agent outlives `faults kill control`
+    # The agent adopts the control plane, which does not have to wait for the agent's imports this way.
+    control = pids.start(folder, spec.control.id, command_line(folder, spec, spec.control))
+    pids.start(folder, spec.agent, agent_command_line(folder, spec))
+    return control
+
+
 def _is_running(folder: DataDirectory) -> bool:
     if not folder.exists():
         return False
     kill_moved(folder, folder.load())
-    alive = pids.search(folder, folder.load().ids[0])
+    alive = pids.search(folder, folder.load().first_process)
     if alive is not None and alive.paused and not folder.load().machine:
         raise CommandFailed("the control plane is frozen: resume it with `sixfold faults thaw control`")
     return alive is not None

@@ -88,7 +88,7 @@ def wait_for_control_plane(folder: DataDirectory, process: pids.Child | None) ->
         while status_or_none(client) is None:
             _check_alive(folder, process)
             if time.monotonic() >= give_up_at:
-                raise did_not_start(folder, folder.load().ids[0], "it is not responding")
+                raise did_not_start(folder, folder.load().first_process, "it is not responding")
             client.wait_for_change()
     return ""
 
@@ -104,7 +104,7 @@ def has_crash_loop(folder: DataDirectory) -> bool:
 def _check_alive(folder: DataDirectory, process: pids.Child | None) -> None:
     if process is not None and process.poll() is not None:
         check_machine(spec := folder.load(), Settings())  # the machine may have learned that it was removed
-        raise did_not_start(folder, spec.ids[0], f"exited with status {process.returncode}")
+        raise did_not_start(folder, spec.first_process, f"exited with status {process.returncode}")
 
 
 def _missing(folder: DataDirectory, status: pb.ClusterStatus | None, *, may_fail: bool) -> dict[str, str]:

@@ -11,7 +11,7 @@ from signal import SIGKILL
 from typing import Final
 
 from launcher import pids
-from launcher.data_directory import SUPERVISOR, DataDirectory, DeploymentSpec
+from launcher.data_directory import DataDirectory, DeploymentSpec
 from operations.deployment.access import connect
 from operations.errors import CommandFailed
 from proto.control_pb2 import ShutdownReply, ShutdownRequest
@@ -41,8 +41,8 @@ def stop(folder: DataDirectory, spec: DeploymentSpec) -> list[str]:
     """
     earlier, warnings = _warnings(folder, spec), list[str]()
     kill_moved(folder, spec)
-    alive = pids.search_all(folder, [SUPERVISOR, *spec.ids])
-    control = alive.get(spec.ids[0])
+    alive = pids.search_all(folder, spec.ids)
+    control = alive.get(spec.first_process)
     if control is not None and not control.paused and not spec.machine:
         try:
             with connect(folder.path) as client:
@@ -51,16 +51,17 @@ def stop(folder: DataDirectory, spec: DeploymentSpec) -> list[str]:
             raise
         except VolumeError:
             pass  # the control plane hangs, or is already shutting down
-    # Stop the remaining processes. The control plane or the machine's agent goes first, because it would
-    # restart the others. An agent stops them in order.
-    if spec.machine:
-        _terminate(folder, spec.ids[:1], 3 * STOP_S_MAX, [process.id for process in spec.instances])
-    else:
-        _stop_control_plane(folder, spec.control.id)
-    spec = folder.load() if spec.machine else spec
-    instances = [process.id for process in spec.instances]
-    _terminate(folder, instances, instances=instances)
-    _terminate(folder, [process.id for process in spec.processes])
+    # The agent goes first, because it would restart the others. It stops them in order, unless it hangs or is
+    # dead. On loopback the control plane restarts the agent, so this may take several rounds.
+    for _ in range(_ROUNDS_MAX):
+        _terminate(folder, [spec.agent], 3 * STOP_S_MAX, [process.id for process in spec.instances])
+        spec = folder.load()
+        _terminate(folder, [] if spec.machine else [spec.control.id])
+        instances = [process.id for process in spec.instances]
+        _terminate(folder, instances, instances=instances)
+        _terminate(folder, spec.ids)
+        if not running(folder, spec):
+            break
     _wait_for_exit(alive.values())
     warnings += [text for _, text in sorted(_warnings(folder, spec) - earlier) if text not in warnings]
     print_warnings(warnings)
@@ -76,24 +77,20 @@ def _warnings(folder: DataDirectory, spec: DeploymentSpec) -> set[tuple[float, s
     return {each for id in spec.ids for each in ShutdownFiles(folder.data_dir(id)).warnings()}
 
 
-def _stop_control_plane(folder: DataDirectory, id: str) -> None:
-    """Stop the control plane and its supervisor. They restart each other, so this may take several rounds."""
-    for _ in range(_ROUNDS_MAX):
-        if not pids.search_all(folder, [id, SUPERVISOR]):
-            return
-        _terminate(folder, [id])
-        _terminate(folder, [SUPERVISOR])
+def kill(folder: DataDirectory, ids: Sequence[str]) -> None:
+    """Kill these processes, one after the other."""
+    for id in ids:
+        if alive := pids.search(folder, id):
+            pids.send(alive.pid, SIGKILL)
+            _wait_for_exit([alive])
 
 
 def kill_moved(folder: DataDirectory, spec: DeploymentSpec) -> None:
     """Kill the processes that started before the data directory was moved. Without their files, they cannot
     shut down cleanly.
     """
-    alive = pids.search_all(folder, [SUPERVISOR, *spec.ids])
-    moved = [each for id, each in alive.items() if pids.has_moved(folder, id, each.pid)]
-    for each in moved:
-        pids.send(each.pid, SIGKILL)
-    _wait_for_exit(moved)
+    alive = pids.search_all(folder, spec.ids)
+    kill(folder, [id for id, each in alive.items() if pids.has_moved(folder, id, each.pid)])
 
 
 def _wait_for_exit(processes: Collection[pids.LiveProcess]) -> None:

@@ -127,5 +127,6 @@ def test_the_next_control_plane_finishes_a_drop(cluster):
         cluster.kill_at_once([control])
     cluster.start("control")
     control_port.serving("plane-d", 0)
-    assert pids.has_exited(instance) and not cluster.folder.data_dir("plane-d-db1").exists()
+    assert pids.has_exited(instance)
+    cluster.until(lambda: not cluster.folder.data_dir("plane-d-db1").exists())
     cluster.must("clusters", "delete", "plane-d")

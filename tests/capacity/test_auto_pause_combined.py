@@ -186,12 +186,12 @@ def test_sessions_that_a_pause_would_end_keep_it_awake(cluster):
 
 
 def test_a_statement_that_arrives_during_an_auto_pause_is_answered(cluster):
-    log = DataDirectory(cluster.folder).log_file("control")
+    folder = DataDirectory(cluster.folder)
     with cluster.connect() as session:
         for n in range(100, 104):
-            with log.open() as lines:
+            process, event = ("control", "pause.begun") if n % 2 else (folder.load().agent, "process.ended")
+            with folder.log_file(process).open() as lines:
                 lines.seek(0, os.SEEK_END)
-                event = "pause.begun" if n % 2 else "process.ended"
                 wait_until(lambda: event in lines.readline(), event, 60, interval_s=0)  # noqa: B023
             session.cursor().execute(f"INSERT INTO t VALUES ({n})")
         assert rows(session, "SELECT count(*) FROM t WHERE n >= 100") == [(4,)]

@@ -167,7 +167,9 @@ def test_a_statement_that_waits_for_a_writer_can_be_cancelled(cluster):
     with cluster.session() as session, ThreadPoolExecutor() as pool:
         cluster.until_asked(pid_of(session))
         pids, writer = cluster.pids(), cluster.writer()
-        os.kill(pids["control"], signal.SIGSTOP)
+        frozen = [*cluster.agent_pids(), pids["control"]]
+        for pid in frozen:
+            os.kill(pid, signal.SIGSTOP)
         try:
             cluster.kill_at_once([pids[writer]])
             cluster.until(lambda: cluster.metric("parked"))
@@ -175,7 +177,8 @@ def test_a_statement_that_waits_for_a_writer_can_be_cancelled(cluster):
             cluster.until(lambda: session.cancel_safe() or waiting.done())
             assert isinstance(waiting.exception(), psycopg.errors.QueryCanceled)
         finally:
-            os.kill(pids["control"], signal.SIGCONT)
+            for pid in frozen:
+                os.kill(pid, signal.SIGCONT)
         assert value(session, "SELECT count(*) FROM acknowledged WHERE who = -2") == 0
 
 

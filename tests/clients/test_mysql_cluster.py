@@ -239,7 +239,7 @@ def test_a_reader_continues_with_the_next_writer(mysql) -> None:
 
 @pytest.mark.long
 def test_clients_of_a_writer_that_is_cut_off_lose_their_connections(mysql) -> None:
-    others = [pid for id, pid in mysql.pids().items() if not id.startswith("db")]
+    others = mysql.agent_pids() + [pid for id, pid in mysql.pids().items() if not id.startswith("db")]
     with mysql.connect() as session:
         try:
             for pid in others:

@@ -42,7 +42,7 @@ def _victims(cluster: Cluster, kind: str, rng: random.Random) -> Callable[[], li
     """Query the cluster now, and return a function that chooses process ids without delay."""
     running, writer = cluster.pids(), cluster.status()["writer"]
     if kind == "all":
-        return lambda: list(running.values())
+        return lambda: [*cluster.agent_pids(), *running.values()]
     if kind in ("instance", "twice"):
         return lambda: [running[writer]]
     return lambda: [rng.choice(cluster.dialect.PROCESSES[kind](running[writer]))]

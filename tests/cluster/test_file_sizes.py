@@ -19,11 +19,11 @@ def test_a_query_on_buffered_rows_does_not_ask_the_instance_for_sizes(reused: Cl
         assert session.execute(count.format(0)).fetchone() == (0,)
         # Each write that extends the file invalidates the kernel's attributes of it.
         session.execute("INSERT INTO grown SELECT g, repeat('x', 400) FROM generate_series(1, 1000) AS g")
-        os.kill(pids["control"], signal.SIGSTOP)  # or it would resume the instance
+        os.kill(*cluster.agent_pids(), signal.SIGSTOP)  # or it would resume the instance
         os.kill(instance, signal.SIGSTOP)
         try:
             wait_until(lambda: "(stopped)" in Path(f"/proc/{instance}/status").read_text())
             assert session.execute(count.format(1)).fetchone() == (999,)
         finally:
-            os.kill(pids["control"], signal.SIGCONT)
+            os.kill(*cluster.agent_pids(), signal.SIGCONT)
             os.kill(instance, signal.SIGCONT)

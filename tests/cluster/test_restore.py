@@ -1,10 +1,8 @@
 """`sixfold restore --from` with real processes."""
 
 import json
-import os
 import random
 import shutil
-import signal
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -98,8 +96,7 @@ def test_a_restore_continues_after_everything_was_killed_while_it_was_prepared(
         command = pool.submit(empty.run, "restore", "--from", str(backup), "next")
         empty.until(lambda: status_of(empty.folder, "next").restore.state == "preparing")
         assert empty.run("sql", "--cluster", "next", "SELECT 1").returncode == 1
-        for pid in empty.pids().values():
-            os.kill(pid, signal.SIGKILL)
+        empty.kill_everything()
         assert command.result().returncode == 1
     empty.up()
     empty.until(lambda: "777" in empty.run("sql", "--cluster", "next", "TABLE t").stdout)

@@ -3,7 +3,7 @@
 import pytest
 
 from launcher import pids
-from launcher.data_directory import SUPERVISOR
+from launcher.data_directory import LOOPBACK_AGENT
 
 
 def pid_of(cluster, id):
@@ -19,15 +19,15 @@ def crash(cluster, id):
 
 
 @pytest.mark.long
-def test_the_control_plane_and_its_supervisor_restart_each_other(cluster):
+def test_the_control_plane_and_its_agent_restart_each_other(cluster):
     writer = pid_of(cluster, "db1")
-    for id in ("control", SUPERVISOR, "control"):
+    for id in ("control", LOOPBACK_AGENT, "control"):
         crash(cluster, id)
     cluster.until(lambda: cluster.status()["control_plane"] == "running")
     assert pid_of(cluster, "db1") == writer
     assert cluster.status()["deployment"] == cluster.folder.deployment_id()
 
-    log, killed = cluster.folder.log_file(SUPERVISOR), pid_of(cluster, "control")
+    log, killed = cluster.folder.log_file(LOOPBACK_AGENT), pid_of(cluster, "control")
     cluster.kill("control")
     cluster.until(
         lambda: any("process.ended" in it and str(killed) in it for it in log.read_text().split("\n"))
@@ -38,12 +38,26 @@ def test_the_control_plane_and_its_supervisor_restart_each_other(cluster):
 
     cluster.pause("control")  # so `down` must stop the processes itself
     cluster.must("down")
-    assert pids.search_all(cluster.folder, [SUPERVISOR, *cluster.spec().ids]) == {}
+    assert pids.search_all(cluster.folder, cluster.spec().ids) == {}
 
 
 @pytest.mark.long
-def test_the_supervisor_exits_when_no_other_process_is_left(cluster):
-    cluster.until(lambda: pid_of(cluster, SUPERVISOR))
-    cluster.kill_at_once(list(cluster.pids().values()))
-    cluster.until(lambda: not pid_of(cluster, SUPERVISOR))
-    assert pids.search_all(cluster.folder, cluster.spec().ids) == {}
+def test_a_kill_without_a_control_plane_lasts_until_it_is_undone(cluster):
+    def state_of(id):
+        return next(each["state"] for each in cluster.status()["processes"] if each["id"] == id)
+
+    cluster.kill("s1")
+    cluster.kill("control")
+    cluster.kill("s2")
+    cluster.start("s1")
+    crash(cluster, "s3")
+    cluster.start("control")
+    cluster.until(lambda: cluster.status()["control_plane"] == "running" and not cluster.spec().unreported)
+    crash(cluster, LOOPBACK_AGENT)
+    crash(cluster, "s3")  # the new agent has its assignment
+    cluster.until(lambda: [state_of(id) for id in ("s1", "s2")] == ["running", "killed"])
+    assert not pid_of(cluster, "s2")
+
+    cluster.kill("control")
+    cluster.up()
+    assert state_of("s2") == "running"

@@ -20,7 +20,6 @@ from typing import Final
 
 from cluster.engines.software import DEFAULT_SERIES, OFFERED, series_of
 from launcher import pids
-from launcher.data_directory import SUPERVISOR
 from operations.deployment.access import connect
 from proto.upgrades_pb2 import GetUpgradeRequest, StartUpgradeRequest, Upgrade
 from sixfold.display.upgrade_status import is_running
@@ -58,9 +57,8 @@ def _victims(
     kind: str, running: dict[str, int], writer: str, cluster: Cluster, rng: random.Random
 ) -> list[int]:
     if kind == "all":
-        supervisor = pids.find(cluster.folder, SUPERVISOR)
         clones = (pids.search(cluster.folder, each.id) for each in cluster.spec().instances)
-        return list({*running.values(), *(each.pid for each in (supervisor, *clones) if each)})
+        return [*cluster.agent_pids(), *{*running.values(), *(each.pid for each in clones if each)}]
     if kind == "engine":
         return engine_programs(running[writer])
     reader = next(each.id for each in cluster.spec().instances_of(MAIN_VOLUME) if each.id != writer)

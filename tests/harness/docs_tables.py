@@ -82,7 +82,7 @@ _METRIC_TYPES: Final = {
 
 def port_rows() -> Rows:
     spec = layout.with_readers(layout.cluster_spec(), 1)
-    added_node = layout.next_storage(spec, "az1", is_free=lambda _: True)
+    added_node = layout.next_storage(spec, "az1")
     first, *_, last = (spec.base_port + offset for offset in CUSTOM_PORTS)
     yield "Endpoint or process", "SQL", "Internal", "Metrics"
     yield "cluster endpoint (the writer)", spec.endpoint, "", ""

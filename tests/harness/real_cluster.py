@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from cluster.engine import EngineName
 from cluster.routing.ports import FIRST_FREE_PORT
-from launcher.data_directory import SUPERVISOR, DataDirectory, DeploymentSpec
+from launcher.data_directory import DataDirectory, DeploymentSpec
 from launcher.pids import find, has_exited
 from operations.deployment.cluster_status import status_of
 from runtime.network.addresses import host_and_port
@@ -141,8 +141,7 @@ class Cluster:
 
     def kill_everything(self, pids: dict[str, int] | None = None) -> None:
         """kill -9, all at once. `pids`: as they were found before, when there is no time to ask."""
-        supervisor = find(self.folder, SUPERVISOR)  # `status` does not list it
-        self.kill_at_once([*([supervisor.pid] if supervisor else []), *(pids or self.pids()).values()])
+        self.kill_at_once([*self.agent_pids(), *(pids or self.pids()).values()])
 
     def kill_at_once(self, pids: list[int]) -> None:
         """kill -9. Returns when all have ended: on a busy machine that takes a while."""
@@ -159,15 +158,19 @@ class Cluster:
     def pids(self) -> dict[str, int]:
         return {each["id"]: each["pid"] for each in self.status()["processes"] if each["pid"]}
 
+    def agent_pids(self) -> list[int]:
+        """The agent's pid, if it runs. `status` does not list it, and it undoes the signals that a test sends."""
+        return [alive.pid] if (alive := find(self.folder, self.spec().agent)) else []
+
     def spec(self) -> DeploymentSpec:
         return self.folder.load()
 
     def logs(self) -> dict[str, str]:
         """The event log and the standard error of each process, by its name."""
         found = {}
-        for process in self.spec().processes:
-            files = (self.folder.log_file(process.id), self.folder.stderr_file(process.id))
-            found[process.id] = "".join(file.read_text(errors="replace") for file in files if file.exists())
+        for id in self.spec().ids:
+            files = (self.folder.log_file(id), self.folder.stderr_file(id))
+            found[id] = "".join(file.read_text(errors="replace") for file in files if file.exists())
         return found
 
     def all_copies_are_alike(self) -> bool:

@@ -125,7 +125,6 @@ PROTO_EDGES: Final = {
     "control_plane/machines/rpc.py",
     "control_plane/machines/registry.py",
     "control_plane/status/machine_status.py",
-    "launcher/machine.py",
     "launcher/rotation.py",
     "launcher/assignment.py",
     "launcher/agent.py",

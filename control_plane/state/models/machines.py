@@ -2,13 +2,10 @@
 
 import re
 from dataclasses import dataclass
-from typing import Final
 
 from cluster.engine import EngineName
+from cluster.processes import LOOPBACK as LOOPBACK
 from cluster.processes import DesiredState
-
-LOOPBACK: Final = "own"
-"""The name of the only machine of a loopback deployment. It has no record."""
 
 
 def is_full_name(host: str) -> bool:

@@ -7,20 +7,16 @@ from typing import Final
 import typer
 from rich.status import Status
 
-from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
-from launcher.local_instances import check_zone, emptiest_zone
+from launcher.data_directory import DataDirectory
 from operations.deployment.access import connect
 from operations.deployment.control_client import ControlClient
 from operations.deployment.readiness import status_with_retry, wait_until_ready
-from operations.deployment.sql_target import is_taken
 from operations.errors import CommandFailed
 from operations.text import counted
 from proto import status_pb2 as pb
 from proto.control_pb2 import AddNodeReply, AddNodeRequest, DrainReply, DrainRequest
 from sixfold.display.output import console, on_interrupt, print_progress
 from sixfold.display.status_tables import copy_progress, segment_name
-from sixfold.local.layout import HOST, next_storage
-from volume.quorum import COPIES, one_copy_refusal
 from volume.segment_state import SERVING_STATES
 
 POLL_S: Final = 0.25
@@ -35,38 +31,15 @@ def add_node(
     dir: Path, control: str | None, az: str | None, id: str | None, address: str | None
 ) -> AddNodeReply:
     """Start a node and wait until it responds, or register one that the user has started."""
-    data_dir = DataDirectory(dir)
-    if (id, address, control) == (None, None, None) and not data_dir.load().machine:
-        added = _start_node(data_dir, az)
-        return AddNodeReply(node=added.id, az=added.az, address=added.address)
     with connect(dir, control) as client:
-        if (id, address) == (None, None) and client.status().machines:
+        if (id, address) == (None, None):
             placed = client.ask(AddNodeRequest(az=az or ""), AddNodeReply)
-            wait_until_ready(data_dir, placed.node, client)
+            wait_until_ready(DataDirectory(dir), placed.node, client)
             return placed
         if id and az and address and control:
             client.ask(AddNodeRequest(node=id, az=az, address=address), AddNodeReply)
             return AddNodeReply(node=id, az=az, address=address)
     raise typer.BadParameter("a node on another machine requires --id, --az, --address and --control")
-
-
-def _start_node(data_dir: DataDirectory, az: str | None) -> ProcessSpec:
-    """Start another storage node in a local deployment, and return once it responds."""
-
-    def add(spec: DeploymentSpec) -> DeploymentSpec:
-        zone = az or emptiest_zone(spec, "storage")
-        return spec.with_process(next_storage(spec, zone, lambda port: not is_taken(f"{HOST}:{port}")))
-
-    spec = data_dir.load()
-    if spec.copies < COPIES:
-        raise CommandFailed(one_copy_refusal("add a storage node"))
-    check_zone(spec, az)
-    with connect(data_dir.path) as control:
-        control.status()  # raises if no control plane would start the process
-        added = data_dir.change(add).of_role("storage")[-1]
-        control.ask(AddNodeRequest(node=added.id, az=added.az, address=added.address), AddNodeReply)
-        wait_until_ready(data_dir, added.id, control)
-    return added
 
 
 def drain_node(client: ControlClient, node: str) -> None:

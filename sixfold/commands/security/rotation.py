@@ -4,6 +4,7 @@ import time
 from pathlib import Path
 from typing import Final
 
+from cluster.security.passwords import check_chosen
 from launcher.data_directory import DataDirectory
 from operations.deployment.access import connect
 from operations.deployment.control_client import ControlClient
@@ -13,7 +14,6 @@ from proto.status_pb2 import RotationStatus
 from runtime.password_file import read_password
 from sixfold.display.output import print_progress
 from sixfold.display.status_warnings import rotation_line
-from sixfold.local.passwords import chosen_password, rotate_on_loopback
 from volume.errors import VolumeError
 
 _POLL_S: Final = 1.0
@@ -21,10 +21,13 @@ _STALLED_S: Final = 60.0
 
 
 def replace_passwords(folder: DataDirectory, password_file: Path | None) -> None:
-    """Rotate the passwords on loopback or on all machines. `password_file` has the one that the user has chosen."""
-    chosen = chosen_password(password_file) if password_file else ""
-    if not folder.load().machine:
-        return rotate_on_loopback(folder, chosen)
+    """Rotate the passwords. `password_file` has the one that the user has chosen."""
+    try:
+        chosen = read_password(password_file) if password_file else ""
+    except OSError as error:
+        raise CommandFailed(f"cannot read {password_file}: {error.strerror}") from None
+    if password_file:
+        check_chosen(chosen)
     rotate(folder.path, RotateRequest(passwords=True, password=chosen))
     if chosen and read_password(folder.password_file) != chosen:
         raise CommandFailed(

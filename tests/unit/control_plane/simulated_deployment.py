@@ -166,7 +166,7 @@ class Deployment:
         arguments = config.parse(["--dir", str(directory), "--listen", self.control])
         process = self._process = _ControlProcess(self._world.network, self.control)
         serving = process.spawn(
-            lambda: service.serve(replace(arguments, machine=directory.parent), None, asyncio.Event())
+            lambda: service.serve(replace(arguments, machine=directory.parent), asyncio.Event())
         )
         serving.add_done_callback(lambda _: process.alive and serving.result())
         await eventually(lambda: process.host.handlers)

@@ -85,7 +85,7 @@ def test_command_lines(tmp_path: Path) -> None:
     assert lines["db1"][-2:] == ["--settings-from", f"{tmp_path}/cluster.json"]
     assert lines["control"] == (
         f"-P -m control_plane --id control --dir {tmp_path}/control --cluster-key {tmp_path}/cluster-encryption.json"
-        f" --listen 127.0.0.1:7010 --metrics 127.0.0.1:7030 --local-cluster {tmp_path}"
+        f" --listen 127.0.0.1:7010 --metrics 127.0.0.1:7030 --machine {tmp_path}"
     ).split(" ")
     assert command_line(folder, SPEC, SPEC.control)[0] == sys.executable
 

@@ -8,7 +8,7 @@ from google.protobuf.message import Message
 
 from clients.control import Routes
 from cluster.routing.endpoint import Endpoint
-from proto.control_pb2 import DrainReply, ScrubReply
+from proto.control_pb2 import AddNodeReply, DrainReply, ScrubReply
 from proto.status_pb2 import ClusterStatus
 from volume.errors import VolumeError
 
@@ -49,6 +49,8 @@ class FakeControl:
 
     def ask(self, request: Message, reply: type[Message], timeout_s: float = 0.0) -> Any:
         self.told.append(request)
+        if reply is AddNodeReply:
+            return AddNodeReply(node="s7", az="az2", address="host:7")
         if reply is ScrubReply:
             return ScrubReply(node=_next(self.scrubs))
         return DrainReply(segments=1) if reply is DrainReply else reply()

@@ -215,8 +215,6 @@ def test_no_node_is_stored_that_no_control_plane_would_start(sixfold: Run, folde
     before = folder.load()
     ran = sixfold("nodes", "add", "--dir", str(folder.path))
     assert (ran.status, "the control plane is not responding" in ran.err) == (1, True)
-    ran = sixfold("nodes", "add", "--az", "az9", "--dir", str(folder.path))
-    assert "unknown zone 'az9'; choose one of az1, az2, az3" in ran.err
     assert folder.load() == before
 
 

@@ -11,7 +11,7 @@ import pytest
 from control_plane.clusters.control_rpc import ControlClusterHandlers
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
-from control_plane.machines.external import ExternalProcesses
+from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.node_poller import NodePoller
@@ -73,7 +73,7 @@ class World:
         self.volumes = Volumes(self.metadata, self.rpc_clients, node_poller, SimClock())
         self.forks = Forks(self.metadata, self.rpc_clients, self.volumes)
         own = own_status("control", CONTROL)
-        machines = ExternalProcesses(self.metadata, SimClock())
+        machines = MachineRegistry(self.metadata, SimClock())
         self.clusters = Clusters(
             self.rpc_clients, self.metadata, node_poller, self.forks, machines, SimClock()
         )

@@ -1,7 +1,6 @@
 """The failover controller with scripted instances: which instance writes after which fault."""
 
 import asyncio
-import random
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -12,7 +11,6 @@ from clients.instance import INSTANCE
 from clients.storage import STORAGE
 from cluster.versions import VERSION
 from control_plane.failover.controller import FailoverController
-from control_plane.machines.loopback import LoopbackMachine
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
@@ -23,8 +21,6 @@ from control_plane.state import rules
 from control_plane.state.event_log import warnings_in
 from control_plane.state.models.core import Instance, Node, NodeId, SlotHolder
 from control_plane.state.models.machines import Machine, SharedSettings
-from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
-from launcher.local_processes import ProcessSupervisor
 from proto import instance_pb2, machines_pb2, storage_pb2
 from runtime.clock import RealClock
 from runtime.rpc.transport import Handlers, Server, Stream
@@ -145,10 +141,10 @@ class Network:
 class Cluster:
     """A failover controller with its metadata and instances."""
 
-    def __init__(self, folder: Path, local: ProcessSupervisor | None = None) -> None:
+    def __init__(self, folder: Path) -> None:
         self.network = Network()
         self.metadata = Metadata(SqliteStore(folder / "metadata.db"))
-        self._local = LoopbackMachine(self.metadata, RealClock(), local) if local else no_machines()
+        self._local = no_machines()
         self.failover = self._new_failover()
         self.running: asyncio.Task[None] | None = None
 
@@ -390,23 +386,6 @@ async def test_an_instance_that_dies_during_the_old_writers_checkpoint_is_not_pr
     with pytest.raises(VolumeBusy, match="db3 is not responding"):
         await asked
     assert len((await cluster.metadata.state()).writer_terms(MAIN_VOLUME)) == 1
-
-
-async def test_the_controller_continues_after_an_error(tmp_path: Path) -> None:
-    """Here, the list of processes is briefly missing."""
-    control = ProcessSpec("control", "control", "", "127.0.0.1:1", "127.0.0.1:2")
-    folder = DataDirectory(tmp_path)
-    folder.save(DeploymentSpec("main", 1 << 20, 5440, "127.0.0.1:5440", (control,)))
-    cluster = Cluster(tmp_path, ProcessSupervisor(folder, RealClock(), random.Random(1)))
-    await cluster.metadata.change(rules.create_volume, MAIN_VOLUME, 1 << 20)
-    await cluster.add("db1")
-    missing = folder.spec_file.rename(tmp_path / "elsewhere")
-    await cluster.restart_control_plane()
-    await asyncio.sleep(0)  # the first round fails
-    missing.rename(folder.spec_file)
-    await cluster.until_writes("db1")
-    await cluster.stop()
-    await cluster.metadata.close()
 
 
 class SteppedClock(RealClock):

@@ -9,7 +9,7 @@ from cluster.processes import DesiredState
 from cluster.versions import VERSION
 from control_plane.machines import join_rules
 from control_plane.machines.placement_rules import endpoints_for, port_of, with_node
-from control_plane.machines.process_rules import hold, processes_of, release, targets_of
+from control_plane.machines.process_rules import hold, processes_of, record_faults, targets_of
 from control_plane.machines.rebalance_rules import instances_to_move, move_instance, rebalance
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.probes.health import RepairTimeouts
@@ -211,7 +211,9 @@ def test_faults_reach_processes_zones_and_machines_but_no_control_plane():
     assert "control@m1" not in targets_of(state, "m1")
     killed = rebalance(hold(state, targets_of(state, "m2"), DesiredState.KILLED))
     assert {each.wanted for each in processes_of(killed, "m2")} == {DesiredState.KILLED}
-    assert release(killed, "m1") == killed and release(killed, "m2") == state
+    assert record_faults(killed, "m1", {}, clears_others=True) == killed
+    assert record_faults(killed, "m2", {}, clears_others=False) == killed
+    assert record_faults(killed, "m2", {}, clears_others=True) == state
 
 
 def test_ports_of_endpoints_are_free_on_every_machine():

@@ -64,7 +64,7 @@ class Cluster:
     async def start_control(self, tls):
         await adopt_ca(self.metadata, tls)
         transport = self.transport(tls)
-        edge = PkiHandlers(self.metadata, transport, RealClock(), is_local=False)
+        edge = PkiHandlers(self.metadata, transport, RealClock())
         self.control = await self.serve(transport, TRUST.handlers_of(edge))
 
     async def start_node(self, id, tls):

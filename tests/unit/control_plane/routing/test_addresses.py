@@ -1,7 +1,6 @@
 """An address that a client has kept leads to the same resource, or to none."""
 
 import json
-import random
 from dataclasses import replace
 from pathlib import Path
 
@@ -13,8 +12,8 @@ from cluster.regions import Region
 from cluster.routing.endpoint import GLOBAL_ENDPOINT, PRIMARY_REGION, Endpoint
 from cluster.routing.ports import FIREWALL_PORTS
 from control_plane.bootstrap import adopt
+from control_plane.machines import loopback
 from control_plane.machines.join_rules import found
-from control_plane.machines.loopback import LoopbackMachine
 from control_plane.machines.placement_rules import endpoints_for, port_of
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
@@ -28,11 +27,8 @@ from control_plane.state.clusters.global_clusters import assign_global_hosts
 from control_plane.state.models.core import ApiRecord
 from control_plane.state.models.machines import Machine
 from control_plane.state.models.operations import Operation
-from launcher.data_directory import DataDirectory
-from launcher.local_processes import ProcessSupervisor
 from proto.clusters_pb2 import ChangeClusterRequest, PutEndpointRequest
 from proto.control_pb2 import DeleteClusterRequest
-from runtime.clock import RealClock
 from runtime.network.endpoint_network import FIXED_PORTS_VARIABLE, NETWORK_VARIABLE
 from sixfold.local.layout import cluster_spec
 from tests.unit.control_plane.simulated_deployment import simulated
@@ -70,25 +66,19 @@ async def create_global(metadata, name, **fields):
         ({FIXED_PORTS_VARIABLE: "1", NETWORK_VARIABLE: "172.30.0.0/22"}, [1, 2, 1, 3, 2]),
     ],
 )
-async def test_another_cluster_gets_a_released_network_last(
-    metadata, tmp_path, monkeypatch, variables, networks
-):
+async def test_another_cluster_gets_a_released_network_last(metadata, monkeypatch, variables, networks):
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
-    (folder := DataDirectory(tmp_path)).save(SPEC)
-    machine = LoopbackMachine(metadata, RealClock(), ProcessSupervisor(folder, RealClock(), random.Random(1)))
     for name, network in zip("abacd", networks, strict=True):
-        endpoints = machine.endpoints_for(name, 0, metadata.known.endpoints)
+        endpoints = loopback.endpoints_for(metadata.known, name, 0)
         assert await create_and_delete(metadata, endpoints) == f"127.0.{network}.1:7000"
 
 
-async def test_a_containers_ports_take_turns_and_temporary_clones_get_none(metadata, tmp_path, monkeypatch):
+async def test_a_containers_ports_take_turns_and_temporary_clones_get_none(metadata, monkeypatch):
     monkeypatch.setenv(FIXED_PORTS_VARIABLE, "1")
-    (folder := DataDirectory(tmp_path)).save(SPEC)
-    machine = LoopbackMachine(metadata, RealClock(), ProcessSupervisor(folder, RealClock(), random.Random(1)))
     await metadata.change(operations.begin, Operation("1", Kind.TEMPORARY_CLONE, "t", 0))
     for name, network in zip("atbcdefghi", (1, 9, 2, 3, 4, 5, 6, 7, 8, 1), strict=True):
-        endpoints = machine.endpoints_for(name, 0, metadata.known.endpoints)
+        endpoints = loopback.endpoints_for(metadata.known, name, 0)
         assert await create_and_delete(metadata, endpoints) == f"127.0.{network}.1:7000"
 
 

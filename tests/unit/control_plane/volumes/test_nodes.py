@@ -9,6 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from clients.as_json import json_object
+from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.health import Health, NodeHealth
@@ -56,23 +57,6 @@ class ScriptedRpcClients:
             mended=["a; so"],
             number=5,
         )
-
-
-class LeftoverProcesses:
-    """The processes of a loopback deployment in which s7 remains, as if the control plane always died too
-    early.
-    """
-
-    def __init__(self) -> None:
-        self.removed: list[str] = []
-
-    def wake(self) -> None: ...
-
-    def has(self, role: str, id: str) -> bool:
-        return id == "s7"
-
-    async def remove(self, id: str) -> None:
-        self.removed.append(id)
 
 
 @pytest.fixture
@@ -143,15 +127,6 @@ async def test_a_node_with_another_identity_does_not_join(
     assert (await store.state()).nodes == tuple(NODES)
 
 
-async def test_a_node_that_this_control_plane_is_to_start_joins_before_it_answers(
-    store: Metadata,
-) -> None:
-    await server(store, ScriptedRpcClients(), LeftoverProcesses()).add_node(
-        pb.AddNodeRequest(node="s7", az="az2", address="h:70")
-    )
-    assert (await store.state()).nodes[-1] == Node(NodeId("s7"), "az2", "h:70", machine="own")
-
-
 async def test_a_drain_says_what_is_left_and_is_undone(store: Metadata) -> None:
     edge = server(store, None)
     assert (await edge.drain(pb.DrainRequest(node="s3"))).segments == 2
@@ -162,17 +137,13 @@ async def test_a_drain_says_what_is_left_and_is_undone(store: Metadata) -> None:
         await edge.drain(pb.DrainRequest(node="s99"))
 
 
-async def test_a_retry_completes_an_interrupted_removal(store: Metadata) -> None:
-    local = LeftoverProcesses()
-    edge = server(store, None, local)
+async def test_only_an_empty_node_is_removed(store: Metadata) -> None:
+    edge = server(store, None, MachineRegistry(store, RealClock()))
     await store.change(rules.put_nodes, [Node(NodeId("s7"), "az1", "h:7")], [])
     with pytest.raises(InvalidRequest, match="run `sixfold nodes drain"):
         await edge.remove_node(pb.RemoveNodeRequest(node="s6"))
-    assert local.removed == []
-    for _ in range(2):
-        await edge.remove_node(pb.RemoveNodeRequest(node="s7"))
-        assert [node.id for node in (await store.state()).nodes] == [node.id for node in NODES]
-    assert local.removed == ["s7", "s7"]
+    await edge.remove_node(pb.RemoveNodeRequest(node="s7"))
+    assert [node.id for node in (await store.state()).nodes] == [node.id for node in NODES]
     with pytest.raises(InvalidRequest, match="no storage node of that name"):
         await edge.remove_node(pb.RemoveNodeRequest(node="w1"))
 

@@ -10,7 +10,7 @@ import pytest
 from cluster.engine import EngineName, Login
 from cluster.processes import DesiredState
 from launcher import pids
-from launcher.command_lines import machine_command_line
+from launcher.command_lines import agent_command_line
 from launcher.data_directory import AGENT, DataDirectory, Stage
 from operations.deployment.readiness import last_lines, readiness_problem
 from operations.errors import CommandFailed
@@ -84,7 +84,7 @@ def test_ports_do_not_change_while_processes_run(tmp_path: Path) -> None:
 def test_a_node_that_was_added_stays_and_so_do_options(tmp_path: Path) -> None:
     folder = DataDirectory(tmp_path)
     made = prepare(folder, Settings(1 << 20, 7000))
-    seventh = next_storage(made, "az1", lambda port: True)
+    seventh = next_storage(made, "az1")
     patient = ("--replace-after", "4")
     processes = [
         replace(each, options=patient if each.role == "control" else each.options) for each in made.processes
@@ -142,7 +142,7 @@ def test_a_machine_that_still_waits_does_not_say_that_sixfold_runs(tmp_path, mon
     monkeypatch.setattr(startup_wait, "ALONE_S_MAX", 0)
     monkeypatch.setattr(machine_up, "own_address", str)  # it refuses loopback
     monkeypatch.setattr(signal, "signal", lambda *_: None)
-    with idle_process(*machine_command_line(folder)[-4:]) as pid:
+    with idle_process(*agent_command_line(folder, folder.load())[-4:]) as pid:
         pids.write_pid(folder, AGENT, pid)
         run(tmp_path, Settings(), detach=True)
     printed = capsys.readouterr().out

@@ -1,11 +1,10 @@
-from dataclasses import replace
-
 import pytest
 
 from cluster.routing.ports import BASE_PORT, BASE_PORT_MAX
-from launcher.data_directory import DataDirectoryError, ProcessSpec
+from launcher.data_directory import ProcessSpec
 from operations.errors import CommandFailed
 from sixfold.local.layout import cluster_spec, listeners, moved, next_storage, parse_size, with_readers
+from volume.errors import InvalidRequest
 
 
 def test_the_default_ports_are_the_documented_ones() -> None:
@@ -74,7 +73,7 @@ def test_readers_are_spread_over_the_zones() -> None:
 
 
 def test_a_cluster_has_sixteen_instances_at_most() -> None:
-    with pytest.raises(DataDirectoryError, match="at most 16 instances"):
+    with pytest.raises(InvalidRequest, match="at most 16 instances"):
         with_readers(cluster_spec(7000), 16)
 
 
@@ -99,18 +98,10 @@ def test_invalid_sizes(text: str) -> None:
         parse_size(text)
 
 
-def test_the_next_storage_node_is_on_free_ports_after_all_others() -> None:
-    spec = cluster_spec()
-    taken = {5481, 5483}
-    seventh = next_storage(spec, "az2", lambda port: port not in taken)
-    assert seventh == ProcessSpec("s7", "storage", "az2", "127.0.0.1:5482", "127.0.0.1:5484")
-    eighth = next_storage(replace(spec, processes=(*spec.processes, seventh)), "az3", lambda port: True)
-    assert (eighth.id, eighth.address, eighth.metrics) == ("s8", "127.0.0.1:5485", "127.0.0.1:5486")
-
-
-def test_without_free_ports_there_is_no_next_node() -> None:
-    with pytest.raises(CommandFailed, match="no two free ports were found above 5480"):
-        next_storage(cluster_spec(), "az1", lambda port: port == 5481)
+def test_the_next_storage_node_has_the_ports_after_all_others() -> None:
+    seventh = next_storage(spec := cluster_spec(), "az2")
+    assert seventh == ProcessSpec("s7", "storage", "az2", "127.0.0.1:5481", "127.0.0.1:5482")
+    assert next_storage(spec.with_process(seventh), "az3").address == "127.0.0.1:5483"
 
 
 def test_a_cluster_that_moves_takes_all_its_ports_along() -> None:

@@ -1,6 +1,5 @@
 import asyncio
 import io
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +10,6 @@ from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state import rules
 from control_plane.state.models.core import Node, NodeId
 from launcher.data_directory import DataDirectory
-from launcher.local_instances import emptiest_zone
 from operations.deployment import readiness
 from operations.errors import CommandFailed
 from proto import control_pb2
@@ -60,20 +58,14 @@ def process(id: str, state: str, crashes: int = 0) -> dict[str, Any]:
     }
 
 
-def test_a_node_is_stored_registered_and_waited_for(
+def test_a_node_is_requested_and_waited_for(
     control: FakeControl, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    folder = DataDirectory(tmp_path)
-    folder.make()
-    folder.save(cluster_spec(60_000))
     starting = {"processes": [process("s7", "starting")]}
-    control.statuses = [{}, {"processes": []}, starting, {"processes": [process("s7", "running")]}]
-    nodes.add(folder.path, "az2")
-    added = folder.load().process("s7")
-    assert control.told == [control_pb2.AddNodeRequest(node="s7", az="az2", address=added.address)]
-    assert capsys.readouterr().out == f"Added storage node s7 in az2 at {added.address}.\n"
-    order = [each.id for each in folder.load().processes]
-    assert order == ["control", "s1", "s2", "s3", "s4", "s5", "s6", "s7", "endpoints", "api", "db1"]
+    control.statuses = [{"processes": []}, starting, {"processes": [process("s7", "running")]}]
+    nodes.add(tmp_path, "az2", control="control:1")
+    assert control.told == [control_pb2.AddNodeRequest(az="az2")]
+    assert capsys.readouterr().out == "Added storage node s7 in az2 at host:7.\n"
 
 
 def test_a_node_that_does_not_start_fails_the_command(
@@ -88,13 +80,6 @@ def test_a_node_that_does_not_start_fails_the_command(
     with pytest.raises(CommandFailed, match="s7 did not start: exited with status 1"):
         nodes.add(folder.path)
     assert "no such disk" in capsys.readouterr().out
-
-
-def test_the_zone_with_fewest_nodes_gets_the_next() -> None:
-    spec = cluster_spec(7000)
-    assert emptiest_zone(spec, "storage") == "az1"
-    without = replace(spec, processes=tuple(each for each in spec.processes if each.id != "s5"))
-    assert emptiest_zone(without, "storage") == "az3"
 
 
 def test_an_external_node_is_only_registered(
