@@ -6,6 +6,7 @@ plane answers.
 
 import asyncio
 import random
+import time
 from dataclasses import replace
 from typing import Any, Final
 
@@ -23,15 +24,17 @@ from proto import machines_pb2 as pb
 from runtime.encryption.master_key import master_id_in
 from runtime.loops import ErrorLog, Signal, run_loop
 from runtime.rpc.leader_discovery import addresses_in
+from runtime.rpc.local_users import owners_of
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.tls.directory import Policy, Tls, write_policy
-from volume.errors import MachineRemoved, VolumeError
+from volume.errors import MachineRemoved, PeerUnavailable, VolumeError
 
 EXPECTED_ERRORS: Final = (VolumeError, OSError, DataDirectoryError)
 
 _RETRY_S: Final = 0.25
 _FIRST_RETRY_S: Final = 0.03
-"""The delay between reports while no process can start, and `sixfold up` waits."""
+_CONTROL_START_S: Final = 10.0
+"""For this long, the only machine expects that its control plane is still starting, and retries sooner."""
 
 _REPORT_TIMEOUT_S: Final = 4.0
 """The control plane responds within a second."""
@@ -47,15 +50,15 @@ class Agent:
         self._folder = folder
         self._processes = processes
         self._tls = Tls.load(folder.tls_dir) if spec.machine else None
-        self._transport = SocketTransport(self._tls, deployment="" if self._tls else folder.deployment_id())
+        # An assignment can delete data, and on loopback any user can take the port of a control plane that is down.
+        deployment = "" if self._tls else folder.deployment_id()
+        self._transport = SocketTransport(self._tls, deployment=deployment, owners=owners_of(folder.path))
         self._control = folder.control_address(spec)
         self._conflicts = ConflictFiles(folder)
         self._rotation = RotationInstaller(folder, processes, self._transport)
         self._assignment = pb.ReportReply()
         self._assigned = Signal()
-        self._report_errors = ErrorLog(
-            "machine.without_orders", *EXPECTED_ERRORS, level="warning" if self._tls else "info"
-        )
+        self._report_errors = ErrorLog("machine.without_orders", *EXPECTED_ERRORS)
         self._is_fresh = True
         self._may_list_foreign_hosts = True
 
@@ -87,12 +90,17 @@ class Agent:
                 self._conflicts.add_foreign_hosts(hosts)
 
     async def _report(self) -> None:
+        starts_until_s = time.monotonic() + _CONTROL_START_S
         while True:
             with self._report_errors:
-                await self._report_once()
+                try:
+                    await self._report_once()
+                except PeerUnavailable:
+                    if self._processes.is_assigned or time.monotonic() > starts_until_s:
+                        raise
+                    await asyncio.sleep(_FIRST_RETRY_S)
             if self._report_errors.reason:
-                delay_s = _RETRY_S if self._processes.is_assigned else _FIRST_RETRY_S
-                await asyncio.sleep(delay_s * random.uniform(0.5, 1.0))
+                await asyncio.sleep(_RETRY_S * random.uniform(0.5, 1.0))
 
     async def _report_once(self) -> None:
         """A report is cancelled if a process changes before the response arrives."""

@@ -17,7 +17,6 @@ from clients.service import Reply, service_of
 from cluster.processes import DesiredState
 from cluster.regions import RegionState
 from control_plane.state.models.core import InstanceReport, WriterTerm
-from operations.errors import CommandFailed
 from operations.reporting import progress
 from proto import control_pb2 as pb
 from proto import instance_pb2, regions_pb2
@@ -42,10 +41,6 @@ unreachable machine.
 
 LONG_POLL_S_MAX: Final = 0.5
 RETRY_S: Final = 0.1
-
-_RESTART: Final = (
-    "the deployment still runs an older release of Sixfold: restart it with `sixfold down` and `sixfold up`"
-)
 
 
 class ControlTarget(NamedTuple):
@@ -140,12 +135,10 @@ class ControlClient:
             return self._run(ask)
 
     def status(self, cluster: str = MAIN_VOLUME, *, brief: bool = True) -> ClusterStatus:
-        """Return the cluster's status. `brief` is as in StatusRequest. Also raises CommandFailed."""
+        """Return the cluster's status. `brief` is as in StatusRequest."""
         # With several machines, the leader may change during the call.
         timeout_s = CHANGE_S_MAX if self._target.tls or self._target.token else QUICK_S_MAX
         reply = self.ask(pb.StatusRequest(cluster=cluster, brief=True), pb.StatusReply, timeout_s)
-        if not reply.HasField("status"):
-            raise CommandFailed(_RESTART)
         if not brief and len({each.group for each in reply.status.segments}) < reply.status.volume.groups:
             # Only a control plane that has just responded gets the time to list a large volume.
             reply = self.ask(
