@@ -38,6 +38,7 @@ from control_plane.status.machine_status import add_machines, add_metadata, add_
 from control_plane.status.way_back import add_way_back
 from control_plane.upgrades.rpc import UpgradeHandlers
 from control_plane.volumes.controller import Volumes
+from control_plane.volumes.copy_rules import groups_changing_copies
 from control_plane.volumes.layouts import volume_message
 from proto import control_pb2 as pb
 from proto.status_pb2 import ClockStatus, ClusterStatus
@@ -236,6 +237,8 @@ class ControlServer:
             await _list_all_segments(status, sources, state.volume(cluster))
         status.engine, status.deployment = state.engine_of(cluster), self._deployment
         status.copies = state.copies
+        if changing := groups_changing_copies(state):
+            status.copies_changing = changing
         self._add_api_warnings(status, state, cluster)
         status.clock.CopyFrom(clock_status(self._poller.deployment_clock))
         add_way_back(status, state, cluster, self._poller.deployment_clock.now())

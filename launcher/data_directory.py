@@ -44,7 +44,7 @@ from runtime.network.addresses import address_at
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME, ZONE_NAMES
 from volume.limits import TIER_DEFAULT
-from volume.quorum import COPIES, QUORUMS
+from volume.quorum import COPIES, COPY_CHOICES
 from volume.typed_json import MALFORMED, typed
 
 FORMAT: Final = 7
@@ -317,7 +317,7 @@ class DeploymentSpec:
                 cls, {key: found[key] for key in cls.__dataclass_fields__ if key in found}
             )
             roles = [each.role for each in spec.processes]
-            if not MODULES.keys() >= set(roles) or spec.copies not in QUORUMS:
+            if not MODULES.keys() >= set(roles) or spec.copies not in COPY_CHOICES:
                 raise ValueError("it has an unknown role or number of copies")
             if not spec.machine and roles.count("control") != 1:
                 raise ValueError("it names no control plane, or several")

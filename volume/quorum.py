@@ -1,65 +1,59 @@
 """Quorum arithmetic for one protection group, without I/O.
 
+A group always has six slots, and each slot is one vote. A copy is one node's segment, and holds one or more slots: one
+if the deployment keeps six copies, two with three copies, and all six with one. So the quorums and their proofs are the
+same for every number of copies. Comments elsewhere describe six copies, where a segment is a vote.
+
 The quorum sizes are literals, because a formula would hide a wrong value. Assertions check the relations between them
 on import.
-
-A deployment has six copies, or one if its data is disposable. The metadata stores the choice, and all other processes
-see it in the slots of a group, whose number never changes. Comments elsewhere describe six copies.
 """
 
 from collections.abc import Iterable
-from typing import Final, NamedTuple
+from typing import Final
 
 from volume.ids import Lsn
 
-COPIES: Final = 6
-COPIES_PER_ZONE: Final = 2
+SLOTS: Final = 6
+SLOTS_PER_ZONE: Final = 2
 WRITE_QUORUM: Final = 4
 READ_QUORUM: Final = 3
-"""These four describe SIX_COPIES. Code that may run with one copy asks its group for the `Quorum`."""
+"""These four count votes."""
 
+COPIES: Final = 6
+COPIES_PER_ZONE: Final = 2
+"""The default, which is also the most."""
 
-class Quorum(NamedTuple):
-    """How many copies a group has, in all and in one zone, and how many of them a write and a recovery need."""
-
-    copies: int
-    per_zone: int
-    write: int
-    read: int
-
-
-SIX_COPIES: Final = Quorum(COPIES, COPIES_PER_ZONE, WRITE_QUORUM, READ_QUORUM)
-ONE_COPY: Final = Quorum(1, 1, 1, 1)
-QUORUMS: Final = {each.copies: each for each in (ONE_COPY, SIX_COPIES)}
+COPY_CHOICES: Final = (1, 3, COPIES)
 
 # Every read quorum intersects every write quorum, so recovery sees each acknowledged record.
-assert all(each.read + each.write > each.copies for each in QUORUMS.values())
+assert READ_QUORUM + WRITE_QUORUM > SLOTS
 # Any two write quorums intersect, so two writers cannot both succeed at one LSN.
-assert all(each.write + each.write > each.copies for each in QUORUMS.values())
-# A write quorum survives the loss of a zone. A read quorum survives the loss of a zone and one more copy.
-assert COPIES - COPIES_PER_ZONE >= WRITE_QUORUM
-assert COPIES - COPIES_PER_ZONE - 1 >= READ_QUORUM
+assert WRITE_QUORUM + WRITE_QUORUM > SLOTS
+# A write quorum survives the loss of a zone. A read quorum survives the loss of a zone and one more vote.
+assert SLOTS - SLOTS_PER_ZONE >= WRITE_QUORUM
+assert SLOTS - SLOTS_PER_ZONE - 1 >= READ_QUORUM
+assert all(SLOTS % each == 0 for each in COPY_CHOICES)
 
 
-def quorum_of(slots: Iterable[int]) -> Quorum:
-    """Return the quorum of a group whose members hold these slots."""
-    return ONE_COPY if set(slots) == {0} else SIX_COPIES
+def copies_per_zone(copies: int) -> int:
+    """Return how many copies a zone has, if it has any."""
+    return COPIES_PER_ZONE if copies == COPIES else 1
 
 
 def one_copy_refusal(action: str) -> str:
     """Explain why a deployment with one copy refuses an action that involves another storage node."""
     return (
-        f"cannot {action}: this deployment keeps one copy, on one storage node. To get six copies, back it up with"
-        " `sixfold backups enable URL`, and run `sixfold restore --from URL --dir NEW_DIR NAME`"
+        f"cannot {action}: this deployment keeps one copy, on one storage node. Run `sixfold nodes set --copies 3`"
+        " or `--copies 6` first"
     )
 
 
-def group_complete_lsn(segment_complete_lsn: Iterable[Lsn], quorum: Quorum = SIX_COPIES) -> Lsn:
-    """Return the PGCL: the highest LSN that a write quorum of segments has reached.
+def group_complete_lsn(slot_complete_lsn: Iterable[Lsn]) -> Lsn:
+    """Return the PGCL: the highest LSN that a write quorum of slots has reached.
 
     A segment holds every record of its group up to its SCL, so the fourth highest of the six SCLs is the highest LSN
-    that four segments share.
+    that four slots share.
     """
-    descending = sorted(segment_complete_lsn, reverse=True)
-    assert len(descending) == quorum.copies
-    return descending[quorum.write - 1]
+    descending = sorted(slot_complete_lsn, reverse=True)
+    assert len(descending) == SLOTS
+    return descending[WRITE_QUORUM - 1]

@@ -13,7 +13,6 @@ from runtime.rpc.transport import Transport
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, Lsn, VolumeId
 from volume.limits import CALL_TIMEOUT_S, PAGE_SIZE_BYTES
-from volume.quorum import SIX_COPIES, Quorum
 from volume.quorum_set import QuorumSet
 from volume.read_point import Ancestor, ReadPoint
 
@@ -41,11 +40,6 @@ class VolumeLayout:
     """The deployment's time when the control plane responded. 0 if unknown."""
     ancestors: tuple[Ancestor, ...] = ()
     """For a fork: its source, that one's source, and so on. The list may end early."""
-
-    @property
-    def quorum(self) -> Quorum:
-        """All groups have the same."""
-        return next((members.quorum for members in self.groups.values()), SIX_COPIES)
 
 
 class _Groups(NamedTuple):

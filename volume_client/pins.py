@@ -18,6 +18,7 @@ from runtime.clock import Clock
 from volume.errors import LsnCollected, PeerUnavailable, VolumeError
 from volume.ids import GroupId, Lsn
 from volume.limits import PIN_S
+from volume.quorum import WRITE_QUORUM
 from volume_client.control_client import VolumeControl, VolumeLayout
 from volume_client.segment_calls import SegmentCalls
 
@@ -120,8 +121,8 @@ class Pin:
         for alike in self._by_membership().values():
             members = groups[alike[0]]
             with_all = {it.node for it in members.members if kept.get(it.node, _NONE).issuperset(alike)}
-            for group in alike if members.count(with_all) < members.quorum.write else ():
-                if members.count({node for node in kept if group in kept[node]}) < members.quorum.write:
+            for group in alike if members.count(with_all) < WRITE_QUORUM else ():
+                if members.count({node for node in kept if group in kept[node]}) < WRITE_QUORUM:
                     few.append(group)
         return sorted(few)
 

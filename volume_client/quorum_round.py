@@ -8,7 +8,7 @@ from typing import Generic, TypeVar
 from runtime.loops import Signal, cancel_and_wait
 from volume.errors import DeadlineExceeded, QuorumLost, StaleEpoch, StaleMembership, VolumeError
 from volume.ids import LSN_ZERO, GroupId, Lsn
-from volume.quorum_set import QuorumSet
+from volume.quorum_set import QuorumSet, count_copies
 from volume_client.segment_calls import AskedSegment, OnReply
 
 T = TypeVar("T")
@@ -55,9 +55,10 @@ class QuorumRound(Generic[T]):
             await cancel_and_wait(everyone, *tasks)
         if self._short:
             members = self._groups[group := min(self._short)]
+            count = count_copies(self._needed, members.members, lambda it: it.node in self._found[group])
             raise QuorumLost(
-                f"open volume: {members.count(self._found[group])} of {members.quorum.copies} segments of"
-                f" pg{group} were ready in time, {self._needed} are needed"
+                f"open volume: {count.available} of {count.total} segments of pg{group} were ready in time,"
+                f" {count.needed} are needed{' with their replacements' if members.is_changing else ''}"
             )
         return self._found
 
@@ -97,5 +98,5 @@ class QuorumRound(Generic[T]):
         found[segment.member.node] = reply
         if group in self._short:
             self._progress.set()
-            if len(found) >= self._needed and self._groups[group].count(found) >= self._needed:
+            if self._groups[group].count(found) >= self._needed:
                 self._short.remove(group)

@@ -2,7 +2,6 @@
 
 import asyncio
 import time
-from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -13,13 +12,12 @@ from api.control_client import ControlClient
 from api.errors import ApiError
 from api.resume import is_resuming
 from clients.as_json import json_object
+from clients.copy_counts import copy_counts
 from cluster.security.roles import Action, Principal, is_allowed
 from proto import clusters_pb2
 from proto import control_pb2 as pb
 from proto.status_pb2 import ClusterStatus
 from volume.ids import MAIN_VOLUME
-from volume.quorum import QUORUMS, SIX_COPIES
-from volume.segment_state import SERVING_STATES
 
 QUERY_S_MAX: Final = 3.0
 FAILOVERS_MAX: Final = 5
@@ -85,14 +83,13 @@ def _status(status: ClusterStatus) -> dict[str, Any]:
     """Return `sixfold status --json` with counts instead of segments and changes, of which a large volume has
     thousands.
     """
-    slots: dict[int, set[int]] = defaultdict(set)
-    for each in status.segments:
-        slots[each.group] |= {each.slot} if each.state in SERVING_STATES else set()
-    quorum = QUORUMS.get(status.copies, SIX_COPIES)
+    weakest = min(
+        copy_counts(status.segments).values(), key=lambda it: it.available - it.needed, default=None
+    )
     counts = {
-        "copies": min(map(len, slots.values()), default=None),
-        "copies_needed": quorum.write,
-        "copies_total": quorum.copies,
+        "copies": weakest and weakest.available,
+        "copies_needed": weakest and weakest.needed,
+        "copies_total": weakest.total if weakest else status.copies,
         "changes": len(status.changes),
     }
     del status.segments[:], status.changes[:]

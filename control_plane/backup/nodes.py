@@ -24,10 +24,11 @@ from volume.errors import (
     LsnCollected,
     NotYetComplete,
     PeerUnavailable,
-    QuorumLost,
 )
 from volume.ids import GroupId, Lsn, VolumeId
 from volume.limits import CALL_TIMEOUT_S
+from volume.quorum import READ_QUORUM
+from volume.recovery import check_read_quorum
 from volume.timeline import EMPTY_TIMELINE, Timeline
 
 _TIMEOUT_S: Final = 20.0
@@ -75,8 +76,9 @@ class BackupNodes:
         )
         reports = {node.id: report for node, report in zip(nodes, answers, strict=True) if report}
         for groups in similar_groups(volume, reports):
-            found = (segment_report(reports, id, groups[0].id, voter.node) for voter in groups[0].voters)
-            if sum(each.state.serves for each in found if each) < state.quorum.read:
+            found = {it: segment_report(reports, id, groups[0].id, it.node) for it in groups[0].voters}
+            serving = {member for member, report in found.items() if report and report.state.serves}
+            if groups[0].votes(serving.__contains__) < READ_QUORUM:
                 active.update(group.id for group in groups)
         for node, report in reports.items():
             segments = report.volume(id).segments
@@ -106,10 +108,8 @@ class BackupNodes:
             for each in answer or ():
                 found[each.group].append(each)
         for group, source_segments in found.items():
-            if len(source_segments) < state.quorum.read:
-                raise QuorumLost(
-                    f"only {len(source_segments)} segments of pg{group} are responding; {state.quorum.read} are needed"
-                )
+            voters, answered = groups[group].voters, {each.node for each in source_segments}
+            check_read_quorum(group, voters, {each.slot for each in voters if each.node in answered})
         return found
 
     async def _ask(

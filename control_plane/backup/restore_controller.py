@@ -6,7 +6,6 @@ preparing a volume, the next leader restarts that restore.
 
 import asyncio
 import random
-from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
@@ -43,6 +42,7 @@ from volume.errors import (
     VolumeError,
 )
 from volume.ids import GroupId, VolumeId
+from volume.quorum import WRITE_QUORUM
 
 events = get_logger("control.restores")
 
@@ -222,8 +222,11 @@ class RestoreController:
             on_nodes = (self._restore_on(node, volume, restore_plan, made) for node in volume.placement.load)
             answers = [each for of_node in await asyncio.gather(*on_nodes) for each in of_node]
             errors = [each for each in answers if isinstance(each, VolumeError)]
-            copies = Counter(group for group, _ in made)
-            if any(copies[group.id] < group.quorum.write for group in volume.groups):
+            votes = (
+                sum(len(it.slots) for it in each.members if (each.id, it.node) in made)
+                for each in volume.groups
+            )
+            if any(count < WRITE_QUORUM for count in votes):
                 if final := next((each for each in errors if isinstance(each, _FATAL_ERRORS)), None):
                     raise final
             elif False not in answers and (not errors or self._clock.monotonic() > deadline_s):

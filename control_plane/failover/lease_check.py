@@ -13,7 +13,7 @@ from typing import Final
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.fan_out import gather_responses
 from control_plane.probes.rpc_clients import RpcClients
-from volume.ids import GroupId
+from volume.quorum import READ_QUORUM
 
 _ANSWER_S_MAX: Final = 1.0
 
@@ -34,12 +34,13 @@ async def check_writer_lease(
     if volume.writer != writer or not volume.groups:
         return LeaseStatus.LOST  # it has not opened the volume yet
     addresses = {node.id: node.address for node in (await metadata.state()).nodes}
+    group = volume.groups[0]
     answers = await gather_responses(
-        rpc_clients.node_status(addresses[member.node], _ANSWER_S_MAX) for member in volume.groups[0].voters
+        rpc_clients.node_status(addresses[member.node], _ANSWER_S_MAX) for member in group.voters
     )
-    held = [report.volume(volume.id) for report in answers if report is not None]
-    segments = [each for each in held if GroupId(0) in each.segments]
-    if sum(not each.hears_writer for each in segments) >= volume.quorum.read:
+    held = {it: report.volume(volume.id) for it, report in zip(group.voters, answers, strict=True) if report}
+    seen = {member: each for member, each in held.items() if group.id in each.segments}
+    if group.votes(lambda it: it in seen and not seen[it].hears_writer) >= READ_QUORUM:
         return LeaseStatus.LOST
-    is_overdue = sum(each.writer_is_overdue for each in segments) >= volume.quorum.read
+    is_overdue = group.votes(lambda it: it in seen and seen[it].writer_is_overdue) >= READ_QUORUM
     return LeaseStatus.OVERDUE if is_overdue else LeaseStatus.ALIVE

@@ -17,13 +17,13 @@ from control_plane.machines import placement_rules
 from control_plane.machines.rebalance_rules import rebalance
 from control_plane.state.models.core import Instance
 from control_plane.state.models.machines import JoinToken, Machine, SharedSettings, is_full_name
-from control_plane.state.rules import check_has_six_copies, put_endpoints, put_nodes
+from control_plane.state.rules import check_has_peers, put_endpoints, put_nodes
 from control_plane.state.state import State
 from control_plane.volumes.deletion_rules import skip_volume_ids
 from launcher.local_instances import INSTANCES_MAX, next_name
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME, ZONE_NAMES
-from volume.quorum import COPIES_PER_ZONE
+from volume.quorum import copies_per_zone
 
 TOKEN_S: Final = 3600
 TOKENS_MAX: Final = 100
@@ -35,7 +35,7 @@ _NAME: Final = re.compile(r"[a-z]([a-z0-9-]{0,30}[a-z0-9])?")
 
 def found(state: State, machine: Machine, shared: SharedSettings) -> State:
     """Move a loopback deployment to this machine's address: every process and endpoint gets a new address."""
-    check_has_six_copies(state, "listen for other machines")
+    check_has_peers(state, "listen for other machines")
     _check_zone(machine.az)
     before = state
     state = replace(state, machines=(machine,), shared=shared, instances=(), endpoints=())
@@ -162,12 +162,12 @@ def _checked_host(host: str) -> str:
 
 
 def arrive(state: State, name: str) -> State:
-    """Handle a machine's first report: consume its join token, and add two storage nodes and an instance."""
+    """Handle a machine's first report: consume its join token, and add its storage nodes and an instance."""
     if state.machine(name).arrived or state.machine(name).removed:
         return state
     state = _without_tokens(change_machine(state, name, arrived=True), name)
     machine = state.machine(name)
-    for _ in range(COPIES_PER_ZONE):
+    for _ in range(copies_per_zone(state.copies)):
         state = placement_rules.with_node(state, machine.az, [machine])
     instances = state.instances_of(MAIN_VOLUME)
     one_moves_here = any(
@@ -215,7 +215,7 @@ def _check_dispensable(state: State, machine: Machine, temporary_nodes: bool) ->
         )
     if not temporary_nodes and all(each.az != machine.az for each in others):
         raise InvalidRequest(
-            f"{machine.name} is the last machine of {machine.az}, which holds two of the six copies."
+            f"{machine.name} is the last machine of {machine.az}, which holds a third of the copies."
             f" Join another machine to {machine.az} first, or add --temporary-nodes: other machines then hold"
             " these copies on temporary storage nodes, which reduces fault tolerance"
         )

@@ -13,16 +13,15 @@ from control_plane.state.models.core import Instance, segments_by_node
 from control_plane.state.rules import put_endpoints
 from control_plane.state.state import State
 from volume.ids import ZONE_NAMES
-from volume.quorum import COPIES_PER_ZONE
+from volume.quorum import copies_per_zone
 
 
 def rebalance(state: State, gone: Collection[str] = ()) -> State:
     """Take every step that needs only the metadata. `gone` lists the long-unreachable machines."""
     for az in ZONE_NAMES:
-        while (
-            sum(it.az == az and not placement_rules.is_misplaced(state, it) for it in state.nodes)
-            < COPIES_PER_ZONE
-        ):
+        while sum(
+            it.az == az and not placement_rules.is_misplaced(state, it) for it in state.nodes
+        ) < copies_per_zone(state.copies):
             state = placement_rules.with_node(state, az)
     return _with_advertised_host(_without_empty_machines(_drain_misplaced(state)), gone)
 

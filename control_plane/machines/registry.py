@@ -19,7 +19,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.state.clusters.cluster_specs import PORTS
 from control_plane.state.event_log import with_process_warnings
 from control_plane.state.models.core import Instance, Node
-from control_plane.state.rules import check_has_six_copies
+from control_plane.state.rules import check_has_peers
 from control_plane.state.state import Rule, State
 from launcher.data_directory import DataDirectory, ProcessSpec
 from launcher.local_instances import check_instance_limit, next_name
@@ -269,7 +269,7 @@ class MachineRegistry:
     def place_node(self, state: State, az: str) -> Node:
         """Plan a storage node, by default in the zone with the fewest. Changes nothing."""
         self._check_managed("start the node, and name it with --id, --az and --address")
-        check_has_six_copies(state, "add a storage node")
+        check_has_peers(state, "add a storage node")
         return (loopback.place_node if state.is_loopback else placement_rules.next_node)(state, az)
 
     # Requests

@@ -25,6 +25,7 @@ from control_plane.state.models.core import (
 from control_plane.state.models.operations import Operation
 from control_plane.state.state import State, VolumeRecord
 from volume.errors import UnknownFormat
+from volume.quorum import SLOTS
 from volume.stored_names import API_RECORD_PREFIX
 from volume.typed_json import MALFORMED, as_json, stored_fields, typed
 
@@ -92,7 +93,7 @@ def _encode_groups(placement: Placement) -> bytes:
 
 @lru_cache(maxsize=4096)
 def _encode_members(members: Members) -> bytes:
-    return as_json(members, {SlotHolder: ("created", "reason")})
+    return as_json(members, {SlotHolder: ("created", "reason", *_OPTIONAL[SlotHolder])})
 
 
 def decode(stored: Mapping[str, bytes]) -> State:
@@ -118,10 +119,17 @@ def _decode_record(found: Any) -> VolumeRecord:
     groups, previous, text = [], None, ""
     for each in found["volume"]["groups"]:
         if each["members"] != previous and (text := repr(previous := each["members"])) not in members:
-            members[text] = shared_members(typed(Members, previous))
+            members[text] = shared_members(_with_all_slots(typed(Members, previous)))
         groups.append(Group(**each | {"members": members[text]}))
     record: VolumeRecord = typed(VolumeRecord, found | {"volume": found["volume"] | {"groups": ()}})
     return replace(record, volume=replace(record.volume, groups=tuple(groups)))
+
+
+def _with_all_slots(members: Members) -> Members:
+    """Until format 14, a group with one copy had one slot."""
+    if len(members) == 1 and not members[0].more_slots:
+        return (replace(members[0], more_slots=tuple(range(1, SLOTS))),)
+    return members
 
 
 def state_of(values: Mapping[str, Any]) -> State:

@@ -7,7 +7,7 @@ from typing import Final
 
 from cluster.regions import RegionState
 from cluster.settings.parameters import Admin
-from control_plane.state.models.core import ClusterSpec, PlacedVolume
+from control_plane.state.models.core import ClusterSpec, Node, PlacedVolume, SlotHolder
 from control_plane.state.state import VolumeRecord
 
 SINCE_FORMAT_15: Final[list[tuple[type, str]]] = [
@@ -15,7 +15,9 @@ SINCE_FORMAT_15: Final[list[tuple[type, str]]] = [
     (RegionState, "authorities"),
     (ClusterSpec, "is_isolated"),
     (ClusterSpec, "login_token"),
+    (Node, "surplus"),
     (PlacedVolume, "encrypted"),
+    (SlotHolder, "more_slots"),
     (VolumeRecord, "last_lsn"),
     (VolumeRecord, "way_back_lost_s"),
 ]

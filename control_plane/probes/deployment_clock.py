@@ -15,7 +15,7 @@ from runtime.clock import LONG_IDLE_TICK_S, SKEW_S, Clock
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, run_loop
 from volume.errors import VolumeError
-from volume.quorum import READ_QUORUM
+from volume.quorum import COPIES_PER_ZONE, READ_QUORUM, copies_per_zone
 
 events = get_logger("control.clock")
 
@@ -61,8 +61,10 @@ class DeploymentClock:
         if not clock_s or took_s > SKEW_S / 2:
             return
         self._readings[node] = clock_s + took_s / 2 - self._own.now(), self.monotonic()
-        if len(offsets := self._offsets()) >= READ_QUORUM:
-            median_s = median_low([0.0, *offsets.values()])
+        # A zone's only node weighs as much as two, or this machine's own clock would be half of the readings.
+        weight = COPIES_PER_ZONE // copies_per_zone(self._metadata.known.copies)
+        if len(offsets := [*self._offsets().values()] * weight) >= READ_QUORUM:
+            median_s = median_low([0.0, *offsets])
             self._correction_s = median_s if abs(median_s) > SKEW_S else 0.0
 
     def _offsets(self) -> dict[NodeId, float]:

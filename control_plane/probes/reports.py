@@ -29,6 +29,7 @@ class MembershipAck:
     scl: Lsn
     timeline_epoch: Epoch
     promised: Epoch
+    lacks_history: bool = False
 
 
 RESTART_S: Final = 60.0

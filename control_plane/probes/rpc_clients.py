@@ -162,7 +162,9 @@ class RpcClients:
         )
         address = nodes[member.node].address
         reply = await self._node(address).ask(request, pb.SetMembershipReply)
-        return MembershipAck(Lsn(reply.scl), Epoch(reply.timeline_epoch), Epoch(reply.promised))
+        return MembershipAck(
+            Lsn(reply.scl), Epoch(reply.timeline_epoch), Epoch(reply.promised), reply.lacks_history
+        )
 
     async def drop_segment(self, volume: VolumeId, group: Group, address: str) -> None:
         request = pb.DropSegmentRequest(
@@ -260,6 +262,7 @@ def member_messages(group: Group, nodes: Mapping[NodeId, Node]) -> list[pb.Membe
             address=nodes[member.node].address,
             az=nodes[member.node].az,
             filling=member.filling,
+            more_slots=member.more_slots,
         )
         for member in group.members
     ]

@@ -30,7 +30,8 @@ from control_plane.state.state import State, VolumeRecord
 from control_plane.state.volumes.retention import VdlSample, is_pending, thinned
 from volume.errors import InvalidRequest, StaleEpoch, StaleMembership
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
-from volume.quorum import COPIES, ONE_COPY, one_copy_refusal
+from volume.quorum import one_copy_refusal
+from volume.quorum_set import membership_problem
 
 WRITER_TERMS_KEPT: Final = 1000
 
@@ -40,23 +41,21 @@ HISTORIES_UNREPORTED: Final = 4
 # Storage nodes, instances and endpoints
 
 
-def check_has_six_copies(state: State, action: str) -> None:
+def check_has_peers(state: State, action: str) -> None:
     """Refuse an action that involves a second node. A single copy never moves, because commits would wait for it."""
-    if state.quorum is ONE_COPY:
+    if state.copies == 1:
         raise InvalidRequest(one_copy_refusal(action))
 
 
 def put_nodes(state: State, nodes: Sequence[Node], instances: Sequence[Instance]) -> State:
-    """Add or update nodes and instances. A node keeps its `draining` flag, and an instance its cluster and settings.
+    """Add or update nodes and instances. A node keeps its flags, and an instance its cluster and settings.
 
     Members know each other by address, so a group with a member that has moved gets a new membership epoch.
     """
     known, moved = {each.id: each for each in state.nodes}, set()
-    if len({*known, *(node.id for node in nodes)}) > 1:
-        check_has_six_copies(state, "add a storage node")
     for node in nodes:
         old = known.get(node.id, node)
-        known[node.id] = replace(node, draining=old.draining)
+        known[node.id] = replace(node, draining=old.draining, surplus=old.surplus)
         if (old.az, old.address) != (node.az, node.address):
             moved.add(node.id)
     for volume in state.volumes() if moved else ():
@@ -76,13 +75,13 @@ def put_nodes(state: State, nodes: Sequence[Node], instances: Sequence[Instance]
 def set_draining(state: State, node: NodeId, draining: bool) -> State:
     if all(each.id != node for each in state.nodes):
         raise InvalidRequest(f"cannot drain {node}: there is no storage node of that name")
-    check_has_six_copies(state, f"drain {node}")
+    check_has_peers(state, f"drain {node}")
     nodes = (replace(each, draining=draining) if each.id == node else each for each in state.nodes)
     return replace(state, nodes=tuple(nodes))
 
 
 def remove_node(state: State, node: NodeId) -> State:
-    check_has_six_copies(state, f"remove {node}")
+    check_has_peers(state, f"remove {node}")
     if held := segments_by_node(state.volumes())[node]:
         raise InvalidRequest(
             f"cannot remove {node}: it still holds segments ({held}); run `sixfold nodes drain {node}` first"
@@ -90,8 +89,8 @@ def remove_node(state: State, node: NodeId) -> State:
     left = tuple(each for each in state.nodes if each.id != node)
     if left == state.nodes:
         raise InvalidRequest(f"cannot remove {node}: there is no storage node of that name")
-    if len(left) < COPIES:
-        raise InvalidRequest(f"cannot remove {node}: a volume needs {COPIES} storage nodes")
+    if len(left) < state.copies:
+        raise InvalidRequest(f"cannot remove {node}: a volume needs {state.copies} storage nodes")
     return replace(state, nodes=left)
 
 
@@ -391,20 +390,44 @@ def begin_change(
 ) -> State:
     """Begin the next membership epoch, in which a replacement on `target` is filled beside the slot's member.
 
+    The replacement gets that member's slots from this one on. Unless these are all, the group gains a copy.
     An earlier replacement is removed. So is a member on the same node, which has lost its segment.
     """
     old = _group(state, name, group, expected)
+    new = SlotHolder(slot, target, reason=reason, more_slots=old.slots_from(slot)[1:])
     kept = (each for each in old.members if each.slot != slot or not (each.filling or each.node == target))
-    return _with_group(state, name, _next_membership(old, (*kept, SlotHolder(slot, target, reason=reason))))
+    return _with_group(state, name, _next_membership(old, (*kept, new)))
+
+
+def begin_handover(
+    state: State, name: str, group: GroupId, expected: Epoch, slot: int, receiver: NodeId
+) -> State:
+    """Begin the next membership epoch, in which the voter on `receiver` also holds the slots of this slot's voter."""
+    old = _group(state, name, group, expected)
+    if (giver := old.voter_of(slot)) is None or old.successors:
+        raise InvalidRequest(f"hand over slot {slot} of pg{group}: the group is changing")
+    members = (
+        replace(it, more_slots=it.more_slots + giver.slots) if it.node == receiver else it
+        for it in old.members
+    )
+    return _with_group(state, name, _next_membership(old, members))
 
 
 def end_change(
     state: State, name: str, group: GroupId, expected: Epoch, slot: int, *, keep_new: bool
 ) -> State:
-    """Begin the next membership epoch, in which the slot has either the replacement alone or the old member alone."""
+    """Begin the next membership epoch, in which the slots that move with this one have only their new or old member."""
     old = _group(state, name, group, expected)
-    kept = (each for each in old.members if each.slot != slot or each.filling == keep_new)
-    members = (replace(each, reason=None) if each.slot == slot else each for each in kept)
+    if (new := next((each for each in old.successors if each.slot == slot), None)) is None:
+        raise InvalidRequest(f"end the change of slot {slot} of pg{group}: there is none")
+    members = []
+    for each in old.members:
+        if (each.node == new.node) == keep_new:
+            members.append(replace(each, reason=None) if keep_new else each)
+        elif each.slot not in new.slots:
+            members.append(
+                replace(each, more_slots=tuple(it for it in each.more_slots if it not in new.slots))
+            )
     return _with_group(state, name, _next_membership(old, members))
 
 
@@ -427,12 +450,14 @@ def _next_membership(group: Group, members: Iterable[SlotHolder]) -> Group:
 
 
 def _checked(state: State, group: Group) -> Group:
-    """Validate and sort the group's members. Each needs one of the six slots, and a known node of its own."""
+    """Validate and sort the group's members. They hold all six slots, and each needs a known node of its own."""
     free = {node.id for node in state.nodes}
     for member in group.members:
-        if member.node not in free or not 0 <= member.slot < state.copies:
+        if member.node not in free:
             raise InvalidRequest(f"place pg{group.id}: {member.node} cannot hold slot {member.slot}")
         free.remove(member.node)
+    if problem := membership_problem(group.members):
+        raise InvalidRequest(f"place pg{group.id}: {problem}")
     members = tuple(sorted(group.members, key=lambda each: (each.slot, each.filling)))
     return group if members == group.members else replace(group, members=members)
 

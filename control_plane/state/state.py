@@ -38,7 +38,7 @@ from control_plane.state.models.usage import MeterState
 from control_plane.state.volumes.retention import VdlSample
 from volume.errors import InvalidRequest
 from volume.ids import LSN_ZERO, MAIN_VOLUME, Lsn, VolumeId
-from volume.quorum import COPIES, QUORUMS, Quorum
+from volume.quorum import COPIES
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,11 +127,7 @@ class State:
     """None in a deployment that an earlier release has created, until its operator sets one."""
     operations: Mapping[str, Operation] = field(default_factory=dict)
     copies: int = COPIES
-    """Of each protection group. It never changes once there is a node, and the key exists only if it is 1."""
-
-    @property
-    def quorum(self) -> Quorum:
-        return QUORUMS[self.copies]
+    """Of each protection group. Groups that have another number are changed to this one."""
 
     def machine(self, name: str) -> Machine:
         for each in self.machines or self.managed_machines():

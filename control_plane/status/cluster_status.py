@@ -37,6 +37,8 @@ from control_plane.state.volumes.irregular_groups import Reports, segment_report
 from control_plane.volumes.placement_rules import replacement_for
 from proto import status_pb2 as pb
 from volume.ids import MAIN_VOLUME, GroupId, Lsn, VolumeId
+from volume.quorum import READ_QUORUM
+from volume.quorum_set import CopyCount, count_copies
 from volume.segment_state import SERVING_STATES
 
 LAST_GROUPS: Final = 8
@@ -257,7 +259,7 @@ def _stuck(
         for groups in volume.placement.by_members
         for member in groups[0].voters
         if member.node == node
-        and all(other.slot != member.slot for other in groups[0].replacements)
+        and all(other.slot != member.slot for other in groups[0].successors)
         and replacement_for(groups[0], member.slot, sources.nodes, load, usable) is None
         for group in groups
     )
@@ -279,11 +281,12 @@ def _health_of_nodes(sources: StatusSources) -> dict[NodeId, NodeHealth]:
 
 def _changes(sources: StatusSources, volume: PlacedVolume) -> list[pb.Change]:
     """Segments that are being replaced, and how much of the new one is filled."""
-    changing = (group for groups in volume.placement.unfinished if groups[0].replacements for group in groups)
+    changing = (group for groups in volume.placement.unfinished if groups[0].successors for group in groups)
     rows = []
     for group in sorted(changing, key=lambda group: group.id):
-        for member in group.replacements:
+        for member in group.successors:
             voter = group.voter_of(member.slot)
+            is_added = voter is not None and voter.slot != member.slot
             report = segment_report(sources.reports, volume.id, group.id, member.node)
             fill = report.fill if report is not None else None
             left = fill.bytes_total - fill.bytes_done if fill else 0
@@ -291,9 +294,9 @@ def _changes(sources: StatusSources, volume: PlacedVolume) -> list[pb.Change]:
                 pb.Change(
                     group=group.id,
                     slot=member.slot,
-                    from_=voter.node if voter else None,
+                    from_=voter.node if voter and not is_added else None,
                     to=member.node,
-                    reason=str(member.reason),
+                    reason="add" if is_added else str(member.reason),
                     state=_segment_state(sources, member, report),
                     **_fields(fill, "source", "bytes_done", "bytes_total", "bytes_per_s"),
                     seconds_left=round(left / fill.bytes_per_s) if fill and fill.bytes_per_s else None,
@@ -305,22 +308,28 @@ def _changes(sources: StatusSources, volume: PlacedVolume) -> list[pb.Change]:
 def _add_groups(status: pb.ClusterStatus, sources: StatusSources, volume: PlacedVolume) -> None:
     """Add the segments, and the groups that lack copies. Without a read quorum, no new writer can open the volume."""
     listed = {group.id: group for group in volume.groups[-LAST_GROUPS:]}
-    lost: list[tuple[GroupId, int, bool]] = []
-    quorum = volume.quorum
+    lost: list[tuple[GroupId, CopyCount, bool]] = []
     for groups in similar_groups(volume, sources.reports):
         listed[groups[0].id] = groups[0]
-        copies = _copies(sources, volume, groups[0])
-        status.degraded_groups += len(groups) if copies < quorum.copies else 0
-        if groups[0].created_count and copies < quorum.read:
-            lost += [(group.id, copies, group.loss_accepted) for group in groups]
-    for id, copies, accepted in sorted(lost):
-        status.without_read_quorum.add(group=id, copies=copies, needed=quorum.read, loss_accepted=accepted)
+        count = _copies(sources, volume, groups[0])
+        status.degraded_groups += len(groups) if count.available < count.total else 0
+        if groups[0].created_count and count.available < count.needed:
+            lost += [(group.id, count, group.loss_accepted) for group in groups]
+    for id, (available, needed, total), accepted in sorted(lost):
+        status.without_read_quorum.add(
+            group=id, copies=available, needed=needed, total=total, loss_accepted=accepted
+        )
     add_segments(status, sources, volume, [listed[id] for id in sorted(listed)])
 
 
-def _copies(sources: StatusSources, volume: PlacedVolume, group: Group) -> int:
-    reports = ((it, segment_report(sources.reports, volume.id, group.id, it.node)) for it in group.voters)
-    return sum(_segment_state(sources, member, report) in SERVING_STATES for member, report in reports)
+def _copies(sources: StatusSources, volume: PlacedVolume, group: Group) -> CopyCount:
+    """Count the copies that serve, and those that a read quorum needs."""
+
+    def serves(member: SlotHolder) -> bool:
+        report = segment_report(sources.reports, volume.id, group.id, member.node)
+        return _segment_state(sources, member, report) in SERVING_STATES
+
+    return count_copies(READ_QUORUM, group.members, serves)
 
 
 def add_segments(
@@ -339,6 +348,7 @@ def add_segments(
                 slot=member.slot,
                 node=member.node,
                 az=az_of.get(member.node, ""),
+                more_slots=member.more_slots,
                 reason=member.reason,
                 state=_segment_state(sources, member, report),
             )

@@ -22,7 +22,7 @@ from volume.ids import VolumeId
 
 _GAUGES: Final = {
     "volume_epoch": ("Newest epoch granted", "volume"),
-    "volume_copies": ("Copies of each protection group: 6 or 1", "volume"),
+    "volume_copies": ("Copies of each protection group: 6, 3 or 1", "volume"),
     "volume_groups": ("Protection groups", "volume"),
     "volume_segments_uncreated": ("Segments that their node has not confirmed yet", "volume"),
     "volume_window_seconds": ("The retention window that was set", "volume"),

@@ -10,13 +10,14 @@ from control_plane.machines.placement_rules import advertised_machine, port_of
 from control_plane.machines.rebalance_rules import instances_to_move
 from control_plane.probes.health import answers
 from control_plane.probes.reports import AgedReport
-from control_plane.state.models.core import Group, NodeId, PlacedVolume, segments_by_node
+from control_plane.state.models.core import Group, Members, NodeId, PlacedVolume, segments_by_node
 from control_plane.state.models.machines import Machine
 from control_plane.state.models.node_reports import NodeReport
 from control_plane.state.state import State
 from control_plane.state.volumes.irregular_groups import segment_report, similar_groups
 from proto import status_pb2 as pb
-from volume.quorum import COPIES, READ_QUORUM, WRITE_QUORUM
+from volume.quorum import READ_QUORUM, SLOTS, WRITE_QUORUM
+from volume.quorum_set import count_votes
 
 
 def add_machines(
@@ -45,8 +46,8 @@ def add_machines(
             segments=sum(held[each.id] for each in nodes),
             segments_to_move=to_move[machine.name],
             instances_to_move=instances[machine.name],
-            copies_without=copies[machine.name],
-            loss_costs=_cost(copies[machine.name], _control_survives(state, machine, reporting)),
+            copies_without=copies[machine.name][0],
+            loss_costs=_cost(copies[machine.name][1], _control_survives(state, machine, reporting)),
         )
     where: dict[str, str] = {each.id: each.machine for each in state.nodes}
     where |= {each.id: each.machine for each in state.instances}
@@ -104,23 +105,32 @@ def _segments_to_move(state: State) -> Counter[str]:
     return found
 
 
-def _copies_without(state: State, reports: Mapping[NodeId, AgedReport[NodeReport]]) -> dict[str, int]:
-    """Return, for each machine, the fewest healthy copies that any group has on the other machines."""
+def _copies_without(
+    state: State, reports: Mapping[NodeId, AgedReport[NodeReport]]
+) -> dict[str, tuple[int, int]]:
+    """Return, for each machine, the fewest healthy copies and votes that any group has on the other machines."""
     answering = {node: seen.report for node, seen in reports.items() if answers(seen.ago_s)}
     machine_of = {each.id: each.machine for each in state.nodes}
 
-    def spread(volume: PlacedVolume, group: Group) -> tuple[str, ...]:
+    def healthy(volume: PlacedVolume, group: Group) -> frozenset[NodeId]:
         found = {it.node: segment_report(answering, volume.id, group.id, it.node) for it in group.voters}
-        return tuple(machine_of[node] for node, report in found.items() if report and report.state.serves)
+        return frozenset(node for node, report in found.items() if report and report.state.serves)
 
     spreads = {
-        spread(volume, groups[0])
+        (groups[0].voters, healthy(volume, groups[0]))
         for volume in state.volumes()
         for groups in similar_groups(volume, answering)
-        if groups[0].created_count == COPIES or volume.epoch
+        if groups[0].created_count == SLOTS or volume.epoch
     }
+
+    def left(voters: Members, nodes: frozenset[NodeId], machine: str) -> tuple[int, int]:
+        others = {node for node in nodes if machine_of[node] != machine}
+        return len(others), count_votes(voters, lambda it: it.node in others)
+
     return {
-        machine.name: min((len(each) - each.count(machine.name) for each in spreads), default=0)
+        machine.name: min(
+            (left(*each, machine.name) for each in spreads), key=lambda it: it[::-1], default=(0, 0)
+        )
         for machine in state.machines
     }
 
@@ -132,7 +142,7 @@ def _control_survives(state: State, lost: Machine, reporting: Collection[str]) -
     return lost not in members or 2 * remaining > len(members)
 
 
-def _cost(copies: int, control_survives: bool) -> LossCost:
-    if copies < WRITE_QUORUM:
-        return LossCost.DATA if copies < READ_QUORUM else LossCost.COMMITS
+def _cost(votes: int, control_survives: bool) -> LossCost:
+    if votes < WRITE_QUORUM:
+        return LossCost.DATA if votes < READ_QUORUM else LossCost.COMMITS
     return LossCost.NOTHING if control_survives else LossCost.CONTROL

@@ -28,11 +28,13 @@ from runtime.clock import Clock
 from runtime.logs import get_logger
 from volume.errors import InvalidRequest, QuorumLost, StaleEpoch, VolumeBusy
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
+from volume.quorum import WRITE_QUORUM
+from volume.quorum_set import count_copies
 
 events = get_logger("control.volumes")
 
 FIRST_NODES_S: Final = 10.0
-"""How long after its start the control plane waits for six nodes before it creates the first group.
+"""How long after its start the control plane waits for all nodes before it creates the first group.
 
 With fewer nodes, some copies are missing at first, and are repaired later.
 """
@@ -186,7 +188,7 @@ class Volumes:
         state = await self._metadata.state()
         load = segments_by_node(state.volumes())
         members = place(
-            state.nodes, load, self._node_poller.fit() - self._node_poller.refusing(), state.quorum
+            state.nodes, load, self._node_poller.fit() - self._node_poller.refusing(), state.copies
         )
         await self._metadata.change(
             lambda state: rules.add_group(state, _current(state, volume).name, group, members)
@@ -208,9 +210,10 @@ class Volumes:
             volume = _current(await self._metadata.state(), volume)
         if short := without_quorum(volume, group):
             first = short[0][0]
+            count = count_copies(WRITE_QUORUM, first.members, lambda each: each.created)
             raise QuorumLost(
-                f"create group {first.id} of {volume.name}: {first.created_count} of {first.quorum.copies}"
-                f" segments made, {first.quorum.write} needed"
+                f"create group {first.id} of {volume.name}: {count.available} of {count.total}"
+                f" segments made, {count.needed} needed"
             )
         return volume
 

@@ -7,15 +7,13 @@ opened once four of six segments of every group exist.
 
 import asyncio
 import math
-from collections import Counter
 from contextlib import suppress
 from datetime import UTC, datetime
-from itertools import chain
 from typing import Final
 
 from cluster.engine import EngineName
 from control_plane.metadata.metadata import Metadata
-from control_plane.probes.fan_out import gather_quorums
+from control_plane.probes.fan_out import gather_quorums, lacking_quorum
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state import rules
 from control_plane.state.clusters.local_regions import check_not_headless
@@ -135,13 +133,11 @@ class Forks:
             )
 
         questions = {node: pin(node) for node in slots}
-        answers = await gather_quorums(questions, restore_point.point.group_ends, volume.quorum)
-        pinned, needed = Counter(chain.from_iterable(answers.values())), volume.quorum.write
-        for group in volume.groups:
-            if pinned[group.id] < needed:
-                raise LsnCollected(
-                    f"cannot copy {volume.name} at lsn {lsn}: no write quorum of pg{group.id} can read it"
-                )
+        answers = await gather_quorums(questions, voters := volume.placement.voters)
+        for group in lacking_quorum(answers, voters):
+            raise LsnCollected(
+                f"cannot copy {volume.name} at lsn {lsn}: no write quorum of pg{group} can read it"
+            )
 
     async def _create(self, forked: PlacedVolume) -> None:
         """Create the fork's segments, and return once it can be opened. On a timeout, delete the fork."""

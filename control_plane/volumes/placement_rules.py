@@ -1,4 +1,4 @@
-"""Places the six segments of a protection group: two in each of three AZs, each on a different node. Pure.
+"""Places the segments of a protection group, each on a different node, so that each of three AZs has two slots. Pure.
 
 Slots 0 and 1 are in the first AZ, 2 and 3 in the second, 4 and 5 in the third. Reachable nodes with a healthy
 disk are preferred, then a zone's second machine, then nodes with fewer segments, then lower names. The choice
@@ -9,17 +9,18 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from control_plane.state.models.core import Group, Node, NodeId, SlotHolder
 from volume.errors import QuorumLost
-from volume.quorum import COPIES_PER_ZONE, SIX_COPIES, Quorum
+from volume.quorum import COPIES, SLOTS, SLOTS_PER_ZONE, copies_per_zone
 
 
 def place(
     nodes: Iterable[Node],
     segments_on: Mapping[NodeId, int],
     fit: Collection[NodeId],
-    quorum: Quorum = SIX_COPIES,
+    copies: int = COPIES,
 ) -> tuple[SlotHolder, ...]:
-    """Choose the six nodes of a new group. Raises QuorumLost unless three AZs have two nodes each."""
-    per_zone, zones = quorum.per_zone, quorum.copies // quorum.per_zone
+    """Choose the nodes of a new group. Raises QuorumLost unless enough AZs have enough nodes."""
+    per_zone = copies_per_zone(copies)
+    zones, share = copies // per_zone, SLOTS // copies
 
     def cost(node: Node) -> tuple[bool, int, str]:
         return node.id not in fit, segments_on.get(node.id, 0), node.id
@@ -40,9 +41,12 @@ def place(
         return unfit, sum(segments_on.get(node.id, 0) for node in pair), az
 
     cheapest = sorted(sorted(chosen, key=cost_of_az)[:zones])
-    six = [node for az in cheapest for node in chosen[az]]
-    assert len({node.id for node in six}) == quorum.copies
-    return tuple(SlotHolder(slot, node.id) for slot, node in enumerate(six))
+    holders = [node.id for az in cheapest for node in chosen[az]]
+    assert len(set(holders)) == copies
+    return tuple(
+        SlotHolder(slot, node, more_slots=tuple(range(slot + 1, slot + share)))
+        for slot, node in zip(range(0, SLOTS, share), holders, strict=True)
+    )
 
 
 def _best(nodes: Sequence[Node], fit: Collection[NodeId], count: int) -> list[Node]:
@@ -55,26 +59,31 @@ def _best(nodes: Sequence[Node], fit: Collection[NodeId], count: int) -> list[No
 def replacement_for(
     group: Group, slot: int, nodes: Iterable[Node], load: Mapping[NodeId, int], usable: Collection[NodeId]
 ) -> NodeId | None:
-    """Return the node that should take over the slot, or None.
+    """Return the node that should take over the slot, and the later slots of its member, or None.
 
-    A zone holds two members of a group. It gets a third only if no node is usable in any zone that lacks a
-    member. That member moves back when such a zone recovers (repair_rules.py).
+    A zone holds two slots of a group. It gets a third only if no node is usable in any zone that lacks a
+    member. That member moves back when such a zone recovers (repair_rules.py). A zone never gets a second
+    member with two slots, because it could then acknowledge a commit alone.
     """
     nodes = list(nodes)
     az_of = {node.id: node.az for node in nodes}
     taken = {member.node for member in group.members}
     # In a slot that is being replaced, the replacement counts.
-    others = {member.slot: member for member in (*group.voters, *group.replacements) if member.slot != slot}
+    moving = group.slots_from(slot)
+    others = {
+        it: each for each in (*group.voters, *group.replacements) for it in each.slots if it not in moving
+    }
+    room = max(0, SLOTS_PER_ZONE - len(moving))
     held = [az_of.get(member.node) for member in others.values()]
     free = [node for node in nodes if node.id in usable and node.id not in taken]
-    with_room = [node for node in free if held.count(node.az) < COPIES_PER_ZONE]
-    if not with_room:
-        wanting = {node.az for node in nodes if held.count(node.az) < COPIES_PER_ZONE}
+    with_room = [node for node in free if held.count(node.az) <= room]
+    if not with_room and len(moving) == 1 and any(member.slot == slot for member in group.members):
+        wanting = {node.az for node in nodes if held.count(node.az) <= room}
         if any(node.az in wanting and node.id in usable for node in nodes):
             # A zone is up, but all its nodes already hold segments of the group: it needs another node.
             return None
         with_room = free
-    own = next((az_of.get(member.node) for member in group.members if member.slot == slot), None)
+    own = next((az_of.get(member.node) for member in group.members if slot in member.slots), None)
 
     machine_of = {node.id: node.failure_domain for node in nodes}
     machines = [machine_of.get(member.node) or None for member in others.values()]
@@ -82,7 +91,7 @@ def replacement_for(
     def cost(node: Node) -> tuple[int, bool, int, int, str]:
         # Among zones without room, prefer the one with the fewest members: a group split three and three survives the loss
         # of a zone, one split two and four does not.
-        crowd = max(held.count(node.az), COPIES_PER_ZONE - 1)
+        crowd = max(held.count(node.az), room)
         return crowd, node.az != own, machines.count(node.failure_domain), load.get(node.id, 0), node.id
 
     best = min(with_room, key=cost, default=None)

@@ -9,6 +9,7 @@ import math
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 from control_plane.metadata.batches import ChangeBatcher
@@ -18,9 +19,9 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.reports import MembershipAck, without_ages
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state import rules
-from control_plane.state.models.core import Group, Node, NodeId, PlacedVolume, SlotHolder
+from control_plane.state.models.core import Group, Node, NodeId, PlacedVolume, Reason, SlotHolder
 from control_plane.state.models.node_reports import SegmentReport
-from control_plane.state.rules import begin_change, end_change
+from control_plane.state.rules import begin_change, begin_handover, end_change
 from control_plane.state.state import State
 from control_plane.state.volumes.irregular_groups import Reports, irregular_on
 from control_plane.volumes.deletion_rules import orphan_segments, prune_records
@@ -32,6 +33,7 @@ from control_plane.volumes.repair_steps import (
     EndLoss,
     Fence,
     Finish,
+    HandOver,
     Key,
     RepairInputs,
     Revert,
@@ -41,7 +43,7 @@ from control_plane.volumes.repair_steps import (
 )
 from runtime.clock import Clock
 from runtime.logs import get_logger
-from volume.errors import VolumeError
+from volume.errors import StaleEpoch, VolumeError
 from volume.ids import Epoch, GroupId, VolumeId
 
 events = get_logger("control.repairs")
@@ -114,7 +116,7 @@ class RepairController:
         state = await self._metadata.state()
         volumes, nodes = state.volumes(), state.nodes
         at_once = max(_STEPS_AT_ONCE, _STEPS_PER_NODE * len(nodes))
-        inputs = self._inputs(volumes, nodes, at_once)
+        inputs = replace(self._inputs(volumes, nodes, at_once), copies=state.copies)
         if await self._note_created(volumes, inputs):
             volumes = (await self._metadata.state()).volumes()
         steps = plan_membership(volumes, inputs, self._timeouts)
@@ -229,6 +231,8 @@ class RepairController:
             match step:
                 case Begin():
                     await self._begin(step)
+                case HandOver():
+                    await self._hand_over(step)
                 case Tell():
                     await self._send_membership(step.volume, step.group, nodes, step.awaited)
                 case Finish():
@@ -264,6 +268,21 @@ class RepairController:
             target=step.target,
             membership=group.membership_epoch + 1,
             why=step.why,
+        )
+
+    async def _hand_over(self, step: HandOver) -> None:
+        name, group, slot = step.volume.name, step.group, step.giver.slot
+        await self._batches.change(
+            lambda state: begin_handover(state, name, group.id, group.membership_epoch, slot, step.receiver)
+        )
+        events.info(
+            f"{Reason.MOVE}.begun",
+            volume=name,
+            group=group.id,
+            slot=slot,
+            target=step.receiver,
+            membership=group.membership_epoch + 1,
+            why=f"the group gives up its copy on {step.giver.node}",
         )
 
     async def _send_membership(
@@ -307,6 +326,12 @@ class RepairController:
 
     async def _end_change(self, step: Finish | Revert, *, keep_new: bool) -> State:
         name, group, slot = step.volume.name, step.group, step.replacement.slot
-        return await self._batches.change(
-            lambda state: end_change(state, name, group.id, group.membership_epoch, slot, keep_new=keep_new)
-        )
+
+        def end(state: State) -> State:
+            # A writer that has opened the volume meanwhile may recover without the new member, which would still
+            # acknowledge the writer before it.
+            if isinstance(step, Finish) and state.volume(name).epoch > step.promised:
+                raise StaleEpoch(f"finish the change of pg{group.id}: {name} has a newer writer")
+            return end_change(state, name, group.id, group.membership_epoch, slot, keep_new=keep_new)
+
+        return await self._batches.change(end)

@@ -12,6 +12,9 @@ since the next plan contains it again. Segment G replaces segment F in these ste
     revert   Replaces finish if F recovers first or G is lost. The metadata lists F alone, in the next epoch.
     drop     A node that is no longer a member deletes its segment.
 
+The number of copies changes by the same steps (copy_rules.py). To gain a copy, G takes only some of F's slots. To give
+one up, G is a voter of other slots, so it needs no creation, and the first step is a handover.
+
 If an operator has accepted the loss of a read quorum, fewer segments suffice for all these steps until the
 group has a read quorum again.
 """
@@ -32,6 +35,7 @@ from control_plane.state.models.core import (
     segments_by_node,
 )
 from control_plane.state.models.node_reports import SegmentReport
+from control_plane.volumes.copy_rules import next_handover, slots_to_split_off
 from control_plane.volumes.placement_rules import replacement_for
 from control_plane.volumes.repair_steps import (
     Begin,
@@ -39,6 +43,7 @@ from control_plane.volumes.repair_steps import (
     EndLoss,
     Fence,
     Finish,
+    HandOver,
     Key,
     RepairInputs,
     Revert,
@@ -47,6 +52,8 @@ from control_plane.volumes.repair_steps import (
 )
 from volume.ids import GroupId, VolumeId
 from volume.limits import LEASE_S
+from volume.quorum import READ_QUORUM, SLOTS, SLOTS_PER_ZONE, WRITE_QUORUM
+from volume.quorum_set import count_votes
 from volume.segment_state import SegmentState
 
 MOVES_AT_ONCE: Final = 4
@@ -102,7 +109,7 @@ class _Planner:
     def plan(self, volume: PlacedVolume) -> Iterator[Step]:
         """Yield the volume's steps: first for the irregular groups, which include the changes in progress."""
         placement = volume.placement
-        changing = (group for groups in placement.unfinished if groups[0].replacements for group in groups)
+        changing = (group for groups in placement.unfinished if groups[0].successors for group in groups)
         irregular = self._irregular[volume.id] | {
             it.id for it in chain(changing, placement.with_accepted_loss)
         }
@@ -116,7 +123,7 @@ class _Planner:
                 yield from steps
 
     def _steps(self, volume: PlacedVolume, group: Group) -> list[Step]:
-        if group.loss_accepted and self._count_healthy(volume, group) >= group.quorum.read:
+        if group.loss_accepted and self._healthy_votes(volume, group) >= READ_QUORUM:
             return [EndLoss(volume, group)]
         if self._needs_no_step(volume, group):
             return []
@@ -128,6 +135,8 @@ class _Planner:
 
     def _needs_no_step(self, volume: PlacedVolume, group: Group) -> bool:
         """Does the group need no step? That is true of nearly all groups, so it is checked in one pass."""
+        if len(group.members) != self._inputs.copies or group.handovers:
+            return False
         for member in group.members:
             key = volume.id, group.id, member.node
             report = self._inputs.reports.get(key)
@@ -137,22 +146,24 @@ class _Planner:
                 return False
         return (volume.id, group.id) not in self._holders and not self._unsettled(group)
 
-    def _change(self, volume: PlacedVolume, group: Group) -> Begin | Finish | Revert | None:
-        for replacement in group.replacements:
+    def _change(self, volume: PlacedVolume, group: Group) -> Begin | HandOver | Finish | Revert | None:
+        for replacement in group.successors:
             step = self._continue_change(volume, group, replacement)
             if step is not None:
                 return step
-        changing = {member.slot for member in group.replacements}
+        if handover := self._handover(volume, group):
+            return handover
+        changing = {slot for member in group.successors for slot in member.slots}
         suspects = {
             member.slot: why
             for member in group.voters
-            if member.slot not in changing and (why := self._replacement_reason(volume, group, member))
+            if changing.isdisjoint(member.slots) and (why := self._replacement_reason(volume, group, member))
         }
         for slot, why in suspects.items():
             if (step := self._repair(volume, group, slot, why)) is not None:
                 return step
         if not suspects and self._moves < MOVES_AT_ONCE:
-            return self._move(volume, group)
+            return self._add_copy(volume, group) or self._move(volume, group)
         return None
 
     # Changes in progress
@@ -170,9 +181,10 @@ class _Planner:
             promised = max(fence.promised, volume.epoch)
             lease_left_s = max(0.0, fence.since_s + LEASE_S - self._inputs.now_s)
             return Finish(volume, group, replacement, promised, self._awaited(volume, group), lease_left_s)
-        why = self._replacement_reason(volume, group, replacement) or self._refusal(
-            volume, group, replacement
-        )
+        why = self._replacement_reason(volume, group, replacement)
+        if not why and voter and (obstacle := self._obstacle(volume, group, replacement, voter)):
+            return Revert(volume, group, replacement, obstacle)
+        why = why or self._refusal(volume, group, replacement)
         if not why:
             return None
         if voter is not None:
@@ -181,6 +193,9 @@ class _Planner:
 
     def _is_filled(self, volume: PlacedVolume, group: Group, replacement: SlotHolder, fence: Fence) -> bool:
         report = self._report(volume, group, replacement.node)
+        if replacement in group.handovers:
+            has_reached = fence.epoch == group.membership_epoch and replacement.node in fence.reached_by
+            return has_reached and self._is_healthy(volume, group, replacement)
         return (
             replacement.created  # or else its node would be asked to recreate it, empty, once it votes
             and fence.epoch == group.membership_epoch
@@ -190,6 +205,18 @@ class _Planner:
             and report.scl >= fence.scl
             and report.timeline_epoch >= fence.timeline_epoch
         )
+
+    def _obstacle(self, volume: PlacedVolume, group: Group, successor: SlotHolder, voter: SlotHolder) -> str:
+        """Return why a move from this voter should be abandoned although its target is sound, or ""."""
+        if successor.reason is not Reason.MOVE:
+            return ""
+        if voter.slot != successor.slot and (why := self._replacement_reason(volume, group, voter)):
+            return why  # the voter's other slots need a repair
+        healthy = {each for each in group.voters if self._is_healthy(volume, group, each)}
+        without_replacements = count_votes(group.members, healthy.__contains__)
+        if without_replacements < WRITE_QUORUM <= group.votes(healthy.__contains__):
+            return "commits would wait for it, because other copies are unavailable"
+        return ""
 
     # Repairs
 
@@ -215,7 +242,7 @@ class _Planner:
         A replacement that has been created, or that repairs a segment, is kept unless another node could take
         its place.
         """
-        if replacement.node not in self._inputs.refusing:
+        if replacement.node not in self._inputs.refusing or replacement in group.handovers:
             return ""
         report = self._report(volume, group, replacement.node)
         without_room = report is not None and report.state is SegmentState.LACKS_ROOM
@@ -242,15 +269,15 @@ class _Planner:
             and not (group.may_be_created(voter) and self._report(volume, group, voter.node) is None)
         )
 
-    def _count_healthy(self, volume: PlacedVolume, group: Group) -> int:
-        return sum(self._is_healthy(volume, group, member) for member in group.voters)
+    def _healthy_votes(self, volume: PlacedVolume, group: Group) -> int:
+        return group.votes(lambda member: self._is_healthy(volume, group, member))
 
     def _repair(self, volume: PlacedVolume, group: Group, slot: int, why: str) -> Begin | None:
         """Replace the slot's segment.
 
         Returns None if too few healthy segments can fill it, or no node can take it.
         """
-        if self._count_healthy(volume, group) < (1 if group.loss_accepted else group.quorum.read):
+        if self._healthy_votes(volume, group) < (1 if group.loss_accepted else READ_QUORUM):
             return None
         voter = group.voter_of(slot) or next(m for m in group.members if m.slot == slot)
         report = self._report(volume, group, voter.node)
@@ -263,11 +290,41 @@ class _Planner:
         self._load[target] += 1
         return Begin(volume, group, slot, target, Reason.REPAIR, why)
 
+    # The number of copies
+
+    def _handover(self, volume: PlacedVolume, group: Group) -> HandOver | None:
+        """Give up a copy if the group has too many. A lost one is given up instead of being repaired."""
+        if len(group.voters) <= self._inputs.copies or group.successors:
+            return None
+        lost = {each.node for each in group.voters if self._replacement_reason(volume, group, each)}
+        if (pair := next_handover(group, self._nodes, self._load, lost)) is None:
+            return None
+        giver, receiver = pair
+        is_ready = receiver.created and self._is_healthy(volume, group, receiver)
+        if not is_ready or self._healthy_votes(volume, group) < READ_QUORUM:
+            return None
+        return HandOver(volume, group, giver, receiver.node)
+
+    def _add_copy(self, volume: PlacedVolume, group: Group) -> Begin | None:
+        """Fill another copy if the group has too few, but only while the whole group is healthy."""
+        if len(group.voters) >= self._inputs.copies or group.successors:
+            return None
+        if not all(self._is_healthy(volume, group, member) for member in group.voters):
+            return None
+        for slot in slots_to_split_off(group):
+            if target := replacement_for(group, slot, self._inputs.nodes, self._load, self._usable):
+                self._moves += 1
+                self._load[target] += 1
+                return Begin(
+                    volume, group, slot, target, Reason.MOVE, f"{self._inputs.copies} copies are wanted"
+                )
+        return None
+
     # Moves
 
     def _move(self, volume: PlacedVolume, group: Group) -> Begin | None:
         """Move a healthy segment to a better node, but only while the whole group is healthy."""
-        if len(group.voters) < group.quorum.copies or not (unsettled := self._movable(group)):
+        if group.votes(lambda _: True) < SLOTS or not (unsettled := self._movable(group)):
             return None
         if not all(self._is_healthy(volume, group, member) for member in group.voters):
             return None
@@ -288,8 +345,10 @@ class _Planner:
         One member of a group moves at a time, except that two draining members of one zone move together, as
         when a machine joins.
         """
-        if not group.replacements:
+        if not group.successors:
             return self._unsettled(group)
+        if any(each.more_slots for each in group.members):
+            return []
         first, *others = group.replacements
         if others or first.reason is not Reason.MOVE or (leaving := group.voter_of(first.slot)) is None:
             return []
@@ -299,15 +358,21 @@ class _Planner:
     def _unsettled(self, group: Group) -> list[SlotHolder]:
         """Return the members that may have a better node. Finding one scans all nodes, so it must be rare."""
         holders = [self._nodes[member.node] for member in group.voters]
-        zones, machines = [each.az for each in holders], [each.failure_domain for each in holders]
+        zones, machines = self._zones_of_slots(group), [each.failure_domain for each in holders]
         return [
             member
             for member, node in zip(group.voters, holders, strict=True)
-            if node.draining
-            or zones.count(node.az) > 2
-            or (node.failure_domain and machines.count(node.failure_domain) > 1)
-            or self._load[node.id] - self._least_load.get(node.az, 0) >= 2
+            if len(member.slots) <= SLOTS_PER_ZONE  # commits would wait for the replacement of a larger one
+            and (
+                node.draining
+                or zones.count(node.az) > SLOTS_PER_ZONE
+                or (node.failure_domain and machines.count(node.failure_domain) > 1)
+                or self._load[node.id] - self._least_load.get(node.az, 0) >= 2
+            )
         ]
+
+    def _zones_of_slots(self, group: Group) -> list[str]:
+        return [self._nodes[member.node].az for member in group.voters for _ in member.slots]
 
     def _better_node(self, group: Group, member: SlotHolder) -> tuple[str, NodeId | None]:
         target = replacement_for(group, member.slot, self._inputs.nodes, self._load, self._usable)
@@ -316,9 +381,9 @@ class _Planner:
         node = self._nodes[member.node]
         if node.draining:
             return f"{member.node} is drained", target
-        zones = [self._nodes[other.node].az for other in group.voters]
+        zones = self._zones_of_slots(group)
         to = self._nodes[target].az
-        if zones.count(node.az) > 2 > zones.count(to):
+        if zones.count(node.az) > SLOTS_PER_ZONE > zones.count(to):
             return f"{zones.count(node.az)} of the group are in {node.az}", target
         machines = [
             self._nodes[other.node].failure_domain or None for other in group.voters if other != member
@@ -334,7 +399,7 @@ class _Planner:
 
     def _must_send_membership(self, volume: PlacedVolume, group: Group) -> bool:
         """Is a replacement waiting for its fence, or does a reachable member not know the epoch?"""
-        return bool(group.replacements) or any(
+        return bool(group.successors) or any(
             self._answers(member.node)
             and self._report(volume, group, member.node) is not None
             and not self._knows_epoch(volume, group, member)
@@ -346,7 +411,7 @@ class _Planner:
         return report is not None and report.membership_epoch >= group.membership_epoch
 
     def _drops(self, volume: PlacedVolume, group: Group) -> list[Step]:
-        if sum(self._knows_epoch(volume, group, voter) for voter in group.voters) < group.quorum.read:
+        if group.votes(lambda voter: self._knows_epoch(volume, group, voter)) < READ_QUORUM:
             return []
         members = {member.node for member in group.members}
         return [

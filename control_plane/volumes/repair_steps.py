@@ -14,6 +14,7 @@ from control_plane.state.models.core import (
 )
 from control_plane.state.models.node_reports import SegmentReport
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
+from volume.quorum import COPIES, READ_QUORUM
 
 Key = tuple[VolumeId, GroupId, NodeId]
 
@@ -28,6 +29,8 @@ class Fence:
     scl: Lsn
     timeline_epoch: Epoch
     promised: Epoch
+    reached_by: frozenset[NodeId] = frozenset()
+    """The voters that have all history, and have reached the previous fence of this epoch."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +54,8 @@ class RepairInputs:
     """The irregular segments to examine (irregular_groups.py). None means all segments."""
     steps_max: int | None = None
     """Planning stops after this many steps."""
+    copies: int = COPIES
+    """How many copies each group should have."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +77,14 @@ class Begin(_OfGroup):
 
 
 @dataclass(frozen=True, slots=True)
+class HandOver(_OfGroup):
+    """The step that starts to give the slots of one voter to another, so that the group has one copy less."""
+
+    giver: SlotHolder
+    receiver: NodeId
+
+
+@dataclass(frozen=True, slots=True)
 class Tell(_OfGroup):
     """The step that sends a group's membership to its members."""
 
@@ -81,7 +94,7 @@ class Tell(_OfGroup):
 
 @dataclass(frozen=True, slots=True)
 class Finish(_OfGroup):
-    """The step that makes a filled replacement the voter of its slot."""
+    """The step that makes a successor that has caught up the only member of its slots."""
 
     replacement: SlotHolder
     promised: Epoch
@@ -97,7 +110,7 @@ class Finish(_OfGroup):
 
 @dataclass(frozen=True, slots=True)
 class Revert(_OfGroup):
-    """The step that abandons a replacement, and keeps the old member."""
+    """The step that abandons a successor, and keeps the old member."""
 
     replacement: SlotHolder
     why: str
@@ -115,7 +128,7 @@ class EndLoss(_OfGroup):
     """The step that clears an accepted loss, because the group has a read quorum again."""
 
 
-Step = Begin | Tell | Finish | Revert | Drop | EndLoss
+Step = Begin | HandOver | Tell | Finish | Revert | Drop | EndLoss
 
 
 def fence_of(
@@ -132,15 +145,24 @@ def fence_of(
     """
     if before is not None and before.epoch != group.membership_epoch:
         before = None
-    joined = [acks[voter.node] for voter in group.voters if voter.node in acks]
-    left = sum(voter.node in acks or voter.node in awaited for voter in group.voters)
-    needed = min(group.quorum.read, left) if group.loss_accepted and joined else group.quorum.read
-    if len(joined) < needed:
+    joined = {voter.node: acks[voter.node] for voter in group.voters if voter.node in acks}
+    votes = group.votes(lambda voter: voter.node in acks)
+    left = group.votes(lambda voter: voter.node in acks or voter.node in awaited)
+    if votes < (min(READ_QUORUM, left) if group.loss_accepted and votes else READ_QUORUM):
         return before
+    reached_by = frozenset(
+        node
+        for node, ack in joined.items()
+        if before
+        and ack.scl >= before.scl
+        and ack.timeline_epoch >= before.timeline_epoch
+        and not ack.lacks_history
+    )
     return Fence(
         group.membership_epoch,
         before.since_s if before is not None else now_s,
-        max(each.scl for each in joined),
-        max(each.timeline_epoch for each in joined),
-        max(each.promised for each in joined),
+        max(each.scl for each in joined.values()),
+        max(each.timeline_epoch for each in joined.values()),
+        max(each.promised for each in joined.values()),
+        reached_by if group.handovers else frozenset(),
     )

@@ -104,13 +104,12 @@ class _Search:
         self._rpc_clients = rpc_clients
         self._volume = volume
         self._on_progress = on_progress
-        self._groups = [group.id for group in volume.groups]
+        self._voters = volume.placement.voters
         self._slots = voting_slots(volume)
-        self._quorum = volume.quorum
 
     async def end_of_log(self) -> LogEnd:
         found = await self._ask_all(SegmentBatches.tails)
-        return end_of_log([tail for tails in found.values() for tail in tails], self._groups, self._quorum)
+        return end_of_log([tail for tails in found.values() for tail in tails], self._voters)
 
     async def find_up_to(self, end: LogEnd, bound: Bound | None, until_us: int) -> RestorePoint | None:
         """Find the restore point up to `end`. Returns None if the search must be repeated."""
@@ -139,7 +138,7 @@ class _Search:
         if point is None:
             return None
         is_last = commit.lsn == within.lsn or has_log_after(commit.lsn, newest, searched)
-        if not (commit.lsn and is_last and is_retained(found, self._quorum)):
+        if not (commit.lsn and is_last and is_retained(found, self._voters)):
             raise LsnCollected(f"the history of {self._volume.name} does not go back that far")
         return RestorePoint(point, commit.time_us)
 
@@ -147,7 +146,7 @@ class _Search:
         """Poll until four of six segments of each group have the log up to `end`."""
         while True:
             found = await self._find_commits(Bound(end.lsn, ANY_TIME), end)
-            if (point := durable_point(end, found, self._quorum)) is not None:
+            if (point := durable_point(end, found, self._voters)) is not None:
                 return point, found
             if any(each.promised > end.timeline.epoch for answers in found.values() for each in answers):
                 return None, found
@@ -176,9 +175,9 @@ class _Search:
             answers = await question(batches, list(slots))
             return {group: each for group, each in answers.items() if each.slot == slots.get(group)}
 
-        found: dict[GroupId, list[T]] = {group: [] for group in self._groups}
+        found: dict[GroupId, list[T]] = {group: [] for group in self._voters}
         questions = {node: ask(node) for node in self._slots}
-        for answers in (await gather_quorums(questions, found, self._quorum)).values():
+        for answers in (await gather_quorums(questions, self._voters)).values():
             for group, answer in answers.items():
                 found[group].append(answer)
         return found

@@ -60,7 +60,7 @@ def begin_restore(
         state = delete_volume(state, name)
     load, groups = segments_by_node(state.volumes()), []
     for group in restore_plan.groups:
-        groups.append(Group(group, Epoch(1), place(state.nodes, load, fit, state.quorum)))
+        groups.append(Group(group, Epoch(1), place(state.nodes, load, fit, state.copies)))
         load.update(member.node for member in groups[-1].members)
     id = VolumeId(state.highest_volume_id + 1)
     restored = RestoreState(spec, holder, restore_plan.mark.lsn, wall_us(restore_plan.mark.time_us))

@@ -36,6 +36,7 @@ from runtime.clock import Clock
 from runtime.logs import get_logger
 from volume.errors import InvalidRequest, VolumeError
 from volume.ids import LSN_ZERO, MAIN_VOLUME, Lsn, VolumeId
+from volume.quorum import WRITE_QUORUM
 
 events = get_logger("control.windows")
 
@@ -128,7 +129,7 @@ class RetentionController:
             is_copy = bool(first.origin) and rules.cluster_of(record) != MAIN_VOLUME
             earlier_of = present.get(record.number) if record.left else None
             has_room = all(
-                sum(it.node in with_room for it in groups[0].members) >= volume.quorum.write
+                groups[0].votes(lambda it: it.node in with_room) >= WRITE_QUORUM
                 for groups in volume.placement.by_members
             )
             claims[volume.id] = Claim(begins, uploaded_to, is_copy, earlier_of, has_room, volume.id in kept)

@@ -19,6 +19,7 @@ from runtime.logs import get_logger
 from runtime.loops import cancel_and_wait
 from volume.errors import SegmentFailed, VolumeError
 from volume.ids import GroupId, VolumeId
+from volume.quorum import WRITE_QUORUM
 
 events = get_logger("control.volumes")
 
@@ -26,7 +27,7 @@ SLOW_NODE_S: Final = 0.2
 """How long new groups wait for their other nodes once a write quorum has responded."""
 
 _Members = dict[GroupId, SlotHolder]
-_Creation = asyncio.Task[list[GroupId]]
+_Creation = asyncio.Task[dict[GroupId, int]]
 
 
 class SegmentCreator:
@@ -63,7 +64,7 @@ class SegmentCreator:
         lacking, wanted = dict[GroupId, int](), defaultdict[NodeId, _Members](dict)
         for alike in short:
             first, ids = alike[0], [each.id for each in alike]
-            lacking |= dict.fromkeys(ids, first.quorum.write - first.created_count)
+            lacking |= dict.fromkeys(ids, WRITE_QUORUM - first.created_count)
             for member in filter(first.may_be_created, first.voters):
                 wanted[member.node] |= dict.fromkeys(ids, member)
         await self._request([(volume, node, members) for node, members in wanted.items()], lacking)
@@ -113,8 +114,8 @@ class SegmentCreator:
 
     async def _create_on(
         self, volume: PlacedVolume, node: NodeId, members: _Members, nodes: Mapping[NodeId, Node]
-    ) -> list[GroupId]:
-        """Return the groups whose segments are created and recorded."""
+    ) -> dict[GroupId, int]:
+        """Return the groups whose segments are created and recorded, with the votes of each segment."""
         slots: dict[GroupId, int] = {}
 
         def on_created(groups: Sequence[GroupId], error: VolumeError | None) -> None:
@@ -139,5 +140,5 @@ class SegmentCreator:
                 await self._batches.change(lambda state: mark_all_created(state, volume.id, node, slots))
         except VolumeError as error:
             on_created(list(slots), error)
-            return []
-        return list(slots)
+            return {}
+        return {group: len(members[group].slots) for group in slots}

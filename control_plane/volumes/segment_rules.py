@@ -8,6 +8,7 @@ from control_plane.state.models.core import Group, NodeId, PlacedVolume, SlotHol
 from control_plane.state.rules import change_volume
 from control_plane.state.state import State
 from volume.ids import GroupId, VolumeId
+from volume.quorum import WRITE_QUORUM
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +43,7 @@ def plan_segments(
 def without_quorum(volume: PlacedVolume, group: GroupId | None) -> list[list[Group]]:
     """Return this group or all groups, if they lack a write quorum of segments, in lists with the same members."""
     lists = volume.placement.unfinished if group is None else [[volume.groups[group]]]
-    return [alike for alike in lists if alike[0].created_count < alike[0].quorum.write]
+    return [alike for alike in lists if alike[0].created_count < WRITE_QUORUM]
 
 
 def mark_all_created(state: State, volume: VolumeId, node: NodeId, slots: Mapping[GroupId, int]) -> State:

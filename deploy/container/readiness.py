@@ -40,8 +40,10 @@ def obstacles(status: ClusterStatus, machine: str) -> Iterator[str]:
 def is_spread(status: ClusterStatus) -> bool:
     """Return whether every commit needs the disks of more than one machine."""
     machines = _machines_of_nodes(status)
-    copies = Counter((each.group, machines.get(each.node)) for each in status.segments)
-    return bool(copies) and max(copies.values()) < WRITE_QUORUM
+    votes = Counter(
+        (it.group, machines.get(it.node)) for it in status.segments for _ in (it.slot, *it.more_slots)
+    )
+    return bool(votes) and max(votes.values()) < WRITE_QUORUM
 
 
 def _machines_of_nodes(status: ClusterStatus) -> dict[str, str]:

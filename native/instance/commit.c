@@ -33,8 +33,8 @@ typedef struct {
 
 /* fast_log.Chain, and the frames that the run has added to it */
 typedef struct {
-    u32 group, nodes, quorum, copies;
-    u64 first_page, page_base, last_lsn, durable_lsn;
+    u32 group, nodes, quorum;
+    u64 votes, first_page, page_base, last_lsn, durable_lsn;
     Buffer log;
     size_t durable_bytes;
     u64 scls[NODES_MAX];
@@ -538,10 +538,12 @@ static bool parse_chains(PyObject *list, Run *run) {
         Chain *chain = &run->chains[run->chain_count++];
         if (!(GET_FIELD(tuple, chain, group) && GET_FIELD(tuple, chain, last_lsn) && GET_FIELD(tuple, chain, nodes) &&
               GET_FIELD(tuple, chain, quorum) && GET_FIELD(tuple, chain, first_page) &&
-              GET_FIELD(tuple, chain, page_base) && GET_FIELD(tuple, chain, copies)))
+              GET_FIELD(tuple, chain, page_base) && GET_FIELD(tuple, chain, votes)))
             return false;
-        if (chain->nodes >> run->node_count || chain->quorum & ~chain->nodes ||
-            __builtin_popcount(chain->quorum) < (chain->copies == 1 ? 1 : QUORUM))
+        u64 votes = 0;
+        for (int node = 0; node < run->node_count; node++)
+            if (chain->quorum >> node & 1) votes += chain->votes >> 4 * node & 0xF;
+        if (chain->nodes >> run->node_count || chain->quorum & ~chain->nodes || votes < QUORUM)
             return PyErr_Format(PyExc_ValueError, "expected a write quorum for group %u", chain->group);
         run->follows_others |= run->vdl < chain->last_lsn;
     }

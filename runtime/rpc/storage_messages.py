@@ -35,7 +35,9 @@ STATUS_ROW: Final = (
 
 def membership_of(epoch: int, messages: Iterable[pb.Member], doing: str) -> QuorumSet:
     """Decode a membership. Raises InvalidRequest unless the members form a valid group."""
-    members = tuple(Member(each.slot, each.node, each.address, each.az, each.filling) for each in messages)
+    members = tuple(
+        Member(it.slot, it.node, it.address, it.az, it.filling, tuple(it.more_slots)) for it in messages
+    )
     problem = membership_problem(members)
     if problem or epoch < 1:
         raise InvalidRequest(f"{doing}: {problem or 'no membership epoch'}")
@@ -48,7 +50,14 @@ def membership_message(volume: VolumeId, group: GroupId, membership: QuorumSet) 
         group=group,
         epoch=membership.epoch,
         member=[
-            pb.Member(slot=each.slot, node=each.node, address=each.address, az=each.az, filling=each.filling)
+            pb.Member(
+                slot=each.slot,
+                node=each.node,
+                address=each.address,
+                az=each.az,
+                filling=each.filling,
+                more_slots=each.more_slots,
+            )
             for each in membership.members
         ],
     )

@@ -109,7 +109,7 @@ def replacement_advice(lost: pb.Machine, status: pb.ClusterStatus) -> list[str]:
     return lines
 
 
-def machine_notes(machines: Sequence[pb.Machine]) -> list[Text]:
+def machine_notes(machines: Sequence[pb.Machine], copies: int = COPIES) -> list[Text]:
     notes = []
     for each in machines:
         if each.state == MachineState.SILENT:
@@ -135,7 +135,7 @@ def machine_notes(machines: Sequence[pb.Machine]) -> list[Text]:
             notes.append(Text(line, style="yellow"))
         if cost := _COSTS.get(each.loss_costs):
             left = (
-                f", {each.copies_without} of {COPIES} copies remain"
+                f", {each.copies_without} of {copies} copies remain"
                 if each.loss_costs != LossCost.CONTROL
                 else ""
             )

@@ -17,7 +17,6 @@ from sixfold.display.region_status import regions_table
 from sixfold.display.status_tables import changes_table, instances_table, processes_table, segments_table
 from sixfold.display.status_warnings import warnings
 from sixfold.multi_writer import members_table, writer_summary
-from volume.quorum import COPIES
 
 
 def status_object(status: pb.ClusterStatus) -> dict[str, Any]:
@@ -66,7 +65,7 @@ def print_status(status: pb.ClusterStatus) -> None:
     if status.HasField("regions"):
         console.print(regions_table(status.regions))
     if status.segments:
-        console.print(segments_table(status.segments, status.volume.groups, status.copies or COPIES))
+        console.print(segments_table(status.segments, status.volume.groups))
     if status.changes:
         console.print(changes_table(status.changes))
 

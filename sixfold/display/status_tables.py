@@ -12,7 +12,6 @@ from control_plane.probes.health import Health
 from control_plane.state.models.core import InstanceReport
 from proto import status_pb2 as pb
 from sixfold.display.output import new_table, size_text
-from volume.quorum import COPIES
 from volume.segment_state import SERVING_STATES, SegmentState
 
 GROUPS_SHOWN_MAX: Final = 8
@@ -96,20 +95,21 @@ def _stuck(node: pb.Node) -> str:
     return f"no other node has room for {count} of its segments" if count else ""
 
 
-def segments_table(segments: Sequence[pb.Segment], total: int, copies: int = COPIES) -> Table:
-    """A row for each group, and a column for each slot: its node, and how far behind the segment is.
+def segments_table(segments: Sequence[pb.Segment], total: int) -> Table:
+    """A row for each group, and a column for each copy: its node, and how far behind the segment is.
 
     Of many groups, it shows those with the fewest available copies, and then the last ones.
     """
     groups: dict[int, list[pb.Segment]] = {}
     for segment in segments:
         groups.setdefault(segment.group, []).append(segment)
-    table = new_table("group", "SCL", *SLOTS[:copies])
+    slots = sorted({each.slot for each in segments})
+    table = new_table("group", "SCL", *(SLOTS[slot] for slot in slots))
     by_need = sorted(groups, key=lambda id: (sum(each.state in SERVING_STATES for each in groups[id]), -id))
     for group in sorted(by_need[:GROUPS_SHOWN_MAX]):
         members = groups[group]
         furthest = max(each.scl for each in members)
-        table.add_row(f"pg{group}", str(furthest), *(_slot(members, slot) for slot in range(copies)))
+        table.add_row(f"pg{group}", str(furthest), *(_slot(members, slot) for slot in slots))
     if total > GROUPS_SHOWN_MAX:
         table.caption = f"{GROUPS_SHOWN_MAX} of {total} groups; --json lists all"
     return table

@@ -2,16 +2,17 @@
 
 import shlex
 import time
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final
 
 from rich.text import Text
 
+from clients.copy_counts import copy_counts
 from clients.faults import known_faults
 from clients.rolling_upgrade import version_warning
 from cluster.faults import Fault
 from cluster.states import ProcessState, RestorePhase
+from operations.text import counted
 from proto import status_pb2 as pb
 from sixfold.display.capacity_status import capacity_notes
 from sixfold.display.clock_status import clock_warnings
@@ -22,8 +23,7 @@ from sixfold.display.native_status import native_notes
 from sixfold.display.output import size_text
 from sixfold.display.region_status import region_notes
 from sixfold.display.upgrade_status import upgrade_notes
-from volume.quorum import COPIES, WRITE_QUORUM
-from volume.segment_state import SERVING_STATES
+from volume.quorum import COPIES
 
 INDEXES_SHOWN_MAX: Final = 20
 LOST_SHOWN_MAX: Final = 3
@@ -50,7 +50,7 @@ def warnings(status: pb.ClusterStatus) -> list[Text]:
         *(Text(_fault_line(each), style="yellow") for each in known_faults(status.faults)),
         *capacity_notes(status.instances),
         *_saturated_disks(status),
-        *machine_notes(status.machines),
+        *machine_notes(status.machines, status.copies or COPIES),
         *([Text(rotation_line(status.rotation), style="yellow")] if status.rotation.step else []),
         *([Text(line, style="yellow")] if (line := version_warning(status)) else []),
         *region_notes(status.regions),
@@ -122,21 +122,24 @@ def _failures(status: pb.ClusterStatus) -> list[str]:
 
 def _missing_copies(status: pb.ClusterStatus) -> Iterator[str]:
     """Yield a warning about the protection group with the fewest available copies."""
+    if status.copies_changing:
+        yield f"Changing to {copies_text(status.copies)}: {counted(status.copies_changing, 'protection group')} to go."
     if status.copies == 1:
         yield _ONE_COPY
         return
-    segments, total = status.segments, status.degraded_groups
-    copies = Counter(dict.fromkeys((each.group for each in segments), 0))
-    copies.update(
-        each.group for each in segments if each.state in SERVING_STATES and not each.HasField("reason")
-    )
-    degraded = sorted((count, group) for group, count in copies.items() if count < COPIES)
-    if degraded:
-        count, group = degraded[0]
-        total = total or len(degraded)  # only a status of the control plane has the total
+    counts = copy_counts(status.segments).items()
+    if degraded := sorted(
+        (it.available - it.needed, group, it) for group, it in counts if it.available < it.total
+    ):
+        spare, group, count = degraded[0]
+        total = status.degraded_groups or len(degraded)  # only a status of the control plane has the total
         others = f" ({total} groups lack copies)" if total > 1 else ""
-        commits = "Commits continue" if count >= WRITE_QUORUM else f"Commits wait for {WRITE_QUORUM}"
-        yield f"Degraded: {count} of {COPIES} copies of pg{group} are available{others}. {commits}."
+        commits = "Commits continue" if spare >= 0 else f"Commits wait for {count.needed}"
+        yield f"Degraded: {count.available} of {count.total} copies of pg{group} are available{others}. {commits}."
+
+
+def copies_text(copies: int) -> str:
+    return "one copy" if copies == 1 else f"{copies} copies"
 
 
 def _crashes(processes: Sequence[pb.Process]) -> Iterator[str]:
@@ -246,7 +249,7 @@ def _without_only_copy(group: pb.LostGroup) -> str:
 
 def without_read_quorum(group: pb.LostGroup) -> str:
     name = f"pg{group.group}"
-    copies = f"{group.copies} of its {COPIES} copies {'is' if group.copies == 1 else 'are'} available"
+    copies = f"{group.copies} of its {group.total or COPIES} copies {'is' if group.copies == 1 else 'are'} available"
     line = f"{name} has no read quorum: {copies}, {group.needed} are needed."
     if group.loss_accepted:
         return f"{line} The loss was accepted, and the group is being rebuilt from the remaining copies."

@@ -33,6 +33,7 @@ from sixfold.local.settings import check_ports
 from sixfold.local.stop import running
 from volume.errors import VolumeError
 from volume.limits import GIB, RESERVE_BYTES
+from volume.quorum import COPIES
 
 Level = Literal["ok", "warning", "error"]
 _Results = Iterator[tuple[Level, str]]
@@ -195,7 +196,7 @@ def _redundancy(status: pb.ClusterStatus, reported: list[str]) -> _Results:
     found = [(_LEVEL_OF_STYLE[style], line) for style, line in styled if style in _LEVEL_OF_STYLE]
     if not status.machines and status.copies != 1:
         fix = "For high availability, run `sixfold up --listen ADDRESS`, and join two more machines."
-        found.append(("warning", f"All six copies are on this machine. {fix}"))
+        found.append(("warning", f"All {status.copies or COPIES} copies are on this machine. {fix}"))
     yield from found or [
         ("ok", "All copies are available, and the deployment survives the loss of a machine.")
     ]

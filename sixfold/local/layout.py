@@ -30,9 +30,9 @@ from launcher.data_directory import DeploymentSpec, ProcessSpec
 from launcher.local_instances import emptiest_zone, next_instance
 from operations.errors import CommandFailed
 from runtime.network.addresses import PORT_MAX, host_and_port
-from volume.ids import MAIN_VOLUME
+from volume.ids import MAIN_VOLUME, ZONE_NAMES
 from volume.limits import SEGMENT_SIZE_BYTES
-from volume.quorum import COPIES
+from volume.quorum import COPIES, copies_per_zone
 
 HOST: Final = "127.0.0.1"
 
@@ -53,7 +53,7 @@ def cluster_spec(
     processes = (
         process(CONTROL_PORT, "control", "control", ""),
         *(
-            process(at, f"s{n}", "storage", f"az{(n + 1) // 2}")
+            process(at, f"s{n}", "storage", ZONE_NAMES[(n - 1) // copies_per_zone(copies)])
             for n, at in enumerate(STORAGE_PORTS[:copies], 1)
         ),
         ProcessSpec("endpoints", "endpoints", "", f"{HOST}:{base_port + READER_PORT}", metrics=""),

@@ -11,7 +11,7 @@ from cluster.engine import EngineName
 from cluster.routing.ports import BASE_PORT_MAX, BASE_PORTS
 from sixfold.local.api_access import parse_api
 from sixfold.local.settings import Settings
-from volume.quorum import QUORUMS
+from volume.quorum import COPY_CHOICES
 
 # Each declares an option under its heading in --help.
 engine_option: Final = partial(typer.Option, rich_help_panel="Database engine")
@@ -93,8 +93,8 @@ CacheDir = Annotated[
 
 
 def _parse_copies(text: str) -> int:
-    if text.strip() not in map(str, QUORUMS):
-        raise typer.BadParameter(f"{text!r} is not 1 or 6")
+    if text.strip() not in map(str, COPY_CHOICES):
+        raise typer.BadParameter(f"{text!r} is not 1, 3 or 6")
     return int(text)
 
 
@@ -103,8 +103,8 @@ Copies = Annotated[
     typer.Option(
         rich_help_panel="Storage",
         parser=_parse_copies,
-        metavar="1|6",
-        help="Copies that a new deployment keeps. Choose 1 only for disposable data. Default: 6.",
+        metavar="1|3|6",
+        help="Copies that a new deployment keeps. Choose 3 for three disks, and 1 only for disposable data. Default: 6.",
     ),
 ]
 

@@ -133,11 +133,11 @@ def check_copies(folder: DataDirectory, settings: Settings) -> None:
             " directory with --dir. To take the data along, back it up with `sixfold backups enable URL`, and run"
             f" `sixfold restore --from URL --dir NEW_DIR --copies {settings.copies} NAME`"
         )
-    if spec.copies < COPIES and settings.listen is not None:
+    if spec.copies == 1 and settings.listen is not None:
         raise CommandFailed(
             one_copy_refusal("listen for other machines")
             if folder.exists()
-            else "several machines need six copies: omit either --copies or --listen"
+            else "several machines need three or six copies: omit either --copies or --listen"
         )
 
 

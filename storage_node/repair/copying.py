@@ -8,6 +8,7 @@ copy brings the history (history.py).
 import asyncio
 import random
 from collections.abc import Awaitable, Callable
+from itertools import compress
 from typing import Final, NamedTuple
 
 from clients.storage import StorageClient
@@ -121,8 +122,8 @@ class Copier:
                 break
         return segment.chain.scl > before
 
-    async def count_serving_copies(self, segment: SegmentStore) -> int:
-        """Count the other slots of the group in which a voting member is serving."""
+    async def serving_peers(self, segment: SegmentStore) -> list[Member]:
+        """Return the voting members of the group's other slots that are serving."""
 
         async def serves(peer: Member) -> bool:
             client = StorageClient(self._transport, peer.address)
@@ -139,7 +140,7 @@ class Copier:
         others = [
             peer for peer in segment.group_slot.peers if not peer.filling and peer.slot != segment.id.slot
         ]
-        return sum(await asyncio.gather(*map(serves, others)))
+        return list(compress(others, await asyncio.gather(*map(serves, others))))
 
     async def _adopt_history(
         self, segment: SegmentStore, copied: dict[str, LayerAttributes], coverage: Coverage
@@ -155,7 +156,7 @@ class Copier:
         if not listed.coverage.lacks_history:
             return listed
         holders = await peers_with_history(self._transport, segment)
-        if may_defer_history(segment.id.slot, holders):
+        if may_defer_history(segment.group_slot, holders):
             return listed
         listed = await self._list(source, segment, _Scope.ALL, up_to)
         for peer in holders if listed.coverage.lacks_history else ():

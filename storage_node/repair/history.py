@@ -17,6 +17,7 @@ from proto import storage_pb2 as pb
 from runtime.clock import Clock
 from runtime.loops import cancel_and_wait
 from runtime.rpc.transport import Transport
+from storage_node.segment.group_slot import GroupMembership
 from storage_node.store.segment_store import SegmentStore
 from volume.errors import VolumeError
 from volume.quorum import READ_QUORUM, WRITE_QUORUM
@@ -51,17 +52,17 @@ async def peers_with_history(transport: Transport, segment: SegmentStore) -> lis
     asked = [asyncio.create_task(hear(peer)) for peer in segment.group_slot.peers if not peer.filling]
     try:
         waiting = set(asked)
-        while waiting and sum(peer.slot != segment.id.slot for peer in found) < WRITE_QUORUM:
+        while waiting and segment.group_slot.other_votes(found) < WRITE_QUORUM:
             _, waiting = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
     finally:
         await cancel_and_wait(*asked)
     return sorted(found, key=lambda peer: peer.slot)
 
 
-def may_defer_history(slot: int, holders: list[Member]) -> bool:
-    """Return whether the segment in this slot may vote without history, which these peers have."""
-    others = sum(peer.slot != slot for peer in holders)
-    return others >= (WRITE_QUORUM if others < len(holders) else READ_QUORUM)
+def may_defer_history(own: GroupMembership, holders: list[Member]) -> bool:
+    """Return whether the segment may vote without history, which these peers have."""
+    replaces_a_holder = any(own.id.slot in peer.slots for peer in holders)
+    return own.other_votes(holders) >= (WRITE_QUORUM if replaces_a_holder else READ_QUORUM)
 
 
 class HistoryRefusals:

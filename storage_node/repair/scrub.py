@@ -34,6 +34,7 @@ from volume.errors import CorruptPage, SegmentFailed, VolumeError
 from volume.limits import KIB
 from volume.page import extend_checksum
 from volume.quorum import WRITE_QUORUM
+from volume.quorum_set import Member
 
 events = get_logger("storage_node.scrub")
 
@@ -286,9 +287,9 @@ class Scrubber:
         if not segment.group_slot.peers:
             return "there is no other copy"
         if segment.failed is None:
-            others = await self._count_other_copies(segment)
-            if others < WRITE_QUORUM:
-                return f"the segment still serves, because only {others} other copies do"
+            others = await self._other_copies(segment)
+            if segment.group_slot.other_votes(others) < WRITE_QUORUM:
+                return f"the segment still serves, because only {len(others)} other copies do"
             segment.condition.fail(str(error), SegmentHealth.CORRUPT, error)
         now = self._clock.monotonic()
         give_up, deadline, copied = now + _REPAIR_S_MAX, now + _NO_PROGRESS_S, 0
@@ -303,13 +304,14 @@ class Scrubber:
             await self._clock.sleep(_POLL_S)
         return ""
 
-    async def _count_other_copies(self, segment: SegmentStore) -> int:
-        """Count the other copies that are serving. Scrubs run on many nodes, and together they must not break a quorum."""
+    async def _other_copies(self, segment: SegmentStore) -> list[Member]:
+        """Return the other copies that are serving. Scrubs run on many nodes, and together they must not break a quorum."""
         deadline = self._clock.monotonic() + _NO_PROGRESS_S
         while True:
             await self._clock.sleep(self._rng.uniform(0.0, 1.0))
-            others = await self._copies.copier.count_serving_copies(segment)
-            if others >= WRITE_QUORUM or segment.failed is not None or self._clock.monotonic() > deadline:
+            others = await self._copies.copier.serving_peers(segment)
+            has_quorum = segment.group_slot.other_votes(others) >= WRITE_QUORUM
+            if has_quorum or segment.failed is not None or self._clock.monotonic() > deadline:
                 return others
 
     # The report

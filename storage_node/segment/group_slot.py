@@ -1,5 +1,6 @@
 """A segment's membership in its protection group: its slot and its peers. Pure."""
 
+from collections.abc import Iterable
 from functools import cached_property
 from typing import Final
 
@@ -24,6 +25,12 @@ class GroupMembership:
     @cached_property
     def peers(self) -> tuple[Member, ...]:
         return tuple(member for member in self.membership.members if member.node != self.node)
+
+    def other_votes(self, peers: Iterable[Member]) -> int:
+        """Count the slots in which these peers vote, and this segment is no member."""
+        own = self.membership.of(self.node)
+        slots = {slot for peer in peers if not peer.filling for slot in peer.slots}
+        return len(slots.difference(own.slots if own else (self.id.slot,)))
 
     def check_member(self) -> None:
         """Raise UnknownSegment if the segment is no longer a member."""

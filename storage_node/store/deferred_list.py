@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from runtime.files.disk import Disk
-from storage_node.store.manifest import decode_membership, encode_members
+from storage_node.store.manifest import decode_membership, encode_members, has_more_slots
 from storage_node.store.two_copies import decode_either, encode_twice
 from volume.errors import CorruptRecord, UnknownFormat
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
@@ -20,7 +20,8 @@ from volume.quorum_set import QuorumSet
 from volume.timeline import Timeline
 
 DEFERRED: Final = "deferred"
-DEFERRED_FORMAT: Final = 1
+DEFERRED_FORMAT: Final = 2
+"""In format 1, a member has one slot. It is still written where that suffices."""
 
 
 class VolumeStart(NamedTuple):
@@ -61,7 +62,7 @@ class DeferredList:
         path = f"{DEFERRED}/{name}"
         if (fields := decode_either(_read(disk, path))) is None:
             raise CorruptRecord(f"open {path}: both copies are damaged")
-        if fields["format"] != DEFERRED_FORMAT:
+        if fields["format"] not in (1, DEFERRED_FORMAT):
             raise UnknownFormat(
                 f"open {path}: format {fields['format']}, this release knows {DEFERRED_FORMAT}"
             )
@@ -96,7 +97,7 @@ class DeferredList:
     def _encode(self, entries: Iterable[DeferredEntry]) -> bytes:
         return encode_twice(
             {
-                "format": DEFERRED_FORMAT,
+                "format": DEFERRED_FORMAT if any(map(has_more_slots, self.start.memberships)) else 1,
                 "volume": self.start.volume,
                 "lsn": self.start.lsn,
                 "timeline": self.start.timeline.encode().hex(),

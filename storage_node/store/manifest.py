@@ -4,6 +4,7 @@ import asyncio
 import errno
 import json
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
@@ -13,6 +14,7 @@ from storage_node.layers.remote import RemoteLayer
 from volume.errors import CorruptRecord, SegmentFailed, UnknownFormat, VolumeError
 from volume.ids import LSN_ZERO, Epoch, Lsn, SegmentId, VolumeId
 from volume.page import checksum, extend_checksum
+from volume.quorum import SLOTS
 from volume.quorum_set import Member, QuorumSet
 from volume.timeline import EMPTY_TIMELINE, Timeline
 from volume.typed_json import as_json, typed
@@ -20,8 +22,9 @@ from volume.typed_json import as_json, typed
 MANIFEST: Final = "manifest"
 """The file's name in the segment's directory. A directory without a manifest holds no segment."""
 
-MANIFEST_FORMAT: Final = 5
-"""Format 4 cannot say that a segment has yet to copy its history. Format 3 also lists no remote layers."""
+MANIFEST_FORMAT: Final = 6
+"""In format 5, a member has one slot; it is still written where that suffices. Format 4 also cannot say that a segment
+has yet to copy its history, and format 3 lists no remote layers."""
 
 _OLDEST_FORMAT: Final = 3
 """Format 2 had layers whose changes were encoded as an XOR."""
@@ -145,7 +148,7 @@ def _encode_layers(layers: Sequence[LayerInfo]) -> bytes:
 def _encode(manifest: Manifest) -> dict[str, Any]:
     """Return all fields but the layers."""
     return {
-        "format": MANIFEST_FORMAT,
+        "format": MANIFEST_FORMAT if has_more_slots(manifest.membership) else 5,
         "volume": manifest.volume,
         "group": manifest.id.group,
         "slot": manifest.id.slot,
@@ -181,8 +184,12 @@ def _decode(fields: dict[str, Any]) -> Manifest:
     )
 
 
+def has_more_slots(membership: QuorumSet) -> bool:
+    return any(it.more_slots for it in membership.members)
+
+
 def encode_members(membership: QuorumSet) -> list[list[object]]:
-    return [[it.slot, it.node, it.address, it.az, it.filling] for it in membership.members]
+    return [[it.slot, it.node, it.address, it.az, it.filling, *it.more_slots] for it in membership.members]
 
 
 def decode_membership(epoch: int, members: list[list[object]]) -> QuorumSet:
@@ -192,7 +199,13 @@ def decode_membership(epoch: int, members: list[list[object]]) -> QuorumSet:
 @lru_cache(maxsize=1024)
 def _shared_membership(epoch: int, members: tuple[tuple[Any, ...], ...]) -> QuorumSet:
     """Return one object for equal memberships, which most segments of a node have."""
-    return QuorumSet(epoch, tuple(Member(*each) for each in members))
+    found = [
+        Member(slot, node, address, az, fills, tuple(more))
+        for slot, node, address, az, fills, *more in members
+    ]
+    if len(found) == 1 and not found[0].more_slots:  # until format 5, a group with one copy had one slot
+        found = [replace(found[0], more_slots=tuple(range(1, SLOTS)))]
+    return QuorumSet(epoch, tuple(found))
 
 
 @lru_cache(maxsize=64)

@@ -45,7 +45,7 @@ def test_commits_survive_a_failover_a_clone_and_a_crash(single: Cluster) -> None
     single.must("up", "--detach", "--copies", "1")
     for words in ("nodes add", "nodes drain s1", "machines invite", "up --detach --copies 6"):
         refused = single.run(*words.split())
-        assert refused.returncode == 1 and "sixfold restore --from" in " ".join(refused.stderr.split())
+        assert refused.returncode == 1 and "--copies" in " ".join(refused.stderr.split())
 
     single.must("instances", "add")
     single.must("clone", "dev")

@@ -208,7 +208,8 @@ def _is_grown(status: dict[str, Any]) -> bool:
     return (
         len(machines) == len(status["instances"]) == _MACHINES
         and len(status["metadata"]["members"]) == _MACHINES
-        and len(status["nodes"]) == 2 * _MACHINES
+        and len(status["nodes"]) == status.get("copies", 6)
+        and not status.get("copies_changing")
         and all(each["runs_control"] and each["loss_costs"] == "nothing" for each in machines)
         and not any(each["stands_in_for"] or each["instances_to_move"] for each in machines)
         and all(each["state"] == "ok" for each in status["instances"])

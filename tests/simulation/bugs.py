@@ -17,18 +17,26 @@ from typing import Any, Final
 from tests.simulation import faults
 from tests.simulation.c_bugs import replace_in_c
 from tests.simulation.mutation_runner import run_all_bugs
-from tests.simulation.simulation import simulate
+from tests.simulation.simulation import simulate, simulate_changes_of_copies
 
 
 def quorum_of_three() -> None:
     """The writer treats three acknowledgements as durable. The fast path, which would refuse that, gets no grant."""
-    from volume.quorum import SIX_COPIES
-    from volume.quorum_set import QuorumSet
+    import volume.quorum
     from volume_client.writing.fast_log import FastLog
 
-    three = SIX_COPIES._replace(write=3)
-    QuorumSet.quorum = property(lambda self: three, QuorumSet.quorum.__set__)
+    volume.quorum.WRITE_QUORUM = 3
     FastLog._chain = lambda self, group, clients: None
+
+
+def a_vote_is_counted_twice() -> None:
+    """A slot that moves between two copies counts for each of them."""
+    from volume.quorum_set import QuorumSet
+
+    def complete_lsn(self: Any, scl_by_node: Any) -> Any:
+        return sorted(scl_by_node.get(each.node, 0) for each in self.voters for _ in each.slots)[-4:][0]
+
+    QuorumSet.complete_lsn = complete_lsn  # type: ignore[method-assign]
 
 
 def acknowledged_before_the_sync() -> None:
@@ -253,11 +261,10 @@ def recovery_ignores_gaps() -> None:
 
 
 def promises_of_two() -> None:
+    import volume.recovery
     import volume_client.opening as opening
-    from volume.quorum import SIX_COPIES
 
-    two, recover, round = SIX_COPIES._replace(read=2), opening.recover, opening.QuorumRound
-    opening.recover = lambda tails, groups, epoch, closed, quorum: recover(tails, groups, epoch, closed, two)
+    volume.recovery.READ_QUORUM, round = 2, opening.QuorumRound
     opening.QuorumRound = lambda groups, ask, needed, ends=None: round(groups, ask, 2, ends)
     opening._STRAGGLERS_S = 0.0  # type: ignore[misc]
 
@@ -278,8 +285,8 @@ def lsns_used_again() -> None:
 
     recover = opening.recover
 
-    def reusing(tails: Any, groups: Any, epoch: Any, closed: Any, quorum: Any) -> Any:
-        found = recover(tails, groups, epoch, closed, quorum)
+    def reusing(tails: Any, groups: Any, epoch: Any, closed: Any) -> Any:
+        found = recover(tails, groups, epoch, closed)
         old = max((tail.timeline for tail in tails), key=lambda each: each.epoch, default=EMPTY_TIMELINE)
         return replace(found, timeline=Timeline(epoch, old.annulled), next_lsn=old.skip(found.vdl) + 1)
 
@@ -366,7 +373,7 @@ def any_member_of_a_slot_suffices() -> None:
         return lsns
 
     QuorumSet.slot_lsns = slot_lsns  # type: ignore[method-assign]
-    QuorumSet.slots_where = lambda self, done: {m.slot for m in self.members if done(m)}  # type: ignore[method-assign]
+    QuorumSet.count = lambda self, nodes: len({m.slot for m in self.members if m.node in nodes})  # type: ignore[method-assign]
 
 
 def finished_before_it_is_filled() -> None:
@@ -807,6 +814,7 @@ def current_state_without_its_oldest_layer() -> None:
 
 BUGS: Final[tuple[Callable[[], None], ...]] = (
     quorum_of_three,
+    a_vote_is_counted_twice,
     acknowledged_before_the_sync,
     log_joins_a_sync_that_has_begun,
     promise_not_persisted,
@@ -906,6 +914,7 @@ _NEEDED_FAULTS: Final = {
 SIMULATIONS: Final = dict.fromkeys(BUGS, simulate)
 for _needed, _bugs in _NEEDED_FAULTS.items():
     SIMULATIONS.update(dict.fromkeys(_bugs, partial(simulate, faults=_needed)))
+SIMULATIONS[a_vote_is_counted_twice] = simulate_changes_of_copies
 
 if __name__ == "__main__":
     sys.exit(run_all_bugs(SIMULATIONS, "python -m tests.simulation.bugs"))

@@ -77,6 +77,8 @@ class Control:
         """Starts the parts that only one simulation needs."""
         self.history_budget: HistoryBudget | None = None
         self.copies = COPIES
+        self.stored_groups: tuple[Group, ...] = ()
+        """The groups of the main volume when the process was last killed."""
         self.serves = False
         self._network = network
         self._rng = rng
@@ -99,7 +101,7 @@ class Control:
         clock = SimClock()
         metadata = self._metadata = _Metadata(SqliteStore(Path(self._folder.name) / "metadata.db"))
         metadata.newest_epoch = self.epoch
-        if self.copies != COPIES:
+        if self.copies != COPIES and not self.stored_groups:
             await metadata.change(replace, copies=self.copies)
         await metadata.change(rules.put_nodes, self._nodes, self.instances)
         if self.history_budget:
@@ -148,6 +150,7 @@ class Control:
         self._network.kill("control")
         await process.kill()
         assert self._metadata is not None
+        self.stored_groups = self.groups() or self.stored_groups
         await self._metadata.close()
         self._metadata = None
 

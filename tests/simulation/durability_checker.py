@@ -2,7 +2,7 @@
 
 It sees every frame that a sync makes durable. It reads layers when a record seems to be missing, because a
 segment may have copied them whole from a peer. So it can check each acknowledgement: every LSN up to the
-commit is on four disks, and is the same record on all of them.
+commit is on the disks of four slots, and is the same record on all of them.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -15,18 +15,16 @@ from volume.errors import VolumeError
 from volume.frame import MAGIC_BYTES, check_frame, frame_records, read_header
 from volume.ids import GroupId, Lsn
 from volume.page import checksum
-from volume.quorum import WRITE_QUORUM
 from volume.redo_record import COMMIT_STAMP, FLAG_WHOLE_PAGE, RedoRecord, encode_record, iter_records
 
 
 class DurabilityChecker:
     """The record of which LSNs are durable on which disks."""
 
-    def __init__(self, key: Key | None = None, needed: int = WRITE_QUORUM) -> None:
+    def __init__(self, key: Key | None = None) -> None:
         self.bulk_files: set[tuple[str, str]] = set()
         """The bulk files that were synced, each with its node."""
         self._key = key
-        self._needed = needed
         self._disks: dict[str, SimDisk] = {}
         self._holders: dict[Lsn, set[str]] = {}
         """The nodes on whose disk each LSN is or has been durable."""
@@ -71,9 +69,9 @@ class DurabilityChecker:
         known = self._digest.setdefault(lsn, digest)
         assert known == digest, f"two records carry lsn {lsn}; the second is on {node}'s disk"
 
-    def missing(self, after: Lsn, up_to: Lsn, members: Mapping[GroupId, set[str]]) -> list[tuple[Lsn, int]]:
-        """Return the LSNs in (after, up_to] that fewer than four members of their group have on disk, each
-        with its count. If a group's members are unknown, every disk counts.
+    def missing(self, after: Lsn, up_to: Lsn, members: Mapping[GroupId, list[str]]) -> list[tuple[Lsn, int]]:
+        """Return the LSNs in (after, up_to] that the voters of fewer than four slots have on disk, each
+        with its count. `members` has a node for each slot. If a group's members are unknown, every disk counts.
         """
         if self._too_few(after, up_to, members):
             for node, disk in self._disks.items():
@@ -81,17 +79,17 @@ class DurabilityChecker:
         return self._too_few(after, up_to, members)
 
     def too_few_of_what_counts(
-        self, up_to: Lsn, counts: Callable[[Lsn], bool], members: Mapping[GroupId, set[str]]
+        self, up_to: Lsn, counts: Callable[[Lsn], bool], members: Mapping[GroupId, list[str]]
     ) -> list[tuple[Lsn, int]]:
         """Return the valid records that some disk has had, but fewer than four members' disks."""
 
         def found() -> list[tuple[Lsn, int]]:
             known = [
-                (lsn, len(nodes & members[group] if (group := self._group[lsn]) in members else nodes))
+                (lsn, sum(map(nodes.__contains__, members.get(self._group[lsn], nodes))))
                 for lsn, nodes in self._holders.items()
                 if lsn <= up_to
             ]
-            return [(lsn, copies) for lsn, copies in known if copies < self._needed and counts(lsn)]
+            return [(lsn, copies) for lsn, copies in known if copies < 4 and counts(lsn)]
 
         if found():
             for node, disk in self._disks.items():
@@ -112,15 +110,13 @@ class DurabilityChecker:
             self._read_layers(node, self._disks[node].durable_copy())
         return found()
 
-    def _too_few(self, after: Lsn, up_to: Lsn, members: Mapping[GroupId, set[str]]) -> list[tuple[Lsn, int]]:
+    def _too_few(self, after: Lsn, up_to: Lsn, members: Mapping[GroupId, list[str]]) -> list[tuple[Lsn, int]]:
         found = []
         for lsn in map(Lsn, range(after + 1, up_to + 1)):
             holders = self._holders.get(lsn, set())
-            group = self._group.get(lsn)
-            if group in members:
-                holders = holders & members[group]
-            if len(holders) < self._needed:
-                found.append((lsn, len(holders)))
+            votes = sum(map(holders.__contains__, members.get(self._group.get(lsn), holders)))
+            if votes < 4:
+                found.append((lsn, votes))
         return found
 
     def _read_layers(self, node: str, disk: SimDisk) -> None:

@@ -7,16 +7,18 @@ acknowledged data must survive.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from itertools import permutations
 from typing import Final
 
 from control_plane.state import rules
 from control_plane.state.models.core import NodeId
+from control_plane.state.state import State
 from tests.simulation.sim_disk import DiskFaults
 from tests.simulation.sim_transport import NetworkFaults
 from tests.simulation.world import World, Writer
 from volume.ids import VolumeId
-from volume.quorum import COPIES, READ_QUORUM
+from volume.quorum import COPIES, COPY_CHOICES, READ_QUORUM
 
 Fault = Callable[["FaultInjector"], Awaitable[None]]
 _PAUSES_S: Final = (0.3, 0.8)
@@ -35,6 +37,7 @@ class FaultInjector:
         self._only = [(fault, 1.0) for fault in only]
         self.rng = world.rng
         self.count = 0
+        self.damaged_node = ""
         self._pause_s = self.rng.choice(_PAUSES_S)
         self._needs_restart: set[str] = set()
         self._scenarios: dict[asyncio.Task[None], None] = {}
@@ -42,7 +45,7 @@ class FaultInjector:
     async def run(self, seconds: float) -> None:
         """Inject faults for this long, some of them concurrently."""
         end = asyncio.get_running_loop().time() + seconds
-        faults, weights = zip(*(self._only or self.faults()), strict=True)
+        faults, weights = zip(*(self._only or self._all_faults()), strict=True)
         while asyncio.get_running_loop().time() < end:
             await asyncio.sleep(self.rng.expovariate(1 / self._pause_s))
             await self.before_fault()
@@ -62,7 +65,13 @@ class FaultInjector:
 
     def faults(self) -> "Sequence[tuple[Fault, float]]":
         """Return the available faults with their weights."""
-        return [each for each in FAULTS if self.world.copies == COPIES or each[0] not in _NEED_PEERS]
+        return [each for each in FAULTS if len(self.world.nodes) > 1 or each[0] not in _NEED_PEERS]
+
+    def _all_faults(self) -> "Sequence[tuple[Fault, float]]":
+        faults = self.faults()
+        if not self.world.changes_copies:
+            return faults
+        return [*faults, (number_of_copies_changes, sum(weight for _, weight in faults) / 3)]
 
     async def repair_all(self) -> None:
         """End all faults: restart every process, and repair the disks and the network."""
@@ -83,8 +92,10 @@ class FaultInjector:
             process.resume()
         if world.control.process is None:
             await world.control.start()
-        for name in world.nodes if world.copies == COPIES else ():
-            await world.control.metadata.change(rules.set_draining, NodeId(name), False)
+        if world.changes_copies:  # the last change may have been interrupted
+            await world.control.metadata.change(replace, copies=world.copies)
+        for name in world.nodes:
+            await world.control.metadata.change(_set_draining, name, False)
         for name, node in world.nodes.items():
             node.disk.faults = DiskFaults()
             if name in self._needs_restart:
@@ -96,6 +107,18 @@ class FaultInjector:
 
     def hosts(self) -> list[str]:
         return [*self.world.zones, "control", *(writer.name for writer in self.world.writers)]
+
+    def may_damage(self, name: str, *, is_silent: bool = True) -> bool:
+        """Do the other nodes have this node's data? With fewer than six copies, only one node gets silent damage."""
+        world = self.world
+        if not world.keeps_six_copies:
+            is_spread = world.copies > 1 and all(len(each.voters) >= 3 for each in world.control.groups())
+            if not is_spread or self.damaged_node not in ("", name):
+                return False
+        if not _all_others_hold_what_is_on(world, name):
+            return False
+        self.damaged_node = name if is_silent else self.damaged_node
+        return True
 
     def some_nodes(self, count: int) -> list[str]:
         return self.rng.sample(sorted(self.world.nodes), min(count, len(self.world.nodes)))
@@ -472,7 +495,7 @@ async def node_stays_down_while_two_are_partitioned(m: FaultInjector) -> None:
     if not groups or not m.world.writers:
         return
     voters = [str(member.node) for member in m.rng.choice(groups).voters]
-    *deaf, away = m.rng.sample(voters, 3)
+    *deaf, away = m.rng.sample(voters, (len(voters) + 1) // 2)
     for name in deaf:
         for other in m.hosts():
             if other not in (name, "control"):
@@ -498,7 +521,9 @@ async def writer_misses_a_replacement(m: FaultInjector) -> None:
     writer, group, network = m.world.writers[-1].name, groups[0], m.world.network
     voters = m.rng.sample([str(member.node) for member in group.voters], len(group.voters))
     with_a_spare = {zone for name, zone in m.world.zones.items() if name not in voters}
-    old, *deaf = sorted(voters, key=lambda name: m.world.zones[name] not in with_a_spare)[:3]
+    old, *deaf = sorted(voters, key=lambda name: m.world.zones[name] not in with_a_spare)[
+        : (len(voters) + 1) // 2
+    ]
     if m.world.zones[old] not in with_a_spare:
         return
     for pair in [(writer, "control"), *((old, other) for other in m.hosts() if other not in (old, writer))]:
@@ -520,7 +545,7 @@ async def disk_is_lost(m: FaultInjector) -> None:
     As with bit rot, this happens only when all other nodes have its data.
     """
     name = m.some_node()
-    if _all_others_hold_what_is_on(m.world, name):
+    if m.may_damage(name, is_silent=False):
         await m.world.stop_node(name, power_cut=True, disk_lost=True)
         await asyncio.sleep(m.rng.choice([0.0, 1.0, 5.0]))
         if m.world.nodes[name].process is None:
@@ -532,7 +557,7 @@ async def fault_during_a_copy(m: FaultInjector) -> None:
     processes that supervise it.
     """
     name = m.some_node()
-    if not _all_others_hold_what_is_on(m.world, name):
+    if not m.may_damage(name, is_silent=False):
         return
     await m.world.stop_node(name, power_cut=True, disk_lost=True)
     await m.world.start_node(name)
@@ -577,21 +602,40 @@ async def disk_loses_synced_data(m: FaultInjector) -> None:
     node = m.world.nodes[name]
     process, before = node.process, node.disk.synced("hot")
     await m.for_a_while()
-    if node.process is process and _all_others_hold_what_is_on(m.world, name):
+    if node.process is process and m.may_damage(name):
         node.damaged = True
         m.world.disks_lied += 1
         node.disk.unsync("hot", before)
         await m.restart([name], power_cut=True)
 
 
+async def number_of_copies_changes(m: FaultInjector) -> None:
+    """An operator asks for another number of copies. One copy is not chosen after silent damage, which it could not repair."""
+    world = m.world
+    copies = m.rng.choice(
+        [it for it in COPY_CHOICES if it != world.copies and (it > 1 or not m.damaged_node)]
+    )
+    if world.control.process is not None and world.control.serves:
+        world.trace.note("copies", copies=copies)
+        world.copies = copies
+        world.counts["copy_changes"] += 1
+        await world.control.metadata.change(replace, copies=copies)
+
+
+def _set_draining(state: State, name: str, draining: bool) -> State:
+    """`rules.set_draining`, which refuses a deployment with one copy."""
+    nodes = (replace(each, draining=draining) if each.id == name else each for each in state.nodes)
+    return replace(state, nodes=tuple(nodes))
+
+
 async def node_is_drained(m: FaultInjector) -> None:
     name = NodeId(m.some_node())
     if m.world.control.process is None:
         return
-    await m.world.control.metadata.change(rules.set_draining, name, True)
+    await m.world.control.metadata.change(_set_draining, name, True)
     await m.for_a_while()
     if m.world.control.process is not None:
-        await m.world.control.metadata.change(rules.set_draining, name, False)
+        await m.world.control.metadata.change(_set_draining, name, False)
 
 
 async def _with_history(m: FaultInjector, fault: Fault) -> None:
@@ -617,7 +661,7 @@ async def layer_with_history_rots(m: FaultInjector) -> None:
         for _ in range(100):
             node = m.world.nodes[name := m.some_node()]
             files = [path for path in node.disk.paths() if path.endswith(".layer")]
-            if files and _all_others_hold_what_is_on(m.world, name):
+            if files and m.may_damage(name):
                 node.disk.flip_bit(path := m.rng.choice(files))
                 node.damaged = True
                 m.world.bits_flipped += 1
@@ -667,7 +711,7 @@ async def bit_rots(m: FaultInjector) -> None:
     faults test what else may be lost with it. All corruption must be detected, and repaired from the peers.
     """
     name = m.some_node()
-    if not _all_others_hold_what_is_on(m.world, name):
+    if not m.may_damage(name):
         return
     stopped, power_cut = m.rng.random() < 0.5, m.rng.random() < 0.5
     if stopped:
@@ -690,7 +734,7 @@ async def disk_cannot_be_read(m: FaultInjector) -> None:
     happens only when all other nodes have its data.
     """
     name = m.some_node()
-    if not _all_others_hold_what_is_on(m.world, name):
+    if not m.may_damage(name):
         return
     node = m.world.nodes[name]
     faults = node.disk.faults
@@ -717,7 +761,7 @@ def _all_others_hold_what_is_on(world: World, name: str) -> bool:
     services = {each: node.service for each, node in world.nodes.items() if node.process is not None}
     damaged = services.get(name)
     groups = world.control.groups()
-    if damaged is None or not groups or any(group.replacements for group in groups):
+    if damaged is None or not groups or any(group.successors for group in groups):
         return False
     if (process := world.nodes[name].process).is_blocked:
         return False

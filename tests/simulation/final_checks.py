@@ -108,7 +108,7 @@ async def _check_idle_segments(world: World, volume: Volume) -> None:
 
 
 async def _until_repaired(world: World) -> None:
-    """Wait until no segment is being replaced, and every group has six healthy ones."""
+    """Wait until no segment is being replaced, and every group has as many healthy ones as are wanted."""
     while not all(_is_whole(world, group) for group in world.control.groups()):
         await asyncio.sleep(_POLL_S)
 
@@ -143,7 +143,7 @@ async def _scrub_one(node: Node) -> list[str]:
 
 
 def _is_whole(world: World, group: Group) -> bool:
-    if group.replacements or len(group.voters) != world.copies:
+    if group.successors or len(group.voters) != world.copies:
         return False
     for member in group.voters:
         service = world.nodes[member.node].service

@@ -92,9 +92,9 @@ def fork_without_the_last_commits() -> None:
 
     end_of_log = points.end_of_log
 
-    def older(tails: Any, groups: Any, quorum: Any) -> Any:
+    def older(tails: Any, groups: Any) -> Any:
         known = max((tail.known_vdl for tail in tails), default=Lsn(0))
-        return dataclasses.replace(end_of_log(tails, groups, quorum), lsn=known, group_ends={})
+        return dataclasses.replace(end_of_log(tails, groups), lsn=known, group_ends={})
 
     points.end_of_log = older
 
@@ -161,8 +161,8 @@ def lsns_of_the_source_used_again() -> None:
 
     recover = opening.recover
 
-    def reusing(tails: Any, groups: Any, epoch: Any, closed: Any, quorum: Any) -> Any:
-        found = recover(tails, groups, epoch, closed, quorum)
+    def reusing(tails: Any, groups: Any, epoch: Any, closed: Any) -> Any:
+        found = recover(tails, groups, epoch, closed)
         return dataclasses.replace(found, next_lsn=found.vdl + 1) if found.next_lsn > 1 << 40 else found
 
     opening.recover = reusing  # type: ignore[assignment]

@@ -36,7 +36,6 @@ from volume.errors import InvalidRequest, LsnCollected, VolumeError
 from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId, group_of
 from volume.limits import PAGE_SIZE_BYTES
 from volume.page import ZERO_PAGE
-from volume.quorum import COPIES
 from volume.read_point import ReadPoint
 from volume.timeline import Timeline
 from volume_client import segment_calls
@@ -516,7 +515,7 @@ class ForkWorld(UncheckedWorld):
 
     def _is_node_down(self, group: GroupId) -> bool:
         """Is a node that should have the group down now?"""
-        return len(self._segments(VolumeId(1), group)) < COPIES
+        return len(self._segments(VolumeId(1), group)) < self.copies
 
     def _segments(self, volume: VolumeId, group: GroupId) -> list[SegmentStore]:
         services = [node.service for node in self.nodes.values() if node.service is not None]
@@ -626,9 +625,9 @@ class ForkWorld(UncheckedWorld):
             for volume in volumes.values()
             for group in volume.groups
             for member in group.members
-            if len(group.voters) == COPIES and not group.replacements
+            if len(group.voters) == self.copies and not group.successors
         }
-        return held == wanted and len(wanted) == COPIES * sum(
+        return held == wanted and len(wanted) == self.copies * sum(
             len(volume.groups) for volume in volumes.values()
         )
 

@@ -26,7 +26,7 @@ from tests.simulation.nodes import small_limits
 from tests.simulation.sqlite_files import seed_sqlite
 from tests.simulation.trace import Trace, stop_capturing
 from tests.simulation.virtual_loop import run
-from tests.simulation.world import World, has_many_groups, has_one_copy
+from tests.simulation.world import World, changes_copies, has_many_groups, has_one_copy
 
 SECONDS: Final = 8.0
 """The default duration of the faults, in virtual time.
@@ -89,6 +89,7 @@ class Outcome:
     workers_overtaken: int
     compressed_commits: int
     dense_replies: int
+    copy_changes: int
 
     def check_something_happened(self) -> None:
         """Fail a run that has tested nothing."""
@@ -117,6 +118,13 @@ def simulate(
         raise AssertionError(f"seed {seed}: {type(error).__name__}: {error}; {repeat}") from error
     finally:
         stop_capturing()
+
+
+def simulate_changes_of_copies(number: int) -> Outcome:
+    """Run one of the seeds that change the number of copies."""
+    seed = 5_000_004 + 9 * number
+    assert changes_copies(seed)
+    return simulate(seed)
 
 
 def result_line(seed: int, seconds: float, faults: Sequence[Fault], echo: bool = False) -> str:
@@ -196,6 +204,7 @@ async def _run_seed(seed: int, trace: Trace, seconds: float, faults: Sequence[Fa
         world.counts["workers_overtaken"],
         world.counts["compressed_commits"],
         world.counts["dense_replies"],
+        world.counts["copy_changes"],
     )
     outcome.check_something_happened()
     await check_corrupt_layers(world, volume)

@@ -21,8 +21,8 @@ from tests.simulation.bugs import quorum_of_three
 from tests.simulation.high_pages import has_high_pages
 from tests.simulation.nodes import tiny_budget
 from tests.simulation.sim_workers import has_workers
-from tests.simulation.simulation import SECONDS, Outcome, simulate
-from tests.simulation.world import has_many_groups, has_one_copy, is_encrypted
+from tests.simulation.simulation import SECONDS, Outcome, simulate, simulate_changes_of_copies
+from tests.simulation.world import changes_copies, first_copies, has_many_groups, has_one_copy, is_encrypted
 
 pytestmark = pytest.mark.timeout(600)
 """The tests wait for worker processes, which have their own time limits."""
@@ -119,10 +119,23 @@ def test_guarantees_hold_with_a_tiny_history_budget(worker: ProcessPoolExecutor,
 
 @pytest.mark.parametrize("count", [1, pytest.param(8, marks=pytest.mark.long)])
 def test_guarantees_hold_with_one_copy(worker: ProcessPoolExecutor, count: int) -> None:
-    seeds = range(9_000_001, 9_000_001 + count)
+    seeds = [seed for seed in range(9_000_001, 9_000_100) if not changes_copies(seed)][:count]
     assert all(map(has_one_copy, seeds))
     met = sum(map(_fault_counts, worker.map(simulate, seeds)), Counter())
     assert count == 1 or (met["reopened"] and met["fast_commits"] and met["grew"])
+
+
+@pytest.mark.parametrize("count", [1, pytest.param(8, marks=pytest.mark.long)])
+def test_guarantees_hold_with_three_copies(worker: ProcessPoolExecutor, count: int) -> None:
+    seeds = [it for it in range(5_000_000, 5_000_100) if first_copies(it) == 3 and not changes_copies(it)]
+    met = sum(map(_fault_counts, worker.map(simulate, seeds[:count])), Counter())
+    assert count == 1 or (met["reopened"] and met["fast_commits"] and met["grew"])
+
+
+@pytest.mark.parametrize("count", [1, pytest.param(12, marks=pytest.mark.long)])
+def test_guarantees_hold_while_the_number_of_copies_changes(worker: ProcessPoolExecutor, count: int) -> None:
+    outcomes = list(worker.map(simulate_changes_of_copies, range(count)))
+    assert count == 1 or any(outcome.copy_changes and outcome.replaced for outcome in outcomes)
 
 
 @pytest.mark.long

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from control_plane.state.models.core import Group
 from db_instance.files import PagesMissing
 from db_instance.files.pages import Run
 from runtime.objects.keyring import Keyring
@@ -43,13 +44,14 @@ from volume.errors import VolumeError
 from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId
 from volume.limits import MIB
 from volume.page import ZERO_PAGE
+from volume.quorum import COPIES, COPY_CHOICES
 from volume.timeline import Timeline
 from volume_client.opening import ClosedVolume
 from volume_client.volume import Volume, VolumeSettings
 
 _LOOK_EVERY_S = 0.03
 ZONES = {"s1": "az1", "s2": "az1", "s3": "az2", "s4": "az2", "s5": "az3", "s6": "az3"}
-"""The six nodes of every run. Up to two spare nodes join them, or three in a run with many groups."""
+"""The six nodes of a run that may need them. Up to two spare nodes join them, or three in a run with many groups."""
 
 _SMALL_GROUP_PAGES = 24
 
@@ -151,6 +153,18 @@ def has_one_copy(seed: int) -> bool:
     return seed // 1_000_000 % 10 == 9
 
 
+def changes_copies(seed: int) -> bool:
+    """A third of the random seeds, and none of those that are selected for their coverage."""
+    return seed >= 5_000_000 and seed // 3 % 3 == 0
+
+
+def first_copies(seed: int) -> int:
+    """The number of copies at the start. Of the random seeds that never change it, a sixth have three."""
+    if changes_copies(seed):
+        return COPY_CHOICES[seed // 9 % 3]
+    return 3 if seed >= 5_000_000 and seed // 3 % 9 == 1 else COPIES
+
+
 class World:
     """The state of one run: its machines, workloads, models and counters."""
 
@@ -173,8 +187,11 @@ class World:
         self._has_workers = has_workers(seed)
         self.network = Network(self.rng)
         self.key = KEY if is_encrypted(seed) else None
-        self.copies = 1 if has_one_copy else 6
-        self.watch = DurabilityChecker(self.key, needed=1 if has_one_copy else 4)
+        self.changes_copies = changes_copies(seed)
+        self.copies = 1 if has_one_copy else first_copies(seed)
+        """The number of copies that is wanted now."""
+        self.keeps_six_copies = self.copies == COPIES and not self.changes_copies
+        self.watch = DurabilityChecker(self.key)
         self.ledger = Ledger()
         self.bank = Bank(self.rng, self.ledger, padding_max=self.rng.choice([0, 3_000, 20_000]))
         self.histories = Histories(self.rng)
@@ -195,8 +212,10 @@ class World:
         }
         if has_many_groups:
             self.zones = ZONES | {"s7": "az1", "s8": "az2", "s9": "az3"}
-        if has_one_copy:
+        if self.copies == 1 and not self.changes_copies:
             self.zones = {"s1": "az1"}
+        if self.copies == 3 and not self.changes_copies:
+            self.zones = {name: az for name, az in self.zones.items() if name not in ("s2", "s4", "s6")}
         self.nodes = {name: Node(name, SimDisk(self.rng)) for name in self.zones}
         for name, node in self.nodes.items():
             self.watch.attach(name, node.disk)
@@ -293,8 +312,9 @@ class World:
                 self._memberships.setdefault(group.id, now)
                 continue
             self._memberships[group.id] = now
+            voters = {} if self.keeps_six_copies else self._voters()
             few = self.watch.too_few_of_what_counts(
-                acknowledged, self._newest.counts, {group.id: set(now.voters)}
+                acknowledged, self._newest.counts, voters | {group.id: _by_slot(group)}
             )
             assert not few, f"members {sorted(now.voters)} of pg{group.id}, but (lsn, disks): {few[:5]}"
             for node in sorted(now.voters - before.voters):
@@ -464,7 +484,8 @@ class World:
         """Check that all readable log is on four disks before the first write, however little the last writer
         completed.
         """
-        few = self.watch.too_few_of_what_counts(volume.vdl, volume._opened.recovered.timeline.counts, {})
+        voters = {} if self.keeps_six_copies else self._voters()
+        few = self.watch.too_few_of_what_counts(volume.vdl, volume._opened.recovered.timeline.counts, voters)
         assert not few, f"opened at vdl {volume.vdl}, but (lsn, disks): {few[:5]}"
 
     def is_newest(self, instance: Instance) -> bool:
@@ -577,11 +598,13 @@ class World:
         self._check_older_leases(volume)
         lsn = lsn or volume.vdl
         checked = self._checked.get(volume.epoch, Lsn(volume._opened.recovered.next_lsn - 1))
-        members = {group.id: {member.node for member in group.voters} for group in self.control.groups()}
-        missing = self.watch.missing(checked, lsn, members)
+        missing = self.watch.missing(checked, lsn, self._voters())
         assert not missing, f"acknowledged lsn {lsn}, but (lsn, disks): {missing[:5]}"
         self.checked_lsns += max(0, lsn - checked)
         self._checked[volume.epoch] = max(checked, lsn)
+
+    def _voters(self) -> dict[GroupId, list[str]]:
+        return {group.id: _by_slot(group) for group in self.control.groups() or self.control.stored_groups}
 
     def _check_older_leases(self, volume: Volume) -> None:
         """An older writer whose lease is still valid could answer a read without the acknowledged commit."""
@@ -642,6 +665,11 @@ class World:
         """Let two of three killed writers close their volume in their last moment, whatever is still in flight."""
         if volume is not None and self._closes_volumes and volume.epoch % 3:
             self.closed[volume._opened.layout.name] = await volume.close()
+
+
+def _by_slot(group: Group) -> list[str]:
+    """Return the voter of each slot that has one."""
+    return [voter.node for slot in range(6) if (voter := group.voter_of(slot))]
 
 
 def _end_programs(writer: Writer) -> None:

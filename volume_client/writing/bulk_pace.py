@@ -14,8 +14,10 @@ from collections.abc import Mapping
 from typing import Final
 
 from runtime.clock import Clock
+from volume.ids import GroupId
 from volume.limits import MIB
-from volume.quorum import SIX_COPIES, Quorum
+from volume.quorum import SLOTS, WRITE_QUORUM
+from volume.quorum_set import QuorumSet
 from volume_client.writing.node_client import NodeClient
 
 _SLOW_QUEUE_BYTES: Final = 6 * MIB
@@ -30,12 +32,19 @@ _DELAY_S_MAX: Final = 1.0
 class BulkThrottle:
     """A token bucket of waiting time, which bulk writes earn by the byte and spend on slow nodes."""
 
-    def __init__(self, nodes: Mapping[str, NodeClient], clock: Clock, quorum: Quorum = SIX_COPIES) -> None:
+    def __init__(
+        self, nodes: Mapping[str, NodeClient], clock: Clock, groups: Mapping[GroupId, QuorumSet]
+    ) -> None:
         self._nodes = nodes
-        self._spare_copies = quorum.copies - quorum.write
+        self._groups = groups
         self._clock = clock
         self._credit_s = _CREDIT_S_MAX
         self._bytes_before = 0
+
+    @property
+    def _spare_copies(self) -> int:
+        """How many copies a write quorum can do without. The first group stands for all."""
+        return len(self._groups[GroupId(0)].voters) * (SLOTS - WRITE_QUORUM) // SLOTS
 
     @property
     def throttle_level(self) -> int:
@@ -43,12 +52,12 @@ class BulkThrottle:
         behind = sorted(
             (node.throttle_level for node in self._nodes.values() if node.connected), reverse=True
         )
-        return next(iter(behind[self._spare_copies :]), 0)
+        return next(iter(behind[self._spare_copies :]), 0) if any(behind) else 0
 
     def delays_log(self) -> bool:
         """Return whether small commits must call `throttle`, too."""
         asking = [node for node in self._nodes.values() if node.delays_log and node.connected]
-        return len(asking) > self._spare_copies
+        return bool(asking) and len(asking) > self._spare_copies
 
     async def throttle(self, bytes_written: int) -> None:
         """Wait for slow nodes, for at most the accumulated credit. Call this between the batches of a bulk write.

@@ -65,15 +65,27 @@ class DurableFrontier:
         """Apply a new membership of the group. Return True if this has advanced the VDL."""
         before = self.groups[group].epoch
         assert members.epoch > before
+        unconfirmed = self.must_confirm(group, members)
         self.groups[group] = members
         # If we missed an intermediate change, a node may now host a different segment, and must report its SCL again.
         known = self.scl[group] if members.epoch == before + 1 else {}
+        # The node of a replacement may have hosted an earlier segment, whose SCL does not count.
         self.scl[group] = {
-            # The node of a replacement may have hosted an earlier segment, whose SCL does not count.
-            member.node: LSN_ZERO if member.filling else known.get(member.node, LSN_ZERO)
-            for member in members.members
+            it.node: LSN_ZERO if it.filling or it.node in unconfirmed else known.get(it.node, LSN_ZERO)
+            for it in members.members
         }
         return self._recount(group)
+
+    def must_confirm(self, group: GroupId, members: QuorumSet) -> set[str]:
+        """Return the nodes that gain votes in this new membership while records are in flight. They must join again.
+
+        A newer writer may have annulled those records without asking such a node, which did not vote in that slot
+        then. The node has taken over that writer's epoch since, so it would refuse us.
+        """
+        if self.sent_end(group) <= max(self.pgcl[group], self.durable_end[group]):
+            return set()
+        before = self.groups[group]
+        return {it.node for it in members.voters if members.own_votes(it.node) > before.own_votes(it.node)}
 
     def on_sent(self, commit: SentCommit) -> None:
         assert commit.lsn > self.last_sent
@@ -110,13 +122,7 @@ class DurableFrontier:
         return self._recount(group)
 
     def _recount(self, group: GroupId) -> bool:
-        members, seen = self.groups[group], self.scl[group]
-        # `complete_lsn` is slower, and only needed while a segment is being replaced.
-        pgcl = (
-            members.complete_lsn(seen)
-            if members.is_changing
-            else sorted(seen.values())[-members.quorum.write]
-        )
+        pgcl = self.groups[group].complete_lsn(self.scl[group])
         if pgcl <= self.pgcl[group]:
             return False
         self.pgcl[group] = pgcl

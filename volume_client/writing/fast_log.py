@@ -9,7 +9,6 @@ from runtime.rpc.transport import Stream
 from volume.commit_stamps import make_stamp, next_stamp, period_of
 from volume.errors import Internal
 from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId, page_base
-from volume.quorum import COPIES
 from volume.redo_record import STAMP_PAGES_MAX
 from volume_client.lifetime import Lifetime
 from volume_client.opening import OpenResult
@@ -38,12 +37,12 @@ class Chain(NamedTuple):
     nodes: int
     """Bit n is set if the grant's stream n gets the group's frames."""
     quorum: int
-    """The four of those bits whose nodes must acknowledge."""
+    """Those of these bits whose nodes must acknowledge."""
     first_page: int
     page_base: int
     """A record stores its page number minus this offset."""
-    copies: int = COPIES
-    """The number of the group's slots. C accepts fewer than four nodes in `quorum` only if it is 1."""
+    votes: int
+    """Hexadecimal digit n has the votes of stream n in the group. C refuses a `quorum` with fewer than four."""
 
 
 class LogEnd(NamedTuple):
@@ -171,16 +170,16 @@ class FastLog:
         return LogGrant(end, clients, streams, self._quorum.hedge_s, blocking_s, deferred, compressors)
 
     def _chain(self, group: GroupId, clients: Sequence[NodeClient]) -> Chain | None:
-        """Return None unless the group has chosen four nodes, and all of them accept its frames."""
-        chosen, nodes, quorum = self._quorum.chosen(group), 0, 0
+        """Return None unless the group has chosen a write quorum, and all of them accept its frames."""
+        chosen, nodes, quorum, votes = self._quorum.chosen(group), 0, 0, 0
         for at, client in enumerate(clients):
             nodes |= client.carries(group) << at
             quorum |= (client in chosen) << at
+            votes |= chosen.get(client, 0) << 4 * at
         if not quorum or quorum & ~nodes:
             return None
         end, pages = self._log.frontier.sent_end(group), self._opened.layout.pages_per_group
-        copies = self._log.frontier.groups[group].quorum.copies
-        return Chain(group, end, nodes, quorum, group * pages + 1, page_base(group, pages), copies)
+        return Chain(group, end, nodes, quorum, group * pages + 1, page_base(group, pages), votes)
 
     def book(self, grant: LogGrant, report: LogReport) -> None:
         if report.commit_sizes:

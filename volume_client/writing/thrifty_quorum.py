@@ -3,7 +3,7 @@
 A commit first goes to all six nodes. The four that acknowledge it first receive the next commits immediately, and the
 others receive them every BATCH_S. The four are chosen again after a second, after an idle period, and when a
 commit is not durable in time. An isolated commit therefore reaches every node immediately, and a slow node is
-soon replaced among the four.
+soon replaced among the four. With three copies, two nodes have the four votes.
 
 A commit counts as late after a multiple of the mean latency. A fixed limit would be exceeded most often on a
 saturated machine, where the cost of sending to all nodes makes further commits late.
@@ -15,6 +15,8 @@ from typing import Final
 
 from volume.ids import GroupId
 from volume.limits import BATCH_S, KIB
+from volume.quorum import WRITE_QUORUM
+from volume.quorum_set import copies_with
 from volume_client.writing.log_writer import LogWriter
 from volume_client.writing.node_client import NodeClient
 from volume_client.writing.send_queue import Batch
@@ -41,8 +43,8 @@ class ThriftyQuorum:
         self._clients = clients
         self._log = log
         self._loop = asyncio.get_running_loop()
-        self._chosen: dict[GroupId, list[NodeClient]] = {}
-        """The four chosen nodes of each group. A group without an entry sends to all nodes."""
+        self._chosen: dict[GroupId, dict[NodeClient, int]] = {}
+        """The chosen nodes of each group, with their votes. A group without an entry sends to all nodes."""
         self._choosing: set[GroupId] = set()
         self._has_deferred = False
         """True if a commit was deferred since the last batch. A heartbeat or a large commit may have emptied the queues."""
@@ -53,9 +55,9 @@ class ThriftyQuorum:
     def is_thrifty(self) -> bool:
         return bool(self._chosen)
 
-    def chosen(self, group: GroupId) -> Sequence[NodeClient]:
-        """Return the four nodes that receive the group's commits immediately, or none while all nodes do."""
-        return self._chosen.get(group, ())
+    def chosen(self, group: GroupId) -> Mapping[NodeClient, int]:
+        """Return the nodes that receive the group's commits immediately, with their votes, or none while all nodes do."""
+        return self._chosen.get(group, {})
 
     def others(self, groups: Sequence[GroupId], chosen: Sequence[NodeClient]) -> Sequence[NodeClient]:
         """Return the nodes of these groups, except for the chosen ones."""
@@ -91,8 +93,9 @@ class ThriftyQuorum:
         for group in self._choosing:
             if not (members := frontier.groups[group]).is_changing:
                 scls = frontier.scl[group]
-                nodes = sorted(scls, key=scls.__getitem__, reverse=True)[: members.quorum.write]
-                self._chosen[group] = [self._clients[node] for node in nodes]
+                by_scl = sorted(members.members, key=lambda each: scls[each.node], reverse=True)
+                quorum = copies_with(WRITE_QUORUM, by_scl)
+                self._chosen[group] = {self._clients[it.node]: len(it.slots) for it in quorum}
         self._choosing.clear()
         if self._chosen and self._batch_timer is None:
             self._batch_timer = self._loop.call_later(BATCH_S, self._end_batch, 1)

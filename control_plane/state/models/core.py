@@ -2,7 +2,7 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import cached_property, lru_cache
 from typing import Final, NewType, TypeVar, cast
@@ -23,7 +23,8 @@ from control_plane.state.models.machines import LOOPBACK
 from proto import instance_pb2
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, Lsn, VolumeId
 from volume.limits import MIB, TIER_DEFAULT
-from volume.quorum import SIX_COPIES, Quorum, quorum_of
+from volume.quorum import SLOTS, WRITE_QUORUM
+from volume.quorum_set import count_votes
 from volume.timeline import Timeline
 
 T = TypeVar("T")
@@ -46,6 +47,8 @@ class Node:
     """Its segments are to be moved elsewhere, and none are placed on it."""
     machine: str = ""
     """The machine that runs it; empty if it is managed externally."""
+    surplus: bool = False
+    """The deployment has changed to fewer copies. The node is drained, and then removed."""
 
     @property
     def failure_domain(self) -> str:
@@ -200,12 +203,12 @@ class Reason(StrEnum):
     REPAIR = "repair"
     """The segment seems to be lost. If it recovers before the replacement is filled, it stays."""
     MOVE = "move"
-    """The segment is healthy, but its node is being drained, or another node has more room."""
+    """The segment is healthy, but its node is being drained, another node has more room, or the number of copies changes."""
 
 
 @dataclass(frozen=True, slots=True)
 class SlotHolder:
-    """A node that holds one of a group's six slots, or that is being filled to take the slot over.
+    """A node that holds some of a group's six slots, or that is being filled to take them over (volume/quorum_set.py).
 
     `created`: the node has confirmed that it has the segment. `reason`: set only while the node is being filled.
     """
@@ -214,6 +217,11 @@ class SlotHolder:
     node: NodeId
     created: bool = False
     reason: Reason | None = None
+    more_slots: tuple[int, ...] = ()
+
+    @property
+    def slots(self) -> tuple[int, ...]:
+        return (self.slot, *self.more_slots)
 
     @property
     def filling(self) -> bool:
@@ -255,10 +263,6 @@ class Group:
         object.__setattr__(self, "members", shared_members(self.members))
 
     @property
-    def quorum(self) -> Quorum:
-        return quorum_of(member.slot for member in self.members)
-
-    @property
     def voters(self) -> tuple[SlotHolder, ...]:
         return tuple(member for member in self.members if not member.filling)
 
@@ -266,26 +270,49 @@ class Group:
     def replacements(self) -> tuple[SlotHolder, ...]:
         return tuple(member for member in self.members if member.filling)
 
+    @property
+    def handovers(self) -> tuple[SlotHolder, ...]:
+        """The voters that take over all slots of another voter. Each is listed with only those slots."""
+        receivers = {slot: each.node for each in self.voters for slot in each.more_slots}
+        givers = (each for each in self.voters if each.slot in receivers) if receivers else ()
+        return tuple(replace(it, node=receivers[it.slot], created=True, reason=Reason.MOVE) for it in givers)
+
+    @property
+    def successors(self) -> tuple[SlotHolder, ...]:
+        """The second members of the slots that are moving."""
+        return (*self.replacements, *self.handovers)
+
     def voter_of(self, slot: int) -> SlotHolder | None:
-        return next((member for member in self.voters if member.slot == slot), None)
+        """Return the voter that holds the slot. In a handover, that is the one that gives it up."""
+        holders = (member for member in self.voters if slot in member.slots)
+        return min(holders, key=lambda member: member.slot != slot, default=None)
+
+    def slots_from(self, slot: int) -> tuple[int, ...]:
+        """Return the slots that move with this one: it, and the later ones of its member."""
+        held = next((each.slots for each in self.members if slot in each.slots), (slot,))
+        return held[held.index(slot) :]
+
+    def votes(self, counts: Callable[[SlotHolder], object]) -> int:
+        """Count the slots that have a voter, and in which each voter `counts`."""
+        return count_votes(self.voters, counts)
 
     @property
     def created_count(self) -> int:
-        """How many of the six segments were created.
+        """In how many of the six slots the segment was created.
 
         A slot without a voter counts: its segment once existed.
         """
-        return sum(member.created for member in self.voters) + self.quorum.copies - len(self.voters)
+        return SLOTS - len({slot for member in self.voters if not member.created for slot in member.slots})
 
     def may_be_created(self, member: SlotHolder) -> bool:
         """May the node be asked to create this member's segment, which starts empty?
 
-        Not if the member votes and four of the six segments exist. The group may have been written to since,
+        Not if the member votes and the segments of four slots exist. The group may have been written to since,
         and the segment may exist although its creation was never confirmed. If it was then lost, an empty one
         in its place would vote without the records that it has acknowledged. So a segment that is missing
         later is replaced and filled.
         """
-        return not member.created and (member.filling or self.created_count < self.quorum.write)
+        return not member.created and (member.filling or self.created_count < WRITE_QUORUM)
 
 
 class Placement(tuple[Group, ...]):
@@ -322,10 +349,19 @@ class Placement(tuple[Group, ...]):
 
     @cached_property
     def unfinished(self) -> list[list[Group]]:
-        """The lists of `by_members` with a segment that is not created yet, or is being filled."""
+        """The lists of `by_members` with a segment that is not created yet, or a slot that is moving."""
         return [
-            each for each in self.by_members if any(it.filling or not it.created for it in each[0].members)
+            each
+            for each in self.by_members
+            if each[0].successors or not all(it.created for it in each[0].members)
         ]
+
+    @cached_property
+    def voters(self) -> dict[GroupId, Members]:
+        found: dict[GroupId, Members] = {}
+        for groups in self.by_members:
+            found |= dict.fromkeys((group.id for group in groups), groups[0].voters)
+        return dict(sorted(found.items()))
 
     @cached_property
     def with_accepted_loss(self) -> list[Group]:
@@ -338,7 +374,7 @@ class Placement(tuple[Group, ...]):
     @property
     def is_writable(self) -> bool:
         """Does a write quorum of segments exist in every group?"""
-        return all(groups[0].created_count >= groups[0].quorum.write for groups in self.unfinished)
+        return all(groups[0].created_count >= WRITE_QUORUM for groups in self.unfinished)
 
     @cached_property
     def _results(self) -> dict[Hashable, tuple[object, object]]:
@@ -422,11 +458,6 @@ class PlacedVolume:
     @property
     def placement(self) -> Placement:
         return cast(Placement, self.groups)
-
-    @property
-    def quorum(self) -> Quorum:
-        """All groups have the same."""
-        return self.groups[0].quorum if self.groups else SIX_COPIES
 
     @property
     def is_restoring(self) -> bool:

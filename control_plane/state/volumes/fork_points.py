@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from control_plane.state.models.core import (
     Group,
+    Members,
     NodeId,
     Origin,
     PlacedVolume,
@@ -22,9 +23,10 @@ from volume.commit_stamps import ANY_TIME as ANY_TIME
 from volume.commit_stamps import Neighbors, wall_us
 from volume.errors import InvalidRequest, QuorumLost
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn
-from volume.quorum import SIX_COPIES, Quorum
+from volume.quorum import WRITE_QUORUM
+from volume.quorum_set import count_votes
 from volume.read_point import ReadPoint
-from volume.recovery import SegmentTail, recover
+from volume.recovery import SegmentTail, check_read_quorum, recover
 from volume.redo_record import NO_COMMIT, Commit
 from volume.timeline import EMPTY_TIMELINE, Timeline
 
@@ -36,6 +38,8 @@ A writer that logs 100,000 records a second needs four months to use them up.
 
 
 ANY_LSN: Final = Lsn(2**63 - 1)
+
+Voters = Mapping[GroupId, Members]
 
 
 class Bound(NamedTuple):
@@ -109,12 +113,10 @@ def volume_at(cluster: str, time_s: float, past: Iterable[RetiredVolume]) -> str
     return min(left_since, key=lambda each: each.until_s).volume if left_since else cluster
 
 
-def end_of_log(
-    tails: Sequence[SegmentTail], groups: Sequence[GroupId], quorum: Quorum = SIX_COPIES
-) -> LogEnd:
+def end_of_log(tails: Sequence[SegmentTail], groups: Voters) -> LogEnd:
     """Compute the end of the log from the segments' tails. Raises QuorumLost."""
     newest = max((tail.timeline for tail in tails), key=lambda each: each.epoch, default=EMPTY_TIMELINE)
-    found = recover(tails, groups, Epoch(newest.epoch + 1), None, quorum)
+    found = recover(tails, groups, Epoch(newest.epoch + 1))
     runs = [(tail.group, run) for tail in tails for whole in tail.runs for run in newest.kept(*whole)]
     ends = dict.fromkeys(groups, LSN_ZERO)
     for group, (first, last) in runs:
@@ -126,7 +128,7 @@ def end_of_log(
 
 
 def durable_point(
-    end: LogEnd, found: Mapping[GroupId, Sequence[CommitLookup]], quorum: Quorum = SIX_COPIES
+    end: LogEnd, found: Mapping[GroupId, Sequence[CommitLookup]], voters: Voters
 ) -> ReadPoint | None:
     """Return the log's end as a read point that no writer can annul, or None if it is not durable yet.
 
@@ -138,14 +140,16 @@ def durable_point(
     """
     ends: dict[GroupId, Lsn] = {}
     for group, responses in found.items():
-        if len({each.slot for each in responses}) < quorum.read:
-            raise QuorumLost(
-                f"only {len(responses)} segments of pg{group} are responding; {quorum.read} are needed"
-            )
+        check_read_quorum(group, voters[group], {each.slot for each in responses})
         last = ends[group] = max([end.group_ends.get(group, LSN_ZERO), *(each.end for each in responses)])
-        if last and len(complete(responses, last, end.timeline.epoch)) < quorum.write:
+        if last and not _is_write_quorum(voters[group], complete(responses, last, end.timeline.epoch)):
             return None
     return ReadPoint(end.lsn, end.timeline.epoch, ends)
+
+
+def _is_write_quorum(voters: Members, responses: Iterable[CommitLookup]) -> bool:
+    slots = {each.slot for each in responses}
+    return count_votes(voters, lambda each: each.slot in slots) >= WRITE_QUORUM
 
 
 def complete(responses: Iterable[CommitLookup], end: Lsn, epoch: Epoch) -> list[CommitLookup]:
@@ -201,9 +205,12 @@ def neighbors(point: ReadPoint, found: Mapping[GroupId, Sequence[CommitLookup]])
     return Neighbors(last_commit(point, found).time_us, min(later, default=0))
 
 
-def is_retained(found: Mapping[GroupId, Sequence[CommitLookup]], quorum: Quorum) -> bool:
+def is_retained(found: Mapping[GroupId, Sequence[CommitLookup]], voters: Voters) -> bool:
     """Can the point in time be read at four of six segments of every group?"""
-    return all(sum(each.retained for each in responses) >= quorum.write for responses in found.values())
+    return all(
+        _is_write_quorum(voters[group], (it for it in responses if it.retained))
+        for group, responses in found.items()
+    )
 
 
 def origin_of(source: PlacedVolume, point: ReadPoint, end: LogEnd) -> Origin:
@@ -247,5 +254,11 @@ def members_of_fork(group: Group) -> tuple[SlotHolder, ...]:
     A slot without a voter gets the node that is being filled for it. If that node is not filled in time, the
     fork's segment is missing there, and is repaired.
     """
-    holders = {member.slot: member for member in (*group.replacements, *group.voters)}
-    return tuple(SlotHolder(slot, holder.node) for slot, holder in sorted(holders.items()))
+    holders = [*group.voters, *(each for each in group.replacements if group.voter_of(each.slot) is None)]
+    taking_over = {slot: each.node for each in group.handovers for slot in each.slots}
+    return tuple(
+        SlotHolder(
+            it.slot, it.node, more_slots=tuple(n for n in it.more_slots if taking_over.get(n) != it.node)
+        )
+        for it in sorted(holders, key=lambda each: each.slot)
+    )

@@ -12,6 +12,7 @@ from typing import Final
 from control_plane.state.models.core import Group, PlacedVolume
 from control_plane.state.volumes.irregular_groups import Reports
 from volume.ids import LSN_ZERO, Lsn
+from volume.quorum import WRITE_QUORUM
 
 NO_HISTORY: Final = Lsn(2**63 - 1)
 """The start of an empty retention window: it is above every LSN."""
@@ -85,19 +86,18 @@ def is_pending(fork: PlacedVolume, source: PlacedVolume) -> bool:
 def forkable_from(volume: PlacedVolume, reports: Reports) -> Lsn:
     """The lowest LSN at which four of six segments of each group can be read."""
     retained = {node: report.volume(volume.id).retained_from for node, report in reports.items()}
-    needed = volume.quorum.write
 
     def of_groups(groups: Sequence[Group]) -> Lsn:
         ids, nodes = (
             [group.id for group in groups],
-            [it.node for it in groups[0].members if it.node in retained],
+            [it.node for it in groups[0].members if it.node in retained for _ in it.slots],
         )
-        if len(nodes) < needed:
+        if len(nodes) < WRITE_QUORUM:
             return NO_HISTORY
         distinct = set(
             zip(*(map(retained[node].get, ids, repeat(NO_HISTORY)) for node in nodes), strict=True)
         )
-        return Lsn(max(sorted(lsns)[needed - 1] for lsns in distinct))
+        return Lsn(max(sorted(lsns)[WRITE_QUORUM - 1] for lsns in distinct))
 
     placement = volume.placement
     return placement.cached(

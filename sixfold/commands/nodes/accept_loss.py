@@ -34,7 +34,7 @@ def rebuild_group(client: ControlClient, cluster: str, number: int, *, yes: bool
     lost.loss_accepted = False  # so that a repeated command shows the same prompt
     console.out(without_read_quorum(lost))
     console.out(
-        f"{name} will be rebuilt from {lost.copies} of {COPIES} copies. Data that only the other"
+        f"{name} will be rebuilt from {lost.copies} of {lost.total or COPIES} copies. Data that only the other"
         " copies had will be lost. Acknowledged transactions may be missing or incomplete."
     )
     if not yes and typer.prompt(f"Type {name} to confirm", default="", show_default=False).strip() != name:

@@ -51,7 +51,8 @@ run_commits = pytest.importorskip("native._core").run_commits
 _LOGS: Final = (7, 8)
 _OTHER: Final = 9
 _NOISE: Final = random.Random(0).randbytes(4 * PAGE)
-_CHAIN: Final = Chain(0, 1000, 0b1111, 0b1111, 1, 0)
+_A_VOTE_EACH: Final = 0x111111111111
+_CHAIN: Final = Chain(0, 1000, 0b1111, 0b1111, 1, 0, _A_VOTE_EACH)
 _END: Final = LogEnd(1, 1, [_CHAIN], 1001, 1000, 2**62, 0, 512)
 """Its stamp is in the future, so commits keep it."""
 
@@ -136,7 +137,7 @@ def _chains(rng: random.Random, last_lsn: int, nodes: int) -> list[Chain]:
     for at, first_page in enumerate(rng.choice([[1], [1], [1, 700], [1, 800], [1, 700, 800]])):
         quorum = sum(1 << node for node in rng.sample(range(nodes), 4))
         bits, base = quorum | rng.getrandbits(nodes), rng.choice([0, first_page - 1])
-        chains.append(Chain(group ^ at, last_lsn - at, bits, quorum, first_page, base))
+        chains.append(Chain(group ^ at, last_lsn - at, bits, quorum, first_page, base, _A_VOTE_EACH))
     return chains
 
 
@@ -370,7 +371,9 @@ def test_a_sync_is_answered_only_after_all_four_nodes(silent: int | None) -> Non
 @pytest.mark.parametrize("silent", [None, *range(6)])
 def test_a_commit_in_two_groups_waits_for_the_nodes_of_both(silent: int | None) -> None:
     case = _one_commit(
-        None, ZERO_PAGE, _END._replace(chains=[_CHAIN, Chain(1, 990, 0b111111, 0b111100, 700, 0)])
+        None,
+        ZERO_PAGE,
+        _END._replace(chains=[_CHAIN, Chain(1, 990, 0b111111, 0b111100, 700, 0, _A_VOTE_EACH)]),
     )
     grant = case.grant._replace(windows=[Window(7, 0, [700], [], 0, 0, ZERO_PAGE)])
     links = tuple(Link(True, fault="ends" * (index == silent)) for index in range(6))
@@ -378,14 +381,24 @@ def test_a_commit_in_two_groups_waits_for_the_nodes_of_both(silent: int | None) 
     assert (protocol.answer_header(3, 0) in seen["answers"]) == (silent is None)
 
 
-@pytest.mark.parametrize(("copies", "quorum"), [(6, 0b111), (6, 0b1), (3, 0b11), (0, 0b1), (1, 0)])
-def test_only_a_group_with_one_copy_has_a_quorum_below_four(copies: int, quorum: int) -> None:
-    def commit(chain: Chain) -> list[bytes]:
+@pytest.mark.parametrize(
+    ("votes", "enough", "too_few"),
+    [
+        (0x1111, 0b1111, 0b111),
+        (0x0222, 0b101, 0b1),
+        (0x1122, 0b1110, 0b1010),
+        (0x0042, 0b10, 0b1),
+        (0x6, 0b1, 0),
+    ],
+)
+def test_a_quorum_needs_four_votes(votes: int, enough: int, too_few: int) -> None:
+    def commit(quorum: int) -> list[bytes]:
+        chain = _CHAIN._replace(votes=votes, quorum=quorum)
         return _observe(_one_commit(None, ZERO_PAGE, _END._replace(chains=[chain])))["answers"]
 
-    assert protocol.answer_header(3, 0) in commit(_CHAIN._replace(copies=1, quorum=0b1))
+    assert protocol.answer_header(3, 0) in commit(enough)
     with pytest.raises(ValueError, match="expected a write quorum"):
-        commit(_CHAIN._replace(copies=copies, quorum=quorum))
+        commit(too_few)
 
 
 @pytest.mark.parametrize("quorums", [[], [0b111], [0b11110], [0b1111] * 4])

@@ -11,7 +11,7 @@ from control_plane.bootstrap import adopt
 from control_plane.machines.join_rules import found
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.state import rules
-from control_plane.state.models.core import Node, NodeId
+from control_plane.state.models.core import NodeId
 from control_plane.state.models.machines import Machine
 from control_plane.state.state import State
 from control_plane.volumes.placement_rules import place
@@ -21,7 +21,6 @@ from proto.status_pb2 import ClusterStatus, LostGroup
 from sixfold.display.status_warnings import warnings
 from sixfold.local.settings import Settings, check_copies, new_spec, prepare
 from volume.errors import InvalidRequest, QuorumLost
-from volume.quorum import ONE_COPY, SIX_COPIES, quorum_of
 
 _ONE, _SIX = (new_spec(EngineName.POSTGRES, Settings(copies=each)) for each in (1, None))
 _S1 = NodeId("s1")
@@ -40,7 +39,7 @@ def test_the_number_of_copies_is_stored_and_checked() -> None:
     assert (one["copies"], six.pop("copies")) == (1, 6)
     assert DeploymentSpec.from_json(json.dumps(six | {"format": 6})) == _SIX
     with pytest.raises(DataDirectoryError, match="corrupt"):
-        DeploymentSpec.from_json(json.dumps(one | {"copies": 3}))
+        DeploymentSpec.from_json(json.dumps(one | {"copies": 2}))
 
 
 @pytest.mark.parametrize(("spec", "other"), [(_ONE, _SIX), (_SIX, _ONE)])
@@ -68,20 +67,18 @@ def test_a_second_node_or_machine_is_refused(tmp_path: Path) -> None:
     for change in (
         lambda: check_copies(folder, Settings(listen="10.0.0.1")),
         lambda: found(state, Machine("m1", "az1", "10.0.0.1", 5440), state.shared),
-        lambda: rules.put_nodes(state, [Node(NodeId("s2"), "az1", "h:1")], ()),
         lambda: rules.set_draining(state, _S1, True),
         lambda: rules.remove_node(state, _S1),
     ):
-        with pytest.raises((CommandFailed, InvalidRequest), match="To get six copies, back it up"):
+        with pytest.raises((CommandFailed, InvalidRequest), match="nodes set --copies 3"):
             change()
 
 
 def test_a_lack_of_nodes_never_reduces_six_copies_to_one() -> None:
     nodes = adopt(State(), _ONE).nodes
-    assert quorum_of(each.slot for each in place(nodes, {}, {_S1}, ONE_COPY)) is ONE_COPY
+    assert [each.slots for each in place(nodes, {}, {_S1}, 1)] == [(0, 1, 2, 3, 4, 5)]
     with pytest.raises(QuorumLost):
-        place(nodes, {}, {_S1}, SIX_COPIES)
-    assert {quorum_of(slots) for slots in ([], [1], [0, 1], range(6))} == {SIX_COPIES}
+        place(nodes, {}, {_S1}, 6)
 
 
 def test_the_status_says_that_nothing_can_repair_the_data() -> None:

@@ -188,4 +188,4 @@ async def test_a_node_restarts_if_one_of_its_tasks_has_died(
 
 async def test_a_peer_with_invalid_responses_counts_as_unreachable(world: _World) -> None:
     await world.node.gossip._exchange_with("b", "nowhere:1")
-    assert await world.node.gossip.copier.count_serving_copies(world.segment) == 0
+    assert await world.node.gossip.copier.serving_peers(world.segment) == []

@@ -9,6 +9,7 @@ interrupted.
 import random
 from dataclasses import dataclass, field
 
+from tests.unit.volume.quorum_model import members
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn
 from volume.quorum import COPIES, READ_QUORUM, WRITE_QUORUM, group_complete_lsn
 from volume.recovery import ClosedLog, RecoveryResult, SegmentTail, recover
@@ -171,7 +172,12 @@ class ModelVolume:
             answering += self.rng.sample(self.segments[group], count)
         for segment in answering:
             segment.promised = self.epoch
-        recovered = recover([segment.tail() for segment in answering], self.groups, self.epoch, self._closed)
+        recovered = recover(
+            [segment.tail() for segment in answering],
+            dict.fromkeys(self.groups, members("a b c d e f")),
+            self.epoch,
+            self._closed,
+        )
         self.verify(recovered, answering)
         if not (self._install(recovered) and self._complete(recovered)):
             self.broken_off += 1

@@ -53,7 +53,6 @@ def test_a_slot_counts_when_it_does_in_every_choice(quorum: QuorumSet, done: set
         for slot in range(COPIES)
         if all((each := choice[slot]) is not None and each.node in done for choice in _choices(quorum))
     }
-    assert quorum.slots_where(lambda member: member.node in done) == by_hand
     assert quorum.count(done) == len(by_hand)
 
 
@@ -62,8 +61,7 @@ def test_three_votes_know_everything_that_four_slots_have(
     quorum: QuorumSet, wrote: set[str], data: st.DataObject
 ) -> None:
     """Recovery learns of all acknowledged log, and nothing is acknowledged after three promises."""
-    written = quorum.slots_where(lambda member: member.node in wrote)
-    if len(written) < WRITE_QUORUM or len(quorum.voters) < READ_QUORUM:
+    if quorum.count(wrote) < WRITE_QUORUM or len(quorum.voters) < READ_QUORUM:
         return
     asked = data.draw(st.permutations(quorum.voters))[:READ_QUORUM]
     assert any(voter.node in wrote for voter in asked)
@@ -74,9 +72,7 @@ def test_the_lsn_of_a_slot_is_what_all_its_members_have(quorum: QuorumSet, scl: 
     by_slot = quorum.slot_lsns(scl)
     for lsn in range(1, 10):
         reached = {node for node, own in scl.items() if own >= lsn}
-        assert {slot for slot in range(COPIES) if by_slot[slot] >= lsn} == quorum.slots_where(
-            lambda member, reached=reached: member.node in reached  # type: ignore[misc]
-        )
+        assert sum(each >= lsn for each in by_slot) == quorum.count(reached)
 
 
 @given(quorum_sets())

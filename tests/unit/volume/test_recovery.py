@@ -9,6 +9,7 @@ from itertools import combinations
 import pytest
 
 from tests.harness.seeds import seeds
+from tests.unit.volume.quorum_model import members
 from tests.unit.volume.recovery_model import ModelVolume
 from volume.errors import QuorumLost
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn
@@ -34,7 +35,7 @@ def _tail(
 
 
 def _recover(*tails: SegmentTail, groups: int = 1, epoch: int = 9) -> RecoveryResult:
-    return recover(tails, [GroupId(group) for group in range(groups)], Epoch(epoch))
+    return recover(tails, dict.fromkeys(map(GroupId, range(groups)), members("a b c d e f")), Epoch(epoch))
 
 
 def test_an_empty_volume_begins_above_its_first_annulled_range() -> None:

@@ -9,6 +9,7 @@ import asyncio
 import random
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, cast
 
@@ -23,7 +24,7 @@ from control_plane.state.models.node_reports import NodeReport, SegmentReport
 from control_plane.volumes.placement_rules import place
 from control_plane.volumes.repair_controller import RepairController
 from control_plane.volumes.repair_rules import plan_membership
-from control_plane.volumes.repair_steps import Begin, Finish, RepairInputs, Revert, Step
+from control_plane.volumes.repair_steps import Begin, Finish, HandOver, RepairInputs, Revert, Step
 from control_plane.volumes.segment_rules import plan_segments
 from volume import quorum_set
 from volume.errors import DeadlineExceeded, PeerUnavailable, SegmentFailed, StaleMembership, UnknownSegment
@@ -208,7 +209,8 @@ class Opening:
 class Cluster:
     """The model. It acts as the storage nodes, the network, the clock and the node poller at once."""
 
-    def __init__(self, zones: Mapping[str, str], groups: int, rng: random.Random) -> None:
+    def __init__(self, zones: Mapping[str, str], groups: int, rng: random.Random, copies: int = 6) -> None:
+        self.copies = copies
         self.now_s = 100.0
         self.rng = rng
         self.machines = {NodeId(n): Machine(Node(NodeId(n), az, f"{n}:1")) for n, az in zones.items()}
@@ -235,9 +237,10 @@ class Cluster:
         """The nodes in `unheard` create their segments, but their responses are lost."""
         await self.metadata.change(rules.put_nodes, [machine.node for machine in self.machines.values()], [])
         await self.metadata.change(rules.create_volume, "main", 1 << 20)
+        await self.set_copies(self.copies)
         load: dict[NodeId, int] = {}
         for group in self.logs:
-            members = place((await self.metadata.state()).nodes, load, set(self.machines))
+            members = place((await self.metadata.state()).nodes, load, set(self.machines), self.copies)
             for member in members:
                 load[member.node] = load.get(member.node, 0) + 1
             await self.metadata.change(rules.add_group, "main", group, members)
@@ -248,6 +251,10 @@ class Cluster:
         self.unheard = ()
         for group in self.logs:
             await self.open(group)
+
+    async def set_copies(self, copies: int) -> None:
+        self.copies = copies
+        await self.metadata.change(replace, copies=copies)
 
     # The control plane and its requests
 
@@ -379,7 +386,9 @@ class Cluster:
         volumes = list(volumes)
         steps = plan_membership(volumes, facts, patience)
         self.steps += steps
-        changes = [(s.volume.id, s.group.id) for s in steps if isinstance(s, Begin | Finish | Revert)]
+        changes = [
+            (s.volume.id, s.group.id) for s in steps if isinstance(s, Begin | HandOver | Finish | Revert)
+        ]
         assert len(changes) == len(set(changes)), f"a group is changed twice in {steps}"
         for step in steps:
             self._check(step, facts)
@@ -398,8 +407,8 @@ class Cluster:
                 fence = facts.fences[volume.id, group.id]
                 segment = facts.reports[volume.id, group.id, replacement.node]
                 assert fence.epoch == group.membership_epoch
-                assert segment.scl >= fence.scl, "the mark is not reached"
-                assert promised == fence.promised
+                assert replacement in group.handovers or segment.scl >= fence.scl, "the mark is not reached"
+                assert promised == max(fence.promised, volume.epoch)
 
     # Machines
 
@@ -407,7 +416,12 @@ class Cluster:
         nodes = {id: machine.node for id, machine in self.machines.items()}
         members = tuple(
             quorum_set.Member(
-                each.slot, each.node, nodes[each.node].address, nodes[each.node].az, each.filling
+                each.slot,
+                each.node,
+                nodes[each.node].address,
+                nodes[each.node].az,
+                each.filling,
+                each.more_slots,
             )
             for each in group.members
         )
@@ -431,15 +445,12 @@ class Cluster:
         await self.metadata.change(rules.put_nodes, [node], [])
 
     async def can_spare(self, node: NodeId) -> bool:
-        """Does each group keep three voters without this node?"""
-        return all(
-            sum(
-                voter.node != node and (s := self.segment(voter.node, group.id)) is not None and not s.failed
-                for voter in group.voters
-            )
-            >= READ_QUORUM
-            for group in await self.groups()
-        )
+        """Does each group keep three votes without this node?"""
+
+        def remains(group: GroupId, voter: SlotHolder) -> bool:
+            return voter.node != node and (s := self.segment(voter.node, group)) is not None and not s.failed
+
+        return all(group.votes(partial(remains, group.id)) >= READ_QUORUM for group in await self.groups())
 
     def gossip(self, chance: float = 1.0) -> None:
         """Let each segment catch up from one of its peers."""
@@ -453,7 +464,7 @@ class Cluster:
 
     def _take_from_some_peer(self, own: Segment, group: GroupId) -> None:
         peers = [member.node for member in own.members.members if member.node != own.node]
-        other = self.reach(self.rng.choice(peers), group)
+        other = self.reach(self.rng.choice(peers), group) if peers else None
         if other is None or other.state == "removed":
             return
         if other.members.epoch > own.members.epoch:
@@ -481,6 +492,8 @@ class Cluster:
         """Get an epoch and promises, and find the end of the log (volume_client/opening.py)."""
         log = self.logs[group]
         log.granted += 1
+        if len(self.logs) == 1:  # otherwise the groups have epochs of their own
+            await self.metadata.change(rules.grant_epoch, "main", "writer")
         opening = Opening(group, log.granted, self.members_of((await self.groups())[group]))
         tails: dict[int, Segment] = {}
         for segment in self._asked(opening):
@@ -488,7 +501,8 @@ class Cluster:
             opening.promised.append(segment)
             if segment.state != "filling":
                 tails[segment.slot] = segment
-        if not self._is_current(opening) or len(tails) < READ_QUORUM:
+        votes = quorum_set.count_votes(opening.members.voters, lambda it: it.slot in tails)
+        if not self._is_current(opening) or votes < READ_QUORUM:
             return None
         if opening.members.count({segment.node for segment in opening.promised}) < READ_QUORUM:
             return None
@@ -594,7 +608,8 @@ class Cluster:
             log = self.logs[group.id]
             members = self.members_of(group)
             assert quorum_set.membership_problem(members.members) == ""
-            voters = [s for m in members.voters if (s := self.segment(m.node, group.id)) is not None]
+            by_slot = (voter.node for slot in range(6) if (voter := group.voter_of(slot)))
+            voters = [s for node in by_slot if (s := self.segment(node, group.id)) is not None]
             short = [s.node for s in voters if log.counted(s.scl, s.timeline, log.opened) < log.acknowledged]
             assert len(short) < READ_QUORUM, f"pg{group.id}: three lack what was acknowledged: {short}"
             open_to_older = [s.node for s in voters if s.promised < log.opened]
@@ -606,12 +621,12 @@ class Cluster:
                 )
 
     async def is_healthy(self) -> bool:
-        """Does each group have six complete voters that know the membership and are in the newest writer's
+        """Does each group have enough complete voters that know the membership and are in the newest writer's
         timeline?
         """
         for group in await self.groups():
             log = self.logs[group.id]
-            if group.replacements or len(group.voters) < 6:
+            if group.successors or len(group.voters) != self.copies:
                 return False
             for voter in group.voters:
                 segment = self.reach(voter.node, group.id)
@@ -641,13 +656,13 @@ class Cluster:
 
     async def _is_crowded(self) -> bool:
         """Does a zone have more than two of a group's segments, although another zone has room?"""
-        return any(count > 2 for zones in await self.zones() for count in zones.values())
+        return self.copies > 1 and any(count > 2 for zones in await self.zones() for count in zones.values())
 
     async def zones(self) -> list[dict[str, int]]:
-        """Return each group's number of voters by zone."""
+        """Return each group's number of votes by zone."""
         found = []
         for group in await self.groups():
-            azs = [self.machines[voter.node].node.az for voter in group.voters]
+            azs = [self.machines[voter.node].node.az for slot in range(6) if (voter := group.voter_of(slot))]
             found.append({az: azs.count(az) for az in sorted(set(azs))})
         return found
 
@@ -657,7 +672,7 @@ class Cluster:
         for group in await self.groups():
             slots = []
             for slot in range(6):
-                vote, fills = group.voter_of(slot), [m.node for m in group.replacements if m.slot == slot]
+                vote, fills = group.voter_of(slot), [m.node for m in group.successors if slot in m.slots]
                 slots.append("+".join([vote.node if vote else "", *fills]))
             found.append(" ".join(slots))
         return found

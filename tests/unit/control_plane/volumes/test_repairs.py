@@ -3,6 +3,7 @@
 import random
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import replace
+from itertools import permutations
 from typing import Final
 
 import pytest
@@ -14,6 +15,7 @@ from tests.simulation.virtual_loop import run
 from tests.unit.control_plane.volumes.cluster_model import TIMEOUTS, Cluster
 from volume.ids import GroupId
 from volume.limits import LEASE_S
+from volume.quorum import COPY_CHOICES
 
 _SIX: Final = {"a": "az1", "b": "az1", "c": "az2", "d": "az2", "e": "az3", "f": "az3"}
 _NINE: Final = _SIX | {"g": "az1", "h": "az2", "i": "az3"}
@@ -27,9 +29,10 @@ def _with_cluster(
     groups: int = 1,
     seed: int = 1,
     unheard: Collection[str] = (),
+    copies: int = 6,
 ) -> None:
     async def main() -> None:
-        cluster = Cluster(zones, groups, random.Random(seed))
+        cluster = Cluster(zones, groups, random.Random(seed), copies)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("control_plane.volumes.repair_controller.plan_membership", cluster.planned)
             await cluster.start(unheard)
@@ -460,13 +463,38 @@ def test_an_unconfirmed_segment_is_not_recreated_while_lost_ones_are_refilled() 
     _with_cluster(scenario, _SIX, unheard="f")
 
 
+def test_a_new_voter_does_not_complete_a_commit_that_a_newer_writer_has_annulled() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        log = cluster.logs[_GROUP]
+        (old,) = log.writers
+        cluster.hidden_from = {old.epoch: set("def"), old.epoch + 1: set("abc")}
+        cluster.write(old)
+        opening = await cluster.begin_opening(_GROUP)
+        opening.promised.append(cluster.segment("a", _GROUP))
+        cluster.hidden_from[opening.epoch] = set("bc")
+        await cluster.metadata.change(rules.set_draining, NodeId("f"), True)
+        await cluster.round()
+        await cluster.create_missing()
+        old.learn(cluster.segment("g", _GROUP).members)
+        cluster.write(old)
+        cluster.continue_opening(opening)
+        assert log.opened == opening.epoch
+        while await cluster.describe() != ["a b c d e g"]:
+            await cluster.round()
+            cluster.gossip()
+        old.learn(cluster.segment("b", _GROUP).members)
+        await cluster.check()
+
+    _with_cluster(scenario, _SIX | {"g": "az3"})
+
+
 # Random scenarios
 
 
 class RandomScenario:
     """A random sequence of events. Each scenario has its own probabilities."""
 
-    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
+    def __init__(self, cluster: Cluster, rng: random.Random, *, changes_copies: bool = False) -> None:
         self._cluster = cluster
         self._rng = rng
         likely = {
@@ -489,6 +517,8 @@ class RandomScenario:
         }
         self._weights = {what: weight * rng.choice([0, 1, 1, 3]) for what, weight in likely.items()}
         self._weights["round"] = max(5, self._weights["round"])
+        if changes_copies:
+            self._weights |= {"round": 30, "gossip": 10, "up": 10, "set_copies": 2}
         cluster.unreliable = rng.choice([0.0, 0.0, 0.1, 0.3])
         cluster.skipped = rng.choice([0.0, 0.0, 0.5])
 
@@ -523,11 +553,18 @@ class RandomScenario:
             for segment in self._cluster.machines[node].segments.values():
                 segment.failed = True
 
+    async def _set_copies(self, _: NodeId) -> None:
+        for node in self._cluster.machines:
+            await self._undrain(node)
+        await self._cluster.set_copies(self._rng.choice(COPY_CHOICES))
+
     async def _drain(self, node: NodeId) -> None:
-        await self._cluster.metadata.change(rules.set_draining, node, True)
+        if self._cluster.copies > 1:
+            await self._cluster.metadata.change(rules.set_draining, node, True)
 
     async def _undrain(self, node: NodeId) -> None:
-        await self._cluster.metadata.change(rules.set_draining, node, False)
+        if self._cluster.copies > 1:
+            await self._cluster.metadata.change(rules.set_draining, node, False)
 
     async def _begin_opening(self, _: NodeId) -> None:
         group = self._rng.choice(sorted(self._cluster.logs))
@@ -582,3 +619,85 @@ def test_random_scenarios_lose_nothing_and_end_healthy(seed: int) -> None:
 
     unheard = rng.sample(sorted(_NINE), rng.choice([0, 0, 1, 2]))
     _with_cluster(work, _NINE, groups, seed, unheard)
+
+
+# The number of copies
+
+
+@pytest.mark.parametrize(("before", "after"), list(permutations(COPY_CHOICES, 2)))
+def test_commits_never_wait_while_the_number_of_copies_changes(before: int, after: int) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        log = cluster.logs[_GROUP]
+        await cluster.set_copies(after)
+        for count in range(1, 200):
+            await cluster.round()
+            for _ in range(3):  # the first records may only teach the writer a new membership
+                cluster.write(log.writers[-1])
+            assert log.acknowledged == 3 * count
+            if min(before, after) > 1:
+                assert await cluster.zones() == [{"az1": 2, "az2": 2, "az3": 2}]
+            if count % 5 == 0:
+                cluster.gossip()
+            await cluster.check()
+        assert await cluster.is_healthy()
+        assert sum(bool(each.segments) for each in cluster.machines.values()) == after
+
+    _with_cluster(scenario, _SIX, copies=before)
+
+
+def test_a_new_copy_is_abandoned_when_commits_would_wait_for_it() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        cluster.write(cluster.logs[_GROUP].writers[-1])
+        await cluster.set_copies(6)
+        await cluster.round()
+        assert await cluster.describe() == ["a a+b c c e e"]
+        _down(cluster, "e")
+        for _ in range(8):  # without gossip, so that B stays empty
+            await cluster.round()
+        assert (await cluster.describe())[0].startswith("a a c c")
+
+    _with_cluster(scenario, _SIX, copies=3)
+
+
+def test_a_lost_copy_is_given_up_instead_of_being_repaired() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        _down(cluster, "a", "d")
+        await _pass(cluster, 10)
+        await cluster.set_copies(3)
+        await cluster.until_healthy()
+        assert await cluster.describe() == ["b b c c f f"]
+
+    _with_cluster(scenario, _SIX)
+
+
+def test_three_copies_never_put_a_write_quorum_into_one_zone() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        _down(cluster, "e", "f")
+        await _pass(cluster, 30)
+        assert await cluster.describe() == ["a a c c e e"]
+        _up(cluster, "f")
+        await cluster.until_healthy()
+        assert await cluster.describe() == ["a a c c f f"]
+
+    _with_cluster(scenario, _SIX, copies=3)
+
+
+@pytest.mark.parametrize("seed", seeds(300, by_default=8))
+def test_random_changes_of_copies_lose_nothing_and_end_healthy(seed: int) -> None:
+    rng = random.Random(seed)
+
+    async def work(cluster: Cluster) -> None:
+        scenario = RandomScenario(cluster, rng, changes_copies=True)
+        for _ in range(300):
+            await scenario.advance()
+        for machine in cluster.machines.values():
+            machine.up = True
+        await cluster.set_copies(rng.choice([3, 6]))
+        for node in cluster.machines:
+            await cluster.metadata.change(rules.set_draining, node, False)
+        for name, az in _MORE.items():
+            await cluster.add(name, az)
+        await cluster.until_healthy()
+        assert await cluster.zones() == [{"az1": 2, "az2": 2, "az3": 2}]
+
+    _with_cluster(work, _NINE, seed=seed, copies=rng.choice(COPY_CHOICES))

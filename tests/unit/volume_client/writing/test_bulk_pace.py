@@ -21,7 +21,7 @@ class Node:
 def test_unused_waiting_time_is_saved_for_the_next_slow_node() -> None:
     async def main() -> None:
         quick, slow = Node(), Node()
-        pace, written = BulkThrottle({"a": quick, "b": slow}, SimClock()), 0
+        pace, written = BulkThrottle({"a": quick, "b": slow}, SimClock(), {}), 0
 
         async def waited_s(portions: int = 1) -> float:
             nonlocal written

@@ -207,23 +207,24 @@ def test_a_replacement_on_the_node_of_the_segment_that_is_gone_begins_with_nothi
     assert group.scl == {"a": 10, "b": 10, "c": 10, "d": 10, "e": 10, "f": 0}
     assert group.hear("a11 b11 c11") == []
     assert group.hear("f11") == [], "a slot without a vote has nothing"
-    assert group.change("a b c d e f") == [11]
+    assert group.change("a b c d e f") == []
+    assert group.hear("f11") == [11]
 
 
-def test_a_replacement_keeps_its_scl_when_it_gets_its_vote() -> None:
+def test_a_replacement_keeps_its_scl_when_it_gets_its_vote_with_nothing_in_flight() -> None:
     group = ChangingGroup(commits=range(11, 12))
     group.change("a b c d e f+g")
-    assert group.hear("a11 b11 c11 g11") == []
-    assert group.change("a b c d e g") == [11]
-    assert group.hear("g11") == []
+    assert group.hear("a11 b11 c11 d11 g11") == [11]
+    assert group.change("a b c d e g") == []
+    assert group.scl["g"] == 11
 
 
-def test_removing_a_member_completes_the_commits_that_waited_for_it() -> None:
+def test_a_replacement_must_acknowledge_the_commits_in_flight_again_once_it_votes() -> None:
     group = ChangingGroup(commits=range(11, 14))
     group.change("a b c d e f+g")
     assert group.hear("a12 b12 c12 g12") == []
-    assert group.change("a b c d e g") == [11, 12], "F was all that was lacking"
-    assert group.vdl == 12
+    assert group.change("a b c d e g") == [], "a newer writer may have recovered from D, E and F"
+    assert group.hear("g12") == [11, 12]
 
 
 def test_all_scls_are_forgotten_after_a_missed_change_of_members() -> None:
@@ -278,9 +279,11 @@ def test_the_vdl_agrees_with_a_naive_count_while_members_change(
     for step in played:
         if isinstance(step, str):
             group.change(step)
-            now = quorum_set(step)
-            nodes = {member.node: member for member in now.members}
-            heard = {n: 0 if member.filling else heard.get(n, 0) for n, member in nodes.items()}
+            voted, now = {member.node for member in now.voters}, quorum_set(step)
+            keeps = {
+                it.node: not it.filling and (it.node in voted or max(counted) == 25) for it in now.members
+            }
+            heard = {node: heard.get(node, 0) if it_keeps else 0 for node, it_keeps in keeps.items()}
         else:
             group.hear(f"{step[0]}{step[1]}")
             if step[0] in heard:

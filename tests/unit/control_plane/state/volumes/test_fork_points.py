@@ -19,6 +19,8 @@ from volume.redo_record import NO_COMMIT
 from volume.timeline import Timeline
 
 GROUP, OTHER = GroupId(0), GroupId(1)
+_SIX = tuple(SlotHolder(slot, NodeId(f"s{slot}")) for slot in range(6))
+_ONE_GROUP, _TWO_GROUPS = {GROUP: _SIX}, {GROUP: _SIX, OTHER: _SIX}
 THREE = Timeline(Epoch(3), ((Lsn(5), Lsn(7)),))
 
 
@@ -43,14 +45,14 @@ def _found(slot: int, end: int, *, scl: int = 99, epoch: int = 3, promised: int 
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_the_end_of_the_log(why: str, tails: list[SegmentTail], lsn: int, end: int) -> None:
-    found = end_of_log(tails, [GROUP])
+    found = end_of_log(tails, _ONE_GROUP)
     assert (found.lsn, found.group_ends, found.timeline) == (lsn, {GROUP: end}, THREE)
 
 
 def test_two_of_six_cannot_determine_the_end_of_the_log() -> None:
     for count in range(3):
         with pytest.raises(QuorumLost):
-            end_of_log([_tail(slot, 15) for slot in range(count)], [GROUP])
+            end_of_log([_tail(slot, 15) for slot in range(count)], _ONE_GROUP)
 
 
 @pytest.mark.parametrize(
@@ -72,8 +74,8 @@ def test_two_of_six_cannot_determine_the_end_of_the_log() -> None:
 def test_the_end_is_a_restore_point_once_no_writer_can_annul_it(
     why: str, found: list[CommitLookup], end: int | None
 ) -> None:
-    log_end = replace(end_of_log([_tail(slot, 15) for slot in range(3)], [GROUP]), group_ends={})
-    point = durable_point(log_end, {GROUP: found})
+    log_end = replace(end_of_log([_tail(slot, 15) for slot in range(3)], _ONE_GROUP), group_ends={})
+    point = durable_point(log_end, {GROUP: found}, _ONE_GROUP)
     assert (point.group_ends[GROUP] if point is not None else None) == end
 
 
@@ -81,10 +83,10 @@ def test_a_vdl_that_one_group_knows_is_looked_up_in_the_others() -> None:
     """This group was asked early, and has received log since, so its first response is incomplete."""
     late = [_tail(slot, 20, OTHER, known_vdl=20) for slot in range(3)]
     early = [_tail(slot, 10) for slot in range(3)]
-    end = end_of_log([*early, *late], [GROUP, OTHER])
+    end = end_of_log([*early, *late], _TWO_GROUPS)
     assert (end.lsn, end.group_ends[GROUP]) == (20, 0)
     point = durable_point(
-        end, {GROUP: [_found(s, 18) for s in range(4)], OTHER: [_found(s, 20) for s in range(4)]}
+        end, {GROUP: [_found(s, 18) for s in range(4)], OTHER: [_found(s, 20) for s in range(4)]}, _TWO_GROUPS
     )
     assert point is not None and point.group_ends == {GROUP: 18, OTHER: 20}
 
@@ -94,8 +96,8 @@ def _volume(group: Group) -> PlacedVolume:
 
 
 def test_a_fork_counts_nothing_that_its_source_writes_after() -> None:
-    end = end_of_log([_tail(slot, 15) for slot in range(3)], [GROUP])
-    point = durable_point(end, {GROUP: [_found(slot, 15) for slot in range(4)]})
+    end = end_of_log([_tail(slot, 15) for slot in range(3)], _ONE_GROUP)
+    point = durable_point(end, {GROUP: [_found(slot, 15) for slot in range(4)]}, _ONE_GROUP)
     assert point is not None
     origin = origin_of(_volume(Group(GROUP, Epoch(1), ())), point, end)
     counts = origin.timeline.counts
