@@ -13,9 +13,10 @@ x-machine: &machine
   secrets: [password]
   environment:
     SIXFOLD_MACHINES: 172.28.1.11,172.28.2.12,172.28.3.13  # the first one creates the deployment and invites the others
-    # These two apply only to a new deployment.
+    # These three apply only to a new deployment.
     SIXFOLD_ENGINE: ${SIXFOLD_ENGINE:-}
     SIXFOLD_ENGINE_VERSION: ${SIXFOLD_ENGINE_VERSION:-}
+    SIXFOLD_COPIES: ${SIXFOLD_COPIES:-}
 
 services:
   machine1:

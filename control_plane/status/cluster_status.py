@@ -239,7 +239,7 @@ def _nodes(sources: StatusSources, volume: PlacedVolume | None) -> list[pb.Node]
             draining=node.draining,
             segments=load[node.id],
             stuck=stuck,
-            **_fields(seen and seen.report, "free_bytes", "sync_us", "missing_native"),
+            **_fields(seen and seen.report, "free_bytes", "sync_us", "missing_native", "disk"),
             **_fields(seen.report if seen and responds else None, "disk_is_saturated"),
         )
 

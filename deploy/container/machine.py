@@ -60,7 +60,11 @@ def main() -> NoReturn:
 
 def _founding_options() -> list[str]:
     """Return the options of a new deployment. Its ports are the same for both engines."""
-    chosen = {"--engine": "SIXFOLD_ENGINE", "--engine-version": "SIXFOLD_ENGINE_VERSION"}
+    chosen = {
+        "--engine": "SIXFOLD_ENGINE",
+        "--engine-version": "SIXFOLD_ENGINE_VERSION",
+        "--copies": "SIXFOLD_COPIES",
+    }
     options = [f"{option}={os.environ[name]}" for option, name in chosen.items() if os.environ.get(name)]
     return [f"--base-port={BASE_PORT}", *options]
 

@@ -180,6 +180,7 @@ def _deployment(folder: DataDirectory) -> Iterator[Finding]:
     yield from (Finding("native code", "warning", each) for each in lacking)
     yield from _run("backup", lambda: _backup(status))
     yield from _run("redundancy", lambda: _redundancy(status, [*clocks, versions, *lacking]))
+    yield from _run("copies", lambda: copies_findings(status))
 
 
 def _backup(status: pb.ClusterStatus) -> _Results:
@@ -188,6 +189,17 @@ def _backup(status: pb.ClusterStatus) -> _Results:
         yield "error", line
     else:
         yield "ok" if backup.restorable and backup.behind_s <= _BACKUP_LAG_S_MAX else "warning", line
+
+
+def copies_findings(status: pb.ClusterStatus) -> _Results:
+    """Suggest three copies if the second copy of each zone survives no loss that the first does not."""
+    disks = {(it.az, it.disk or it.id) for it in status.nodes}
+    if status.copies == COPIES and len(status.machines) > 1 and len(disks) == len({az for az, _ in disks}):
+        yield (
+            "ok",
+            "Both copies of each zone share a disk. `sixfold nodes set --copies 3` halves their space and"
+            " writes, and still survives the loss of a machine.",
+        )
 
 
 def _redundancy(status: pb.ClusterStatus, reported: list[str]) -> _Results:

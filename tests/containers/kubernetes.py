@@ -37,6 +37,7 @@ _HELM = programs.Package("Helm", "4", "helm", ("kubernetes-helm >=4,<5",))
 _BIN = _KUBERNETES.shared / "bin"
 _EVERY_VALUE = {
     "engine": "mysql",
+    "copies": 3,
     "image": "registry.example/sixfold:2",
     "imagePullPolicy": "Always",
     "imagePullSecrets": [{"name": "registry"}],

@@ -59,6 +59,7 @@ VARIABLES: Final = {
     },
     "Compose and Kubernetes": {
         "SIXFOLD_ENGINE SIXFOLD_ENGINE_VERSION": "The engine and the [version](../guides/versions.md) of a new deployment. The single container also reads the second.",
+        "SIXFOLD_COPIES": "The [number of copies](../operate/administration.md#the-number-of-copies) of a new deployment: 3 or 6.",
         "SIXFOLD_MACHINES": "The addresses of all machines, separated by commas or spaces. The first machine creates the deployment and invites the others.",
         "SIXFOLD_INVITATIONS_SECRET": "The [Kubernetes](../operate/kubernetes.md) Secret in which the first machine stores join tokens. Without it, the tokens are written to files.",
         "SIXFOLD_PASSWORD_SECRET": "The file with the first password of a new deployment. The default is `/run/secrets/password`.",

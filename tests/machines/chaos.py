@@ -185,12 +185,12 @@ FAULTS: Final[Faults] = [
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.machines.chaos", description=__doc__)
     parser.add_argument("--encrypted", action="store_true", help="with encryption at rest")
+    parser.add_argument("--copies", choices=("3", "6"), default="6", help="at the start (default 6)")
     options = read_options(parser, FAULTS)
 
     def make(_prefix: str, undoing: ExitStack) -> ThreeMachines:
-        return ThreeMachines(
-            undoing, options.engine, ("--segment-size", _SEGMENT_SIZE), options.encrypted, disk=FAST_DISK
-        )
+        up = ("--segment-size", _SEGMENT_SIZE, "--copies", options.copies)
+        return ThreeMachines(undoing, options.engine, up, options.encrypted, disk=FAST_DISK)
 
     return run_chaos(make, FAULTS, [leader_and_writer_are_lost], options, _OUTPUTS)
 

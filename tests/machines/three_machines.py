@@ -85,7 +85,6 @@ class ThreeMachines(BaseCluster):
         wait_until(lambda: is_complete(self), "a complete cluster", *timeout_s)
 
     def _learn_addresses(self, status: dict[str, Any]) -> None:
-        self.nodes = [each["id"] for each in status["nodes"]]
         self.instances = [each["id"] for each in status["instances"]]
         self._sql |= {each["id"]: host_and_port(each["sql_address"]) for each in status["instances"]}
         port = host_and_port(status["endpoint"])[1]
@@ -106,6 +105,8 @@ class ThreeMachines(BaseCluster):
     def status(self) -> dict[str, Any] | None:
         status = super().status()
         self._last_status = status or self._last_status
+        if status is not None:  # a change of the number of copies adds or removes nodes
+            self.nodes = [each["id"] for each in status["nodes"]]
         return status
 
     def leader(self) -> Host:
@@ -208,8 +209,7 @@ def _is_grown(status: dict[str, Any]) -> bool:
     return (
         len(machines) == len(status["instances"]) == _MACHINES
         and len(status["metadata"]["members"]) == _MACHINES
-        and len(status["nodes"]) == status.get("copies", 6)
-        and not status.get("copies_changing")
+        and len(status["nodes"]) == (status.get("copies") or 6)
         and all(each["runs_control"] and each["loss_costs"] == "nothing" for each in machines)
         and not any(each["stands_in_for"] or each["instances_to_move"] for each in machines)
         and all(each["state"] == "ok" for each in status["instances"])

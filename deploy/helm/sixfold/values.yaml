@@ -3,6 +3,9 @@
 # postgres or mysql. It applies only to a new deployment, so give the same value in every upgrade.
 engine: postgres
 
+# 6 or 3. It applies only to a new deployment; `sixfold nodes set --copies` changes an existing one.
+copies: 6
+
 # With false, a new deployment has only a writer, which a new instance replaces if its pod is lost.
 readers: true
 
@@ -32,7 +35,7 @@ priorityClassName: ""
 # More options for `sixfold up`, such as [--set, max_connections=200].
 extraArgs: []
 
-# The claim of each pod, for two of the six copies. Kubernetes refuses to change these after the installation.
+# The claim of each pod, for a third of the copies. Kubernetes refuses to change these after the installation.
 storage:
   size: 50Gi
   className: ""

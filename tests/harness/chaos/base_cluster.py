@@ -130,7 +130,7 @@ class BaseCluster(ABC):
                 return None
 
     def is_healthy(self) -> bool:
-        """All nodes are healthy, every group has six segments, and none is being replaced."""
+        """All nodes are healthy, every group has all its segments, and none is being replaced."""
         return (status := self.status()) is not None and not health_problems(status)
 
     def is_converged(self) -> bool:
@@ -153,7 +153,7 @@ def _end_after_silence(connection: Connection) -> None:
 
 def health_problems(status: dict[str, Any]) -> list[str]:
     """Describe why the cluster is not healthy."""
-    groups = Counter(each["group"] for each in status["segments"])
+    groups, copies = Counter(each["group"] for each in status["segments"]), status.get("copies") or _COPIES
     return [
         *(
             f"{each['id']} is {each['health']} {each['why']}"
@@ -162,7 +162,8 @@ def health_problems(status: dict[str, Any]) -> list[str]:
         ),
         *(_describe(each) for each in status["segments"] if each["state"] != "ok"),
         *(f"pg{each['group']}: {each['from']} to {each['to']}" for each in status["changes"]),
-        *(f"pg{group} has {count} copies" for group, count in groups.items() if count < _COPIES),
+        *(f"pg{group} has {count} copies" for group, count in groups.items() if count < copies),
+        *(["the number of copies is changing"] if status.get("copies_changing") else []),
         *([] if groups else ["there is no group"]),
     ]
 

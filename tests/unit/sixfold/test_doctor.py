@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from operations.errors import CommandFailed
+from proto.status_pb2 import ClusterStatus, Machine, Node
 from runtime.tls.certificates import bootstrap_ca
-from sixfold.local.health_checks import certificate_findings
+from sixfold.local.health_checks import certificate_findings, copies_findings
 from sixfold.local.systemd import notify_ready, unit_text
 
 
@@ -39,6 +40,22 @@ def test_doctor_names_a_port_that_is_in_use_and_leaves_nothing_behind(tmp_path):
 def test_doctor_warns_before_a_certificate_expires(tmp_path, days, level):
     bootstrap_ca(tmp_path, "m1", ["10.0.0.1"])
     assert [each for each, _ in certificate_findings(tmp_path, time.time() + days * 86_400)] == [level]
+
+
+@pytest.mark.parametrize(
+    ("copies", "machines", "disks", "suggests"),
+    [
+        (6, 3, "aabbcc", True),
+        (6, 3, "aabbcd", False),
+        (6, 3, [""] * 6, False),
+        (6, 0, "aaaaaa", False),
+        (3, 3, "abc", False),
+    ],
+)
+def test_doctor_suggests_three_copies_where_two_share_a_disk(copies, machines, disks, suggests):
+    nodes = [Node(id=f"s{at}", az=f"az{at * 3 // copies}", disk=disk) for at, disk in enumerate(disks)]
+    status = ClusterStatus(copies=copies, nodes=nodes, machines=[Machine()] * machines)
+    assert ["--copies 3" in line for _, line in copies_findings(status)] == [True] * suggests
 
 
 def test_a_service_needs_an_existing_deployment(tmp_path):

@@ -82,6 +82,9 @@ spec:
             {{- if $isMysql }}
             - {name: SIXFOLD_ENGINE, value: mysql}
             {{- end }}
+            {{- if eq (toString .copies) "3" }}
+            - {name: SIXFOLD_COPIES, value: "3"}
+            {{- end }}
             {{- if not (dig "limits" "memory" "" (.resources | default dict)) }}
             - {name: SIXFOLD_MEMORY_BYTES, valueFrom: {resourceFieldRef: {resource: requests.memory}}}
             {{- end }}
