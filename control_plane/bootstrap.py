@@ -75,11 +75,7 @@ def adopt(state: State, spec: DeploymentSpec) -> State:
 
     All processes are new in metadata without a base port: that of a new deployment, or of an early release.
     """
-    if state.nodes and state.copies != spec.copies:
-        raise InvalidRequest(
-            f"cluster.json has {spec.copies} as the number of copies, but the metadata has {state.copies}"
-        )
-    state = replace(_moved(state, spec), copies=spec.copies)
+    state = replace(_moved(state, spec), copies=state.copies if state.nodes else spec.copies)
     recorded = {it.id for it in state.nodes if it.machine} | {it.id for it in state.instances if it.machine}
     # Any other instance has been removed. A storage node is always kept, because the agent would delete its data.
     added = {*spec.unreported, *(it.id for it in state.instances), *(it.id for it in spec.of_role("storage"))}

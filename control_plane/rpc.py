@@ -17,6 +17,7 @@ from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.clusters.volume_rpc import VolumeHandlers
 from control_plane.machines.address_conflicts import AddressConflicts
+from control_plane.machines.copy_rules import set_copies
 from control_plane.machines.operations import start_node
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
@@ -143,6 +144,7 @@ class ControlServer:
                 raise InvalidRequest(f"cannot add {added.id}: {node.address} is the address of {node.id}")
             if node.id == added.id and node.machine:
                 return node
+        rules.check_has_peers(await self._metadata.state(), "add a storage node")
         await self._check_identity(added)
         await self._metadata.change(rules.put_nodes, [added], [])
         return added
@@ -199,6 +201,14 @@ class ControlServer:
         node = NodeId(request.node)
         await self._metadata.change(rules.set_draining, node, not request.undo)
         return pb.DrainReply(segments=segments_by_node((await self._metadata.state()).volumes())[node])
+
+    async def set_copies(self, request: pb.SetCopiesRequest) -> pb.SetCopiesReply:
+        async with self._machines.placement_lock:
+            state = await self._metadata.change(
+                set_copies, request.copies, self._poller.fit(), self._machines.place_node
+            )
+        self._machines.wake()
+        return pb.SetCopiesReply(surplus_node=[each.id for each in state.nodes if each.surplus])
 
     async def remove_node(self, request: pb.RemoveNodeRequest) -> None:
         await self._machines.remove(

@@ -40,6 +40,7 @@ def with_settings(spec: DeploymentSpec, settings: pb.Settings) -> DeploymentSpec
         settings=tuple(settings.engine_settings),
         locale=settings.locale,
         read_zones=settings.read_zones,
+        copies=settings.copies or spec.copies,
         local_cache_mib=settings.local_cache_mib if settings.HasField("local_cache_mib") else None,
     )
 

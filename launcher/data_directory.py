@@ -172,7 +172,7 @@ class DeploymentSpec:
     cache_dir: str = ""
     """The value of `up --cache-dir` on this machine; empty if the caches are in the data directory."""
     copies: int = COPIES
-    """The value of `up --copies` when the deployment was created."""
+    """The number of copies of a new deployment. Afterwards, the metadata decides it."""
     unreported: tuple[str, ...] = ()
     """The processes that a command has added, killed, frozen or restarted while no control plane responded."""
 

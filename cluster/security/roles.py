@@ -144,7 +144,7 @@ _BY_ACTION: Final = {
     },
     Action.INSPECT: {"Rights": "ListTokens GetAudit", "Operations": "GetOperation"},
     Action.ADMINISTER: {
-        "Control": "AddNode AcceptLoss SetHistoryBudget Shutdown",
+        "Control": "AddNode AcceptLoss SetCopies SetHistoryBudget Shutdown",
         "Backup": "SetBackup",
         "Clusters": "GetImport",
         "Operations": "StartOperation ScheduleRefresh",  # a worker logs in as the superuser

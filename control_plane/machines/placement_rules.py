@@ -27,6 +27,7 @@ from control_plane.state.models.machines import Machine
 from control_plane.state.rules import put_nodes
 from control_plane.state.state import State
 from volume.errors import InvalidRequest, VolumeBusy
+from volume.ids import ZONE_NAMES
 
 _PORTS_END: Final = 65536
 
@@ -93,7 +94,7 @@ def is_misplaced(state: State, process: Node | Instance) -> bool:
 
 
 def check_zone(state: State, az: str) -> None:
-    if az not in (zones := sorted({each.az for each in state.nodes})):
+    if az not in (zones := sorted({*ZONE_NAMES, *(each.az for each in state.nodes)})):
         raise InvalidRequest(f"unknown zone {az[:80]!r}; choose one of {', '.join(zones)}")
 
 

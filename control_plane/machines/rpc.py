@@ -11,6 +11,7 @@ from cluster.processes import LOOPBACK
 from cluster.versions import VERSION, check_peer
 from control_plane.machines import join_rules, rotation_rules
 from control_plane.machines.address_conflicts import AddressConflicts
+from control_plane.machines.copy_rules import check_can_join
 from control_plane.machines.process_rules import record_faults
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
@@ -90,6 +91,7 @@ class MachineHandlers:
 
         def admit(state: State) -> State:
             """Do everything that can fail before the change is stored."""
+            check_can_join(state, request.version)
             state = join_rules.join(
                 state,
                 self._token(state, request),
@@ -273,7 +275,7 @@ def _rotation_step(state: State) -> pb.RotationStep:
 
 
 def _settings(state: State) -> pb.Settings:
-    return pb.Settings(**asdict(state.shared))
+    return pb.Settings(**asdict(state.shared), copies=state.copies)
 
 
 def _authority(state: State) -> str:

@@ -76,7 +76,10 @@ def set_draining(state: State, node: NodeId, draining: bool) -> State:
     if all(each.id != node for each in state.nodes):
         raise InvalidRequest(f"cannot drain {node}: there is no storage node of that name")
     check_has_peers(state, f"drain {node}")
-    nodes = (replace(each, draining=draining) if each.id == node else each for each in state.nodes)
+    nodes = (
+        replace(each, draining=draining, surplus=each.surplus and draining) if each.id == node else each
+        for each in state.nodes
+    )
     return replace(state, nodes=tuple(nodes))
 
 

@@ -9,9 +9,10 @@ wait for a new copy at any time, so commits do not.
 """
 
 from collections.abc import Collection, Mapping
+from dataclasses import replace
 from itertools import permutations
 
-from control_plane.state.models.core import Group, Node, NodeId, SlotHolder
+from control_plane.state.models.core import Group, Node, NodeId, SlotHolder, segments_by_node
 from control_plane.state.state import State
 from volume.quorum import SLOTS_PER_ZONE, WRITE_QUORUM
 from volume.quorum_set import count_copies
@@ -25,6 +26,15 @@ def groups_changing_copies(state: State) -> int:
         for groups in volume.placement.by_members
         if count_copies(WRITE_QUORUM, groups[0].members, bool).total != state.copies
     )
+
+
+def without_empty_surplus(state: State) -> State:
+    """Remove the nodes that a change to fewer copies has emptied."""
+    if not any(each.surplus for each in state.nodes):
+        return state
+    held = segments_by_node(state.volumes())
+    nodes = tuple(each for each in state.nodes if held[each.id] or not (each.surplus and each.draining))
+    return state if nodes == state.nodes else replace(state, nodes=nodes)
 
 
 def slots_to_split_off(group: Group) -> list[int]:

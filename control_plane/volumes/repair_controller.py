@@ -24,6 +24,7 @@ from control_plane.state.models.node_reports import SegmentReport
 from control_plane.state.rules import begin_change, begin_handover, end_change
 from control_plane.state.state import State
 from control_plane.state.volumes.irregular_groups import Reports, irregular_on
+from control_plane.volumes.copy_rules import without_empty_surplus
 from control_plane.volumes.deletion_rules import orphan_segments, prune_records
 from control_plane.volumes.orphans import drop_orphans
 from control_plane.volumes.repair_rules import plan_membership, will_be_created
@@ -125,7 +126,7 @@ class RepairController:
         await self._collect_garbage(at_once)
 
     async def _collect_garbage(self, at_once: int) -> None:
-        """Remove what is left of deleted volumes: their segments, their records, and their fences."""
+        """Remove what is left of deleted volumes: their segments, their records, and their fences. Also remove surplus nodes."""
         state = await self._metadata.state()
         live = {each.id for each in state.volumes()}
         self._fences = {key: fence for key, fence in self._fences.items() if key[0] in live}
@@ -134,6 +135,8 @@ class RepairController:
         await drop_orphans(self._rpc_clients, state.nodes, orphans, at_once)
         if prune_records(state) is not state:
             await self._metadata.change(prune_records)
+        if without_empty_surplus(state) is not state:
+            await self._metadata.change(without_empty_surplus)
 
     def _inputs(self, volumes: Sequence[PlacedVolume], nodes: Sequence[Node], at_once: int) -> RepairInputs:
         now = self._clock.monotonic()

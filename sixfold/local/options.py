@@ -92,7 +92,7 @@ CacheDir = Annotated[
 ]
 
 
-def _parse_copies(text: str) -> int:
+def parse_copies(text: str) -> int:
     if text.strip() not in map(str, COPY_CHOICES):
         raise typer.BadParameter(f"{text!r} is not 1, 3 or 6")
     return int(text)
@@ -102,7 +102,7 @@ Copies = Annotated[
     int | None,
     typer.Option(
         rich_help_panel="Storage",
-        parser=_parse_copies,
+        parser=parse_copies,
         metavar="1|3|6",
         help="Copies that a new deployment keeps. Choose 3 for three disks, and 1 only for disposable data. Default: 6.",
     ),

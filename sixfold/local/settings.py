@@ -129,9 +129,8 @@ def check_copies(folder: DataDirectory, settings: Settings) -> None:
     spec = saved_or_new_spec(folder, settings)
     if settings.copies not in (None, spec.copies):
         raise CommandFailed(
-            f"this deployment was created with --copies {spec.copies}, which cannot be changed. Choose another"
-            " directory with --dir. To take the data along, back it up with `sixfold backups enable URL`, and run"
-            f" `sixfold restore --from URL --dir NEW_DIR --copies {settings.copies} NAME`"
+            f"--copies applies only to a new deployment, and this one keeps {spec.copies}. Start it without that"
+            f" option, and run `{command('nodes set', '--copies', str(settings.copies), dir=folder.path)}`"
         )
     if spec.copies == 1 and settings.listen is not None:
         raise CommandFailed(

@@ -1,6 +1,11 @@
 """Deployments with three copies, and changes of the number of copies, with real processes."""
 
+import json
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -23,6 +28,61 @@ def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]
 def _ids(cluster: Cluster, name: str = "main") -> list[int]:
     with cluster.writer_of(name)() as connection:
         return [id for (id,) in connection.execute("SELECT id FROM n ORDER BY id").fetchall()]
+
+
+@contextmanager
+def _inserting(cluster: Cluster) -> Iterator[list[int]]:
+    """One session inserts rows during the block, and must see no error. Yields their IDs."""
+    stop, ids = threading.Event(), []
+
+    def insert() -> None:
+        with cluster.connect() as connection:
+            for id in count(1):
+                connection.execute(f"INSERT INTO n VALUES ({id})")
+                ids.append(id)
+                if stop.wait(0.005):
+                    return
+
+    with ThreadPoolExecutor(1) as pool:
+        client = pool.submit(insert)
+        try:
+            yield ids
+        finally:
+            stop.set()
+        client.result()
+
+
+def _change(cluster: Cluster, copies: int) -> None:
+    assert json.loads(cluster.must("nodes", "set", "--copies", str(copies), "--json"))["copies"] == copies
+    status = cluster.status()
+    assert (status["copies"], len(status["nodes"]), status["degraded_groups"]) == (copies, copies, 0)
+    assert len(status["segments"]) == copies * status["volume"]["groups"]
+    cluster.until(lambda: len(list(cluster.folder.path.glob("s*/segments"))) == copies)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("cluster", EngineName, indirect=True)
+def test_the_number_of_copies_changes_while_a_client_writes(cluster: Cluster) -> None:
+    cluster.up("--copies", "1", "--readers", "1", "--segment-size", "32MiB")
+    cluster.must("sql", "CREATE TABLE n (id int PRIMARY KEY)")
+    with _inserting(cluster) as ids:
+        cluster.until(lambda: ids)
+        cluster.must("clone", "dev")
+        early = _ids(cluster, "dev")
+        for copies in (3, 6, 3):
+            _change(cluster, copies)
+        cluster.must("faults", "kill", "s1")  # the only node that had the first rows from the start
+        before = len(ids)
+        cluster.until(lambda: len(ids) > before + 10)
+        assert _ids(cluster, "dev") == early
+        assert "unreachable" in cluster.run("nodes", "set", "--copies", "1").stderr
+        cluster.must("faults", "restart", "s1")
+        cluster.until(lambda: not cluster.status()["degraded_groups"])
+        _change(cluster, 1)
+    cluster.kill_everything()
+    cluster.up("--copies", "1")
+    assert (_ids(cluster), _ids(cluster, "dev")) == (ids, early)
+    assert not cluster.damage() and not cluster.unequal_readers()
 
 
 @pytest.mark.long

@@ -167,6 +167,15 @@ def leader_and_writer_are_lost(m: FaultInjector) -> bool:
     return True
 
 
+def number_of_copies_changes(m: FaultInjector) -> bool:
+    """From three to six, or back, once the last change has ended. The next faults hit during this one."""
+    status = m.cluster.status()
+    if status is None or status["copies_changing"] or len(status["nodes"]) != status["copies"]:
+        return False
+    m.about(f"to {(copies := 3 if status['copies'] == 6 else 6)}")
+    return m.cluster.set_copies(copies)
+
+
 FAULTS: Final[Faults] = [
     (machine_is_lost, 2),
     (leader_is_lost, 3),
@@ -186,13 +195,15 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.machines.chaos", description=__doc__)
     parser.add_argument("--encrypted", action="store_true", help="with encryption at rest")
     parser.add_argument("--copies", choices=("3", "6"), default="6", help="at the start (default 6)")
+    parser.add_argument("--change-copies", action="store_true", help="between 3 and 6, during the faults")
     options = read_options(parser, FAULTS)
+    faults = [*FAULTS, *[(number_of_copies_changes, 12)] * options.change_copies]
 
     def make(_prefix: str, undoing: ExitStack) -> ThreeMachines:
         up = ("--segment-size", _SEGMENT_SIZE, "--copies", options.copies)
         return ThreeMachines(undoing, options.engine, up, options.encrypted, disk=FAST_DISK)
 
-    return run_chaos(make, FAULTS, [leader_and_writer_are_lost], options, _OUTPUTS)
+    return run_chaos(make, faults, [leader_and_writer_are_lost], options, _OUTPUTS)
 
 
 if __name__ == "__main__":

@@ -6,6 +6,7 @@ needs, and runs its main command with `world.command`, which injects the step's 
 
 import json
 import re
+from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from typing import Final, TypeVar
@@ -16,6 +17,7 @@ from tests.model.deployment import Deployment, NotYet, eventually
 from tests.model.ledger import BackupModel, ClusterModel, Rows, Violation, compare
 from tests.model.world import World
 from volume.ids import MAIN_VOLUME
+from volume.quorum import COPY_CHOICES
 
 T = TypeVar("T")
 Operation = Callable[[World], None]
@@ -455,16 +457,30 @@ def kill(world: World) -> None:
     """A storage node, an instance or a zone."""
     region, name, _ = _any_cluster(world)
     world.write(region, name)
-    instances, copies = region.spec().instances_of(name), region.spec().copies
-    target = world.rng.choice(
-        [f"s{world.rng.randint(1, copies)}", *(it for i in instances for it in (i.id, i.az))]
-    )
+    instances, nodes = region.spec().instances_of(name), region.spec().of_role("storage")
+    target = world.rng.choice([world.rng.choice(nodes).id, *(it for i in instances for it in (i.id, i.az))])
     with world.under_load(region, name):
         region.succeed("faults", "kill", target)
-        has_storage = copies > 1 or target not in ("s1", "az1")
+        has_storage = len(nodes) > 1 or target not in (nodes[0].id, nodes[0].az)
         if has_storage and any(target not in (each.id, each.az) for each in instances):
             region.rows(name)  # another instance takes over
         world.command(region, "faults", "restart", target)
+
+
+@operation(1)
+def copies(world: World) -> None:
+    """Change the number of copies while a client writes."""
+    region, name, _ = _any_cluster(world)
+    wanted = world.rng.choice([each for each in COPY_CHOICES if each != region.spec().copies])
+    with _maybe_load(world, region, name):
+        world.command(region, "nodes", "set", "--copies", str(wanted))
+    status = json.loads(region.succeed("status", "--json"))
+    found = Counter(each["group"] for each in status["segments"])
+    if {status["copies"], len(status["nodes"]), *found.values()} != {wanted}:
+        raise Violation(
+            "wrong copies", f"{wanted} are wanted, but the groups have {found} on {status['nodes']}"
+        )
+    region.until(lambda: len(region.spec().of_role("storage")) == wanted)
 
 
 @operation(1)

@@ -120,7 +120,9 @@ def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = Fal
         console.print(machines_table(status.machines))
         console.out(metadata_line(status.metadata))
     elif status.copies == 1:
-        console.out("This deployment keeps one copy, so no machine can join it.")
+        console.out(
+            "This deployment keeps one copy. Machines can join it after `sixfold nodes set --copies 3`."
+        )
     else:
         console.out(
             "This deployment listens only on loopback. `sixfold up --listen ADDRESS` lets machines join."

@@ -102,6 +102,6 @@ def waiting_for(node: str, status: pb.ClusterStatus) -> str:
 def no_room_message(node_status: pb.Node) -> str:
     return (
         f"cannot move {counted(node_status.segments, 'segment')} of {node_status.id}: no other node has room, because a"
-        f" node holds at most one segment of a group, and a zone two. Run `sixfold nodes add --az {node_status.az}`"
+        f" node holds at most one segment of a group, and a zone a third of them. Run `sixfold nodes add --az {node_status.az}`"
         f" to let the drain continue, or cancel it with `sixfold nodes drain {node_status.id} --undo`"
     )

@@ -1,4 +1,4 @@
-"""Manage the storage nodes, which keep the six copies.
+"""Manage the storage nodes, which keep the copies of the data.
 
 Example:
     sixfold nodes
@@ -16,6 +16,7 @@ from operations.deployment.access import connect
 from proto.control_pb2 import DrainReply, DrainRequest, RemoveNodeRequest, SetHistoryBudgetRequest
 from proto.status_pb2 import HistoryBudget
 from sixfold.commands.nodes.accept_loss import parse_group, rebuild_group
+from sixfold.commands.nodes.copies import change_copies
 from sixfold.commands.nodes.nodes import add_node, drain_node
 from sixfold.commands.nodes.scrub import finding_lines, is_intact, scrub_nodes, summary_line
 from sixfold.display.history_status import budget_line
@@ -28,7 +29,9 @@ from sixfold.display.output import (
     size_text,
     text_table,
 )
+from sixfold.display.status_warnings import copies_text
 from sixfold.local.layout import parse_size
+from sixfold.local.options import parse_copies
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes
 from volume.ids import MAIN_VOLUME
 from volume.limits import MIB
@@ -113,30 +116,46 @@ def _parse_budget(text: str) -> HistoryBudget:
 
 def set_(
     history_budget: Annotated[
-        str,
+        str | None,
         typer.Option(
             metavar="PERCENT|SIZE|off", help="What history may take of each disk, such as 25% or 40GiB."
         ),
-    ],
+    ] = None,
+    copies: Annotated[
+        int | None,
+        typer.Option(parser=parse_copies, metavar="1|3|6", help="The number of copies of all clusters."),
+    ] = None,
     yes: Yes = False,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
     as_json: AsJson = False,
 ) -> None:
-    """Change how much of each disk the history of all clusters may take.
+    """Change the history budget, or the number of copies.
 
     Beyond the budget, the clusters with the most history lose its oldest part,
     even within their retention window. A new deployment has 25%.
 
+    The number of copies changes without downtime. Storage nodes are added or
+    removed for it, and the command returns when the change is complete.
+
     Example:
         sixfold nodes set --history-budget 50%
+        sixfold nodes set --copies 3
     """
-    budget = _parse_budget(history_budget)
-    with json_result(as_json, history_budget=json_object(budget)), connect(dir, control) as client:
-        if budget.ListFields():
-            confirm("History beyond the budget will be deleted. Snapshots and backups are kept.", yes=yes)
-        client.change(SetHistoryBudgetRequest(budget=budget))
-        console.out(budget_line(budget))
+    if history_budget is None and copies is None:
+        raise typer.BadParameter("give --history-budget or --copies")
+    budget = None if history_budget is None else _parse_budget(history_budget)
+    with json_result(as_json) as result, connect(dir, control) as client:
+        if budget is not None:
+            if budget.ListFields():
+                confirm("History beyond the budget will be deleted. Snapshots and backups are kept.", yes=yes)
+            client.change(SetHistoryBudgetRequest(budget=budget))
+            result["history_budget"] = json_object(budget)
+            console.out(budget_line(budget))
+        if copies is not None:
+            change_copies(client, copies, yes=yes)
+            result["copies"] = copies
+            console.out(f"The deployment keeps {copies_text(copies)}.")
 
 
 def drain(
@@ -233,8 +252,8 @@ def accept_loss(
 ) -> None:
     """Rebuild a protection group that has no read quorum, with data loss.
 
-    Use this only if at least four of the group's six copies cannot be
-    recovered. With a backup, `sixfold restore --from URL` is safer.
+    Use this only if at least four of the group's six copies, or two of three,
+    cannot be recovered. With a backup, `sixfold restore --from URL` is safer.
 
     All data that is on none of the remaining copies is lost. Acknowledged
     commits may be missing, and tables that span other groups may be

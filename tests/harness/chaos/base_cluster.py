@@ -11,7 +11,7 @@ from typing import Any, Final
 from clients.as_json import json_object
 from cluster.engine import EngineName
 from operations.deployment.control_client import ControlClient
-from proto.control_pb2 import ScrubReply, ScrubRequest
+from proto.control_pb2 import ScrubReply, ScrubRequest, SetCopiesReply, SetCopiesRequest
 from tests.harness.chaos.machine import Exit
 from tests.harness.dialects import DIALECTS, ERRORS, Connection, NoSuchServer
 from tests.harness.waiting import becomes_true
@@ -113,6 +113,12 @@ class BaseCluster(ABC):
         """The new writer; None if the control plane does not answer or has no other instance."""
         told: tuple[str, int] | None = self._ask(lambda client: client.fail_over(""))
         return told[0] if told is not None else None
+
+    def set_copies(self, copies: int) -> bool:
+        """Start a change of the number of copies. False if the control plane does not answer."""
+        return (
+            self._ask(lambda client: client.ask(SetCopiesRequest(copies=copies), SetCopiesReply)) is not None
+        )
 
     def scrub(self, node: str, *, start: bool) -> dict[str, Any]:
         """The progress of the node's scrub; empty if there is no answer."""

@@ -43,20 +43,19 @@ def test_the_number_of_copies_is_stored_and_checked() -> None:
 
 
 @pytest.mark.parametrize(("spec", "other"), [(_ONE, _SIX), (_SIX, _ONE)])
-def test_the_number_of_copies_never_changes(
+def test_up_never_changes_the_number_of_copies(
     tmp_path: Path, spec: DeploymentSpec, other: DeploymentSpec
 ) -> None:
     (folder := DataDirectory(tmp_path)).save(spec)
     check_copies(folder, Settings())
     check_copies(folder, Settings(copies=spec.copies))
-    with pytest.raises(CommandFailed, match=f"restore --from URL --dir NEW_DIR --copies {other.copies}"):
+    with pytest.raises(CommandFailed, match=f"nodes set .*--copies {other.copies}"):
         check_copies(folder, Settings(copies=other.copies))
     stored = encode_changes(State(), adopt(State(), spec))
     assert ("copies" in stored) == (spec is _ONE)
     state = decode({key: value for key, value in stored.items() if value})
     assert adopt(state, spec).copies == spec.copies
-    with pytest.raises(InvalidRequest, match=f"the metadata has {spec.copies}"):
-        adopt(state, replace(spec, copies=other.copies))
+    assert adopt(state, replace(spec, copies=other.copies)).copies == spec.copies
 
 
 def test_a_second_node_or_machine_is_refused(tmp_path: Path) -> None:

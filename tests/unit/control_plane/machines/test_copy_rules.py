@@ -1,0 +1,95 @@
+"""Which storage nodes a change of the number of copies adds and gives up."""
+
+from dataclasses import replace
+
+import pytest
+
+from cluster.versions import OLDEST_PEER, VERSION
+from control_plane.bootstrap import adopt
+from control_plane.machines import join_rules
+from control_plane.machines.copy_rules import check_can_join, set_copies
+from control_plane.machines.placement_rules import next_node
+from control_plane.state import rules
+from control_plane.state.machine_versions import record_version
+from control_plane.state.models.core import Node
+from control_plane.state.models.machines import Machine
+from control_plane.state.state import State
+from control_plane.volumes.copy_rules import without_empty_surplus
+from control_plane.volumes.placement_rules import place
+from sixfold.local.layout import cluster_spec
+from tests.unit.control_plane.machines.machine_states import first, joined
+from volume.errors import InvalidRequest, OlderRelease
+
+
+def _set(state, copies, unfit=()):
+    for machine in state.machines:
+        state = record_version(state, machine.name, machine.version or VERSION)
+    fit = {each.id for each in state.nodes}.difference(unfit)
+    return set_copies(
+        state,
+        copies,
+        fit,
+        lambda state, az: next_node(state, az, [] if state.machines else state.managed_machines()),
+    )
+
+
+def _staying(state):
+    return sorted((each.az, each.id) for each in state.nodes if not each.draining)
+
+
+def _on_loopback(copies):
+    state = rules.create_volume(adopt(State(), cluster_spec(copies=copies)), "main", 1 << 20)
+    return rules.add_group(state, "main", 0, place(state.nodes, {}, (), copies))
+
+
+def test_each_zone_gets_the_nodes_that_it_lacks():
+    three = _set(_on_loopback(1), 3)
+    assert _staying(three) == [("az1", "s1"), ("az2", "s2"), ("az3", "s3")]
+    assert [az for az, _ in _staying(_set(three, 6))] == ["az1", "az1", "az2", "az2", "az3", "az3"]
+    assert _set(three, 3) is three
+
+
+def test_the_fit_node_of_each_zone_stays_and_the_others_go_once_they_are_empty():
+    state = _set(_on_loopback(6), 3, unfit={"s3"})
+    assert _staying(state) == [("az1", "s1"), ("az2", "s4"), ("az3", "s5")]
+    assert without_empty_surplus(state) is state
+    emptied = without_empty_surplus(rules.delete_volume(state, "main"))
+    assert [each.id for each in emptied.nodes] == ["s1", "s4", "s5"]
+
+
+def test_a_change_can_be_reversed_before_it_has_ended():
+    six, one = _on_loopback(6), _on_loopback(1)
+    assert _set(_set(_set(six, 1), 3), 6) == six
+    assert without_empty_surplus(_set(_set(one, 6), 1, unfit={"s1"})) == one
+
+
+def test_each_machine_has_one_node_with_three_copies_and_two_with_six():
+    three = without_empty_surplus(rules.delete_volume(_set(first(), 3), "main"))
+    three = without_empty_surplus(
+        _set(_set(joined(rules.create_volume(three, "main", 1 << 20), "az2", "az3"), 6), 3)
+    )
+    for state, count in ((three, 1), (_set(three, 6), 2)):
+        assert sorted(it.machine for it in state.nodes if not it.draining) == sorted(
+            ["m1", "m2", "m3"] * count
+        )
+
+
+def test_machines_can_join_a_deployment_that_had_one_copy():
+    state = _set(_on_loopback(1), 3)
+    state = join_rules.found(state, Machine("m1", "az1", "10.0.0.1", 5440, runs_control=True), state.shared)
+    assert _staying(joined(state, "az2", "az3")) == [("az1", "s1"), ("az2", "s4"), ("az3", "s5")]
+
+
+def test_refusals():
+    with pytest.raises(InvalidRequest, match="choose 1, 3 or 6"):
+        _set(first(), 2)
+    with pytest.raises(InvalidRequest, match="needs 3 or 6"):
+        _set(first(), 1)
+    with pytest.raises(OlderRelease, match="upgrade m2 first"):
+        _set(record_version(joined(first(), "az2"), "m2", OLDEST_PEER), 3)
+    check_can_join(first(), OLDEST_PEER)
+    with pytest.raises(OlderRelease, match="only with six copies"):
+        check_can_join(_set(first(), 3), OLDEST_PEER)
+    external = replace(State(), copies=3, nodes=tuple(Node(f"s{n}", f"az{n}", f"s{n}:1") for n in (1, 2, 3)))
+    with pytest.raises(InvalidRequest, match="needs 2 storage nodes"):
+        _set(external, 6)
