@@ -54,11 +54,12 @@ class QuorumRound(Generic[T]):
         finally:
             await cancel_and_wait(everyone, *tasks)
         if self._short:
-            members = self._groups[group := min(self._short)]
-            count = count_copies(self._needed, members.members, lambda it: it.node in self._found[group])
+            members, found = self._groups[group := min(self._short)].members, self._found[group]
+            lacking = {slot for each in members if each.node not in found for slot in each.slots}
+            count = count_copies(self._needed, members, lambda each: lacking.isdisjoint(each.slots))
             raise QuorumLost(
                 f"open volume: {count.available} of {count.total} segments of pg{group} were ready in time,"
-                f" {count.needed} are needed{' with their replacements' if members.is_changing else ''}"
+                f" {count.needed} are needed"
             )
         return self._found
 

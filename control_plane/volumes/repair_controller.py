@@ -19,7 +19,7 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.reports import MembershipAck, without_ages
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state import rules
-from control_plane.state.models.core import Group, Node, NodeId, PlacedVolume, Reason, SlotHolder
+from control_plane.state.models.core import Group, Node, NodeId, PlacedVolume, SlotHolder
 from control_plane.state.models.node_reports import SegmentReport
 from control_plane.state.rules import begin_change, begin_handover, end_change
 from control_plane.state.state import State
@@ -279,7 +279,7 @@ class RepairController:
             lambda state: begin_handover(state, name, group.id, group.membership_epoch, slot, step.receiver)
         )
         events.info(
-            f"{Reason.MOVE}.begun",
+            "move.begun",
             volume=name,
             group=group.id,
             slot=slot,
