@@ -1,24 +1,29 @@
 """`when` and `diff` for the console. Each is an operation, so a worker does the work."""
 
 import asyncio
+import re
 from typing import Any, Final
 
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid
 from api.operations import run_operation
 from cluster.operations import UNFINISHED, Channel, Kind, OperationState, unpack
-from proto.operations_pb2 import CancelOperationRequest
+from proto.operations_pb2 import CancelOperationRequest, Operation
 
 RUN_S_MAX: Final = 110
 """The page waits two minutes for a response."""
 
+_OPTION: Final = re.compile(r"(?<![\w-])--[a-z]")
 
 _running: Final = asyncio.Semaphore(2)
 
 
-async def when(control: ControlClient, *, cluster: str, sql: str, time_s: float = 0) -> dict[str, Any]:
+async def when(
+    control: ControlClient, *, cluster: str, sql: str, time_s: float = 0, to_s: float = 0
+) -> dict[str, Any]:
     """Find the transaction since `time_s` that changed the query's answer. Without a time, search back from now."""
-    return await _run(control, Kind.WHEN, cluster, sql=sql, since_us=round(time_s * 1e6))
+    times = {"since_us": round(time_s * 1e6), "until_us": round(to_s * 1e6)}
+    return await _query(control, Kind.WHEN, cluster, sql=sql, **times)
 
 
 async def diff(
@@ -28,18 +33,41 @@ async def diff(
     if bool(transaction) == bool(time_s):
         raise invalid("diff needs a value for time_s, or else for transaction.")
     if transaction:
-        return await _run(control, Kind.DIFF, cluster, transaction=transaction)
-    return await _run(control, Kind.DIFF, cluster, times_us=[round(time_s * 1e6), round(to_s * 1e6)])
+        return await _query(control, Kind.DIFF, cluster, transaction=transaction)
+    return await _query(control, Kind.DIFF, cluster, times_us=[round(time_s * 1e6), round(to_s * 1e6)])
 
 
-async def _run(control: ControlClient, kind: Kind, cluster: str, **arguments: object) -> dict[str, Any]:
-    if _running.locked():
-        raise ApiError("Busy", "The console is already reading the history: try again in a moment.", 429)
-    async with _running:
-        found = await run_operation(control, kind, cluster, RUN_S_MAX, **arguments)
+async def _query(control: ControlClient, kind: Kind, cluster: str, **arguments: object) -> dict[str, Any]:
+    found = await _run(control, kind, cluster, **arguments)
     if found.state in UNFINISHED:
         await control.change(CancelOperationRequest(id=found.id))
         raise invalid(f"Cancelled after {RUN_S_MAX} s. `sixfold {kind}` has no such limit.")
     if found.state != OperationState.DONE or not found.saved:
-        raise invalid(found.error or "The request was interrupted: try again.")
-    return {**unpack(found.saved), "notes": [it.text for it in found.lines if it.channel == Channel.NOTICE]}
+        raise invalid(without_options(found.error) or "The request was interrupted: try again.")
+    return _result(found)
+
+
+async def _run(control: ControlClient, kind: Kind, cluster: str, **arguments: object) -> Operation:
+    if _running.locked():
+        raise ApiError("Busy", "The console is already reading the history: try again in a moment.", 429)
+    async with _running:
+        return await run_operation(control, kind, cluster, RUN_S_MAX, **arguments)
+
+
+def _result(found: Operation) -> dict[str, Any]:
+    result = unpack(found.saved)
+    notes = [*(it.text for it in found.lines if it.channel == Channel.NOTICE), *result.pop("notices", ())]
+    return result | {"notes": list(map(without_options, dict.fromkeys(notes)))}
+
+
+def without_options(message: str) -> str:
+    """Remove the advice that names an option of the command line: its sentence, from its clause on."""
+    kept: list[str] = []
+    for sentence in re.split(r"(?<=\.) (?=[A-Z`])", message):
+        clauses = re.split(r"(?<=[:;]) ", sentence)
+        first = next((at for at, each in enumerate(clauses) if _OPTION.search(each)), None)
+        if first is None or not (first or kept):  # the first clause says what has happened
+            kept.append(sentence)
+        elif first:
+            kept.append(f"{' '.join(clauses[:first])[:-1]}.")
+    return " ".join(kept)

@@ -16,8 +16,19 @@ export function toast(text, { bad = false, stays = bad } = {}) {
   if (!stays) setTimeout(() => note.remove(), TOAST_MS);
 }
 
+/** Copies the text of an element. */
+export async function copy(element, what) {
+  try {
+    await navigator.clipboard.writeText(element.textContent);
+    toast(`Copied the ${what}.`);
+  } catch {
+    getSelection().selectAllChildren(element); // browsers allow the clipboard only on HTTPS and localhost
+    toast(`The ${what} is selected: press Ctrl+C to copy it.`);
+  }
+}
+
 /** Open the dialog. `send` gets the form's values and returns the text of a toast. Its error stays in the dialog. */
-function ask({ title, text, fields = [], verb, destroys = false }, send) {
+export function ask({ title, text, fields = [], verb, destroys = false }, send) {
   const dialog = byId("dialog");
   const problem = h("p", { class: "notice bad", role: "alert" });
   const cancel = h("button", { type: "button", autofocus: !fields.length, onclick: () => dialog.close() }, "Cancel");

@@ -1,80 +1,120 @@
-// Finds the transaction that changed a query's answer, and shows what changed between two times.
+// Finds the transaction that changed a query's answer, and shows the changed rows.
 
+import { copy } from "./actions.js";
 import { byId, h, table } from "./dom.js";
 import { read } from "./server.js";
-import { inLocalTime } from "./words.js";
+import { counted, inLocalTime } from "./words.js";
 
-const output = byId("changes");
+const [search, rows] = ["change-search", "change-rows"].map(byId);
 let newest = 0; // only the newest request may show its result
 
 export function clearChanges() {
   newest += 1;
-  output.replaceChildren();
+  search.replaceChildren();
+  rows.replaceChildren();
+  byId("changes").hidden = true;
 }
 
-async function request(name, fields, waiting, draw) {
+const remarks = (texts) => texts.map((each) => h("p", { class: "muted small" }, inLocalTime(each)));
+const tableRow = (cells, attributes) => h("tr", attributes, cells.map((each) => h("td", {}, each)));
+
+/** Returns the server's answer, unless the request has failed or another has followed it. */
+async function request(output, name, fields, waiting, draw) {
   const own = (newest += 1);
+  byId("changes").hidden = false;
   output.replaceChildren(h("p", { class: "muted small" }, waiting));
-  const shown = await read(name, fields).then(
-    (found) => h("div", {}, draw(found), found.notes.map((each) => h("p", { class: "muted small" }, inLocalTime(each)))),
-    (error) => h("p", { class: "notice bad", role: "alert" }, error.message),
-  );
-  if (own === newest) output.replaceChildren(shown);
+  output.scrollIntoView({ block: "nearest" });
+  const found = await read(name, fields).catch((error) => error);
+  if (own !== newest) return null;
+  if (found instanceof Error) return void output.replaceChildren(h("p", { class: "notice bad", role: "alert" }, inLocalTime(found.message)));
+  output.replaceChildren(h("div", {}, draw(found), remarks(found.notes)));
+  return found;
 }
 
 const answerText = ({ rows, error }) =>
   error ? `ERROR: ${error}` : rows.map((row) => row.map((each) => each ?? "NULL").join(", ")).join("; ") || "no rows";
 
-/** `time_s`: a time before the change, or 0 to search back from now. */
-export function findChange(cluster, sql, time_s) {
-  request("when", { cluster, sql, time_s }, "Searching the history with temporary clones…", (found) => {
-    const line = (label, side) => h("tr", {}, h("td", {}, `${label} ${inLocalTime(side.time)}`), h("td", {}, answerText(side)));
-    const answers = table("The change", ["Time", "Answer"], [line("Until", found.old), line("From", found.new)]);
-    return [answers, ...(found.transaction ? ofTransaction(cluster, found) : ofSpan(cluster, found))];
+/** `page`: the name and the number of the cluster. `time_s`: a time before the change, or 0 to search back from now. */
+export async function findChange(page, sql, time_s, to_s = 0) {
+  clearChanges();
+  const found = await request(search, "when", { ...page, sql, time_s, to_s }, "Searching the history with temporary clones…", (found) => {
+    const line = (label, side) => tableRow([`${label} ${inLocalTime(side.time)}`, answerText(side)]);
+    return [
+      table("The change", ["Time", "Answer"], [line("Until", found.old), line("From", found.new)]),
+      found.between_commits && h("p", {}, "No commit changed the answer, so there is no undo for it. A sequence, for example, changes before its transaction commits."),
+      neighbours(page, found),
+      steps(page, sql, found),
+    ];
   });
+  if (found?.transaction) showTransaction(page, found.transaction);
+  else if (found && !found.between_commits) showSpan(page, found);
 }
 
-const undoCommand = (cluster, options) => h("pre", {}, `sixfold undo --cluster ${cluster} ${options} --merge`);
-
-function ofTransaction(cluster, { transaction, before, after }) {
-  const undo = ({ id }) => undoCommand(cluster, `--transaction ${id}`);
-  const show = (each) => () => showDiff({ cluster, transaction: each.id }, undo(each));
-  const row = (label) => (each) =>
-    h("tr", {}, [label, inLocalTime(each.time), each.id, h("button", { onclick: show(each) }, "Show")].map((cell) => h("td", {}, cell)));
-  const rows = [...before.map(row("Before")), row("The change")(transaction), ...after.map(row("After"))];
-  return [
-    table("Transactions in commit order", ["Transaction", "Time", "ID", "Changes"], rows),
-    undo(transaction),
-    h("button", { id: "show-change", onclick: show(transaction) }, "Show what changed"),
+function neighbours(page, { transaction, before, after }) {
+  const row = (label) => (each) => {
+    const button = h("button", { "aria-label": `Show ${each.id}`, onclick: () => showTransaction(page, each) }, "Show");
+    return tableRow([label, inLocalTime(each.time), each.summary, each.id, button], { "data-id": each.id });
+  };
+  const all = [...before.map(row("Before")), ...(transaction ? [row("The change")(transaction)] : []), ...after.map(row("After"))];
+  return all.length > 0 && [
+    h("h3", {}, "Transactions in commit order"),
+    table("Transactions in commit order", ["Order", "Time", "Changes", "ID", "Rows"], all),
   ];
 }
 
-function ofSpan(cluster, found) {
-  const undo = undoCommand(cluster, `--at '${found.old.time}' --to '${found.new.time}' --max-transactions 1`);
-  const { committed, is_exact } = found.transactions ?? {};
+function steps(page, sql, found) {
+  const row = (step) => {
+    const onclick = () => findChange(page, sql, step.old.time_s, step.new.time_s);
+    const trace = step.new.time === found.new.time ? "shown above" : h("button", { onclick }, "Trace");
+    return tableRow([inLocalTime(step.new.time), answerText(step.old), answerText(step.new), trace]);
+  };
+  return found.steps.length > 0 && [
+    h("h3", {}, "The answer has changed several times: its largest steps, and the last one"),
+    table("Steps of the answer", ["Time", "From", "To", "Transaction"], found.steps.map(row)),
+  ];
+}
+
+function command(cluster, options) {
+  const code = h("code", { id: "undo-command" }, `sixfold undo --cluster ${cluster} ${options} --merge`);
+  const button = h("button", { "aria-label": "Copy the command", onclick: () => copy(code, "command") }, "Copy");
+  return [h("h3", {}, "The command that prints this undo's SQL"), h("div", { class: "command" }, code, button)];
+}
+
+function showTransaction(page, { id }) {
+  for (const each of search.querySelectorAll("tr[data-id]")) each.ariaCurrent = each.dataset.id === id || null;
+  showDiff({ ...page, transaction: id }, `Changes of the transaction ${id}`, ({ tables }) => tables.length > 0 && command(page.cluster, `--transaction ${id}`));
+}
+
+function showSpan(page, found) {
+  const { committed, is_exact } = found.transactions;
   const shared = `This span has ${is_exact ? committed : "an unknown number of"} transactions, so the undo refuses to run.`;
-  const onclick = () => showDiff({ cluster, time_s: found.old.time_s, to_s: found.new.time_s }, undo);
-  return [
-    ...(is_exact && committed <= 1 ? [] : [h("p", {}, shared)]),
-    undo,
-    h("button", { id: "show-change", onclick }, "Show what changed"),
-  ];
-}
-
-function tableRow({ schema, table: name, inserted, updated, deleted, only_in, columns_differ, also_changed = [] }) {
-  const changed = [...(columns_differ ? ["columns"] : []), ...also_changed].join(", ");
-  const note = { old: " (dropped)", new: " (created)" }[only_in] ?? (changed && ` (${changed} changed)`);
-  return h("tr", {}, [`${schema}.${name}${note}`, inserted, updated, deleted].map((each) => h("td", {}, each)));
+  showDiff({ ...page, time_s: found.old.time_s, to_s: found.new.time_s }, "Changes between those times", () => [
+    (!is_exact || committed > 1) && h("p", {}, shared),
+    command(page.cluster, `--at '${found.old.time}' --to '${found.new.time}' --max-transactions 1`),
+  ]);
 }
 
 /** Compares the cluster at that time with its current state. */
-export const compare = (cluster, time_s) => showDiff({ cluster, time_s }, null);
+export function compare(page, time_s) {
+  clearChanges();
+  showDiff({ ...page, time_s }, "Changes since the chosen time", () => null);
+}
 
-/** `footer` is shown below the result. */
-function showDiff(fields, footer) {
-  request("diff", fields, "Comparing two temporary clones…", ({ schema, tables }) => [
-    schema && h("pre", {}, schema),
-    tables.length ? table("Changed rows", ["Table", "Inserted", "Updated", "Deleted"], tables.map(tableRow)) : h("p", {}, "No rows differ."),
-    footer,
+function countsRow({ schema, table: name, inserted, updated, deleted, only_in, columns_differ, also_changed = [] }) {
+  const changed = [...(columns_differ ? ["columns"] : []), ...also_changed].join(", ");
+  const note = { old: " (dropped)", new: " (created)" }[only_in] ?? (changed && ` (${changed} changed)`);
+  return tableRow([`${schema}.${name}${note}`, inserted, updated, deleted]);
+}
+
+const changedRow = (line) => tableRow([{ "+": "Inserted", "~": "Updated", "-": "Deleted" }[line[0]], line.slice(2)]);
+
+function showDiff(fields, title, footer) {
+  request(rows, "diff", fields, "Comparing two temporary clones…", (found) => [
+    h("h3", {}, title),
+    found.schema && h("pre", {}, found.schema),
+    found.tables.length ? table("Changed tables", ["Table", "Inserted", "Updated", "Deleted"], found.tables.map(countsRow)) : h("p", {}, "No rows differ."),
+    found.rows.length > 0 && table("Changed rows", ["Change", "Row"], found.rows.map(changedRow)),
+    found.more_rows > 0 && remarks([`Not shown: ${counted(found.more_rows, "more row")}.`]),
+    footer(found),
   ]);
 }

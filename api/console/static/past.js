@@ -65,13 +65,15 @@ async function findCommit(time_s) {
   draw();
 }
 
+const shownCluster = () => ({ cluster: state.cluster.name, number: state.cluster.number });
+
 slider.oninput = () => choose(slider.value === slider.max ? 0 : slider.valueAsNumber);
 field.oninput = () => choose(new Date(field.value) / 1000 || 0);
 byId("backtrack").onclick = () => actions.backtrack(state.cluster.name, chosen_s);
 byId("clone-then").onclick = () => actions.clone(state.cluster.name, chosen_s);
 byId("snapshot-then").onclick = () => actions.snapshot(state.cluster.name, chosen_s);
-byId("diff-then").onclick = () => compare(state.cluster.name, chosen_s);
+byId("diff-then").onclick = () => compare(shownCluster(), chosen_s);
 byId("when").onsubmit = (event) => {
   event.preventDefault();
-  findChange(state.cluster.name, byId("when-sql").value, chosen_s);
+  findChange(shownCluster(), byId("when-sql").value, chosen_s);
 };

@@ -45,18 +45,7 @@ function connectionString(cluster, status) {
   const login = status.instances.find((each) => each.login?.user)?.login;
   if (!login || !cluster.endpoint) return null;
   const url = `${SCHEMES[cluster.engine]}://${encodeURIComponent(login.user)}@${cluster.endpoint}/${encodeURIComponent(login.database)}`;
-  return [h("code", { id: "connection-string" }, url), h("button", { id: "copy-connection-string", class: "quiet wanted", "aria-label": "Copy the connection string", onclick: copyConnectionString }, "Copy")];
-}
-
-async function copyConnectionString() {
-  const code = byId("connection-string");
-  try {
-    await navigator.clipboard.writeText(code.textContent);
-    actions.toast("Copied the connection string.");
-  } catch {
-    getSelection().selectAllChildren(code); // browsers allow the clipboard only on HTTPS and localhost
-    actions.toast("The connection string is selected: press Ctrl+C to copy it.");
-  }
+  return [h("code", { id: "connection-string" }, url), h("button", { id: "copy-connection-string", class: "quiet wanted", "aria-label": "Copy the connection string", onclick: () => actions.copy(byId("connection-string"), "connection string") }, "Copy")];
 }
 
 function buttons({ name, is_first, stopped, paused, instances }, status) {
