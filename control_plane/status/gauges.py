@@ -17,12 +17,13 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.state.access_tokens import lasting_tokens
 from control_plane.state.event_log import warnings_in
 from control_plane.state.models.history import ActualWindow
+from control_plane.volumes.copy_rules import copies_of
 from runtime.metrics import memory_metrics
 from volume.ids import VolumeId
 
 _GAUGES: Final = {
     "volume_epoch": ("Newest epoch granted", "volume"),
-    "volume_copies": ("Copies of each protection group: 6, 3 or 1", "volume"),
+    "volume_copies": ("The fewest copies of a protection group, including unavailable ones", "volume"),
     "volume_groups": ("Protection groups", "volume"),
     "volume_segments_uncreated": ("Segments that their node has not confirmed yet", "volume"),
     "volume_window_seconds": ("The retention window that was set", "volume"),
@@ -95,7 +96,10 @@ class Gauges:
             },
             "address_conflict": dict.fromkeys(disputed, 1),
             "volume_epoch": {each.name: each.epoch for each in volumes},
-            "volume_copies": {each.name: state.copies for each in volumes},
+            "volume_copies": {
+                each.name: min((copies_of(it[0]) for it in each.placement.by_members), default=state.copies)
+                for each in volumes
+            },
             "volume_groups": {each.name: len(each.groups) for each in volumes},
             "volume_segments_uncreated": {
                 each.name: sum(

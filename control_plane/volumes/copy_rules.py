@@ -18,13 +18,18 @@ from volume.quorum import SLOTS_PER_ZONE, WRITE_QUORUM
 from volume.quorum_set import count_copies
 
 
+def copies_of(group: Group) -> int:
+    """Count the group's copies, also those that are unavailable or being repaired."""
+    return count_copies(WRITE_QUORUM, group.members, bool).total
+
+
 def groups_changing_copies(state: State) -> int:
     """Count the groups of all volumes that do not have the deployment's number of copies yet."""
     return sum(
         len(groups)
         for volume in state.volumes()
         for groups in volume.placement.by_members
-        if count_copies(WRITE_QUORUM, groups[0].members, bool).total != state.copies
+        if copies_of(groups[0]) != state.copies
     )
 
 

@@ -1,6 +1,9 @@
 """Deployments with three copies, and changes of the number of copies, with real processes."""
 
 import json
+import os
+import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -11,7 +14,11 @@ from pathlib import Path
 import pytest
 
 from cluster.engine import EngineName
+from tests.harness.old_releases import build_c_modules, is_in_history, source_of
 from tests.harness.real_cluster import Cluster
+
+_ONE_SLOT = "e2f391ba"
+"""The last release in which a group with one copy had one slot."""
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -110,3 +117,29 @@ def test_three_copies_survive_the_loss_of_a_zone(cluster: Cluster) -> None:
     cluster.kill_everything()
     cluster.up()
     assert _ids(cluster) == _ids(cluster, "dev") == [1, 2]
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not is_in_history(_ONE_SLOT), reason="it needs the git history")
+def test_the_only_copy_of_an_earlier_release_opens_and_becomes_three(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    build_c_modules(code := source_of(_ONE_SLOT, tmp_path))
+    own = {"PYTHONPATH": str(code), "SIXFOLD_DIR": str(cluster.folder.path), "SIXFOLD_CONTROL": ""}
+
+    def earlier(*words: str) -> None:
+        subprocess.run([sys.executable, "-m", "sixfold", *words], cwd=code, env=os.environ | own, check=True)
+
+    try:
+        earlier("up", "--detach", "--copies=1", "--segment-size=16MiB", f"--base-port={cluster.port}")
+        earlier("sql", "CREATE TABLE n (id int PRIMARY KEY); INSERT INTO n VALUES (1)")
+        earlier("clone", "dev")
+        earlier("sql", "INSERT INTO n VALUES (2)")
+    finally:
+        earlier("down")
+    cluster.must("up", "--detach")
+    assert (_ids(cluster), _ids(cluster, "dev")) == ([1, 2], [1])
+    _change(cluster, 3)
+    cluster.kill("s1")
+    cluster.must("sql", "INSERT INTO n VALUES (3)")
+    assert (_ids(cluster), _ids(cluster, "dev")) == ([1, 2, 3], [1])
