@@ -17,10 +17,10 @@ from bench.harness.commands import run
 from bench.harness.processes import CpuMeter, ProcessClass, until_idle
 from bench.harness.script import parser_of, positive, report, say
 from bench.harness.tables import TextTable
+from sixfold.temporary.commands import Commands
+from sixfold.temporary.prepared import Preparation
 from sixfold.testing import Cluster, Database
-from sixfold.testing.commands import Commands
 from sixfold.testing.database import Template
-from sixfold.testing.prepared import Preparation
 from sixfold.testing.suite import own_deployment
 
 _CREATE: Final = [

@@ -120,9 +120,9 @@ def map_own_user() -> None:
     Path("/proc/self/gid_map").write_text(f"{gid} {gid} 1")
 
 
-def exit_with_parent() -> None:
-    """Make the kernel kill this process when its parent exits."""
-    _check(_libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL), "prctl")
+def exit_with_parent(number: int = signal.SIGKILL) -> None:
+    """Make the kernel send this process a signal when its parent exits."""
+    _check(_libc.prctl(_PR_SET_PDEATHSIG, number), "prctl")
 
 
 def follow_mounts_of_host() -> None:

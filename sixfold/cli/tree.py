@@ -32,6 +32,7 @@ TREE: Final = {
         "down": Entry("up", "Stop it, and keep the data"),
         "status": Entry("status", "Show the health of a cluster"),
         "sql": Entry("sql", "Run SQL, or open a prompt"),
+        "run": Entry("run.verbs", "Run a program, such as tests, with a temporary cluster"),
         "logs": Entry("logs.verbs", "Show the logs, with the engine's errors"),
         "load": Entry("load", "Show slow statements, waits and locks"),
         "top": Entry("status", "Watch the status live"),
@@ -156,9 +157,14 @@ def _top_level(name: str) -> Command | Group:
 
 
 def _command(module: ModuleType, verb: str) -> Command:
-    """Build a verb's command. Its function ends with `_` where the name is taken, as in `list_`."""
+    """Build a verb's command. Its function ends with `_` where the name is taken, as in `list_`.
+
+    A module that parses its arguments in its own way names a subclass of Command in COMMAND_CLASS.
+    """
     name, app = verb.replace("-", "_"), typer.Typer(add_completion=False, rich_markup_mode=None)
-    app.command(verb, cls=Command)(getattr(module, f"{name}_", None) or getattr(module, name))
+    app.command(verb, cls=getattr(module, "COMMAND_CLASS", Command))(
+        getattr(module, f"{name}_", None) or getattr(module, name)
+    )
     command = get_command(app)
     assert isinstance(command, Command)
     return command

@@ -2,20 +2,19 @@
 
 import secrets
 import time
-from urllib.parse import quote
+from urllib.parse import urlsplit
 
-from cluster.engine import EngineName, parse_engine_name
+from cluster.engine import Login
 from cluster.security.clone_login import refusal_text
 from cluster.security.roles import clone_password_of
-from cluster.states import MachineState
 from operations.clusters.software import described
 from operations.deployment.control_client import RETRY_S, ControlClient
 from operations.deployment.engines import login_of
 from operations.deployment.readiness import READY_S_MAX, StartDeadline
 from operations.errors import CommandFailed
+from proto.clusters_pb2 import Cluster
 from proto.status_pb2 import ClusterStatus
-from runtime.network.addresses import address_at, host_and_port
-from sixfold.engines import CLIENTS
+from sixfold.clusters.urls import urls_object
 
 
 class LoginRefused(CommandFailed):
@@ -42,12 +41,12 @@ def wait_for_login(client: ControlClient, clone: str) -> None:
         time.sleep(RETRY_S)
 
 
-def login_object(status: ClusterStatus, user: str, password: str, database: str | None) -> dict[str, object]:
-    """Return the URL and its parts. It names one machine, because most frameworks accept only one."""
-    engine, (host, port) = parse_engine_name(status.engine), host_and_port(status.endpoint)
-    host = next((each.host for each in status.machines if each.state == MachineState.RUNNING), host)
+def login_object(
+    status: ClusterStatus, clone: Cluster, user: str, password: str, database: str | None
+) -> dict[str, object]:
+    """Return the URLs, and the parts of the writer's."""
     database = database or login_of(status.instances).database
-    query = "?sslmode=require" if status.machines and engine is EngineName.POSTGRES else ""
-    where = f"{address_at(host, port)}/{quote(database, safe='')}{query}"
-    url = f"{CLIENTS[engine].URL_SCHEME}://{user}:{password}@{where}"
-    return {"url": url, "host": host, "port": port, "user": user, "password": password, "database": database}
+    urls = urls_object(status, clone, Login(user, database), password)
+    parts = urlsplit(urls["url"] or "")
+    where = {"host": parts.hostname, "port": parts.port, "database": database}
+    return {**urls, **where, "user": user, "password": password}

@@ -22,12 +22,13 @@ from operations.deployment.control_client import SLOW_S_MAX, ControlClient
 from operations.errors import CommandFailed
 from operations.times import format_time, format_time_us, parse_time_us
 from proto.capacity_pb2 import Capacity
-from proto.clusters_pb2 import MakeClusterRequest, RenewCloneReply, RenewCloneRequest
+from proto.clusters_pb2 import Cluster, MakeClusterRequest, RenewCloneReply, RenewCloneRequest
 from proto.control_pb2 import DeleteClusterRequest
 from proto.status_pb2 import ClusterStatus
 from sixfold.clusters.clone_logins import LoginRefused, login_object, password_for, wait_for_login
 from sixfold.clusters.isolation import isolation_line
 from sixfold.clusters.upgrades import upgrade_clone
+from sixfold.clusters.urls import urls_object
 from sixfold.display.disabled import copy_object, print_disabled
 from sixfold.display.import_status import warn_of_unfollowed
 from sixfold.display.output import console, json_result, print_lines
@@ -58,7 +59,7 @@ def clone_and_report(options: CloneOptions, dir: Path, control: str | None, *, a
     """Clone a cluster or a snapshot, wait until the clone serves, and print how to connect."""
     with json_result(as_json) as result, connect(dir, control) as client:
         result |= _Cloning(options, client, dir, control).run()
-        if "url" in result and not as_json:  # with --json, this text usually goes to a log
+        if "password" in result and not as_json:  # with --json, this text usually goes to a log
             console.out(f"  {result['url']}")
 
 
@@ -144,7 +145,7 @@ class _Cloning:
         print_disabled(status)
         warn_of_unfollowed(client, self._options.source)
         fields = {"reused": time_us is None, "expires_s": found.expires_s or None, "isolated": found.isolated}
-        return copy_object(name, time_us, status) | fields | self._report_connection(status)
+        return copy_object(name, time_us, status) | fields | self._report_connection(status, found)
 
     def _confirm_login(self, *, is_new: bool) -> None:
         try:
@@ -165,11 +166,11 @@ class _Cloning:
         if expires_s:
             console.out(f"It will be deleted at {format_time(expires_s)}.")
 
-    def _report_connection(self, status: ClusterStatus) -> dict[str, object]:
+    def _report_connection(self, status: ClusterStatus, clone: Cluster) -> dict[str, object]:
         if self._options.login is not None:
-            return login_object(status, self._options.login, self._password, self._options.database)
+            return login_object(status, clone, self._options.login, self._password, self._options.database)
         print_lines(writer_connection_lines(status, DataDirectory(self._dir)))
-        return {}
+        return {**urls_object(status, clone)}
 
 
 @contextmanager

@@ -12,6 +12,7 @@ from operations.deployment.access import connect
 from operations.deployment.cluster_status import status_of
 from proto.control_pb2 import ShutdownReply, ShutdownRequest
 from sixfold.clusters.capacity import Gateway, MaxAcu, MinAcu, PauseAfter, QuietClients, capacity_request
+from sixfold.clusters.urls import urls_after_start
 from sixfold.display.output import console, json_result, print_json, print_warnings, text_output
 from sixfold.display.status import status_object
 from sixfold.engines import AuroraDefaults, EngineOption, EngineVersion
@@ -145,7 +146,9 @@ def up(
     with text_output(as_json=as_json):
         run(dir, settings, detach=detach, capacity=capacity)
     if as_json:
-        print_json(status_object(status_of(folder, brief=False)))
+        status = status_of(folder, brief=False)
+        with connect(dir) as client:
+            print_json(status_object(status) | urls_after_start(client, status))
 
 
 def down(

@@ -6,7 +6,8 @@ from typing import Any, Final, Self
 import boto3
 from botocore.config import Config
 
-from runtime.aws.signature import KEY_FILE, REGION, read_access_key
+from runtime.aws.signature import REGION
+from sixfold.temporary.environment import aws_variables
 from sixfold.testing.cluster import Cluster
 
 
@@ -17,19 +18,11 @@ class AwsClients:
     """
 
     def __init__(self, cluster: Cluster) -> None:
-        (address,) = (each["address"] for each in cluster.status()["processes"] if each["role"] == "api")
-        key = read_access_key(cluster.folder / "api" / KEY_FILE)
-        self.url: Final = f"http://{address}"
-        self.environment: Final = {
-            "AWS_ENDPOINT_URL": self.url,
-            "AWS_ACCESS_KEY_ID": key.id,
-            "AWS_SECRET_ACCESS_KEY": key.secret,
-            "AWS_REGION": REGION,
-            "AWS_DEFAULT_REGION": REGION,
-            "AWS_EC2_METADATA_DISABLED": "true",
-        }
+        self.environment: Final = aws_variables(cluster)
         """The variables for code that creates its own clients, and for Terraform."""
-        self._session = boto3.Session(key.id, key.secret, region_name=REGION)
+        self.url: Final = self.environment["AWS_ENDPOINT_URL"]
+        key = (self.environment["AWS_ACCESS_KEY_ID"], self.environment["AWS_SECRET_ACCESS_KEY"])
+        self._session = boto3.Session(*key, region_name=REGION)
         self._clients = ExitStack()
 
     def client(self, service: str, **options: Any) -> Any:

@@ -5,7 +5,6 @@ The work is done by `sixfold` commands that start between tests. A thread would 
 Invariant: a test gets a spare clone only if the source has not changed since before that clone was started.
 """
 
-import secrets
 from collections import deque
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -13,9 +12,10 @@ from pathlib import Path
 from typing import Final, NamedTuple, Self
 
 from operations.errors import CommandFailed
+from sixfold.temporary.cluster import new_clone_name
+from sixfold.temporary.commands import output_of
 from sixfold.testing.cluster import Cluster
 from sixfold.testing.command_server import CommandServer, RunningCommand
-from sixfold.testing.commands import output_of, url_in
 from sixfold.testing.drivers import DRIVERS
 from sixfold.testing.source_state import SourceState, present_state
 
@@ -101,14 +101,12 @@ class ClonePool:
         return self._server.start(arguments, Path("/"))
 
     def _start_clone(self) -> _Creation:
-        name = f"test-{secrets.token_hex(4)}"
-        return _Creation(name, self._start("clone", name, *self._commands.clone_options))
+        name = new_clone_name()
+        return _Creation(name, self._start("clone", name, "--json", *self._commands.clone_options))
 
     def _finish(self, creation: _Creation) -> Cluster:
         try:
-            return type(self._source)(
-                self._commands, creation.name, url_in(output_of("clone", creation.command.result()))
-            )
+            return self._source.from_json(self._commands, output_of("clone", creation.command.result()))
         except CommandFailed:
             self._delete_failed(creation.name)
             raise

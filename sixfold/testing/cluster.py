@@ -1,23 +1,21 @@
 """The test API of a running cluster or clone: connect, clone, crash and backtrack."""
 
 import ctypes
-import json
 import os
-import secrets
 import signal
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from datetime import UTC, datetime
 from typing import Any, Final
-from urllib.parse import unquote, urlsplit
 
-from cluster.engine import EngineName
 from cluster.instance_state import InstanceState
 from operations.errors import CommandFailed
 from runtime.loops import poll_until_blocking
-from sixfold.testing.commands import Commands, url_in
-from sixfold.testing.drivers import DRIVERS, rows
+from sixfold.temporary.cluster import RunningCluster, temporary_clone
+from sixfold.temporary.folders import reserved_ports, temporary_folder
+from sixfold.temporary.prepared import start
+from sixfold.testing.drivers import DRIVERS, Driver, rows
 
 _WAIT_S_MAX: Final = 120.0
 _LOOK_EVERY_S: Final = 0.05
@@ -30,46 +28,22 @@ def _real_time_s() -> float:
     return float(timespec[0] + timespec[1] / 1e9)
 
 
-class Cluster:
-    """A running cluster or clone, controlled through `sixfold` commands."""
+class Cluster(RunningCluster):
+    """A running cluster or clone, with connections and drills."""
 
-    def __init__(self, commands: Commands, name: str, url: str) -> None:
-        self.commands: Final = commands
-        self.folder: Final = commands.folder
-        self.name: Final = name
-        self.url: Final = url
-        """The cluster endpoint, which routes to the writer even after a failover or a backtrack."""
-        parts = urlsplit(url)
-        self.engine: Final = EngineName.MYSQL if parts.scheme == "mysql" else EngineName.POSTGRES
-        """Equal to "postgres" or "mysql"."""
-        self._driver = DRIVERS[self.engine]
-        self.host: Final = str(parts.hostname)
-        self.port: Final = parts.port or 0
-        self.user: Final = unquote(parts.username or "")
-        self.database: Final = unquote(parts.path[1:])
+    @property
+    def _driver(self) -> Driver:
+        return DRIVERS[self.engine]
 
     def connect(self) -> Any:
         """Return a new psycopg or PyMySQL connection to the writer, in autocommit mode."""
         return self._driver.connect(self.url)
 
-    def run(self, command: str, *arguments: str, stdin: str = "") -> str:
-        """Run a `sixfold` command for this cluster, and return its output. Raises CommandFailed."""
-        return self.commands.run(command, *arguments, cluster=self.name, stdin=stdin)
-
-    def status(self) -> dict[str, Any]:
-        """What `sixfold status --json` prints."""
-        return dict(json.loads(self.run("status", "--json")))
-
     @contextmanager
     def clone(self) -> Iterator["Cluster"]:
         """Yield a running clone with all committed data, and delete it at the end of the block."""
-        name = f"test-{secrets.token_hex(4)}"
-        url = url_in(self.run("clone", name))
-        try:
-            yield Cluster(self.commands, name, url)
-        finally:
-            if name not in self.commands.kept:
-                self.run("clusters", "delete", "--yes", name)
+        with temporary_clone(self.commands, self.name) as clone:
+            yield self.of(clone)
 
     def now(self) -> datetime:
         """Return a point in time for `backtrack`. It includes every commit that has returned."""
@@ -131,12 +105,6 @@ class Cluster:
         """Add a reader, and wait until it serves. A clone starts without one."""
         self.run("instances", "add")
 
-    @property
-    def reader_url(self) -> str:
-        """The reader endpoint. It leads to the writer while there is no reader."""
-        parts = urlsplit(self.url)
-        return parts._replace(netloc=f"{parts.netloc.rpartition(':')[0]}:{self.port + 1}").geturl()
-
     def lagging_readers(self, seconds: float) -> AbstractContextManager[None]:
         """Within this block, the readers replay each commit this much later, and stay in their endpoint."""
         return self._fault("lag", f"{seconds:f}s")
@@ -162,6 +130,13 @@ class Cluster:
             yield
         finally:
             self.run("faults", "clear", kind)
+
+
+@contextmanager
+def temporary_cluster(*options: str) -> Iterator[Cluster]:
+    """A new, running cluster. `options` are those of `sixfold up`. Raises CommandFailed if it does not start."""
+    with reserved_ports() as port, temporary_folder() as commands:
+        yield Cluster.of(start(commands, port, options))
 
 
 def wait_until(condition: Callable[[], bool], what: str) -> None:

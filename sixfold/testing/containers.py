@@ -1,5 +1,6 @@
 """A cluster in a Docker container, for testcontainers (docs/operate/container.md)."""
 
+import re
 import secrets
 import socket
 from collections.abc import Iterator
@@ -8,15 +9,16 @@ from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, Self
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote
 
 from testcontainers.core.container import DockerContainer, ExecConfig
 
 from cluster.engine import EngineName
 from operations.errors import CommandFailed
 from runtime.network.endpoint_network import CLONE_PORTS
+from sixfold.temporary.cluster import new_clone_name
+from sixfold.temporary.commands import FIRST_CLUSTER, Commands
 from sixfold.testing.cluster import Cluster, wait_until
-from sixfold.testing.commands import FIRST_CLUSTER, Commands, url_in
 
 _PORT: Final = 5440
 
@@ -118,8 +120,8 @@ class _ContainedCluster(Cluster):
 
     @contextmanager
     def clone(self) -> Iterator[Cluster]:
-        name = f"test-{secrets.token_hex(4)}"
-        writer = str(urlsplit(url_in(self.run("clone", name))).hostname)
+        name = new_clone_name()
+        writer = re.findall(r"://[^@\s]+@([\d.]+):", self.run("clone", name))[0]
         try:
             if writer not in CLONE_PORTS:
                 raise CommandFailed(f"a container has ports for {len(CLONE_PORTS)} clones: delete one first")

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any, Final
 import pytest
 
 from operations.errors import CommandFailed
-from operations.times import parse_duration
+from sixfold.temporary.prepared import Preparation
+from sixfold.temporary.sources import DEFAULT_TTL, SOURCE_SYNTAX, Source, parse_ttl
 from sixfold.testing import Cluster, Database, temporary_cluster
 from sixfold.testing.clone_pool import SPARES_MAX
 from sixfold.testing.database import Template
-from sixfold.testing.guest import GuestCluster, Source
-from sixfold.testing.prepared import Preparation
+from sixfold.testing.guest import GuestCluster
 from sixfold.testing.source_state import checkpoint
 from sixfold.testing.suite import Suite, own_deployment, running_deployment, shared_deployment
 
@@ -42,14 +42,13 @@ _SUITES: Final[dict[Cluster, Suite]] = {}
 
 _TEMPLATES: Final[dict[Cluster, Template]] = {}
 _IN_USE: Final = pytest.StashKey[list[tuple[Suite, Cluster | Database]]]()
-_TTL: Final = "6 hours"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     add = parser.getgroup("sixfold").addoption
     add(
         "--sixfold-source",
-        metavar="[ROLE@]NAME[/DATABASE]",
+        metavar=SOURCE_SYNTAX,
         help="Clone this cluster or snapshot of the deployment in SIXFOLD_DIR or at SIXFOLD_CONTROL.",
     )
     add("--sixfold-shared", action="store_true", help="Let all xdist workers share one deployment.")
@@ -57,7 +56,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     add(
         "--sixfold-ttl",
         metavar="LENGTH",
-        help=f"The time to live of kept clones, and of those of --sixfold-source. Default: {_TTL}.",
+        help=f"The time to live of kept clones, and of those of --sixfold-source. Default: {DEFAULT_TTL}.",
     )
 
 
@@ -65,15 +64,12 @@ def pytest_configure(config: pytest.Config) -> None:
     try:
         _ttl_s(config)
         _source(config)
-    except (ValueError, CommandFailed) as error:
+    except CommandFailed as error:
         raise pytest.UsageError(str(error)) from None
 
 
 def _ttl_s(config: pytest.Config) -> int:
-    seconds = int(parse_duration(config.getoption("sixfold_ttl", None) or _TTL).total_seconds())
-    if seconds < 1:
-        raise ValueError(f"--sixfold-ttl must be at least a second, such as '{_TTL}'")
-    return seconds
+    return parse_ttl(config.getoption("sixfold_ttl", None) or DEFAULT_TTL)
 
 
 def _source(config: pytest.Config) -> Source | None:
@@ -118,7 +114,11 @@ def sixfold_cluster(
         raise CommandFailed(
             "clones have their source's version: drop --sixfold-source or sixfold_engine_version"
         )
-    preparation = Preparation((*version, *sixfold_options), _if_defined(request, "sixfold_prepare"))
+    prepare, kind = (
+        _if_defined(request, "sixfold_prepare"),
+        GuestCluster if _source(request.config) else Cluster,
+    )
+    preparation = Preparation((*version, *sixfold_options), prepare and (lambda it: prepare(kind.of(it))))
     with _deployment(preparation, request) as suite:
         _SUITES[suite.cluster] = suite
         yield suite.cluster

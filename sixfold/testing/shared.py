@@ -10,9 +10,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO
 
-from sixfold.testing.commands import Commands
-from sixfold.testing.prepared import locked
-from sixfold.testing.temporary import TemporaryFolder, new_folder
+from sixfold.temporary.commands import Commands
+from sixfold.temporary.folders import TemporaryFolder, new_folder
+from sixfold.temporary.prepared import locked
 
 
 @contextmanager

@@ -11,9 +11,9 @@ import pytest
 
 from runtime.aws.signature import KEY_FILE
 from runtime.network.endpoint_network import NETWORK_VARIABLE
+from sixfold.temporary.commands import Commands
 from sixfold.testing import Cluster
 from sixfold.testing.aws import AwsClients
-from sixfold.testing.commands import Commands
 from tests.aws.aws_tools import key_file_of
 from tests.harness.ports import free_ports
 

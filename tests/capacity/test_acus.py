@@ -8,8 +8,8 @@ import pytest
 from db_instance.capacity.own_processes import is_ours
 from db_instance.capacity.parent_cgroup import find_parent
 from launcher.data_directory import DataDirectory
+from sixfold.testing import temporary_cluster
 from sixfold.testing.drivers import rows
-from sixfold.testing.temporary import temporary_cluster
 from tests.capacity.cpu_load import load_on
 from tests.harness.waiting import wait_until
 

@@ -21,8 +21,8 @@ from proto.clusters_pb2 import ChangeInstanceRequest, DropInstanceRequest
 from sixfold.commands.extensions.extensions import open_writer
 from sixfold.commands.extensions.reindex import rebuild_stale_indexes
 from sixfold.commands.upgrade.upgrade_report import upgrade_cluster
+from sixfold.testing import temporary_cluster
 from sixfold.testing.drivers import DRIVERS, rows
-from sixfold.testing.temporary import temporary_cluster
 from tests.capacity.auto_pause import SOON, instance_pids, until_paused
 from tests.harness.waiting import wait_until
 

@@ -8,8 +8,8 @@ from contextlib import ExitStack
 import pytest
 
 from operations.errors import CommandFailed
+from sixfold.testing import temporary_cluster
 from sixfold.testing.drivers import DRIVERS, rows
-from sixfold.testing.temporary import temporary_cluster
 from tests.capacity.cpu_load import load_on
 from tests.harness.waiting import wait_until
 

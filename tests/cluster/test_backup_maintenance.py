@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 from operations.errors import CommandFailed
-from sixfold.testing.commands import SIXFOLD
-from sixfold.testing.temporary import reserved_ports, temporary_cluster, temporary_folder
+from sixfold.temporary.commands import SIXFOLD
+from sixfold.temporary.folders import reserved_ports, temporary_folder
+from sixfold.testing import temporary_cluster
 from tests.harness.waiting import wait_until
 
 pytestmark = pytest.mark.long

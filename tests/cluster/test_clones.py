@@ -14,7 +14,7 @@ from control_plane.config import instance_of
 from operations.deployment.control_client import ControlClient
 from operations.times import parse_time_us
 from proto.control_pb2 import AddInstanceRequest, BacktrackRequest
-from sixfold.testing.commands import SIXFOLD
+from sixfold.temporary.commands import SIXFOLD
 from tests.harness.real_cluster import Cluster
 from volume.errors import InvalidRequest
 

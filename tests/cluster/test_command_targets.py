@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from sixfold.testing.commands import SIXFOLD
+from sixfold.temporary.commands import SIXFOLD
 from tests.harness.real_cluster import Cluster
 
 pytestmark = pytest.mark.long

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from sixfold.testing.commands import SIXFOLD
+from sixfold.temporary.commands import SIXFOLD
 from tests.harness.real_cluster import Cluster
 from tests.harness.shared_deployment import reset
 

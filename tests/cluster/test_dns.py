@@ -7,7 +7,7 @@ import dns.query
 import pytest
 
 from operations.errors import CommandFailed
-from sixfold.testing.temporary import temporary_cluster
+from sixfold.testing import temporary_cluster
 from tests.harness.ports import free_ports
 from tests.harness.waiting import wait_until
 

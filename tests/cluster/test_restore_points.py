@@ -6,7 +6,8 @@ import pytest
 
 from cluster.engine import EngineName
 from operations.errors import CommandFailed
-from sixfold.testing.temporary import reserved_ports, temporary_cluster, temporary_folder
+from sixfold.temporary.folders import reserved_ports, temporary_folder
+from sixfold.testing import temporary_cluster
 from tests.harness.real_regions import RealRegion, cut, global_database
 from tests.harness.tools import lacks
 

@@ -16,7 +16,7 @@ import pytest
 
 from cluster.engine import EngineName
 from operations.deployment.control_client import ControlClient
-from sixfold.testing.commands import SIXFOLD
+from sixfold.temporary.commands import SIXFOLD
 from sixfold.testing.drivers import DRIVERS, rows
 from tests.harness.busy_histories import Ending, Work, begin, check_undo, execute, plain_session
 from tests.harness.random_histories import RandomHistory, run_transactions

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from db_instance.engines.owner import engine_user
-from sixfold.testing.temporary import reserved_ports
+from sixfold.temporary.folders import reserved_ports
 from tests.containers.guest_checks import DATA, PASSED
 
 _ROOT: Final = Path(__file__).parents[2]

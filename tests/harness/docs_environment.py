@@ -22,6 +22,7 @@ VARIABLES: Final = {
         "SIXFOLD_PRICES": "A file with your own prices for [`clusters bill`](../aws/cost-estimate.md), like `--prices`.",
         "SIXFOLD_BUILD_WITHOUT": "The [C libraries](../start/install.md#a-compiler-is-optional) that an installation leaves out: `core`, `admission`, or both.",
         "XDG_DATA_HOME": "An absolute path below which Sixfold [stores downloaded engines](../start/install.md).",
+        "XDG_CACHE_HOME": "An absolute path below which [`run --cache-key`](../guides/testing.md) keeps prepared states. The default is `~/.cache`.",
         "NOTIFY_SOCKET": "systemd sets it for the [service](../operate/production.md), and `up` reports readiness there.",
         "BROWSER DISPLAY WAYLAND_DISPLAY": "`console` opens a browser only if one of these is set.",
         "PGOPTIONS": "`sql` passes it on to psql, and extends it for a read-only session.",
@@ -90,6 +91,7 @@ _NOT_READ: Final = frozenset(
         "NONE",
         "PASSWORD",
         "PATCH",
+        "PATH",
         "PG",
         "POST",
         "SELECT",
@@ -145,7 +147,9 @@ def variables_in_code(root: Path) -> set[str]:
     folders = {file.parent for file in root.glob("*/__init__.py")} - {root / "tests", root / "bench"}
     found = set(_COMPOSED)
     for folder in (*folders, root / "deploy"):
-        for file in folder.rglob("*.py"):
+        for file in set(folder.rglob("*.py")) - {
+            root / "sixfold/temporary/environment.py"
+        }:  # it only sets them
             found.update(_variables_in_python(file.read_text()))
     for file in (*root.glob("deploy/*.sh"), *root.glob("deploy/*.yml")):
         found.update(re.findall(r"\$\{?([A-Z][A-Z0-9_]+)", file.read_text()))

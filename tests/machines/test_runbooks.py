@@ -14,7 +14,7 @@ import psycopg
 import pytest
 
 from runtime.programs import POSTGRES
-from sixfold.testing.commands import SIXFOLD
+from sixfold.temporary.commands import SIXFOLD
 from tests.harness.hosts import hosts, needs_root
 from tests.harness.joining import grow, is_settled
 from tests.harness.real_cluster import Cluster

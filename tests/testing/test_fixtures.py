@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from sixfold.temporary.folders import reserved_ports
 from sixfold.testing import CommandFailed, temporary_cluster
 from sixfold.testing.clone_pool import ClonePool
-from sixfold.testing.temporary import reserved_ports
 from tests.harness.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(300)

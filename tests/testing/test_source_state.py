@@ -1,8 +1,8 @@
 """Which changes of a PostgreSQL server make its spare clones outdated."""
 
 from cluster.engine import EngineName
+from sixfold.temporary.commands import Commands
 from sixfold.testing import Cluster
-from sixfold.testing.commands import Commands
 from sixfold.testing.source_state import present_state
 from tests.harness.plain_servers import plain_server
 from tests.harness.waiting import wait_until

@@ -6,7 +6,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from sixfold.testing.prepared import CACHED_MAX, _store
+from sixfold.temporary.prepared import CACHED_MAX, _store
 from tests.harness.waiting import wait_until
 from tests.testing.suites import PLUGIN
 

@@ -2,7 +2,7 @@
 
 import tempfile
 
-from sixfold.testing.temporary import temporary_folder
+from sixfold.temporary.folders import temporary_folder
 
 
 def test_only_abandoned_directories_are_removed(tmp_path, monkeypatch):

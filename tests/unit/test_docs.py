@@ -54,7 +54,10 @@ def test_commands_in_the_manual_exist_and_have_their_options() -> None:
                     verb = re.match(r" ([a-z][\w-]*)", arguments)
                     name = f"{name} {verb[1] if verb else verbs[0]}"
                 assert name in commands, f"{_name(page)}: {text}"
-                known = {flag for it in commands[name].visible for flag in (*it.opts, *it.secondary_opts)}
+                options = commands[name].visible
+                if name == "run":
+                    options, arguments = options + commands["up"].visible, arguments.partition(" -- ")[0]
+                known = {flag for it in options for flag in (*it.opts, *it.secondary_opts)}
                 used = re.findall(r" (--[\w-]+)", re.sub(r"'[^']*'|\"[^\"]*\"", "", arguments))
                 assert set(used) <= {*known, "--help"}, f"{_name(page)}: {text}"
 

@@ -32,7 +32,7 @@ from runtime.loops import poll_until_blocking
 from sixfold.display.output import console, size_text
 from sixfold.engines import CLIENTS
 from sixfold.local.master_key import use_master_key
-from sixfold.testing.temporary import reserved_ports, temporary_folder
+from sixfold.temporary.folders import reserved_ports, temporary_folder
 from volume.commit_stamps import wall_us
 from volume.quorum import COPIES
 

@@ -36,6 +36,7 @@ from sixfold.clusters.isolation import Isolated
 from sixfold.clusters.lifecycle import check_not_stopped, create_cluster, delete_cluster, start_cluster
 from sixfold.clusters.prepared_clones import reset_clone, schedule_refresh
 from sixfold.clusters.settings import parameters_of, restart_cluster
+from sixfold.clusters.urls import present_urls
 from sixfold.commands.clusters.billing.estimate import DEFAULT_CLASS, estimate_cost
 from sixfold.commands.clusters.billing.prices import OWN_PRICES, read_prices
 from sixfold.commands.clusters.billing.table import print_bill
@@ -129,10 +130,10 @@ def show(
     """
     with connect(dir, control) as client:
         found = described(client, name)
-    if as_json:
-        print_json(settings_object(found))
-    else:
-        print_settings(found)
+        if as_json:
+            print_json(settings_object(found) | present_urls(client, found))
+        else:
+            print_settings(found)
 
 
 def create(

@@ -22,6 +22,7 @@ from sixfold.backups.restore import inspect_backup, restore_from
 from sixfold.backups.takeover import take_over_backup
 from sixfold.clusters.isolation import isolation_line
 from sixfold.clusters.settings import change_settings
+from sixfold.clusters.urls import urls_object
 from sixfold.display.disabled import print_copy_json, print_disabled
 from sixfold.display.output import console, json_result, print_lines, text_output
 from sixfold.engines import writer_connection_lines
@@ -80,9 +81,8 @@ def restore_and_report(
         console.out(isolation_line(copy, dir, control))
         _print_result(found, dir, control)
     if as_json:
-        print_copy_json(
-            new, found.restore.time_us, found, isolated=copy.isolated, switched_off=_switched_off(found)
-        )
+        more = {"isolated": copy.isolated, "switched_off": _switched_off(found), **urls_object(found, copy)}
+        print_copy_json(new, found.restore.time_us, found, **more)
 
 
 def _take_over(url: str, cluster: str, dir: Path, control: str | None) -> ClusterStatus:

@@ -148,7 +148,7 @@ def test_each_help_ends_with_an_example_that_parses(sixfold: Run, path: str) -> 
 def test_every_command_has_json() -> None:
     verbs = {path: command for path, command in all_commands().items() if isinstance(command, Command)}
     lacking = [path for path, it in verbs.items() if not any("--json" in each.opts for each in it.params)]
-    assert lacking == ["completion"]
+    assert lacking == ["run", "completion"]
 
 
 def test_a_command_imports_only_its_own_module(tmp_path: Path) -> None:

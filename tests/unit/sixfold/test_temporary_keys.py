@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from runtime.encryption.cluster_key import CLUSTER_KEY_FILE, ClusterKey
-from sixfold.testing.temporary import temporary_folder
+from sixfold.temporary.folders import temporary_folder
 
 
 def test_the_key_lasts_exactly_as_long_as_its_deployment(tmp_path, monkeypatch):

@@ -11,7 +11,7 @@ from endpoints.gateway.connection import connect_to_engine
 from endpoints.relay import Relay
 from runtime.network.endpoint_network import NETWORK_VARIABLE, PORT_PROXY_HOST, published
 from runtime.network.engine_sockets import may_connect
-from sixfold.testing.temporary import reserved_ports
+from sixfold.temporary.folders import reserved_ports
 
 
 @pytest.fixture

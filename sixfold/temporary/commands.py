@@ -1,4 +1,4 @@
-"""Runs `sixfold` commands as a user would. This package has no other interface to Sixfold."""
+"""Runs `sixfold` commands as a user would."""
 
 import json
 import os
@@ -32,6 +32,8 @@ class Commands:
     variables: Mapping[str, str] = field(default_factory=dict, kw_only=True, compare=False, repr=False)
     """These are added to each command's environment, and may have a token."""
     clone_options: tuple[str, ...] = field(default=(), kw_only=True)
+    database: str | None = field(default=None, kw_only=True)
+    """The database in the clusters' URLs, if it is not the default one."""
     kept: set[str] = field(default_factory=set, init=False, compare=False)
     """The clones that are not deleted after their test."""
     observers: list[Callable[[str], None]] = field(default_factory=list, init=False, compare=False)
@@ -42,6 +44,10 @@ class Commands:
         self._check(args, cluster)
         for observer in self.observers:
             observer(args[0])
+        return self.execute(args, cluster, stdin)
+
+    def execute(self, args: Sequence[str], cluster: str = FIRST_CLUSTER, stdin: str = "") -> str:
+        """Like `run`, but without the checks and observers that a test's own commands need."""
         done = subprocess.run(
             [*SIXFOLD, *args],
             env=self.environment(cluster),
@@ -53,21 +59,28 @@ class Commands:
         return output_of(args[0], done)
 
     @property
+    def is_temporary(self) -> bool:
+        return self.in_use_fd >= 0
+
+    @property
     def inherited_fds(self) -> list[int]:
-        return [self.in_use_fd] if self.in_use_fd >= 0 else []
+        return [self.in_use_fd] if self.is_temporary else []
 
     def environment(self, cluster: str) -> dict[str, str]:
         # Variables such as PGHOSTADDR and MYSQL_PWD are meant for another server.
         inherited = {
             name: value for name, value in os.environ.items() if not name.startswith(("PG", "MYSQL_"))
         }
-        own = {
+        return {**inherited, "TTY_COMPATIBLE": "0", **self.own_variables(cluster)}
+
+    def own_variables(self, cluster: str) -> dict[str, str]:
+        """Return the variables with which a `sixfold` command acts on this cluster."""
+        return {
             "SIXFOLD_DIR": str(self.folder),
             "SIXFOLD_CLUSTER": cluster,
             "SIXFOLD_CONTROL": "",
-            "TTY_COMPATIBLE": "0",
+            **self.variables,
         }
-        return {**inherited, **own, **self.variables}
 
     def _check(self, args: Sequence[str], cluster: str) -> None:
         """Refuse a clone's command that names another cluster's instance, such as `db1`."""
@@ -95,11 +108,3 @@ def output_of(command: str, done: subprocess.CompletedProcess[str]) -> str:
         why = done.stderr.removeprefix("sixfold: ")
         raise CommandFailed(f"`sixfold {command}` failed: {why}{done.stdout}".strip())
     return done.stdout
-
-
-def url_in(output: str) -> str:
-    """The URL that `up` or `clone` has printed."""
-    found = re.search(r"(postgresql|mysql)://\S+", output)
-    if found is None:
-        raise CommandFailed(f"the command printed no URL: {output}")
-    return found[0]

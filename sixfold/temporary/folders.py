@@ -1,18 +1,17 @@
-"""Starts a deployment in a temporary directory on free ports, and removes it however its owner exits."""
+"""Free ports and a temporary directory for a deployment, which is removed however its owner exits."""
 
 import fcntl
 import os
 import socket
 import subprocess
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Final, NamedTuple
 
 from operations.errors import CommandFailed
-from sixfold.testing.cluster import Cluster
-from sixfold.testing.commands import FIRST_CLUSTER, SIXFOLD, Commands, url_in
+from sixfold.temporary.commands import SIXFOLD, Commands
 
 _BASE_PORTS: Final = range(13_000, 20_000, 50)
 """These lie below the kernel's ephemeral ports. All ports of one deployment fit between two of them."""
@@ -34,21 +33,6 @@ fi
 """A shell script that waits for a line or EOF, then stops the deployment in the directory $0 and
 deletes it, with the master key that an encrypted cluster has created.
 """
-
-
-@contextmanager
-def temporary_cluster(*options: str) -> Iterator[Cluster]:
-    """A new, running cluster. `options` are those of `sixfold up`. Raises CommandFailed if it does not start."""
-    with reserved_ports() as port, temporary_folder() as commands:
-        yield start(commands, port, options)
-
-
-def start(commands: Commands, port: int, options: Sequence[str]) -> Cluster:
-    """Start the deployment of a temporary data directory, and return its first cluster."""
-    if any(option.partition("=")[0] == "--dir" for option in options):
-        raise ValueError("a temporary cluster creates its own data directory: set TMPDIR instead of --dir")
-    output = commands.run("up", "--detach", "--base-port", str(port), *options)
-    return Cluster(commands, FIRST_CLUSTER, url_in(output))
 
 
 @contextmanager

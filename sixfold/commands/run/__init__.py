@@ -1,0 +1,1 @@
+"""`sixfold run`: runs a program with a temporary cluster."""

@@ -1,0 +1,155 @@
+"""`sixfold run`: its options, and its steps from the start of a cluster to its removal."""
+
+import os
+import sys
+from collections.abc import Sequence
+from contextlib import AbstractContextManager
+from functools import partial
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+from typer._click import Context
+
+from sixfold.cli.help import Command
+from sixfold.commands.run.child import exit_on_signals, run_child
+from sixfold.options import DEFAULT_DIR, Control, Dir
+from sixfold.temporary.cluster import RunningCluster
+from sixfold.temporary.commands import Commands
+from sixfold.temporary.environment import environment_for
+from sixfold.temporary.prepared import Preparation
+from sixfold.temporary.sources import DEFAULT_TTL, SOURCE_SYNTAX, Source, parse_ttl
+
+_REFUSED: Final = {
+    "--json": "the output is that of the command",
+    "--existing": "use --source for an existing deployment",
+    "--listen": "a temporary deployment stays on loopback",
+}
+"""The options of `up` that do not apply, and why."""
+
+
+class _RunCommand(Command):
+    """A command whose argument gets the unknown options, then `--`, and then all words after that."""
+
+    ignore_unknown_options = True
+
+    def parse_args(self, ctx: Context, args: list[str]) -> list[str]:
+        end = args.index("--") if "--" in args else len(args)
+        return super().parse_args(ctx, [*args[:end], "--", *args[end:]])
+
+    def collect_usage_pieces(self, ctx: Context | None = None) -> list[str]:
+        return ["[OPTIONS]", "--", "COMMAND..."]
+
+
+COMMAND_CLASS: Final = _RunCommand
+
+
+def run(
+    context: typer.Context,
+    words: Annotated[list[str], typer.Argument(metavar="COMMAND", help="The program, and its arguments.")],
+    source: Annotated[
+        str | None,
+        typer.Option(
+            metavar=SOURCE_SYNTAX,
+            help="Clone this cluster or snapshot of a running deployment, instead of starting one.",
+        ),
+    ] = None,
+    prepare: Annotated[
+        str | None,
+        typer.Option(metavar="COMMAND", help="A shell command that runs first, such as your migrations."),
+    ] = None,
+    cache_key: Annotated[
+        str | None,
+        typer.Option(
+            metavar="KEY",
+            help="Keep the prepared state under this key, such as a hash of your migrations, for later runs.",
+        ),
+    ] = None,
+    keep_failed: Annotated[
+        bool, typer.Option("--keep-failed", help="If a command fails, keep the cluster, and print its URL.")
+    ] = False,
+    ttl: Annotated[
+        str,
+        typer.Option(metavar="LENGTH", help="The time to live of a kept cluster, and of a source's clone."),
+    ] = DEFAULT_TTL,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+) -> None:
+    """Run a program with a temporary cluster, and exit with the program's status.
+
+    The program finds the cluster in DATABASE_URL and the engine's own variables.
+    All other options go to `sixfold up`, whose default here is one copy. The
+    cluster is removed afterwards, even if this command is killed.
+
+    Example:
+        sixfold run -- npm test
+        sixfold run --engine mysql --prepare 'npm run migrate' -- npm test
+    """
+    options, command = _split(words)
+    _check(context, options, source, cache_key)
+    ttl_s = parse_ttl(ttl)
+    step = partial(_run_step, keep_s=ttl_s if keep_failed else 0)
+    preparation = Preparation(
+        ("--copies", "1", *options),
+        partial(step, ["/bin/sh", "-c", prepare], is_preparation=True) if prepare else None,
+    )
+    if cache_key is not None:  # two projects may choose the same key
+        preparation = preparation._replace(key=repr((os.getcwd(), prepare, cache_key)), cache=_cache())
+    exit_on_signals()
+    deployment: AbstractContextManager[RunningCluster] = preparation.deployment()
+    if source is not None:
+        found = Source.parse(source)
+        deployment = found.clone(found.commands(Commands, dir, control or "", ttl_s), preparation)
+    with deployment as cluster:
+        step(command, cluster)
+
+
+def _split(words: list[str]) -> tuple[list[str], list[str]]:
+    """Return the options for `up`, and the command."""
+    if "--" not in words[:-1]:
+        raise typer.BadParameter("write the command after `--`, as in `sixfold run -- npm test`")
+    return words[: words.index("--")], words[words.index("--") + 1 :]
+
+
+def _check(context: typer.Context, options: Sequence[str], source: str | None, cache_key: str | None) -> None:
+    for name in (each.partition("=")[0] for each in options):
+        if name in _REFUSED:
+            raise typer.BadParameter(f"{name} does not apply: {_REFUSED[name]}")
+    if cache_key is not None and not cache_key.strip():  # as after a failed `$(...)`
+        raise typer.BadParameter("--cache-key is empty: give a key, or leave it out")
+    if source is not None and (options or cache_key):
+        raise typer.BadParameter(
+            "--source starts no deployment, so it excludes --cache-key and `up`'s options"
+        )
+    for name in ("dir", "control") if source is None else ():
+        if (origin := context.get_parameter_source(name)) and origin.name == "COMMANDLINE":
+            raise typer.BadParameter(f"--{name} needs --source; a temporary deployment is created in TMPDIR")
+
+
+def _cache() -> Path:
+    chosen = Path(os.environ.get("XDG_CACHE_HOME", ""))
+    folder = (chosen if chosen.is_absolute() else Path("/", os.path.expanduser("~"), ".cache")) / "sixfold"
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    return folder
+
+
+def _run_step(
+    words: Sequence[str], cluster: RunningCluster, *, keep_s: int, is_preparation: bool = False
+) -> None:
+    """Run one of the user's commands. Raises typer.Exit if it fails, after keeping the cluster for `keep_s`."""
+    environment = environment_for(cluster)
+    environment["PATH"] = os.pathsep.join([*os.get_exec_path(), _folder_of_sixfold()])
+    status, interrupted = run_child(words, environment, is_preparation=is_preparation)
+    # A preparation that stops early at a signal may still succeed, and its state must not be cached.
+    if is_preparation and (status := status or interrupted):
+        print(f"sixfold: the command of --prepare has failed with status {status}", file=sys.stderr)
+    if status and keep_s and not interrupted:
+        print(f"sixfold: {cluster.keep(keep_s)}", file=sys.stderr)
+    if status:
+        raise typer.Exit(status)
+
+
+def _folder_of_sixfold() -> str:
+    """The program finds `sixfold` there if the user has started it by its path."""
+    is_script = os.path.basename(sys.argv[0]) == "sixfold"
+    return os.path.dirname(os.path.abspath(sys.argv[0] if is_script else sys.executable))

@@ -1,0 +1,118 @@
+"""A running cluster: its addresses, its commands, and its temporary clones."""
+
+import json
+import secrets
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from typing import Any, Final, Self
+from urllib.parse import quote, unquote, urlsplit
+
+from cluster.engine import EngineName
+from sixfold.temporary.commands import FIRST_CLUSTER, SIXFOLD, Commands
+from sixfold.temporary.folders import KEPT_FILE
+
+
+class RunningCluster:
+    """A running cluster or clone, controlled through `sixfold` commands."""
+
+    def __init__(self, commands: Commands, name: str, url: str, reader_url: str | None = None) -> None:
+        self.commands: Final = commands
+        self.folder: Final = commands.folder
+        self.name: Final = name
+        self.url: Final = _in_database(url, commands.database)
+        """The cluster endpoint, which routes to the writer even after a failover or a backtrack."""
+        self._reader_url = _in_database(reader_url or url, commands.database)
+        parts = urlsplit(self.url)
+        self.engine: Final = EngineName.MYSQL if parts.scheme == "mysql" else EngineName.POSTGRES
+        """Equal to "postgres" or "mysql"."""
+        self.host: Final = str(parts.hostname)
+        self.port: Final = parts.port or 0
+        self.user: Final = unquote(parts.username or "")
+        self.database: Final = unquote(parts.path[1:])
+        self._processes: list[dict[str, Any]] | None = None
+        """Those that `up` has printed. They save `api_address` a command."""
+
+    @classmethod
+    def from_json(cls, commands: Commands, output: str) -> Self:
+        """Return the cluster that `up --json` or `clone --json` has printed."""
+        found = json.loads(output)
+        cluster = cls(commands, found["cluster"], found["url"], found["reader_url"])
+        cluster._processes = found.get("processes")
+        return cluster
+
+    @classmethod
+    def of(cls, other: "RunningCluster") -> Self:
+        return cls(other.commands, other.name, other.url, other.reader_url)
+
+    @property
+    def reader_url(self) -> str:
+        """The reader endpoint. It leads to the writer while there is no reader."""
+        return self._reader_url
+
+    def run(self, command: str, *arguments: str, stdin: str = "") -> str:
+        """Run a `sixfold` command for this cluster, and return its output. Raises CommandFailed."""
+        return self.commands.run(command, *arguments, cluster=self.name, stdin=stdin)
+
+    def status(self) -> dict[str, Any]:
+        """What `sixfold status --json` prints."""
+        return dict(json.loads(self.run("status", "--json")))
+
+    def api_address(self) -> str:
+        processes = self._processes or self.status()["processes"]
+        return str(next(each["address"] for each in processes if each["role"] == "api"))
+
+    def keep(self, ttl_s: int, database: str | None = None) -> str:
+        """Let the cluster outlive its owner. Return a line for the user, with the URL of this database."""
+        self.commands.kept.add(self.name)
+        parts, url = urlsplit(self.url), _in_database(self.url, database)
+        url = url.replace(f":{parts.password}@", "@", 1) if parts.password else url
+        if self.commands.is_temporary:
+            (file := self.folder / KEPT_FILE).write_text(f"{ttl_s}\n")
+            return f"{url} is kept for {ttl_s} s, or until `rm {file}`"
+        login = f"`sixfold clone {self.name} --cluster SOURCE --login {parts.username} --reuse`"
+        password = f"; {login} prints its password" if parts.password else ""
+        return f"{url} is kept until it expires, or until `sixfold clusters delete {self.name}`{password}"
+
+
+def _in_database(url: str, database: str | None) -> str:
+    return urlsplit(url)._replace(path=f"/{quote(database, safe='')}").geturl() if database else url
+
+
+def new_clone_name() -> str:
+    return f"test-{secrets.token_hex(4)}"
+
+
+@contextmanager
+def temporary_clone(commands: Commands, source: str) -> Iterator[RunningCluster]:
+    """Yield a clone of a cluster or snapshot, and delete it however this process exits, unless it is kept."""
+    name = new_clone_name()
+    deletion = ("clusters", "delete", "--yes", name)
+    with ExitStack() as cleanup:
+        creator = commands
+        if not commands.is_temporary:  # otherwise the clone ends with its deployment
+            cleaner = cleanup.enter_context(_start_cleaner(commands, deletion))
+            assert cleaner.stdin is not None
+            cleanup.callback(cleaner.communicate, b"\n")  # closing is not enough: a fork may hold the pipe
+            creator = replace(commands, in_use_fd=cleaner.stdin.fileno())
+        output = creator.execute(("clone", name, "--json", *commands.clone_options), source)
+        try:
+            yield RunningCluster.from_json(commands, output)
+        finally:
+            if name not in commands.kept:
+                commands.execute(deletion)
+            if not commands.is_temporary:
+                cleaner.kill()
+
+
+def _start_cleaner(commands: Commands, deletion: Sequence[str]) -> "subprocess.Popen[bytes]":
+    """Start a process that runs the command after a line of input, or once every process has closed its pipe."""
+    return subprocess.Popen(
+        ["/bin/sh", "-c", 'trap "" HUP INT TERM; read -r line; exec "$@"', "sh", *SIXFOLD, *deletion],
+        env=commands.environment(FIRST_CLUSTER),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,  # the clone may not exist
+        start_new_session=True,
+    )

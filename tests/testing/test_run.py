@@ -1,0 +1,209 @@
+"""`sixfold run`: the variables that a program gets, signals, the cache, and what is left afterwards."""
+
+import json
+import os
+import pty
+import re
+import shlex
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from sixfold.testing import temporary_cluster
+from tests.harness.waiting import wait_until
+
+pytestmark = pytest.mark.timeout(300)
+
+_CLIENT = """
+import json, os, subprocess, sys
+import boto3, psycopg, pymysql
+from sixfold.testing.drivers import DRIVERS, rows
+
+env, engine = os.environ, sys.argv[1]
+if engine == "mysql":
+    address = {"host": env["MYSQL_HOST"], "port": int(env["MYSQL_TCP_PORT"]), "password": env["MYSQL_PWD"]}
+    native = pymysql.connect(user=env["MYSQL_USER"], database=env["MYSQL_DATABASE"], **address)
+else:
+    native = psycopg.connect()
+writer, reader = (DRIVERS[engine].connect(env[each]) for each in ("DATABASE_URL", "DATABASE_READER_URL"))
+assert rows(native, "TABLE t") == rows(writer, "TABLE t") == [(1,)]
+assert [bool(rows(it, DRIVERS[engine].is_reader)[0][0]) for it in (native, writer, reader)] == [False, False, True]
+
+def sixfold(*words):
+    return json.loads(subprocess.run(["sixfold", *words, "--json"], stdout=subprocess.PIPE, check=True).stdout)
+
+shown = sixfold("clusters", "show")
+assert (shown["url"], shown["reader_url"]) == (env["DATABASE_URL"], env["DATABASE_READER_URL"])
+assert sixfold("status")["copies"] == 1
+snapshot = sixfold("snapshots", "create", "monday") and sixfold("clusters", "show", "monday")
+assert snapshot["url"] is snapshot["reader_url"] is None
+restored = sixfold("restore", "monday", "copy")
+assert all(rows(DRIVERS[engine].connect(restored[it]), "TABLE t") == [(1,)] for it in ("url", "reader_url"))
+assert boto3.client("rds").describe_db_clusters(DBClusterIdentifier="main")["DBClusters"]
+sys.exit(7)
+"""
+
+_CREATE = "sixfold sql 'CREATE TABLE t AS SELECT 1 AS n'"
+
+
+def _finish(process: subprocess.Popen[str], status: int = 0) -> str:
+    output, _ = process.communicate()
+    assert process.returncode == status, output
+    return output
+
+
+def _until_line(process: subprocess.Popen[str], line: str) -> None:
+    assert f"{line}\n" in iter(process.stdout.readline, "")
+
+
+@pytest.mark.parametrize("engine", ["postgres", pytest.param("mysql", marks=pytest.mark.long)])
+def test_a_program_reaches_its_cluster_whatever_the_environment_says(programs, engine: str) -> None:
+    others = {"PGSERVICE": "none", "PGSSLMODE": "verify-full", "MYSQL_PWD": "other", "AWS_PROFILE": "none"}
+    options = ("--engine", engine, "--prepare", _CREATE, "--readers=1")
+    _finish(
+        programs.start("sixfold", "run", *options, "--", sys.executable, "-c", _CLIENT, engine, **others), 7
+    )
+    assert programs.leftovers() == []
+
+
+@pytest.mark.parametrize(
+    ("words", "status", "reason"),
+    [
+        ("npm test", 2, "after `--`"),
+        ("--readers 1 --", 2, "after `--`"),
+        ("--dir here -- true", 2, "needs --source"),
+        ("--listen=127.0.0.1 -- true", 2, "stays on loopback"),
+        ("--cache-key '' -- true", 2, "is empty"),
+        ("--source main --readers 1 -- true", 2, "starts no deployment"),
+        ("--source postgresql://me:secret@host/db -- true", 1, "such as staging"),
+        ("--source main -- true", 1, "no deployment in"),
+        ("--ttl '0 s' -- true", 1, "at least a second"),
+        ("--raeders 1 -- true", 1, "--readers"),
+    ],
+)
+def test_bad_options_are_refused(programs, words: str, status: int, reason: str) -> None:
+    output = _finish(programs.start("sixfold", "run", *shlex.split(words)), status)
+    assert reason in output and "secret" not in output and "Traceback" not in output
+    assert programs.leftovers() == []
+
+
+@pytest.fixture
+def cache(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return tmp_path_factory.mktemp("cache")
+
+
+@pytest.mark.long
+def test_runs_at_once_share_one_preparation_and_nothing_else(programs, cache: Path) -> None:
+    def start(key: str) -> subprocess.Popen[str]:
+        options = ("--cache-key", key, "--prepare", f"{_CREATE} && echo >>{cache}/prepared")
+        update = ("sixfold", "sql", "UPDATE t SET n = n + 1 RETURNING 'n=' || n")
+        return programs.start("sixfold", "run", *options, "--", *update, XDG_CACHE_HOME=str(cache))
+
+    assert all("n=2" in _finish(each) for each in [start("a") for _ in range(10)])
+    assert (cache / "prepared").read_text() == "\n"
+    assert "n=2" in _finish(start("b"))
+    assert (cache / "prepared").read_text() == "\n\n" and programs.leftovers() == []
+
+
+@pytest.mark.long
+def test_a_failed_or_interrupted_preparation_is_not_cached(programs, cache: Path) -> None:
+    def start(prepare: str) -> subprocess.Popen[str]:
+        words = ("--cache-key=a", "--prepare", prepare, "--", "echo", "has run")
+        return programs.start("sixfold", "run", *words, XDG_CACHE_HOME=str(cache))
+
+    assert "has run" not in _finish(start("exit 3"), 3)
+    run = start("trap 'exit 0' TERM; echo ready; while sleep 0.1; do :; done")
+    _until_line(run, "ready")
+    run.terminate()
+    assert "has run" not in _finish(run, 128 + signal.SIGTERM)
+    assert not any(each.is_dir() for each in (cache / "sixfold").iterdir()) and programs.leftovers() == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("when", ["starting", "running"])
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=lambda it: it.name)
+def test_a_signal_leaves_nothing(programs, number: int, when: str) -> None:
+    run = programs.start("sixfold", "run", "--", "sh", "-c", "echo ready; exec sleep 1000")
+    if when == "running":
+        _until_line(run, "ready")
+    else:
+        wait_until(lambda: any(programs.folder.glob("*/cluster.json")))
+    run.send_signal(number)
+    _finish(run, -number if number == signal.SIGKILL else 128 + number)  # it also waits for `sleep`
+    assert programs.leftovers() == []
+
+
+_COUNT_INTERRUPTS = """
+import signal, sys
+from sixfold.commands.run.child import run_child
+
+child = '''
+import signal, sys
+signal.pthread_sigmask(signal.SIG_BLOCK, numbers := {signal.SIGINT, signal.SIGUSR1})
+count = 0
+while print("ready", flush=True) or signal.sigwait(numbers) == signal.SIGINT:
+    count += 1
+sys.exit(count)
+'''
+sys.exit(run_child([sys.executable, "-c", child], {}).status)
+"""
+
+
+def test_ctrl_c_reaches_the_program_once_and_so_does_a_kill() -> None:
+    terminal, its_end = pty.openpty()
+    words = ["setsid", "--ctty", "env", "--default-signal", sys.executable, "-c", _COUNT_INTERRUPTS]
+    with subprocess.Popen(words, stdin=its_end, stdout=subprocess.PIPE, text=True) as run:
+        _until_line(run, "ready")
+        run.send_signal(signal.SIGSTOP)  # so the two signals cannot merge in the program
+        wait_until(lambda: ") T " in Path(f"/proc/{run.pid}/stat").read_text())
+        os.write(terminal, b"\x03")
+        _until_line(run, "ready")
+        run.send_signal(signal.SIGCONT)
+        wait_until(lambda: re.search(r"ShdPnd:\s+0+\n", Path(f"/proc/{run.pid}/status").read_text()))
+        run.send_signal(signal.SIGINT)
+        _until_line(run, "ready")
+        run.send_signal(signal.SIGUSR1)
+        assert run.wait() == 2
+    os.close(terminal)
+    os.close(its_end)
+
+
+@pytest.mark.long
+def test_a_failed_run_is_kept(programs) -> None:
+    output = _finish(
+        programs.start("sixfold", "run", "--keep-failed", "--", "sh", "-c", f"{_CREATE}; exit 4"), 4
+    )
+    ((url, file),) = re.findall(r"(\S+) is kept .* `rm (\S+)`", output)
+    try:
+        with psycopg.connect(url) as session:
+            assert session.execute("TABLE t").fetchall() == [(1,)]
+    finally:
+        Path(file).unlink()
+    wait_until(lambda: programs.leftovers() == [])
+
+
+@pytest.mark.long
+def test_the_clone_of_a_source_is_deleted_even_after_a_kill(programs) -> None:
+    with temporary_cluster("--copies", "1") as source:
+        source.run("sql", "CREATE TABLE t AS SELECT 1 AS n")
+
+        def start(*words: str) -> subprocess.Popen[str]:
+            return programs.start("sixfold", "run", "--source=main", f"--dir={source.folder}", *words)
+
+        def clusters() -> list[str]:
+            return [each["name"] for each in json.loads(source.run("clusters", "--json"))]
+
+        prepare = "sixfold sql 'UPDATE t SET n = 2'"
+        assert "n=2" in _finish(
+            start("--prepare", prepare, "--", "sixfold", "sql", "SELECT 'n=' || n FROM t")
+        )
+        assert "cannot run" in _finish(start("--", "no-such-program"), 127)
+        assert clusters() == ["main"] and "n=1" in source.run("sql", "SELECT 'n=' || n FROM t")
+        _until_line(run := start("--", "sh", "-c", "echo ready; exec sleep 1000"), "ready")
+        assert len(clusters()) == 2
+        os.killpg(run.pid, signal.SIGKILL)
+        wait_until(lambda: clusters() == ["main"])
