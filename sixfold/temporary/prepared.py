@@ -29,8 +29,10 @@ class Preparation(NamedTuple):
 
     options: tuple[str, ...]
     prepare: Callable[[RunningCluster], object] | None = None
-    key: str | bytes | None = None
+    key: str | None = None
     cache: Path | None = None
+    renews: bool = False
+    """Whether to prepare again, and to replace the cache's entry."""
 
     @property
     def digest(self) -> str:
@@ -52,7 +54,7 @@ class Preparation(NamedTuple):
             # Each entry has its own byte. Other runs with this key wait here, and then find the entry.
             fcntl.lockf(preparing, fcntl.LOCK_EX, 1, int(self.digest[:15], 16))
             with locked(lock):
-                if is_cached := entry.exists():
+                if is_cached := entry.exists() and not self.renews:
                     entry.touch()
                     _copy(entry, commands.folder)
             if not is_cached:
@@ -94,11 +96,12 @@ def start(commands: Commands, port: int, options: Sequence[str]) -> RunningClust
 
 
 def _store(folder: Path, entry: Path) -> None:
-    """Add an entry atomically, after deleting the least recently used ones."""
+    """Add or replace an entry atomically, after deleting the least recently used ones."""
     partial = entry.with_name("partial")
     shutil.rmtree(partial, ignore_errors=True)
     entries = sorted(filter(Path.is_dir, entry.parent.iterdir()), key=lambda each: -each.stat().st_mtime_ns)
-    for each in entries[CACHED_MAX - 1 :]:
+    kept = [each for each in entries if each != entry][: CACHED_MAX - 1]
+    for each in set(entries) - set(kept):
         shutil.rmtree(each.rename(partial))
     _copy(folder, partial)
     partial.rename(entry).touch()

@@ -9,7 +9,7 @@ PYTEST_DONT_REWRITE, because django.py imports this module before pytest does.
 from collections.abc import Generator, Iterator
 from contextlib import AbstractContextManager
 from itertools import chain, islice, takewhile
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import pytest
 
@@ -42,6 +42,15 @@ _SUITES: Final[dict[Cluster, Suite]] = {}
 
 _TEMPLATES: Final[dict[Cluster, Template]] = {}
 _IN_USE: Final = pytest.StashKey[list[tuple[Suite, Cluster | Database]]]()
+
+
+class CacheRules(NamedTuple):
+    """How a framework's own options affect the cache. Its plugin returns them from `_sixfold_cache_rules`."""
+
+    default_key: str | None = None
+    variant: str = ""
+    """The options that change the prepared data."""
+    renews: bool = False
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -129,12 +138,17 @@ def _deployment(preparation: Preparation, request: pytest.FixtureRequest) -> Abs
     config = request.config
     if source := _source(config):
         return running_deployment(source, preparation, _ttl_s(config))
-    if (key := _if_defined(request, "sixfold_cache_key")) is not None:
+    rules = _if_defined(request, "_sixfold_cache_rules") or CacheRules()
+    if (key := _if_defined(request, "sixfold_cache_key")) is None:
+        key = rules.default_key
+    if key is not None:
         if not (isinstance(key, str | bytes) and preparation.prepare and hasattr(config, "cache")):
             raise CommandFailed(
                 "sixfold_cache_key must return str or bytes, and needs the fixture sixfold_prepare and pytest's cache"
             )
-        preparation = preparation._replace(key=key, cache=config.cache.mkdir("sixfold"))
+        preparation = preparation._replace(
+            key=repr((key, rules.variant)), cache=config.cache.mkdir("sixfold"), renews=rules.renews
+        )
     if not config.getoption("sixfold_shared", False):
         return own_deployment(preparation)
     folder = request.getfixturevalue("tmp_path_factory").getbasetemp()
@@ -163,6 +177,11 @@ def clone_of(cluster: Cluster, following: int = 0) -> AbstractContextManager[Clu
         return suite.clone(following)
     checkpoint(cluster)  # an override has returned another cluster
     return cluster.clone()
+
+
+def clones_inherit(cluster: Cluster) -> bool:
+    """Return whether `clone_of` copies this cluster. With a role, it prepares a new clone of the source instead."""
+    return cluster not in _SUITES or _SUITES[cluster].pool is not None
 
 
 def _later_users(request: pytest.FixtureRequest) -> int:
