@@ -73,6 +73,17 @@ class Fault:
             FaultKind.CRASH: f"a crash of the engine of {names}",
         }[self.kind]
 
+    def effect_text(self, count: int) -> str:
+        """Say what the fault has done, given the effects that the processes have counted."""
+        plural = "" if count == 1 else "s"
+        if self.kind is FaultKind.STALE_ENDPOINT:
+            return f"misled {count} connection{plural}"
+        if self.kind in OF_REPLAY:
+            return f"held back commits on {count} reader{plural}"
+        if self.kind in OF_STORAGE:
+            return f"delayed {count} request{plural}"
+        return f"crashed {count} engine{plural}"
+
 
 @dataclass(frozen=True, slots=True)
 class StaleEndpoint:

@@ -329,7 +329,7 @@ class Components:
         self.loops.append(meter.run)
 
     def _add_faults(self) -> None:
-        handlers = FaultHandlers(self._metadata, self._poller, self._clusters, self._clock)
+        handlers = FaultHandlers(self._metadata, self._poller, self._clusters, self.transport, self._clock)
         self.handlers |= FAULTS.handlers_of(handlers)
         self.registry.register(handlers)
         self.loops.append(handlers.run)

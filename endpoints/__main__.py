@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from clients.control import endpoints_after
+from clients.faults import EffectCounter
 from clients.instance import end_standby
 from clients.pki import with_tls_renewal
 from cluster.engine import EngineName
@@ -72,6 +73,7 @@ class Endpoints:
         self._transport = transport
         self._control = control
         self.gateways: Final = Gateway(transport, control, host or "local", tls)
+        self.effects: Final = EffectCounter(transport, control)
         self._relays: dict[Endpoint, Relay | GatewayListener] = {}
         self._threads = RelayThreads()
         self._desired: list[Endpoint] = []
@@ -174,6 +176,7 @@ class Endpoints:
                 self._threads,
                 partial(self._tls_requirement, endpoint),
                 is_for_reads=kind is Relay and not is_for_writes(endpoint),
+                on_connection=partial(self._count_if_misled, endpoint),
             )
         try:
             await (_start_when_free(relay) if isinstance(relay, RegionRelay) else relay.start())
@@ -226,8 +229,15 @@ class Endpoints:
                     await wait_for_data()
                 await proxy.writer(f"a client of the endpoint {endpoint.name.lstrip('~')} (from {host})")
 
+    def _count_if_misled(self, endpoint: Endpoint, target: Target) -> None:
+        if not target.writes and self._is_stale(endpoint):
+            self.effects.add(stale_cluster=endpoint.cluster)
+
+    def _is_stale(self, endpoint: Endpoint) -> bool:
+        return endpoint.name == WRITER_ENDPOINT and is_stale(endpoint.cluster, self._targets, time.time())
+
     def _choose(self, endpoint: Endpoint, connections: Counter[str]) -> list[Target]:
-        if endpoint.name == WRITER_ENDPOINT and is_stale(endpoint.cluster, self._targets, time.time()):
+        if self._is_stale(endpoint):
             endpoint = replace(endpoint, spread=BalancingPolicy.READERS)
         return rank_targets(endpoint, self._targets, connections)
 
@@ -265,7 +275,7 @@ async def serve(
 
         try:
             await asyncio.get_running_loop().create_datagram_endpoint(
-                lambda: NameServer(endpoints.targets), local_addr=host_and_port(names)
+                lambda: NameServer(endpoints.targets, endpoints.effects), local_addr=host_and_port(names)
             )
         except OSError as error:  # clients that use addresses must still be served
             log.error("dns.not_open", address=names, reason=str(error))

@@ -22,14 +22,20 @@ import dns.rdataclass
 import dns.rdatatype
 import dns.rrset
 
+from clients.faults import EffectCounter
 from cluster.routing.endpoint import DOMAIN, Target, domain_of, label_of
 from endpoints.balancing import is_stale, readers_or_writer
 from runtime.network.addresses import host_and_port
 
 TTL_S: Final = 5
 
+_OnMisled = Callable[[str], None]
+"""Is called with a cluster whose stale name has led a client to a reader."""
 
-def addresses_of(name: str, targets: Sequence[Target]) -> list[str] | None:
+
+def addresses_of(
+    name: str, targets: Sequence[Target], on_misled: _OnMisled = lambda _: None
+) -> list[str] | None:
     """Return the hosts of a name; None if no cluster has this name."""
     name = name.lower().rstrip(".")
     host, _, domain = name.partition(".")
@@ -38,6 +44,8 @@ def addresses_of(name: str, targets: Sequence[Target]) -> list[str] | None:
         return [] if name == DOMAIN else None
     if host == "cluster" and of_cluster and is_stale(of_cluster[0].cluster, of_cluster, time.time()):
         chosen = readers_or_writer(of_cluster)
+        if chosen and not chosen[0].writes:
+            on_misled(chosen[0].cluster)
     elif host == "cluster":
         writers = [each for each in of_cluster if each.writes]
         chosen = [each for each in writers if each.serves] or writers
@@ -49,7 +57,7 @@ def addresses_of(name: str, targets: Sequence[Target]) -> list[str] | None:
     return [host_and_port(each.sql)[0] for each in chosen]
 
 
-def answer(question: bytes, targets: Sequence[Target]) -> bytes | None:
+def answer(question: bytes, targets: Sequence[Target], on_misled: _OnMisled = lambda _: None) -> bytes | None:
     """Return the reply to a DNS request, or None if the bytes are not a request."""
     try:
         asked = dns.message.from_wire(question)
@@ -64,7 +72,7 @@ def answer(question: bytes, targets: Sequence[Target]) -> bytes | None:
         reply.set_rcode(dns.rcode.REFUSED)
         return reply.to_wire()
     reply.flags |= dns.flags.AA
-    found = addresses_of(about.name.to_text(), targets)
+    found = addresses_of(about.name.to_text(), targets, on_misled)
     if found is None:
         reply.set_rcode(dns.rcode.NXDOMAIN)
     elif found:
@@ -89,7 +97,8 @@ def _record_type(host: str) -> dns.rdatatype.RdataType:
 class NameServer(asyncio.DatagramProtocol):
     """The UDP server that answers DNS requests for the current instances."""
 
-    def __init__(self, targets: Callable[[], Sequence[Target]]) -> None:
+    def __init__(self, targets: Callable[[], Sequence[Target]], effects: EffectCounter) -> None:
+        self._effects = effects
         self._targets = targets
         self._transport: asyncio.DatagramTransport
 
@@ -97,5 +106,7 @@ class NameServer(asyncio.DatagramProtocol):
         self._transport = cast(asyncio.DatagramTransport, transport)
 
     def datagram_received(self, data: bytes, address: tuple[str, int]) -> None:
-        if (reply := answer(data, self._targets())) is not None:
+        if (
+            reply := answer(data, self._targets(), lambda it: self._effects.add(stale_cluster=it))
+        ) is not None:
             self._transport.sendto(reply, address)

@@ -212,12 +212,14 @@ class Relay:
         tls_requirement: Callable[[], TlsRequirement | None] = lambda: None,
         *,
         is_for_reads: bool = False,
+        on_connection: Callable[[Target], None] = lambda _: None,
     ) -> None:
         """`resume_cluster` returns once the cluster is not paused. It takes the client's address and a function that
         waits for the client's first bytes. Without `threads`, the event loop forwards everything.
         """
         self._resume_cluster = resume_cluster
         self._admits = admits
+        self._on_connection = on_connection
         self._tls_requirement = tls_requirement
         self._timeout_s = _READER_TIMEOUT_S if is_for_reads else _TIMEOUT_S
         self._threads = threads
@@ -342,6 +344,7 @@ class Relay:
             if not is_loopback(host):
                 enable_fast_keepalive(server.transport)
             client.link(server, self._threads)
+            self._on_connection(target)
         return True
 
 

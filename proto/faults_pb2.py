@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x12proto/faults.proto\x12\x0esixfold.faults\"\x81\x01\n\x05\x46\x61ult\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x12\n\nduration_s\x18\x02 \x01(\x01\x12\x11\n\tinstances\x18\x03 \x03(\t\x12\x0f\n\x07\x64\x65lay_s\x18\x04 \x01(\x01\x12\x10\n\x08jitter_s\x18\x05 \x01(\x01\x12\x0f\n\x07percent\x18\x06 \x01(\x01\x12\x0f\n\x07\x62\x65gan_s\x18\x07 \x01(\x01\"K\n\x12InjectFaultRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12$\n\x05\x66\x61ult\x18\x02 \x01(\x0b\x32\x15.sixfold.faults.Fault\"3\n\x12\x43learFaultsRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\"4\n\x0b\x46\x61ultsReply\x12%\n\x06\x66\x61ults\x18\x01 \x03(\x0b\x32\x15.sixfold.faults.Fault2\xa8\x01\n\x06\x46\x61ults\x12N\n\x0bInjectFault\x12\".sixfold.faults.InjectFaultRequest\x1a\x1b.sixfold.faults.FaultsReply\x12N\n\x0b\x43learFaults\x12\".sixfold.faults.ClearFaultsRequest\x1a\x1b.sixfold.faults.FaultsReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x12proto/faults.proto\x12\x0esixfold.faults\"\x81\x01\n\x05\x46\x61ult\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x12\n\nduration_s\x18\x02 \x01(\x01\x12\x11\n\tinstances\x18\x03 \x03(\t\x12\x0f\n\x07\x64\x65lay_s\x18\x04 \x01(\x01\x12\x10\n\x08jitter_s\x18\x05 \x01(\x01\x12\x0f\n\x07percent\x18\x06 \x01(\x01\x12\x0f\n\x07\x62\x65gan_s\x18\x07 \x01(\x01\"K\n\x12InjectFaultRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12$\n\x05\x66\x61ult\x18\x02 \x01(\x0b\x32\x15.sixfold.faults.Fault\"3\n\x12\x43learFaultsRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\"E\n\x0b\x46\x61ultsReply\x12%\n\x06\x66\x61ults\x18\x01 \x03(\x0b\x32\x15.sixfold.faults.Fault\x12\x0f\n\x07\x65\x66\x66\x65\x63ts\x18\x02 \x03(\x04\"L\n\x13\x43ountEffectsRequest\x12\x0f\n\x07\x62\x65gan_s\x18\x01 \x01(\x01\x12\x15\n\rstale_cluster\x18\x02 \x01(\t\x12\r\n\x05\x63ount\x18\x03 \x01(\x04\"\x13\n\x11\x43ountEffectsReply\"(\n\x14\x43rashInstanceRequest\x12\x10\n\x08instance\x18\x01 \x01(\t\"\x14\n\x12\x43rashInstanceReply2\xdb\x02\n\x06\x46\x61ults\x12N\n\x0bInjectFault\x12\".sixfold.faults.InjectFaultRequest\x1a\x1b.sixfold.faults.FaultsReply\x12N\n\x0b\x43learFaults\x12\".sixfold.faults.ClearFaultsRequest\x1a\x1b.sixfold.faults.FaultsReply\x12V\n\x0c\x43ountEffects\x12#.sixfold.faults.CountEffectsRequest\x1a!.sixfold.faults.CountEffectsReply\x12Y\n\rCrashInstance\x12$.sixfold.faults.CrashInstanceRequest\x1a\".sixfold.faults.CrashInstanceReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -38,7 +38,15 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_CLEARFAULTSREQUEST']._serialized_start=247
   _globals['_CLEARFAULTSREQUEST']._serialized_end=298
   _globals['_FAULTSREPLY']._serialized_start=300
-  _globals['_FAULTSREPLY']._serialized_end=352
-  _globals['_FAULTS']._serialized_start=355
-  _globals['_FAULTS']._serialized_end=523
+  _globals['_FAULTSREPLY']._serialized_end=369
+  _globals['_COUNTEFFECTSREQUEST']._serialized_start=371
+  _globals['_COUNTEFFECTSREQUEST']._serialized_end=447
+  _globals['_COUNTEFFECTSREPLY']._serialized_start=449
+  _globals['_COUNTEFFECTSREPLY']._serialized_end=468
+  _globals['_CRASHINSTANCEREQUEST']._serialized_start=470
+  _globals['_CRASHINSTANCEREQUEST']._serialized_end=510
+  _globals['_CRASHINSTANCEREPLY']._serialized_start=512
+  _globals['_CRASHINSTANCEREPLY']._serialized_end=532
+  _globals['_FAULTS']._serialized_start=535
+  _globals['_FAULTS']._serialized_end=882
 # @@protoc_insertion_point(module_scope)

@@ -131,7 +131,7 @@ _BY_ACTION: Final = {
         " DropEndpoint ResetCluster PutRecords FetchSoftware MakeSnapshotAt AddReader DropReader PutEndpointAt"
         " MakeSecondary RenewClone",
         "Capacities": "SetCapacity SetScaling",
-        "Faults": "InjectFault ClearFaults",
+        "Faults": "InjectFault ClearFaults CrashInstance",
         "Operations": "ClaimOperation CancelOperation",
         "Regions": "Switchover LimitLag Promote Leave",
         "Upgrades": "StartUpgrade CancelUpgrade",
@@ -161,6 +161,7 @@ _BY_ACTION: Final = {
         "Machines": "Report",
         "Council": "TakeSeat",
         "Capacities": "ReportGateway",
+        "Faults": "CountEffects",
     },
     Action.MEET: {"Regions": "Meet"},
     Action.JOIN: {"Machines": "Join"},

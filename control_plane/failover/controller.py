@@ -11,7 +11,9 @@ from functools import partial
 from typing import Final, TypeVar
 
 from cluster.engine import EngineName
+from cluster.faults import StaleEndpoint
 from cluster.regions import cluster_option
+from cluster.routing.endpoint import Target
 from control_plane.failover.instance_health import InstanceHealth
 from control_plane.failover.lease_check import check_writer_lease
 from control_plane.failover.replacement_rules import begin_replacement, finish_replacement, replaceable
@@ -36,7 +38,7 @@ from control_plane.state import rules
 from control_plane.state.clusters import upgrades
 from control_plane.state.clusters.aurora import assignment_for
 from control_plane.state.clusters.cluster_specs import assignment_of, change_instance
-from control_plane.state.clusters.faults import stale_endpoint
+from control_plane.state.clusters.faults import StaleTimer
 from control_plane.state.clusters.software import record_release
 from control_plane.state.event_log import with_warning
 from control_plane.state.models.core import Instance, WriterTerm
@@ -104,6 +106,7 @@ class FailoverController:
         self.instance_watch: Final = InstanceWatch(rpc_clients, node_poller, clock, self._wakeup.set)
         self._instance_health = InstanceHealth(self.instance_watch, machines, clock)
         self._switchover_hold = SwitchoverHold(routing_table.gateways, clock, cluster)
+        self._stale_timer = StaleTimer(cluster, clock.now())
 
     async def run(self) -> None:
         """Reconcile the cluster's writer until cancelled."""
@@ -153,7 +156,7 @@ class FailoverController:
         if history:
             await self._send_assignments(history, instances, await self._metadata.state())
             targets = self._instance_health.targets(instances, history[0].writer, history[0].term)
-            if until_s := stale_endpoint(self._metadata.known, self._cluster, targets).until_s:
+            if until_s := self._stale_endpoint(self._metadata.known, instances, targets).until_s:
                 targets = [replace(it, stale_until_s=until_s) if it.writes else it for it in targets]
             self._routing_table.update(self._cluster, targets)
             self._switchover_hold.note_writer(serves=self._writer_serves())
@@ -161,6 +164,15 @@ class FailoverController:
             await self._finish_replacement(instances)
             if was_idle and self._has_nothing_to_do(history[0].term):
                 self._settled_in = state
+
+    def _stale_endpoint(
+        self, state: State, instances: Sequence[Instance], targets: Sequence[Target]
+    ) -> StaleEndpoint:
+        def expects_reader() -> bool:
+            writer = state.writer_of(self._cluster)
+            return any(it.returns and it.id != writer for it in self._instance_health.candidates(instances))
+
+        return self._stale_timer.endpoint(state, targets, self._clock.now(), expects_reader)
 
     def _stranded_instance(self) -> Instance | None:
         """Return the only instance if its machine is unreachable. A new one can start while its lease expires."""
@@ -405,8 +417,8 @@ class FailoverController:
             assignment,
             upgrade=upgrades.writer_assignment(state, self._cluster),
             log_bytes_max=binlog_bytes_max(state, self._cluster, writer, nodes),
-            stale_endpoint=stale_endpoint(
-                state, self._cluster, self._instance_health.targets(instances, newest.writer, newest.term)
+            stale_endpoint=self._stale_endpoint(
+                state, instances, self._instance_health.targets(instances, newest.writer, newest.term)
             ),
         )
         self.instance_watch.assign_each(

@@ -3,8 +3,10 @@
 import asyncio
 import random
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
+from clients.faults import EffectCounter
 from cluster.faults import DURATION_S_MAX, OF_REPLAY, OF_STORAGE, Fault, FaultKind
 from db_instance.engines.engine import DelaysReplay, EngineError
 from db_instance.mount.server import Mount
@@ -13,12 +15,17 @@ from runtime.clock import Clock
 from runtime.loops import Signal
 
 _RETRY_S: Final = 1.0
+_LOOK_S: Final = (0.05, 1.0)
+"""The least and the greatest interval between two looks for a commit that is held back."""
 
 
 class FaultInjector:
     """The faults of one instance. They apply only to an engine that is ready, so none delays a start or a shutdown."""
 
-    def __init__(self, clock: Clock, rng: random.Random, on_change: Callable[[], None]) -> None:
+    def __init__(
+        self, effects: EffectCounter, clock: Clock, rng: random.Random, on_change: Callable[[], None]
+    ) -> None:
+        self.effects: Final = effects
         self.active: tuple[Fault, ...] = ()
         self._failure: tuple[tuple[Fault, ...], str] | None = None
         """The faults of replay that the engine could not apply, and why."""
@@ -32,6 +39,8 @@ class FaultInjector:
         self._of_storage: tuple[Fault, ...] = ()
         self._of_replay: tuple[Fault, ...] | None = None
         """These two are in effect for the engine that runs. None: it is not a reader's."""
+        self._counted: set[Fault] = set()
+        """The faults of replay that have held back a commit here."""
 
     @property
     def problem(self) -> str:
@@ -94,6 +103,7 @@ class FaultInjector:
     async def _wait_for_storage(self) -> None:
         for fault in self._of_storage:
             if 100 * self._rng.random() < fault.percent:
+                self.effects.add(fault.began_s)
                 await self._wait_for(fault)
 
     async def _wait_for(self, fault: Fault) -> None:
@@ -105,7 +115,7 @@ class FaultInjector:
         self._of_replay = ()
         try:
             while True:
-                await self._changed.until(lambda: self._failure or self._active(OF_REPLAY) != self._of_replay)
+                await self._until_replay_changes(engine)
                 wanted = self._active(OF_REPLAY)
                 try:
                     await engine.delay_replay(max(map(_replay_delay_s, wanted), default=0.0))
@@ -116,6 +126,25 @@ class FaultInjector:
                 await self._changed.until(lambda: not self.problem, _RETRY_S)
         finally:
             self._of_replay = self._failure = None
+
+    async def _until_replay_changes(self, engine: DelaysReplay) -> None:
+        """Meanwhile, and once more at the end, look whether the faults in effect hold back a commit."""
+
+        def has_changed() -> bool:
+            return bool(self._failure) or self._active(OF_REPLAY) != self._of_replay
+
+        self._counted &= set(faults := self._of_replay or ())
+        while uncounted := set(faults) - self._counted:
+            interval_s = min(max(max(map(_replay_delay_s, faults)) / 2, _LOOK_S[0]), _LOOK_S[1])
+            is_last = await self._changed.until(has_changed, interval_s)
+            with suppress(EngineError):
+                if await engine.holds_commit():
+                    self._counted |= uncounted
+                    for each in uncounted:
+                        await self.effects.send(each.began_s)
+            if is_last:
+                return
+        await self._changed.until(has_changed)
 
 
 def _replay_delay_s(fault: Fault) -> float:

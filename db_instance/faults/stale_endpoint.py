@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Final
 
-from cluster.faults import NOT_STALE, FaultKind
+from cluster.faults import NOT_STALE, Fault, FaultKind
 from db_instance.faults.injector import FaultInjector
 from runtime.clock import Clock
 from runtime.loops import poll_until
@@ -41,14 +41,15 @@ class StaleEndpointRelay:
         self._sessions: set[asyncio.Task[None]] = set()
 
     @property
-    def _is_stale(self) -> bool:
-        has_fault = any(each.kind is FaultKind.STALE_ENDPOINT for each in self._faults.active)
-        return has_fault and self._clock.now() < self.stale.until_s
+    def _fault(self) -> Fault | None:
+        """The fault, while it makes the endpoint stale."""
+        found = (each for each in self._faults.active if each.kind is FaultKind.STALE_ENDPOINT)
+        return next(found, None) if self._clock.now() < self.stale.until_s else None
 
     def take_over(self, connection: socket.socket, client: str) -> bool:
         """Relay the connection if it has arrived at the stale endpoint, and return whether it has. Raises OSError."""
         host, port, *_ = connection.getsockname()
-        if not self._is_stale or (unmapped(host), port) != self._endpoint:
+        if not self._fault or (unmapped(host), port) != self._endpoint:
             return False
         if len(self._sessions) < _SESSIONS_MAX:
             self._sessions.add(task := asyncio.create_task(self._relay(connection.dup(), client)))
@@ -66,10 +67,13 @@ class StaleEndpointRelay:
 
     async def _try_all(self, client: PipeEnd, host: str) -> bool:
         """Return whether the client is connected, or has left. One that waits beyond the stale time gets the writer."""
-        for engine, port in map(host_and_port, self.stale.readers if self._is_stale else (self._own,)):
+        fault = self._fault
+        for engine, port in map(host_and_port, self.stale.readers if fault else (self._own,)):
             if may_connect(host, engine) and not client.closed.is_set():
                 with suppress(OSError):
                     async with asyncio.timeout(_CONNECT_S):
                         client.join(await connect_for(host, PipeEnd, engine, port))
+                    if fault:
+                        self._faults.effects.add(fault.began_s)
                     return True
         return client.closed.is_set()

@@ -43,7 +43,7 @@ def test_orders_are_accepted_again_after_a_failover(application, sixfold_clone, 
     request.addfinalizer(shop.engine.dispose)
     shop.place_order()
 
-    with sixfold_clone.stale_endpoint():
+    with sixfold_clone.stale_endpoint(require_effect=True):
         sixfold_clone.run("failover")
         with suppress(DBAPIError):  # orders may fail while the endpoint is stale
             shop.place_order()

@@ -105,31 +105,38 @@ class Cluster(RunningCluster):
         """Add a reader, and wait until it serves. A clone starts without one."""
         self.run("instances", "add")
 
-    def lagging_readers(self, seconds: float) -> AbstractContextManager[None]:
+    def lagging_readers(
+        self, seconds: float, *, require_effect: bool = False
+    ) -> AbstractContextManager[None]:
         """Within this block, the readers replay each commit this much later, and stay in their endpoint."""
-        return self._fault("lag", f"{seconds:f}s")
+        return self._fault("lag", f"{seconds:f}s", require_effect=require_effect)
 
-    def stopped_replay(self) -> AbstractContextManager[None]:
+    def stopped_replay(self, *, require_effect: bool = False) -> AbstractContextManager[None]:
         """Within this block, the readers replay no commit, and stay in their endpoint."""
-        return self._fault("stop-replay")
+        return self._fault("stop-replay", require_effect=require_effect)
 
-    def stale_endpoint(self, seconds: float = 3600) -> AbstractContextManager[None]:
+    def stale_endpoint(
+        self, seconds: float = 3600, *, require_effect: bool = False
+    ) -> AbstractContextManager[None]:
         """After a failover within this block, new connections to `url` reach a reader for this long, or until the
         block ends. They stay open. `kill_writer` waits for all of that, unless it gets `wait=False`.
         """
-        return self._fault("stale-endpoint", f"{seconds:f}s")
+        return self._fault("stale-endpoint", f"{seconds:f}s", require_effect=require_effect)
 
-    def slow_storage(self, seconds: float) -> AbstractContextManager[None]:
+    def slow_storage(self, seconds: float, *, require_effect: bool = False) -> AbstractContextManager[None]:
         """Within this block, each commit and each uncached read takes this much longer."""
-        return self._fault("slow-storage", f"{seconds:f}s")
+        return self._fault("slow-storage", f"{seconds:f}s", require_effect=require_effect)
 
     @contextmanager
-    def _fault(self, kind: str, *arguments: str) -> Iterator[None]:
+    def _fault(self, kind: str, *arguments: str, require_effect: bool) -> Iterator[None]:
+        """With `require_effect`, a block that succeeds raises CommandFailed if the fault has affected nothing."""
         self.run("faults", kind, *arguments, "--for", "1h")
+        check: list[str] = []
         try:
             yield
+            check = ["--require-effect"] if require_effect else []
         finally:
-            self.run("faults", "clear", kind)
+            self.run("faults", "clear", kind, *check)
 
 
 @contextmanager

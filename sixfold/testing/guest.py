@@ -45,7 +45,10 @@ class GuestCommands(Commands):
         for option, value in pairwise(part for each in args for part in each.split("=", 1)):
             if option == "--instance" or (option == "--to" and "failover" in args[:2]):
                 self._check_instance(value, cluster)
-        if has_target(args):
+        if has_target(args) and list(args[:3]) not in (
+            ["faults", "kill", "writer"],
+            ["faults", "kill", "reader"],
+        ):
             self._check_instance("".join(args[2:3]), cluster)
         elif args[0] in ("faults", "instances") and "".join(args[1:2]).startswith("-"):
             raise CommandFailed(f"write the verb of `sixfold {args[0]}` before its options")
@@ -59,6 +62,4 @@ class GuestCluster(Cluster):
             return datetime.fromisoformat(rows(session, _NOW[self.engine])[0][0])
 
     def _kill(self, pid: int) -> None:
-        writer = self.writer()["id"]
-        self.run("faults", "kill", writer)
-        self.run("faults", "restart", writer)
+        self.run("faults", "kill", "writer")

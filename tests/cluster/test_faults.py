@@ -74,6 +74,11 @@ def _kinds(cluster):
     return [each["kind"] for each in cluster.status()["faults"]]
 
 
+def _effects(cluster):
+    cleared = json.loads(cluster.must("faults", "clear", "--require-effect", "--json"))["faults"]
+    return [each["effects"] for each in cleared]
+
+
 def _took_s(session, statement):
     """A delay is a lower bound, which a busy machine cannot break."""
     began_s = time.monotonic()
@@ -95,6 +100,46 @@ def test_a_reader_lags_by_the_given_time_also_over_a_schema_change(cluster):
     assert "Injected a fault for 300 s: a lag of 3 s" in cluster.must("clusters", "events")
     with urlopen(f"http://{cluster.spec().control.metrics}/metrics") as page:
         assert b'sixfold_faults{cluster="main",kind="lag"} 1.0' in page.read()
+    assert _effects(cluster) == [1]
+
+
+@pytest.mark.parametrize("fault", ["lag 2s", "stop-replay", "stale-endpoint 2s", ""])
+def test_a_drill_without_an_effect_fails_and_is_removed(cluster, fault):
+    if fault:
+        cluster.must("faults", *fault.split())
+    cleared = cluster.run("faults", "clear", "--require-effect")
+    assert cleared.returncode == 1 and ("had no effect" if fault else "no fault") in cleared.stderr
+    assert not _kinds(cluster)
+
+
+def test_a_stale_endpoint_waits_for_the_only_reader(cluster):
+    """The crashed writer needs longer than the stale time to return as a reader."""
+    cluster.must("faults", "stale-endpoint", "1s")
+    old = cluster.status()["writer"]
+    killed = json.loads(cluster.must("faults", "kill", "writer", "--wait", "--json"))
+    assert killed["processes"] == [old] != [killed["writer"]] == [cluster.status()["writer"]]
+    assert not _leads_to_writer(cluster)
+    cluster.until(lambda: _leads_to_writer(cluster))
+    assert _effects(cluster)[0] >= 1
+
+
+def test_the_roles_of_a_clone_are_killed_and_return(cluster):
+    def pids(name):
+        status = json.loads(cluster.must("status", "--json", "--cluster", name))
+        found = {each["id"]: each["pid"] for each in status["processes"]}
+        return {each["role"]: found[each["id"]] for each in status["instances"]}
+
+    cluster.must("clone", "victim")
+    of_main, first = pids("main"), pids("victim")
+    assert "no running reader" in cluster.run("faults", "kill", "reader", "--cluster", "victim").stderr
+    cluster.must("faults", "kill", "writer", "--wait", "--cluster", "victim")
+    cluster.must("instances", "add", "--cluster", "victim")
+    second = pids("victim")
+    cluster.must("faults", "kill", "reader", "--wait", "--cluster", "victim")
+    third = pids("victim")
+    assert first["writer"] != second["writer"] == third["writer"] and second["reader"] != third["reader"]
+    assert pids("main") == of_main
+    cluster.must("clusters", "delete", "victim")
 
 
 def test_a_stopped_reader_stays_in_its_endpoint_and_catches_up(cluster):
@@ -107,7 +152,7 @@ def test_a_stopped_reader_stays_in_its_endpoint_and_catches_up(cluster):
             cluster.until(lambda part=part: _reader(cluster)["lag_ms"] > part * lag_ms)
         with _at_reader_endpoint(cluster) as later:
             assert _is_reader(cluster, later) and _rows(later) == _rows(reader) == 0
-        assert json.loads(cluster.must("faults", "clear", "--json"))["faults"][0]["kind"] == "stop-replay"
+        assert _effects(cluster) == [1]
         cluster.until(lambda: _rows(reader) == 1)
 
 
@@ -125,7 +170,7 @@ def test_connections_to_a_stale_endpoint_stay_on_a_reader(cluster):
     assert _leads_to_writer(cluster)
     cluster.must("failover")
     with cluster.connect() as stale:
-        cluster.must("faults", "clear")
+        assert _effects(cluster) == [1]
         with cluster.connect() as writer:
             writer.execute("INSERT INTO t VALUES (1)")
         cluster.until(lambda: _rows(stale) == 1)
@@ -150,6 +195,7 @@ def test_slow_storage_delays_only_its_cluster(cluster):
     with cluster.writer_of("other")() as clone:
         assert _rows(clone) == 3
     cluster.must("clusters", "delete", "other")
+    assert _effects(cluster)[0] >= 3
 
 
 @only_postgres

@@ -23,7 +23,7 @@ def test_connections_to_a_stale_relay_stay_on_a_reader() -> None:
         host.must("failover")
         wait_until(lambda: all(it["state"] == "ok" for it in host.status()["instances"]), "the reader")
         with psycopg.connect(url, password=password, autocommit=True) as stale:
-            host.must("faults", "clear")
+            assert "misled 1 connection." in host.must("faults", "clear", "--require-effect")
             wait_until(lambda: host.run("sql", "CREATE TABLE t ()").returncode == 0, "the writer")
             connect([host], password).close()
             with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
@@ -44,5 +44,8 @@ def test_the_drills_work_on_three_encrypted_machines() -> None:
             assert time.monotonic() - began_s > 0.29
             writing.execute("UPDATE t SET n = 3")
             assert reading.execute("TABLE t").fetchall() == [(1,)]
-            first.must("faults", "clear")
+            first.must("faults", "clear", "--require-effect")
             wait_until(lambda: reading.execute("TABLE t").fetchall() == [(3,)], "the reader")
+        old = cluster.writer()
+        first.must("faults", "kill", "writer", "--wait")
+        assert cluster.writer() != old

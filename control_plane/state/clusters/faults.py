@@ -17,6 +17,9 @@ FAULTS_MAX: Final = 40
 _CLOCK_STEP_S: Final = 10.0
 """A fault expires if the clock is set back to this long before its injection."""
 
+_READER_START_S: Final = 60.0
+"""How long a stale endpoint keeps clients from the writer while it waits for a reader that is starting."""
+
 
 def inject(state: State, cluster: str, fault: Fault) -> State:
     """Add the fault, in place of one of its kind on the same instances. Raises InvalidRequest."""
@@ -75,16 +78,38 @@ def clusters_with_faults(state: State) -> list[str]:
     return [each.volume.name for each in state.records.values() if each.spec.faults]
 
 
-def stale_endpoint(state: State, cluster: str, targets: Sequence[Target]) -> StaleEndpoint:
-    """Return how the last failover leaves the cluster endpoint stale. As with DNS, it prefers the previous writer."""
-    fault = next((it for it in state.spec(cluster).faults if it.kind is FaultKind.STALE_ENDPOINT), None)
-    if fault is None or len(terms := state.writer_terms(cluster)) < 2:
-        return NOT_STALE
-    newest, previous = terms[:2]
-    if newest.term <= fault.term or newest.writer == previous.writer:
-        return NOT_STALE
-    readers = sorted(
-        (it for it in targets if it.serves and not it.writes), key=lambda it: it.id != previous.writer
-    )
-    until_s = min(fault.until_s, (newest.served_at_s or fault.until_s) + fault.delay_s)
-    return StaleEndpoint(until_s, tuple(each.sql for each in readers))
+class StaleTimer:
+    """Times the stale endpoint of one cluster. It is stale from a failover until the fault's time after a reader answers."""
+
+    def __init__(self, cluster: str, now_s: float) -> None:
+        self._cluster = cluster
+        self._created_s = now_s
+        self._answered: tuple[int, float] = (0, 0.0)
+        """A writer term, and when that writer and a reader first served together."""
+
+    def endpoint(
+        self, state: State, targets: Sequence[Target], now_s: float, expects_reader: Callable[[], bool]
+    ) -> StaleEndpoint:
+        """Return how the last failover leaves the cluster endpoint stale. As with DNS, it prefers the previous writer."""
+        fault = next(
+            (it for it in state.spec(self._cluster).faults if it.kind is FaultKind.STALE_ENDPOINT), None
+        )
+        if fault is None or len(terms := state.writer_terms(self._cluster)) < 2:
+            return NOT_STALE
+        newest, previous = terms[:2]
+        if newest.term <= fault.term or newest.writer == previous.writer:
+            return NOT_STALE
+        readers = sorted(
+            (it for it in targets if it.serves and not it.writes), key=lambda it: it.id != previous.writer
+        )
+        served_s = newest.served_at_s or fault.until_s
+        if self._answered[0] != newest.term:
+            if served_s < self._created_s:  # an earlier control plane has timed this failover
+                self._answered = (newest.term, served_s)
+            elif readers and any(it.serves and it.writes for it in targets):
+                self._answered = (newest.term, now_s)
+        if self._answered[0] == newest.term:
+            until_s = self._answered[1] + fault.delay_s
+        else:
+            until_s = served_s + fault.delay_s + (_READER_START_S if expects_reader() else 0)
+        return StaleEndpoint(min(fault.until_s, until_s), tuple(each.sql for each in readers))

@@ -407,6 +407,10 @@ class Mysql:
             await self._gate.set_delay(session, math.ceil(delay_s))
         self._applier.allow_delay(math.ceil(delay_s))
 
+    async def holds_commit(self) -> bool:
+        assert isinstance(self._applier, ReaderApplierWatch)
+        return self._applier.lag_s > 0
+
     async def set_passwords(self, password: str, replica_password: str) -> None:
         if self._replication is None:
             with closing(root_session(self._sandbox.folder)) as session:

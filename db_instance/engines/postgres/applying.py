@@ -177,6 +177,14 @@ class PostgresParameters:
         except (psycopg.Error, OSError) as error:
             raise EngineError(str(error)) from error
 
+    async def holds_commit(self) -> bool:
+        waits = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'RecoveryApplyDelay'"
+        try:
+            async with await self._sessions.connect() as session:
+                return await has_rows(session, waits)
+        except (psycopg.Error, OSError) as error:
+            raise EngineError(str(error)) from error
+
     @property
     def _watches_roles(self) -> bool:
         return self._access.tightens or self.aurora_defaults.are_on

@@ -1,12 +1,14 @@
 """Injects and clears the faults of one cluster (cluster/faults.py)."""
 
 import re
+from itertools import zip_longest
 from pathlib import Path
 
 from clients.as_json import json_object
 from clients.faults import INJECT_S, fault_message, known_faults
 from cluster.faults import Fault
 from operations.deployment.access import connect
+from operations.errors import CommandFailed
 from operations.times import parse_duration
 from proto.faults_pb2 import ClearFaultsRequest, FaultsReply, InjectFaultRequest
 from sixfold.display.output import json_result, print_lines
@@ -24,13 +26,24 @@ def inject(dir: Path, control: str | None, cluster: str, fault: Fault, *, as_jso
         reply = client.ask(
             InjectFaultRequest(cluster=cluster, fault=fault_message(fault)), FaultsReply, INJECT_S
         )
-    with json_result(as_json, cluster=cluster, **json_object(reply)):
+    with json_result(as_json, cluster=cluster, faults=[json_object(each) for each in reply.faults]):
         print_lines([f"Injected into {cluster} for {fault.duration_s:g} s: {fault}."])
 
 
-def clear_faults(dir: Path, control: str | None, cluster: str, kind: str, *, as_json: bool) -> None:
+def clear_faults(
+    dir: Path, control: str | None, cluster: str, kind: str, *, require_effect: bool, as_json: bool
+) -> None:
+    """Raises CommandFailed after the removal, if an effect is required and the drill has tested nothing."""
     with connect(dir, control) as client:
         reply = client.ask(ClearFaultsRequest(cluster=cluster, kind=kind), FaultsReply, INJECT_S)
-    with json_result(as_json, cluster=cluster, **json_object(reply)):
-        lines = [f"Removed from {cluster}: {each}." for each in known_faults(reply.faults)]
-        print_lines(lines or [f"{cluster} has no such fault."])
+    counts = list(zip_longest(reply.faults, reply.effects))  # the previous release counts nothing
+    known = [(fault, count) for message, count in counts for fault in known_faults([message])]
+    with json_result(as_json, cluster=cluster, faults=[json_object(it) | {"effects": n} for it, n in counts]):
+        for fault, count in known:
+            effect = "" if count is None else f" It {fault.effect_text(count)}."
+            print_lines([f"Removed from {cluster}: {fault}.{effect}"])
+        print_lines([] if known else [f"{cluster} has no such fault."])
+    if require_effect and not known:
+        raise CommandFailed("no fault was in effect: if it has expired, inject it with a longer --for")
+    if require_effect and (idle := [str(fault) for fault, count in known if not count]):
+        raise CommandFailed(f"the drill has tested nothing, because this had no effect: {'; '.join(idle)}")

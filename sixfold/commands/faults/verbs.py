@@ -13,8 +13,17 @@ from cluster.faults import Fault, FaultKind
 from cluster.processes import DesiredState
 from sixfold.commands.faults.injection import clear_faults, inject, parse_seconds
 from sixfold.commands.faults.processes import set_desired_state
+from sixfold.commands.faults.roles import ROLES, crash, is_role
 from sixfold.display.output import json_result, print_lines
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance
+from sixfold.options import (
+    DEFAULT_DIR,
+    AsJson,
+    Cluster,
+    Control,
+    Dir,
+    complete_instance,
+    resolve_cluster_name,
+)
 from volume.ids import MAIN_VOLUME
 
 Target = Annotated[str, typer.Argument(metavar="TARGET", help="A process (s3), zone (az2) or machine.")]
@@ -28,12 +37,38 @@ Length = Annotated[str, typer.Argument(metavar="LENGTH", help="Such as 5s or 20m
 _FOR: Final = "5m"
 
 
-def kill(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+def kill(
+    context: typer.Context,
+    target: Annotated[
+        str,
+        typer.Argument(metavar="TARGET", help="A process (s3), zone (az2), machine, `writer` or `reader`."),
+    ],
+    wait: Annotated[
+        bool, typer.Option("--wait", help="Wait for the next writer, or until the reader is back.")
+    ] = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    cluster: Annotated[  # it is checked only for a role, because other targets need no control plane
+        str,
+        typer.Option(metavar="NAME", envvar="SIXFOLD_CLUSTER", help="The cluster of `writer` or `reader`."),
+    ] = MAIN_VOLUME,
+    as_json: AsJson = False,
+) -> None:
     """Kill processes with SIGKILL, until `sixfold faults restart`.
+
+    `writer` and `reader` crash such an instance of the cluster, which then restarts by itself.
 
     Example:
         sixfold faults kill az2
+        sixfold faults kill writer --wait
     """
+    cluster = resolve_cluster_name(context, cluster) if target in ROLES else cluster
+    if is_role(target, cluster, dir, control):
+        return crash(target, cluster, dir, control, wait=wait, as_json=as_json)
+    if wait:
+        raise typer.BadParameter(
+            "--wait needs the role `writer` or `reader`, because other targets stay killed"
+        )
     _print(set_desired_state(dir, control, target, DesiredState.KILLED), "killed", as_json)
 
 
@@ -135,17 +170,20 @@ def slow_storage(
 
 def clear(
     kind: Annotated[str | None, typer.Argument(metavar="[KIND]", help="Only this kind, such as lag.")] = None,
+    require_effect: Annotated[
+        bool, typer.Option("--require-effect", help="Fail if a fault had no effect, or if there is none.")
+    ] = False,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
     cluster: Cluster = MAIN_VOLUME,
     as_json: AsJson = False,
 ) -> None:
-    """Remove a cluster's faults before they expire.
+    """Remove a cluster's faults before they expire, and report what each has done.
 
     Example:
-        sixfold faults clear lag
+        sixfold faults clear lag --require-effect
     """
-    clear_faults(dir, control, cluster, kind or "", as_json=as_json)
+    clear_faults(dir, control, cluster, kind or "", require_effect=require_effect, as_json=as_json)
 
 
 def _print(processes: list[str], state: str, as_json: bool) -> None:

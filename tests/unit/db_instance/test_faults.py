@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from clients.faults import EffectCounter
 from cluster.faults import Fault, FaultKind
 from cluster.settings.parameters import Sibling
 from db_instance.engines.engine import EngineError
@@ -13,6 +14,7 @@ from db_instance.engines.postgres.fault_queries import fault_of
 from db_instance.faults.injector import FaultInjector
 from runtime.clock import RealClock
 from runtime.loops import Signal, cancel_and_wait
+from runtime.rpc.socket_transport import SocketTransport
 from volume.errors import InvalidRequest
 
 _SIBLINGS = (Sibling("db1", "127.0.0.11"), Sibling("db2", "127.0.0.12"))
@@ -54,7 +56,7 @@ def test_wrong_arguments_are_refused(query, arguments, message):
 
 async def test_a_fault_expires_without_an_assignment_even_if_the_clock_is_behind():
     changed = asyncio.Event()
-    injector = FaultInjector(RealClock(), random.Random(0), changed.set)
+    injector = FaultInjector(EffectCounter(SocketTransport(), ""), RealClock(), random.Random(0), changed.set)
     ahead = Fault(FaultKind.STOP_REPLAY, 0.2, began_s=time.time() + 3600)
     faults = (ahead, Fault(FaultKind.STOP_REPLAY, 60, began_s=time.time() - 61))
     injector.take(faults)
@@ -78,7 +80,7 @@ class _RefusesLag:
 
 async def test_the_next_fault_does_not_get_the_problem_of_a_refused_one():
     changed = Signal()
-    injector = FaultInjector(RealClock(), random.Random(0), changed.set)
+    injector = FaultInjector(EffectCounter(SocketTransport(), ""), RealClock(), random.Random(0), changed.set)
     applying = asyncio.create_task(injector.keep_applied(None, _RefusesLag()))
     injector.take((Fault(FaultKind.LAG, 60, delay_s=3, began_s=time.time()),))
     await changed.until(lambda: injector.problem == "refused")

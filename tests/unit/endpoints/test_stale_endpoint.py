@@ -16,5 +16,7 @@ def test_the_name_leads_to_a_reader_while_it_is_stale(until_s, host):
         Target("a", "10.0.0.3:5481", writes=True, serves=True, cluster="blog"),
         Target("b", "10.0.0.4:5481", writes=False, serves=True, cluster="blog"),
     ]
-    assert addresses_of("cluster.sixfold", targets) == [host]
+    misled = []
+    assert addresses_of("cluster.sixfold", targets, misled.append) == [host]
+    assert misled == ["main"] * (host == "10.0.0.2")
     assert addresses_of("cluster.blog.sixfold", targets) == ["10.0.0.3"]

@@ -82,14 +82,28 @@ def test_a_fault_replaces_one_of_its_kind_and_expires_with_events():
         assert [each.message for each in events] == ["Removed the fault: a lag of 5 s on all readers"]
 
 
-def test_the_endpoint_is_stale_from_a_later_failover_until_some_time_after_it():
-    targets = [Target(id, f"{id}:2", id == "a", serves=True) for id in ("a", "b", "dev-db1")]
-    assert (
-        faults.stale_endpoint(faults.inject(promoted(SHOP, "a"), "dev", STALE), "dev", targets) is NOT_STALE
-    )
-    armed = faults.inject(SHOP, "dev", STALE)
-    assert faults.stale_endpoint(promoted(armed, "dev-db1"), "dev", targets) is NOT_STALE
-    moved = promoted(armed, "a")
-    for served_s, until_s in ((1010, 1015), (1058, 1060)):
-        found = faults.stale_endpoint(rules.record_served(moved, "dev", 2, served_s), "dev", targets)
-        assert found == StaleEndpoint(until_s, ("dev-db1:2", "b:2"))
+_TARGETS = [Target(id, f"{id}:2", id == "a", serves=True) for id in ("a", "b", "dev-db1")]
+_ARMED = faults.inject(SHOP, "dev", replace(STALE, duration_s=300))
+_MOVED = rules.record_served(promoted(_ARMED, "a"), "dev", 2, 1010)
+
+
+def _stale(state, now_s, targets=_TARGETS, timer=None, *, expects_reader=True):
+    return (timer or faults.StaleTimer("dev", 900)).endpoint(state, targets, now_s, lambda: expects_reader)
+
+
+def test_the_endpoint_is_stale_only_after_a_later_failover_and_until_the_fault_ends():
+    assert _stale(faults.inject(promoted(SHOP, "a"), "dev", STALE), 1010) is NOT_STALE
+    assert _stale(promoted(_ARMED, "dev-db1"), 1010) is NOT_STALE
+    assert _stale(_MOVED, 1010) == StaleEndpoint(1015, ("dev-db1:2", "b:2"))
+    assert _stale(_MOVED, 1298).until_s == 1300
+
+
+def test_the_stale_time_begins_when_a_reader_answers():
+    timer, only_writer = faults.StaleTimer("dev", 900), _TARGETS[:1]
+    assert _stale(_MOVED, 1010, only_writer, timer, expects_reader=False).until_s == 1015
+    assert _stale(_MOVED, 1020, only_writer, timer).until_s == 1075
+    assert [_stale(_MOVED, now_s, timer=timer).until_s for now_s in (1030, 1040)] == [1035, 1035]
+
+
+def test_a_new_control_plane_does_not_repeat_the_stale_time():
+    assert _stale(_MOVED, 1100, timer=faults.StaleTimer("dev", 1090)).until_s == 1015
