@@ -14,7 +14,9 @@ import psycopg
 import pytest
 
 from sixfold.testing import temporary_cluster
+from tests.harness.tools import lacks
 from tests.harness.waiting import wait_until
+from tests.harness.wheel import ROOT
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -207,3 +209,18 @@ def test_the_clone_of_a_source_is_deleted_even_after_a_kill(programs) -> None:
         assert len(clusters()) == 2
         os.killpg(run.pid, signal.SIGKILL)
         wait_until(lambda: clusters() == ["main"])
+
+
+def test_the_node_example_passes_with_the_glue_of_the_guide(programs) -> None:
+    example = ROOT / "examples/node"
+    if lacks("node", "npm", example / "node_modules"):
+        pytest.skip("needs node and npm, and `npm ci` in examples/node")
+    npm = ("npm", "--prefix", str(example))
+    run = programs.start(
+        "sixfold", "run", "--prepare", shlex.join([*npm, "run", "migrate"]), "--", *npm, "test"
+    )
+    output = _finish(run)
+    assert "the fixed pool passes it" in output and "an order is committed" in output
+    assert [each for each in programs.leftovers() if "node-compile-cache" not in each] == []
+    (glue,) = re.findall(r"```js\n(.*?)```", (ROOT / "docs/guides/testing.md").read_text(), re.DOTALL)
+    assert (example / "clone.js").read_text().endswith(glue)
