@@ -85,6 +85,7 @@ from runtime.aws.fallback import FALLBACK_FILE
 from runtime.clock import Clock
 from runtime.deployment import ID_LENGTH
 from runtime.objects.keyring import Keyring
+from runtime.rpc.local_users import local_owners
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Handlers
 from runtime.tls.directory import ca_hash, cas_in
@@ -106,7 +107,8 @@ class Components:
         self.loops: Final[list[Callable[[], Awaitable[None]]]] = []
         """Each one runs until it is cancelled."""
         self.registry: Final = CollectorRegistry()
-        self.transport: Final = SocketTransport(config.tls, deployment=config.deployment)
+        owners = local_owners(config.listen, config.dir, config.dir.parent)
+        self.transport: Final = SocketTransport(config.tls, deployment=config.deployment, owners=owners)
         self._config = config
         self._settings = settings
         self._metadata = metadata
