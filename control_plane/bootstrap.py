@@ -76,10 +76,11 @@ def adopt(state: State, spec: DeploymentSpec) -> State:
     All processes are new in metadata without a base port: that of a new deployment, or of an early release.
     """
     state = replace(_moved(state, spec), copies=state.copies if state.nodes else spec.copies)
-    recorded = {it.id for it in state.nodes if it.machine} | {it.id for it in state.instances if it.machine}
+    known: list[Node | Instance] = [*state.nodes, *state.instances]
+    recorded = {it.id for it in known if it.machine == LOOPBACK}
     # Any other instance has been removed. A storage node is always kept, because the agent would delete its data.
     added = {*spec.unreported, *(it.id for it in state.instances), *(it.id for it in spec.of_role("storage"))}
-    new = [it for it in spec.processes if it.id not in recorded and (it.id in added or not state.is_loopback)]
+    new = [it for it in spec.processes if not state.is_loopback or it.id in added - recorded]
     nodes = [Node(NodeId(it.id), it.az, it.address, machine=LOOPBACK) for it in new if it.role == "storage"]
     instances = [replace(instance_of(it), machine=LOOPBACK) for it in new if it.role == "instance"]
     state = put_nodes(state, nodes, [as_configured(state, each) for each in instances])

@@ -14,12 +14,12 @@ from cluster.engines.software import DEFAULT_SOFTWARE, Software
 from cluster.faults import Fault
 from cluster.imports import Import
 from cluster.phase import Flags, Phase, phase_of
+from cluster.processes import LOOPBACK
 from cluster.scheduling.schedules import Schedule
 from cluster.security.clone_login import CloneLogin
 from cluster.security.s3_access import S3Access
 from cluster.settings.parameters import NO_PARAMETERS, ClusterParameters
 from cluster.writer_group import GroupBootstrap
-from control_plane.state.models.machines import LOOPBACK
 from proto import instance_pb2
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, Lsn, VolumeId
 from volume.limits import MIB, TIER_DEFAULT

@@ -4,7 +4,6 @@ import re
 from dataclasses import dataclass
 
 from cluster.engine import EngineName
-from cluster.processes import LOOPBACK as LOOPBACK
 from cluster.processes import DesiredState
 
 

@@ -18,7 +18,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.rpc import ControlServer, own_status
 from control_plane.state.clusters.cluster_specs import change_instance
-from control_plane.state.models.core import Node, NodeId
+from control_plane.state.models.core import Instance, Node, NodeId
 from control_plane.state.rules import put_nodes, remove_instance
 from control_plane.state.state import State
 from launcher.assignment import with_assignment
@@ -87,6 +87,13 @@ async def test_an_outdated_copy_revives_no_instance_and_loses_no_storage_node(st
     await start(SPEC.without("s7"))
     await metadata.change(remove_instance, "db2")
     assert await start(SPEC) == SPEC.without("db2")
+
+
+async def test_the_processes_of_converted_volumes_move_to_this_machine(start, metadata):
+    node = Node(NodeId("s1"), "az1", "10.0.0.1:1", machine="container")
+    instance = Instance("dev-db1", "az3", "10.0.0.1:2", "10.0.0.1:3", cluster="dev", machine="container")
+    await metadata.change(put_nodes, [node], [instance])
+    assert await start(SPEC) == SPEC
 
 
 async def test_a_new_base_port_also_moves_an_instance_that_the_copy_lacks(start):
