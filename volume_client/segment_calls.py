@@ -1,15 +1,14 @@
 """An instance's RPCs to storage nodes, other than page reads."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, TypeVar
 
 from clients.storage import StorageClient
 from proto import storage_pb2 as pb
-from runtime.loops import for_each
 from runtime.rpc.storage_messages import tail_of
 from runtime.rpc.transport import Stream, Transport
 from volume.commit_stamps import ANY_TIME
-from volume.errors import DeadlineExceeded, InvalidRequest, PeerUnavailable, VolumeError, error_from_text
+from volume.errors import InvalidRequest, VolumeError, error_from_text
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, PageNumber, VolumeId
 from volume.limits import CALL_TIMEOUT_S
 from volume.quorum_set import Member
@@ -24,9 +23,6 @@ NO_EPOCH: Final = Epoch(0)
 
 _SEGMENTS_PER_CALL: Final = 512
 """This bounds the size of a reply, and the time for which a request occupies the node."""
-
-_CALLS_AT_ONCE: Final = 16
-"""A node gets this many requests about single segments at a time, so that none waits there until its deadline."""
 
 
 class AskedSegment(NamedTuple):
@@ -63,12 +59,13 @@ class SegmentCalls:
     async def promise_all(
         self, segments: Sequence[AskedSegment], on_reply: OnReply[SegmentTail | None]
     ) -> None:
-        """`promise` for segments of one node. Raises VolumeError if the node as a whole refuses or does not respond."""
+        """Make segments of one node reject older epochs. Each replies with its log tail, or None if it is filling.
+
+        Raises VolumeError, such as StaleEpoch, if the node as a whole refuses or does not respond.
+        """
         for batch in _batches(segments):
             request = pb.PromiseAllRequest(volume=self._volume, epoch=self._epoch)
-            if (reply := await self._ask_together(request, batch)) is None:
-                await _ask_each(batch, lambda it: self.promise(it.member, it.group, it.membership), on_reply)
-                continue
+            reply = await self._ask_together(request, batch)
             timelines = {each.epoch: each for each in map(Timeline.decode, reply.timeline)}
             for segment, answer in zip(batch, reply.answer, strict=True):
                 if answer.error:
@@ -86,18 +83,12 @@ class SegmentCalls:
         segments: Sequence[AskedSegment],
         on_reply: OnReply[TimelineInstalled],
     ) -> None:
-        """`install_timeline` for segments of one node. It raises the same errors as `promise_all`."""
-
-        def install(it: AskedSegment) -> Awaitable[TimelineInstalled]:
-            return self.install_timeline(it.member, it.group, it.membership, timeline, vdl, it.wanted_scl)
-
+        """Make the timeline durable at segments of one node. It raises the same errors as `promise_all`."""
         for batch in _batches(segments):
             request = pb.InstallAllRequest(
                 volume=self._volume, epoch=self._epoch, timeline=timeline.encode(), vdl=vdl
             )
-            if (reply := await self._ask_together(request, batch)) is None:
-                await _ask_each(batch, install, on_reply)
-                continue
+            reply = await self._ask_together(request, batch)
             lease_left_s = reply.lease_left_ms / 1000
             for segment, answer in zip(batch, reply.answer, strict=True):
                 installed = TimelineInstalled(Lsn(answer.scl), lease_left_s)
@@ -105,13 +96,7 @@ class SegmentCalls:
 
     async def _ask_together(
         self, request: pb.PromiseAllRequest | pb.InstallAllRequest, segments: Sequence[AskedSegment]
-    ) -> pb.SegmentAnswers | None:
-        """Send one request for the segments. Return None if they must be asked one by one.
-
-        For a single segment, that costs the same.
-        """
-        if len(segments) == 1:
-            return None
+    ) -> pb.SegmentAnswers:
         for group, member, membership, wanted_scl in segments:
             request.segment.add(
                 group=group,
@@ -124,46 +109,6 @@ class SegmentCalls:
         if len(reply.answer) != len(segments):
             raise InvalidRequest(f"ask {len(segments)} segments: the reply has {len(reply.answer)} answers")
         return reply
-
-    async def promise(self, member: Member, group: GroupId, membership: int) -> SegmentTail | None:
-        """Make the segment reject older epochs, and return its log tail, or None if it is a replacement that is filling.
-
-        Raises StaleEpoch, StaleMembership.
-        """
-        request = pb.PromiseRequest(
-            volume=self._volume,
-            group=group,
-            epoch=self._epoch,
-            membership_epoch=membership,
-            slot=member.slot,
-            filling=member.filling,
-        )
-        reply = await self._node(member.address).ask(request, pb.PromiseReply)
-        return None if reply.filling else tail_of(group, member.slot, reply)
-
-    async def install_timeline(
-        self,
-        member: Member,
-        group: GroupId,
-        membership: int,
-        timeline: Timeline,
-        vdl: Lsn,
-        wanted_scl: Lsn = LSN_ZERO,
-    ) -> TimelineInstalled:
-        """Make the timeline durable at this segment. Raises StaleEpoch, StaleMembership."""
-        request = pb.InstallTimelineRequest(
-            volume=self._volume,
-            group=group,
-            epoch=self._epoch,
-            timeline=timeline.encode(),
-            vdl=vdl,
-            wanted_scl=wanted_scl,
-            membership_epoch=membership,
-            slot=member.slot,
-            filling=member.filling,
-        )
-        reply = await self._node(member.address).ask(request, pb.InstallTimelineReply)
-        return TimelineInstalled(Lsn(reply.scl), reply.lease_left_ms / 1000)
 
     def open_log(self, address: str) -> Stream:
         """Open the stream that carries the log for all segments of a node."""
@@ -212,26 +157,3 @@ class SegmentCalls:
 
 def _batches(segments: Sequence[AskedSegment]) -> list[Sequence[AskedSegment]]:
     return [segments[at : at + _SEGMENTS_PER_CALL] for at in range(0, len(segments), _SEGMENTS_PER_CALL)]
-
-
-async def _ask_each(
-    segments: Sequence[AskedSegment], ask: Callable[[AskedSegment], Awaitable[T]], on_reply: OnReply[T]
-) -> None:
-    """Send a request for each segment. One that times out while the node answers others counts as a refusal."""
-    replies = 0
-
-    async def work(segment: AskedSegment) -> None:
-        nonlocal replies
-        replies_before = replies
-        reply: T | VolumeError
-        try:
-            reply = await ask(segment)
-            replies += 1
-        except VolumeError as error:
-            is_silent = isinstance(error, DeadlineExceeded) and replies == replies_before
-            if is_silent or isinstance(error, PeerUnavailable):
-                raise
-            reply = error
-        on_reply(segment, reply)
-
-    await for_each(segments, work, _CALLS_AT_ONCE)

@@ -20,18 +20,15 @@ from control_plane.probes.request_queues import RequestQueues
 from control_plane.state.models.core import Group, InstanceReport, Node, NodeId, PlacedVolume, SlotHolder
 from control_plane.state.models.history import DiskHistory, HistoryStep, VolumeHistory
 from control_plane.state.models.node_reports import NodeReport
-from control_plane.state.volumes.fork_points import ANY_LSN, Bound, CommitLookup
+from control_plane.state.volumes.fork_points import ANY_LSN, CommitLookup
 from proto import instance_pb2
 from proto import storage_pb2 as pb
 from proto.archive_pb2 import ObjectAccess
 from runtime.objects.access import ObjectStoreAccess
-from runtime.rpc.storage_messages import tail_of
 from runtime.rpc.transport import Transport
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
 from volume.limits import CALL_TIMEOUT_S
-from volume.recovery import SegmentTail
 from volume.redo_record import Commit
-from volume.timeline import Timeline
 
 _START_FILES_S: Final = 5.0
 
@@ -81,27 +78,6 @@ class RpcClients:
     async def set_keys(self, access: ObjectStoreAccess, address: str) -> None:
         request = pb.SetKeysRequest(access=ObjectAccess(url=access.url, keys=access.keys))
         await self._node(address).ask(request, pb.SetKeysReply)
-
-    async def tell_tail(self, volume: VolumeId, group: GroupId, address: str) -> SegmentTail:
-        """Return the log tail of the segment at this address."""
-        request = pb.TellTailRequest(volume=volume, group=group)
-        reply = await self._queues.ask(address, volume, request, pb.TellTailReply)
-        return tail_of(group, reply.slot, reply.tail)
-
-    async def look_back(
-        self, volume: VolumeId, group: GroupId, bound: Bound, timeline: Timeline, address: str
-    ) -> CommitLookup:
-        """Ask a segment for its last commit within the bound that is valid in the timeline."""
-        request = pb.LookBackRequest(
-            volume=volume,
-            group=group,
-            lsn=bound.lsn,
-            time_us=bound.time_us,
-            timeline=timeline.encode(),
-            wants_next=bound.wants_next,
-        )
-        reply = await self._queues.ask(address, volume, request, pb.LookBackReply)
-        return lookup_of(reply)
 
     async def pin(self, volume: VolumeId, holder: str, lsn: Lsn, address: str) -> frozenset[GroupId]:
         """Keep the LSN readable for a while. Returns the groups of which this node can read pages at that LSN."""

@@ -1,10 +1,10 @@
 """The control plane's RPCs about many segments of one volume on one node: to search, create or drop them.
 
-A node with a single segment gets the request for one segment instead, which costs the same.
+A single segment is created with the request for one segment, which costs the same.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
@@ -22,8 +22,6 @@ from volume.ids import LSN_ZERO, GroupId, Lsn, VolumeId
 from volume.recovery import SegmentTail
 from volume.redo_record import NO_COMMIT
 from volume.timeline import Timeline
-
-T = TypeVar("T")
 
 _CREATED_PER_CALL: Final = 512
 """This bounds the time for which a request occupies the node, and the size of the file that lists its segments."""
@@ -50,7 +48,7 @@ class SegmentBatches:
     async def tails(self, groups: Sequence[GroupId]) -> dict[GroupId, SegmentTail]:
         """Return the log tails of the segments that answer, for `end_of_log`. Raises VolumeError."""
         found: dict[GroupId, SegmentTail] = {}
-        while len(groups) > 1:
+        while groups:
             reply = await self._ask(pb.TellTailsRequest(volume=self._volume, group=groups), pb.TellTailsReply)
             vdl, timeline = Lsn(reply.known_vdl), Timeline.decode(reply.timeline)
             with collector_paused():
@@ -59,10 +57,7 @@ class SegmentBatches:
             for group, each in _rows(reply.active_group, reply.active):
                 found[group] = tail_of(group, each.slot, each.tail)
             groups = list(map(GroupId, reply.left))
-        address = self._node.address
-        return found | await self._ask_each(
-            groups, lambda it: self._clients.tell_tail(self._volume, it, address)
-        )
+        return found
 
     async def commits(
         self, groups: Sequence[GroupId], bound: Bound, timeline: Timeline
@@ -79,8 +74,8 @@ class SegmentBatches:
             wants_next=bound.wants_next,
         )
         found: dict[GroupId, CommitLookup] = {}
-        epoch, address = timeline.epoch, self._node.address
-        while len(groups) > 1:
+        epoch = timeline.epoch
+        while groups:
             reply = await self._ask(pb.LookBackAllRequest(search=search, group=groups), pb.LookBackAllReply)
             with collector_paused():
                 for group, slot, scl, promised, retained in _rows(
@@ -92,9 +87,7 @@ class SegmentBatches:
             for group, each in _rows(reply.searched_group, reply.searched):
                 found[group] = lookup_of(each)
             groups = list(map(GroupId, reply.left))
-        return found | await self._ask_each(
-            groups, lambda it: self._clients.look_back(self._volume, it, bound, timeline, address)
-        )
+        return found
 
     async def create(
         self,
@@ -105,14 +98,6 @@ class SegmentBatches:
     ) -> None:
         """Create these members' segments. Idempotent."""
 
-        async def create_one(group: GroupId) -> None:
-            try:
-                await self._clients.create_segment(volume, volume.groups[group], members[group], nodes)
-            except VolumeError as error:
-                on_created([group], error)
-                raise
-            on_created([group], None)
-
         left = set(members)
         for batch in _batches([volume.groups[id] for id, member in members.items() if not member.filling]):
             try:
@@ -122,7 +107,24 @@ class SegmentBatches:
             if created := sorted(left.intersection(reply.created)):
                 left.difference_update(created)
                 on_created(created, None)
-        await self._ask_each(sorted(left), create_one)
+        created_count, silent_at = 0, -1
+
+        async def create_one(group: GroupId) -> None:
+            """Nothing more is requested once the node is unreachable or silent."""
+            nonlocal created_count, silent_at
+            if (count_before := created_count) == silent_at:
+                return
+            try:
+                await self._clients.create_segment(volume, volume.groups[group], members[group], nodes)
+            except VolumeError as error:
+                if isinstance(error, PeerUnavailable | DeadlineExceeded) and created_count == count_before:
+                    silent_at = count_before
+                return on_created([group], error)
+            created_count += 1
+            on_created([group], None)
+            self._on_progress()
+
+        await for_each(sorted(left), create_one, IN_FLIGHT_MAX)
 
     def _create_request(
         self, volume: PlacedVolume, groups: Sequence[Group], nodes: Mapping[NodeId, Node]
@@ -151,26 +153,6 @@ class SegmentBatches:
         answer = await self._clients.ask_node(self._node.address, request, reply)
         self._on_progress()
         return answer
-
-    async def _ask_each(
-        self, groups: Sequence[GroupId], ask: Callable[[GroupId], Awaitable[T]]
-    ) -> dict[GroupId, T]:
-        """Send a request for each group, until the node is unreachable or silent. Return the answers."""
-        found, silent_at = dict[GroupId, T](), -1
-
-        async def work(group: GroupId) -> None:
-            nonlocal silent_at
-            if (count_before := len(found)) == silent_at:
-                return
-            try:
-                found[group] = await ask(group)
-                self._on_progress()
-            except VolumeError as error:
-                if isinstance(error, PeerUnavailable | DeadlineExceeded) and len(found) == count_before:
-                    silent_at = count_before
-
-        await for_each(groups, work, IN_FLIGHT_MAX)
-        return found
 
 
 def _batches(groups: Sequence[Group]) -> Iterator[Sequence[Group]]:

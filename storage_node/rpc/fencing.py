@@ -29,7 +29,7 @@ class FencingService:
         self._node = node
         self._host = node.host
 
-    # One segment
+    # One segment. Only writers of the previous release ask for its promise, or install its timeline.
 
     async def promise(self, request: pb.PromiseRequest) -> pb.PromiseReply:
         segment = self._member_segment(request.volume, request, request.epoch, "promise")

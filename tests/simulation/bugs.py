@@ -64,13 +64,6 @@ def log_joins_a_sync_that_has_begun() -> None:
     ConnectedWriter._on_synced = too_much  # type: ignore[method-assign]
 
 
-def _ask_segments_one_by_one() -> None:
-    """Let writers ask each segment by itself, so that every recovery reaches a bug in those requests."""
-    from volume_client.segment_calls import SegmentCalls
-
-    SegmentCalls._ask_together = lambda self, request, segments: asyncio.sleep(0)  # type: ignore[method-assign]
-
-
 def promise_of_a_volume_forgotten() -> None:
     """The epoch file holds only timelines."""
     from storage_node.store import epoch_file
@@ -132,54 +125,36 @@ def a_layer_forgets_its_index() -> None:
 
 
 def promise_not_persisted() -> None:
-    from storage_node.store.segment_store import SegmentStore
+    from storage_node.store.epoch_file import EpochFile
 
-    async def promise(self: Any, epoch: Any) -> None:
-        self.check()
-        self.chain.promise(epoch)
+    store = EpochFile.store
 
-    SegmentStore.promise = promise  # type: ignore[method-assign]
-    _ask_segments_one_by_one()
+    async def only_timelines(self: Any, volume: Any, new: Any) -> None:
+        if new.timeline.epoch:
+            return await store(self, volume, new)
+        self._volumes[volume] = (old := self.of(volume))._replace(promised=max(old.promised, new.promised))
+
+    EpochFile.store = only_timelines  # type: ignore[method-assign]
 
 
 def promise_after_the_report() -> None:
     from storage_node.rpc.fencing import FencingService
-    from volume.ids import Epoch
+    from storage_node.store.epoch_file import VolumeEpochs
 
-    async def promise(self: Any, request: Any) -> Any:
-        segment = self._member_segment(request.volume, request, request.epoch, "promise")
-        tail = await self._tail(segment)
+    async def promise_all(self: Any, request: Any) -> Any:
+        reply, entries = self._member_segments(request, "promise")
+        await self._report_tails(reply, entries)
         await asyncio.sleep(0.3)
-        await segment.promise(Epoch(request.epoch))
-        return tail
+        await self._host.store_epochs(request.volume, VolumeEpochs(request.epoch))
+        return reply
 
-    FencingService.promise = promise  # type: ignore[method-assign]
-    _ask_segments_one_by_one()
+    FencingService.promise_all = promise_all  # type: ignore[method-assign]
 
 
 def old_epochs_accepted() -> None:
     from storage_node.segment.chain import Chain
 
     Chain.check_writer = lambda self, epoch: None  # type: ignore[method-assign]
-
-
-def truncation_not_persisted() -> None:
-    from storage_node.store.segment_store import SegmentStore
-
-    install = SegmentStore.install
-
-    async def forgetful(self: Any, timeline: Any, vdl: Any) -> None:
-        async def pretend() -> None:
-            self.manifest.timeline_epoch = self.chain.timeline.epoch
-
-        self.save = pretend
-        try:
-            await install(self, timeline, vdl)
-        finally:
-            self.__dict__.pop("save", None)  # another call may have been faster
-
-    SegmentStore.install = forgetful  # type: ignore[method-assign]
-    _ask_segments_one_by_one()
 
 
 def truncation_ignored() -> None:
@@ -827,7 +802,6 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     heartbeats_skip_idle_segments,
     a_layer_forgets_its_index,
     old_epochs_accepted,
-    truncation_not_persisted,
     truncation_ignored,
     gaps_not_checked,
     checksums_not_checked,

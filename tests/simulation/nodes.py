@@ -195,7 +195,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     volume_client.local.cache: {"_SAVE_S": 0.5},
     volume_client.page_cache: {"_SCAN_PAGES": 3},
     volume_client.pins: {"PIN_S": PIN_S, "_RENEW_S": PIN_S / 4, "_RETRY_S": PIN_S / 20},
-    volume_client.segment_calls: {"_SEGMENTS_PER_CALL": 4, "_CALLS_AT_ONCE": 2},
+    volume_client.segment_calls: {"_SEGMENTS_PER_CALL": 4},
     volume_client.writing.lease: {"LEASE_S": LEASE_S},
     volume_client.writing.lease_renewal: {"LEASE_S": LEASE_S, "HEARTBEAT_S": 0.5, "STALL_TOLERANCE_S": 0.25},
     volume_client.writing.frames: {"LSN_ALLOCATION_LIMIT": _LSN_ALLOCATION_LIMIT},

@@ -6,7 +6,6 @@ from runtime.rpc.transport import Handlers
 from storage_node.node import StorageNode
 
 _PROMISE_ALL = STORAGE.method(pb.PromiseAllRequest)
-_PROMISE = STORAGE.method(pb.PromiseRequest)
 _INSTALL_ALL = STORAGE.method(pb.InstallAllRequest)
 
 
@@ -38,11 +37,6 @@ class PromiseChecker:
                 self.promised[request.volume] = max(request.epoch, self.promised.get(request.volume, 0))
             return reply
 
-        async def promise(data: bytes) -> bytes:
-            reply, request = await handlers.unary[_PROMISE](data), pb.PromiseRequest.FromString(data)
-            self._note(request.volume, request.group, request.epoch, 0)
-            return reply
-
         async def install_all(data: bytes) -> bytes:
             reply, request = await handlers.unary[_INSTALL_ALL](data), pb.InstallAllRequest.FromString(data)
             for asked, answer in zip(
@@ -52,7 +46,7 @@ class PromiseChecker:
                     self._note(request.volume, asked.group, request.epoch, request.epoch)
             return reply
 
-        watched = {_PROMISE_ALL: promise_all, _PROMISE: promise, _INSTALL_ALL: install_all}
+        watched = {_PROMISE_ALL: promise_all, _INSTALL_ALL: install_all}
         return Handlers({**handlers.unary, **watched}, handlers.stream)
 
     def on_stop(self, node: StorageNode) -> None:
