@@ -205,7 +205,6 @@ class SixfoldOnMachines(CloudSide):
         """Change the number of copies, and wait until all are complete. Call `set_readers` afterwards."""
         if count != self._copies:
             self.hosts[0].must("nodes", "set", "--copies", str(count), "--yes")
-            wait_until(lambda: len(self._nodes(self.hosts)) == count, "the nodes", _CATCH_UP_S_MAX)
             wait_until(lambda: is_complete(self.cluster), "the copies", _CATCH_UP_S_MAX, interval_s=1.0)
             self._copies, self.loaded_bytes, self._wal_positions = count, 0, []
 
