@@ -1,6 +1,7 @@
 """Measures the inputs of the compaction policy (policy.py) for the segments of a node."""
 
 from collections import Counter
+from contextlib import suppress
 from math import inf
 
 from storage_node.compaction import constants, policy
@@ -8,6 +9,7 @@ from storage_node.store.history_size import waiting_bytes
 from storage_node.store.segment_host import SegmentHost
 from storage_node.store.segment_store import SegmentStore
 from volume.disk_state import DiskState
+from volume.errors import VolumeError
 from volume.ids import VolumeId
 from volume.limits import RESERVE_BYTES
 from volume.quorum import COPIES
@@ -63,6 +65,21 @@ class Backlogs:
         self._survey()
         return self._paid_max
 
+    def has_little_history(self) -> bool:
+        """Return whether history is far from its budget, and from filling the disk. This visits every segment."""
+        segments = (
+            it for it in self._host.segments.values() if len(it.layers.layers) > 1 and it.failed is None
+        )
+        with suppress(VolumeError, OSError):  # the next plan reports it
+            size = sum(it.layers.history_bytes(it.chain.timeline) for it in segments)
+            return size < constants.UNCOMPRESSED_SHARE * self._room_bytes
+        return False
+
+    @property
+    def _room_bytes(self) -> float:
+        spare = (self._host.free_bytes - RESERVE_BYTES) / COPIES  # six nodes may share the disk
+        return min(self.waiting_bytes_max or inf, spare)
+
     def _is_written(self, segment: SegmentStore) -> bool:
         """A segment stays on the list for a while, because its step is planned only after its flush."""
         return self._host.clock.monotonic() - segment.streamed_at < constants.WRITTEN_S or _needs_image(
@@ -76,8 +93,7 @@ class Backlogs:
         segments = self._written.select(self._is_written)
         for segment in filter(_needs_image, segments):
             waiting[segment.volume] += waiting_bytes(segment)
-        spare = (self._host.free_bytes - RESERVE_BYTES) / COPIES  # six nodes may share the disk
-        share = waiting.total() / max(constants.WAITING_BYTES_MIN, min(self.waiting_bytes_max or inf, spare))
+        share = waiting.total() / max(constants.WAITING_BYTES_MIN, self._room_bytes)
         most = max(waiting.values(), default=0)
         self._filled = {volume: share * size / most for volume, size in waiting.items() if size}
         paid = (policy.paid_part(_lost_reads(each), 0, each.planner.step_requests) for each in segments)

@@ -3,9 +3,9 @@
 Compaction sleeps after each millisecond of work, for as long as policy.py says. It is slowest while an instance opens a
 volume, because clients wait for that, but it always keeps the share that its bounds need.
 
-Volumes with a writer have priority: the others get an image only while those need none. The layers that images have replaced
-are compressed (compressor.py) before the next images, so the same bounds set the pace of both. All other compression has
-the lowest priority.
+Volumes with a writer have priority: the others get an image only while those need none. Compression (compressor.py) has
+the lowest priority until history grows towards its budget. From then on, the layers that images have replaced are
+compressed before the next images, so the same bounds set the pace of both.
 """
 
 import asyncio
@@ -166,18 +166,23 @@ class Compactor:
         return _with_layers([*self._round, *changed, *self._active.select(_is_active, constants.ACTIVE_MAX)])
 
     async def _compress_replaced(self) -> None:
-        """Compress what the last round has turned into history. A nearly full disk needs its next images first."""
+        """Compress what the last round has turned into history, if that keeps history from being cut."""
         replaced, self._replaced_bytes = self._replaced_bytes, Counter()
-        if not (left := constants.CATCH_UP_FACTOR * replaced.total()):
+        left = constants.CATCH_UP_FACTOR * replaced.total()
+        if not left or self.backlogs.has_little_history():
             return
+        self._urgencies = {}  # they are from before the images
         self._begin_slice()
         await self._collect_garbage()
         for group in replaced:
             await self._compressor.plan_group(group)
-        while (
-            left > 0 and self._host.free_bytes >= constants.SHORTEN_BYTES and (size := await self.compress())
-        ):
+        while left > 0 and not self._needs_image_first() and (size := await self.compress()):
             left -= size
+
+    def _needs_image_first(self) -> bool:
+        """Return whether the disk is nearly full, or writers have to slow down for compaction."""
+        slows_writers = any(map(policy.throttle_level, self._urgencies.values()))
+        return slows_writers or self._host.free_bytes < constants.SHORTEN_BYTES
 
     async def compress(self) -> int:
         """Run one step of compression. Return the size of its layer, or 0 if there was nothing to do."""

@@ -24,7 +24,7 @@ from storage_node.compaction.cold_chunks import (
     seems_colder,
 )
 from storage_node.compaction.layer_scan import LayerScan
-from storage_node.layers.compressed_file import CompressedWriter, chunks_of, read_chunk
+from storage_node.layers.compressed_file import CompressedWriter, chunks_of, read_chunks
 from storage_node.layers.coverage import Identity, LayerInfo
 from storage_node.layers.layer_file import LOG_FORMAT
 from storage_node.mixed_disk import disk_of
@@ -194,8 +194,13 @@ class Compressor:
         original, writer, synced = holder.reader.content, CompressedWriter(file), 0
         scan = LayerScan(holder.segment.layers.folder.cache, lambda: True)
 
-        def add(number: int) -> None:
-            writer.add(read_chunk(original, number), is_cold=number in cold)
+        def write() -> Iterator[None]:
+            numbers = chunks_of(0, original.size)
+            for first in numbers[:: constants.COMPRESSION_READ_CHUNKS]:
+                some = numbers[first : first + constants.COMPRESSION_READ_CHUNKS]
+                for number, chunk in (yield from scan.run(partial(read_chunks, original, some))).items():
+                    writer.add(chunk, is_cold=number in cold)
+                    yield
 
         async def sync() -> int:
             nonlocal synced
@@ -204,9 +209,8 @@ class Compressor:
             size, synced = file.size - synced, file.size
             return size
 
-        for number in chunks_of(0, original.size):
-            for _ in scan.run(partial(add, number)):
-                await self._transfer(scan.load())
+        for _ in write():
+            await self._transfer(scan.load())
             await self._pace()
             if file.size - synced >= constants.COMPRESSION_SYNC_BYTES:
                 await self._transfer(sync())

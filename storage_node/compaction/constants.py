@@ -210,6 +210,13 @@ CATCH_UP_FACTOR: Final = 2
 """Before the next images, a node compresses up to this many times the bytes that the last ones have replaced. So a
 backlog of uncompressed history shrinks on a busy node, too, and compaction does not wait for all of it."""
 
+UNCOMPRESSED_SHARE: Final = 0.5
+"""Compression costs a busy node up to a tenth of its throughput. So it waits until history takes this share of the room
+for waiting deltas, which is a quarter of its budget."""
+
+COMPRESSION_READ_CHUNKS: Final = 32
+"""These share one wait for the disk. With single requests, the next image would be late on a saturated one."""
+
 COMPRESSION_SYNC_BYTES: Final = 8 * MIB
 
 COLD_SAMPLE_PAGES: Final = 64

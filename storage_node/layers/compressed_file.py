@@ -162,12 +162,13 @@ def chunks_of(offset: int, size: int) -> range:
     return range(offset // _CHUNK_BYTES, -(-(offset + size) // _CHUNK_BYTES))
 
 
-def read_chunk(original: Readable, number: int) -> bytes:
-    """Return the bytes that a new file stores in this chunk. Raises CorruptPage, also for an unreadable range."""
+def read_chunks(original: Readable, numbers: range) -> dict[int, bytes]:
+    """Return the bytes that a new file stores in these chunks. Raises CorruptPage, also for an unreadable range."""
     try:
-        return original.read(number * _CHUNK_BYTES, _CHUNK_BYTES)
+        data = original.read(numbers.start * _CHUNK_BYTES, len(numbers) * _CHUNK_BYTES)
     except OSError as error:
-        raise CorruptPage(f"read chunk {number} of a layer: {error}") from None
+        raise CorruptPage(f"read a layer from chunk {numbers.start}: {error}") from None
+    return {number: data[at * _CHUNK_BYTES : (at + 1) * _CHUNK_BYTES] for at, number in enumerate(numbers)}
 
 
 class CompressedWriter:

@@ -10,7 +10,7 @@ plane retains. disk_model.py adds reads, a cache and a disk.
 import random
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import count
 from math import inf
 from types import SimpleNamespace
@@ -38,6 +38,9 @@ CELL_PAGES: Final = 128
 PAGE_BYTES: Final = 2400
 CELL_BYTES: Final = CELL_PAGES * PAGE_BYTES
 DELTA_BYTES: Final = 16 * MIB
+
+ZSTD_RATIOS: Final = {"delta": 0.45, "image": 0.75}
+"""As measured for TPC-B."""
 
 MEMBERSHIP: Final = QuorumSet(1, tuple(Member(at, it, it, f"az{at // 2}") for at, it in enumerate("nbcdef")))
 
@@ -148,12 +151,16 @@ class StandIn:
 
 @dataclass
 class Step:
-    """An unfinished image."""
+    """An unfinished image, or the compression of the layers that one has replaced."""
 
     plan: Plan
     image: LayerInfo
     content: StandIn
     done: float = 0.0
+
+
+def _compressed(info: LayerInfo) -> LayerInfo:
+    return replace(info, size_bytes=int(ZSTD_RATIOS[info.kind] * info.size_bytes))
 
 
 @dataclass
@@ -191,6 +198,11 @@ class SegmentModel:
             self._flush()
             self._move_window()
             self._observe()
+        return self
+
+    def set_budget(self, size_bytes: int) -> "SegmentModel":
+        self.window = Window(size_bytes=size_bytes)
+        self._node.compactor.backlogs.waiting_bytes_max = size_bytes // 2
         return self
 
     def rest(self, seconds: float = DAY_S) -> "SegmentModel":
@@ -272,6 +284,9 @@ class SegmentModel:
     def _compact(self, seconds: float) -> None:
         while seconds > 0 and (step := self._step or self._begin_step()):
             speed = self._progress(step)
+            if step.plan.kind == "compression" and self._node.compactor._needs_image_first():
+                self._finish(step)
+                continue
             needed_s = (1 - step.done) / speed
             step.done += seconds * speed
             self._on_progress(step, min(seconds, needed_s) * speed)
@@ -284,10 +299,20 @@ class SegmentModel:
         pass
 
     def _finish(self, step: Step) -> None:
+        self._step = None
+        if step.plan.kind == "compression":
+            done = step.plan.inputs[: int(step.done * len(step.plan.inputs))]
+            for info in filter(lambda it: self.layers.holds([it]), done):
+                self.layers.exchange(info, {_compressed(info): cast(Any, self.content(info))})
+            return
         self._insert(step.image, step.content)
         self.totals.image_bytes += step.image.size_bytes
         self.segment.planner.on_image()
-        self._step = None
+        self._next_image()
+        kept = tuple(it for it in step.plan.inputs if self.layers.holds([it]))
+        if kept and not self._node.compactor.backlogs.has_little_history():
+            output = replace(step.image, size_bytes=size_of(map(_compressed, kept)))
+            self._step = Step(Plan("compression", kept), output, step.content)
 
     def _begin_step(self) -> Step | None:
         if plan := self._next_image():
@@ -304,7 +329,7 @@ class SegmentModel:
 
     def _observe(self) -> None:
         totals, seen, step = self.totals, self.seen_at(), self._step
-        unfinished = int(step.done * step.image.size_bytes) if step else 0
+        unfinished = int(step.done * step.image.size_bytes) if step and step.plan.kind != "compression" else 0
         totals.layers_max = max(totals.layers_max, len(self.layers.layers))
         totals.stored_bytes_max = max(totals.stored_bytes_max, self.layers.size_bytes + unfinished)
         totals.state_ratio_max = max(totals.state_ratio_max, size_of(seen) / self.live_bytes)

@@ -64,6 +64,13 @@ def test_the_current_state_is_at_most_three_times_the_live_pages(name, machine):
     _check_reads(model)
 
 
+@pytest.mark.parametrize("name", ["TPC-B", "a table that is loaded again and again"])
+def test_compression_on_busy_cores_does_not_let_the_current_state_grow(name):
+    model = SegmentModel(WORKLOADS[name], machine=BUSY_CORES).set_budget(4 * GIB).run(deltas=400)
+    assert model.totals.state_ratio_max <= 3
+    assert any(info.size_bytes < DELTA_BYTES for info in model.layers.layers)
+
+
 def test_a_load_is_stored_once():
     model = SegmentModel(load(2 * GIB, delta_s=0.3)).run(deltas=250).rest()
     assert model.totals.image_bytes == 0 and model.totals.delayed_s == 0

@@ -1,13 +1,16 @@
 """Throughput on saturated disks, in the model of disk_model.py."""
 
+from statistics import mean
+
 import pytest
 
+from storage_node.compaction.backlogs import Backlogs
 from storage_node.compaction.compactor import Compactor
 from tests.ageing import disk_model
 from tests.ageing.amplification import DESIGNS, best_tps
-from tests.ageing.disk_model import CLIENTS, DiskModel
+from tests.ageing.disk_model import CLIENTS, PER_DELTA, DiskModel
 from tests.ageing.segment_model import Machine
-from volume.limits import MIB
+from volume.limits import GIB, MIB
 
 MEASURED = {0: (720, 0.9), 8: (634, 1.5), 12: (535, 1.9), 20: (348, 3.1), 28: (334, 3.4)}
 """The tps and the disk reads for each in four minutes from this one on, in a run in which no image saved a read."""
@@ -48,6 +51,20 @@ def test_throughput_lasts(name, tps_min):
 def test_throughput_lasts_on_busy_cores_and_behind_long_queues():
     model = DiskModel(machine=Machine(100 * MIB), cpu_tps=650, latency_s=0.04).run(3000)
     assert model.mean(1200, 3000)[0] >= 490
+
+
+def test_compression_on_a_saturated_disk_lengthens_the_history_without_a_dip(monkeypatch):
+    def tps_and_deltas_kept():
+        model = DiskModel().set_budget(8 * GIB).run(2400)
+        kept = mean(model.run(300).layers.complete_lsn - model.layers.retained_from for _ in range(8))
+        tps = model.mean(2400, model.now_s)[0]
+        assert min(PER_DELTA / it.seconds for it in model.samples if it.at_s > 2400) >= 0.75 * tps
+        return tps, kept
+
+    tps, kept = tps_and_deltas_kept()
+    monkeypatch.setattr(Backlogs, "has_little_history", lambda _: True)
+    plain_tps, plain_kept = tps_and_deltas_kept()
+    assert tps >= 0.88 * plain_tps and kept >= 1.4 * plain_kept
 
 
 def test_appends_do_not_rewrite_the_table():

@@ -12,7 +12,7 @@ from runtime.files.disk import RealDisk
 from runtime.rpc.storage_messages import pages_of
 from storage_node.compaction.planning import Plan
 from storage_node.encryption import disk_for
-from storage_node.layers.compressed_file import CompressedWriter, chunks_of, read_chunk
+from storage_node.layers.compressed_file import CompressedWriter, chunks_of, read_chunks
 from storage_node.layers.layer_file import BLOCKS_FORMAT, PAGES_FORMAT
 from storage_node.node import StorageNode
 from storage_node.store import layer_changes
@@ -87,8 +87,8 @@ class RandomSegment:
         original = self.store.layers.reader(info.name).content
         with closing(disk.open("compressed", create=True)) as file:
             writer = CompressedWriter(file)
-            for number in chunks_of(0, original.size):
-                writer.add(read_chunk(original, number), is_cold=not number or self.rng.random() < 0.6)
+            for number, chunk in read_chunks(original, chunks_of(0, original.size)).items():
+                writer.add(chunk, is_cold=not number or self.rng.random() < 0.6)
             writer.finish()
         await layer_changes.replace_file(self.store, info, "compressed", writer.crc, lambda: True)
         disk.remove("compressed")

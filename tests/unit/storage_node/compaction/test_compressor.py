@@ -27,7 +27,7 @@ from tests.simulation.sim_disk import SimDisk, SimFile
 from tests.unit.storage_node.branches import Branch, compact, node_on, with_source
 from tests.unit.volume_client.volume_world import GROUP, VOLUME, World, in_world
 from volume.ids import LSN_ZERO
-from volume.limits import PIN_S
+from volume.limits import GIB, PIN_S
 from volume.page import checksum
 
 
@@ -201,9 +201,12 @@ def always_due(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(constants, "DELTAS", constants.DELTAS._replace(due=constants.DELTAS_MAX))
 
 
-async def _write_while_compacting(disk: SimDisk, source: Branch, deltas: int) -> asyncio.Task[None]:
+async def _write_while_compacting(
+    disk: SimDisk, source: Branch, deltas: int, waiting_bytes_max: int = 1000
+) -> asyncio.Task[None]:
     """Deltas arrive faster than images are written, so that every round of the compactor has work."""
     disk.faults.sync_s = 0.01, 0.01
+    source.node.compactor.backlogs.waiting_bytes_max = waiting_bytes_max
     await source.write(constants.DELTAS_MAX)
     running = asyncio.create_task(source.node.compactor.run())
     await source.write(deltas)
@@ -245,6 +248,16 @@ def test_an_old_backlog_of_history_shrinks_without_stopping_compaction() -> None
         running = await _write_while_compacting(disk, source, 100)
         assert 0 < len(_uncompressed_history(source.segment)) < before
         assert source.segment.layers.backlog.deltas < 80
+        running.cancel()
+
+    with_source(work)
+
+
+@pytest.mark.usefixtures("always_due")
+def test_a_busy_node_leaves_a_history_that_is_far_from_its_budget() -> None:
+    async def work(disk: SimDisk, source: Branch) -> None:
+        running = await _write_while_compacting(disk, source, 50, waiting_bytes_max=GIB)
+        assert len(_uncompressed_history(source.segment)) > 30
         running.cancel()
 
     with_source(work)

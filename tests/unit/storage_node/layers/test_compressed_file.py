@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from storage_node.layers import compressed_file
-from storage_node.layers.compressed_file import CompressedFile, CompressedWriter, chunks_of, read_chunk
+from storage_node.layers.compressed_file import CompressedFile, CompressedWriter, chunks_of, read_chunks
 from storage_node.layers.layer_file import KIND_IMAGE, LayerReader, LayerWriter
 from tests.simulation.sim_disk import SimDisk
 from volume.errors import CorruptPage, UnknownFormat
@@ -29,8 +29,8 @@ def _compressed(original: bytes, cold: set[int]) -> bytes:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(compressed_file, "_CHUNK_BYTES", _CHUNK)
         writer = CompressedWriter(file := _file(b""))
-        for number in chunks_of(0, len(original)):
-            writer.add(read_chunk(_file(original), number), is_cold=number in cold)
+        for number, chunk in read_chunks(_file(original), chunks_of(0, len(original))).items():
+            writer.add(chunk, is_cold=number in cold)
         writer.finish()
     stored = file.read(0, file.size)
     assert (writer.crc, writer.original_crc) == (checksum(stored), checksum(original))
