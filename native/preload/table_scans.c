@@ -1,10 +1,12 @@
 /* Replaces the kernel's read-ahead for the engines' tables with one that begins later, and grows more slowly.
  *
  * The kernel takes any read after a cached page for a scan, so a range of three blocks would fetch twenty, each perhaps
- * from another layer. These are only hints: no read returns other bytes.
+ * from another layer. Autovacuum keeps few reads in flight, because a saturated disk serves each program in proportion
+ * to them. These are only hints: no read returns other bytes.
  */
 #include <fcntl.h>
 #include <stdarg.h>
+#include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/syscall.h>
@@ -13,6 +15,8 @@
 
 #if defined(__LP64__) && defined(__GLIBC__) && !defined(__USE_FILE_OFFSET64)
 enum { SMALL_READ_BYTES = 16384, SCAN_READS_MIN = 6, SCAN_GAP_BYTES = 65536, AHEAD_BYTES_MAX = 4 << 20 };
+enum { SCAN_SPARSENESS_MAX = 3 }; /* the sample of an ANALYZE ascends, too, but skips most blocks */
+enum { AUTOVACUUM_AHEAD_BYTES_MAX = 256 * 1024 };
 enum { STEP_BYTES = 128 * 1024, SCANS = 32, FILES_MAX = 65536 };
 enum { FIRST_USER_RELATION = 16384 }; /* PostgreSQL's FirstNormalObjectId */
 
@@ -21,11 +25,15 @@ ssize_t mysql_pread(int file, void *to, size_t size, off_t offset) __asm__("prea
 int postgres_open(const char *path, int flags, ...) __asm__("open");
 ssize_t postgres_pread(int file, void *to, size_t size, off_t offset) __asm__("pread");
 ssize_t postgres_preadv(int file, const struct iovec *parts, int count, off_t offset) __asm__("preadv");
+int postgres_fadvise(int file, off_t offset, off_t size, int advice) __asm__("posix_fadvise");
+
+/* PostgreSQL sets this while a VACUUM or an ANALYZE has a cost-based delay, and clears it to prevent a wraparound. */
+extern bool VacuumCostActive __attribute__((weak));
 
 /* One thread's ascending reads of one file. */
 typedef struct {
     int file;
-    off_t reads, read_bytes, last, fetched;
+    off_t reads, read_bytes, first, last, fetched;
 } Scan;
 
 /* What reads a descriptor's file ahead. */
@@ -36,9 +44,11 @@ static __thread Scan scans[SCANS];
 
 static int is_table(int file) { return file >= 0 && file < FILES_MAX && read_ahead_of[file] != NO_TABLE; }
 
+static bool is_autovacuum(void) { return &VacuumCostActive && VacuumCostActive; }
+
 static void set_read_ahead(int file, char wanted) {
     if (read_ahead_of[file] != wanted)
-        posix_fadvise(file, 0, 0, wanted == BY_HINTS ? POSIX_FADV_RANDOM : POSIX_FADV_NORMAL);
+        posix_fadvise64(file, 0, 0, wanted == BY_HINTS ? POSIX_FADV_RANDOM : POSIX_FADV_NORMAL);
     read_ahead_of[file] = wanted;
 }
 
@@ -51,22 +61,28 @@ static int open_file(const char *path, int flags, va_list more, int (*names_tabl
     return file;
 }
 
+static bool continues(const Scan *scan, int file, off_t offset) {
+    bool is_sparse = scan->reads + 1 >= SCAN_READS_MIN && offset - scan->first > SCAN_SPARSENESS_MAX * scan->read_bytes;
+    return scan->file == file && offset > scan->last && offset - scan->fetched <= SCAN_GAP_BYTES && !is_sparse;
+}
+
 /* Keeps up to twice as much ahead of a scan as it has read. */
 static void on_small_read(int file, off_t offset, off_t size) {
     Scan *scan = &scans[file % SCANS];
-    if (scan->file != file || offset <= scan->last || offset - scan->fetched > SCAN_GAP_BYTES) {
-        *scan = (Scan){.file = file};
+    if (!continues(scan, file, offset)) {
+        *scan = (Scan){.file = file, .first = offset};
         set_read_ahead(file, BY_HINTS);
     }
     scan->last = offset;
     if (scan->fetched < offset) scan->fetched = offset;
-    off_t ahead = 2 * (scan->read_bytes += size);
-    if (ahead > AHEAD_BYTES_MAX) ahead = AHEAD_BYTES_MAX;
+    off_t ahead = 2 * (scan->read_bytes += size),
+          ahead_max = is_autovacuum() ? AUTOVACUUM_AHEAD_BYTES_MAX : AHEAD_BYTES_MAX;
+    if (ahead > ahead_max) ahead = ahead_max;
     if (++scan->reads < SCAN_READS_MIN || scan->fetched - offset > ahead / 2) return;
     if (fcntl(file, F_GETFL) & O_DIRECT) return;
     /* The kernel cuts a hint to its own limit, which only root has raised. So further hints cover the rest. */
     for (off_t at = scan->fetched; at < offset + ahead; at += STEP_BYTES)
-        posix_fadvise(file, at, offset + ahead - at, POSIX_FADV_WILLNEED);
+        posix_fadvise64(file, at, offset + ahead - at, POSIX_FADV_WILLNEED);
     scan->fetched = offset + ahead;
 }
 
@@ -112,6 +128,14 @@ static void on_postgres_read(int file, off_t offset, size_t size) {
         set_read_ahead(file, BY_KERNEL);
     else
         on_small_read(file, offset, (off_t)size);
+}
+
+/* An ANALYZE announces its sample, as many blocks at a time as recovery needs. Autovacuum reads them one by one. */
+int postgres_fadvise(int file, off_t offset, off_t size, int advice) {
+    if (advice != POSIX_FADV_WILLNEED || !is_table(file) || !is_autovacuum())
+        return posix_fadvise64(file, offset, size, advice);
+    scans[file % SCANS].file = -1;
+    return 0;
 }
 
 ssize_t postgres_pread(int file, void *to, size_t size, off_t offset) {

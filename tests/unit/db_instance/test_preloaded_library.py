@@ -2,6 +2,7 @@
 
 import os
 import platform
+import random
 import socket
 import subprocess
 import sys
@@ -86,7 +87,8 @@ def test_only_the_polls_of_innodbs_recovery_are_shorter(tmp_path):
 
 _PRINT_HINTS = b"""
 #include <stdio.h>
-int posix_fadvise(int file, long at, long size, int advice) {
+_Bool VacuumCostActive;
+int posix_fadvise64(int file, long at, long size, int advice) {
     return printf("%d:%ld:%ld ", advice, at / 8192, (at + size) / 8192) < 0;
 }
 """
@@ -96,10 +98,13 @@ import ctypes, os, sys
 libc, long = ctypes.CDLL(None), ctypes.c_long
 suffix, buffer = "64" * sys.argv[1].endswith(".ibd"), ctypes.create_string_buffer(1 << 20)
 file = libc["open" + suffix](sys.argv[1].encode(), os.O_CREAT | os.O_RDWR, 0o600)
-os.write(file, content := os.urandom(1 << 20))
+os.write(file, content := os.urandom(8 << 20))
+ctypes.c_bool.in_dll(libc, "VacuumCostActive").value = sys.argv[3] == "True"
 for first, count in eval(sys.argv[2]):
     at, size = 8192 * first, 8192 * count
-    if count == 4:
+    if count == 0:
+        assert libc.posix_fadvise(file, long(at), long(8192), os.POSIX_FADV_WILLNEED) == 0
+    elif count == 4:
         part = (long * 2)(ctypes.addressof(buffer), size)
         assert libc.preadv(file, part, 1, long(at)) == size
     else:
@@ -116,16 +121,24 @@ def _ahead(first, end):
 
 @pytest.fixture
 def hints(tmp_path):
-    """Returns the hints that these reads of a file cause. A read is its first block of 8 KiB, and their number."""
+    """Returns the hints that these reads of a file cause. A read is its first block of 8 KiB, and their number.
+    With none, the engine announces that block."""
     if lacks("cc") or platform.libc_ver()[0] != "glibc":
         pytest.skip("needs cc and glibc")
     printing = tmp_path / "printing.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", printing], input=_PRINT_HINTS, check=True)
 
-    def run(name, reads):
+    def run(name, reads, is_autovacuum=False):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         found = _output(
-            sys.executable, "-Sc", _READ_BLOCKS, name, repr(reads), preload=printing, cwd=tmp_path
+            sys.executable,
+            "-Sc",
+            _READ_BLOCKS,
+            name,
+            repr(reads),
+            str(is_autovacuum),
+            preload=printing,
+            cwd=tmp_path,
         )
         assert (tmp_path / name).stat().st_mode & 0o777 == 0o600
         return found
@@ -159,3 +172,35 @@ def test_the_kernel_reads_ahead_of_the_large_reads_of_postgres(hints, blocks):
 )
 def test_other_files_get_no_hints(hints, name):
     assert hints(name, [(block, 1) for block in range(10, 20)]) == []
+
+
+def _hinted_blocks(found):
+    ranges = (map(int, each.split(":")[1:]) for each in found)
+    return {block for first, end in ranges for block in range(first, end)}
+
+
+_SAMPLE = sorted(random.Random(1).sample(range(1020), 170))
+
+
+def test_the_sample_of_an_analyze_does_not_fetch_the_whole_table(hints):
+    found = hints("base/5/16400", [(block, 1) for block in _SAMPLE])
+    assert len(_hinted_blocks(found) - set(_SAMPLE)) < len(_SAMPLE)
+
+
+def test_a_scan_that_finds_half_of_its_blocks_in_the_buffers_is_read_ahead(hints):
+    blocks = sorted(random.Random(1).sample(range(1000), 500))
+    assert len(set(blocks) - _hinted_blocks(hints("base/5/16400", [(block, 1) for block in blocks]))) < 25
+
+
+@pytest.mark.parametrize("is_autovacuum", [False, True])
+def test_only_autovacuum_reads_its_sample_block_by_block(hints, is_autovacuum):
+    found = hints(
+        "base/5/16400", [(block, count) for block in range(0, 40, 2) for count in (0, 1)], is_autovacuum
+    )
+    assert (found == [_RANDOM]) == is_autovacuum and (_ahead(0, 1) in found) != is_autovacuum
+
+
+@pytest.mark.parametrize(("is_autovacuum", "blocks_ahead"), [(False, 512), (True, 32)])
+def test_autovacuum_scans_with_little_read_ahead(hints, is_autovacuum, blocks_ahead):
+    found = hints("base/5/16400", [(block, 1) for block in range(1000)], is_autovacuum)
+    assert blocks_ahead // 2 <= max(_hinted_blocks(found)) + 1 - 999 <= blocks_ahead
