@@ -1,10 +1,11 @@
 """The volume's side of the fast path's reads from storage (db_instance/fast_path/remote_reads.py).
 
 The fast path reads only pages that are not in memory, and does not hold them. If a commit changes such a page meanwhile,
-its LSN is above the read's. So the page is then in memory, or else `PageCache.evicted_lsn` has passed the read's LSN.
+its LSN is above the read's. So the page is then in memory, or else `PageCache.may_have_changed` is true for it.
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
 from typing import Final, Self
 
 from volume.ids import GroupId, Lsn, PageNumber
@@ -50,7 +51,8 @@ class StorageAccess:
         local = self.batcher.local
         if local:
             local.misses += len(singles)
-        if self._cache.evicted_lsn > read_lsn or self._ended.done():
+        pages = chain(singles, *(each[0] for each in large))
+        if self._cache.may_have_changed(pages, read_lsn) or self._ended.done():
             return
         for each in large:
             self._keep_large(*each)

@@ -37,3 +37,19 @@ def test_a_batch_ends_at_the_vdl(cache):
     cache.vdl = 3
     assert _evicted(cache) == [1, 2, 3]
     assert cache.evicted_lsn == 3
+
+
+def test_the_latest_emptied_pages_do_not_make_other_reads_look_stale(cache):
+    cache.vdl = PAGES + 1
+    for page in range(101, 117):
+        cache.drop_empty([page])
+    assert cache.evicted_lsn == 116 and not cache.may_have_changed([1000, 100], 0)
+    assert cache.may_have_changed([1000, 101], 100) and not cache.may_have_changed([101], 101)
+    cache.drop_empty([117])
+    assert cache.may_have_changed([101], 100) and not cache.may_have_changed([101], 101)
+
+
+def test_an_evicted_page_may_have_changed_up_to_its_lsn(cache):
+    cache.vdl = 3
+    assert _evicted(cache) == [1, 2, 3]
+    assert cache.may_have_changed([3], 2) and not cache.may_have_changed([3], 3)

@@ -132,6 +132,22 @@ def test_fetched_pages_are_counted_and_enter_both_caches(count):
     _with_writer(scenario)
 
 
+@pytest.mark.parametrize("count", [2, 32])
+@pytest.mark.parametrize("is_emptied", [False, True])
+def test_fetched_pages_enter_the_cache_while_others_are_emptied(count, is_emptied):
+    async def scenario(world, writer):
+        await writer.connect()
+        assert await writer.read(10, count) == _content(10, count)
+        writer.volume.empty(emptied := writer.pages(11 if is_emptied else 100, 1))
+        await writer.volume.durable(writer.volume.last_lsn)
+        assert not writer.files.remote_reads, "the report came too early"
+        await asyncio.sleep(0.1)
+        assert writer.volume.get(emptied[0]) is None
+        assert (writer.volume.get(writer.pages(10, 1)[0]) is None) == is_emptied
+
+    _with_writer(scenario)
+
+
 def test_the_pages_of_a_large_read_are_not_fetched_again():
     async def scenario(world, writer):
         await writer.connect()
