@@ -725,6 +725,29 @@ def change_logged_against_an_unverified_page() -> None:
     CacheIndex.lsn_of = lambda self, page, data: self._lsns[page % self.slots]  # type: ignore[method-assign]
 
 
+def fingerprint_outlives_a_commit() -> None:
+    from volume_client.fingerprints import Fingerprints
+
+    def on_commit(self: Any, pages: Any, table_pages: Any = ()) -> None:
+        self._committed.update(pages)
+        self._of_tables.update(table_pages)
+
+    Fingerprints.on_commit = on_commit  # type: ignore[method-assign]
+
+
+def fingerprint_of_a_stale_page_in_a_run() -> None:
+    from volume_client.fingerprints import Fingerprints
+
+    evicted = Fingerprints.on_run_evicted
+    Fingerprints.on_run_evicted = lambda self, run: evicted(self, replace(run, stale=set()))  # type: ignore[method-assign]
+
+
+def fingerprint_misses_a_part_of_its_chunk() -> None:
+    replace_in_c(
+        "instance/fingerprints.c", "for (int at = 0; at < CHUNK_BYTES;", "for (int at = 96; at < CHUNK_BYTES;"
+    )
+
+
 def fast_path_lets_the_log_overtake_a_table() -> None:
     from db_instance.fast_path.fast_tables import FastTables
 
@@ -859,6 +882,9 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     written_through_with_the_old_content,
     local_cache_admits_what_a_commit_has_overtaken,
     change_logged_against_an_unverified_page,
+    fingerprint_outlives_a_commit,
+    fingerprint_of_a_stale_page_in_a_run,
+    fingerprint_misses_a_part_of_its_chunk,
     fast_path_lets_the_log_overtake_a_table,
     checkpoint_overtakes_logged_writes,
     log_overtakes_an_unfinished_index,

@@ -90,6 +90,7 @@ class Outcome:
     compressed_commits: int
     dense_replies: int
     copy_changes: int
+    fingerprinted_pages: int
 
     def check_something_happened(self) -> None:
         """Fail a run that has tested nothing."""
@@ -205,6 +206,7 @@ async def _run_seed(seed: int, trace: Trace, seconds: float, faults: Sequence[Fa
         world.counts["compressed_commits"],
         world.counts["dense_replies"],
         world.counts["copy_changes"],
+        world.counts["fingerprinted_pages"],
     )
     outcome.check_something_happened()
     await check_corrupt_layers(world, volume)

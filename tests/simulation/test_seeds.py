@@ -60,6 +60,7 @@ _FAULTS_MIN: Final = {
     "thread_reads": 100,
     "compressed_commits": 100,
     "dense_replies": 10,
+    "fingerprinted_pages": 100,
 }
 """How often all seeds together must cover each kind of fault."""
 

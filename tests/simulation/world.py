@@ -20,6 +20,7 @@ from tests.simulation import append_only_file, bank, control, high_pages, histor
 from tests.simulation.append_only_file import AppendOnlyFile
 from tests.simulation.bank import EXPECTED, Bank, Ledger
 from tests.simulation.control import Control
+from tests.simulation.difference_checker import DifferenceChecker, fingerprint_every_page
 from tests.simulation.durability_checker import DurabilityChecker
 from tests.simulation.histories import Histories
 from tests.simulation.idle_checker import IdleChecker
@@ -192,6 +193,7 @@ class World:
         """The number of copies that is wanted now."""
         self.keeps_six_copies = self.copies == COPIES and not self.changes_copies
         self.watch = DurabilityChecker(self.key)
+        self._differences = DifferenceChecker(trace.bugs.append)
         self.ledger = Ledger()
         self.bank = Bank(self.rng, self.ledger, padding_max=self.rng.choice([0, 3_000, 20_000]))
         self.histories = Histories(self.rng)
@@ -440,6 +442,7 @@ class World:
             az=self.rng.choice(["az1", "az2", "az3"]),
             cache_bytes=self._cache_mib * MIB,
             workers=SimWorkers(self.rng, self.counts) if self._has_workers else None,
+            fingerprint_bytes=(MIB, MIB, MIB // 64)[self.openings % 3],
         )
         clock = SimClock()
         instance = Instance(
@@ -457,8 +460,11 @@ class World:
         instance = writer.instance
         try:
             volume = await instance.open_volume(self.closed.get("main"))
+            self._differences.watch(volume)
             self._check_what_was_recovered(volume)
             await self.caches.give_to(volume)
+            if volume.epoch % 2:
+                fingerprint_every_page(volume)
             if self.has_high_pages:
                 await high_pages.make_sparse(volume)
             found = await _examine_files(volume, high_pages.USABLE if self.has_high_pages else ())
@@ -659,6 +665,7 @@ class World:
         self.splits += writer.instance.files.splits if writer.instance.files is not None else 0
         if writer.instance.volume is not None:
             self.counts["hedges"] += writer.instance.volume._nodes.quorum.hedges
+            self.counts["fingerprinted_pages"] += writer.instance.volume._redo.fingerprinted_pages
         writer.instance.close()
 
     async def close_volume(self, volume: Volume | None) -> None:
