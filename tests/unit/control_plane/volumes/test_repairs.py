@@ -488,6 +488,25 @@ def test_a_new_voter_does_not_complete_a_commit_that_a_newer_writer_has_annulled
     _with_cluster(scenario, _SIX | {"g": "az3"})
 
 
+def test_a_replacement_votes_only_once_it_has_promised_every_epoch_that_was_granted() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        set_membership = cluster.set_membership
+
+        async def granting_an_epoch(volume, group, member, nodes, promised, *rest):
+            if promised == 1:  # the change is being finished
+                await cluster.metadata.change(rules.grant_epoch, "main", "another")
+            return await set_membership(volume, group, member, nodes, promised, *rest)
+
+        cluster.set_membership = granting_an_epoch
+        await cluster.metadata.change(rules.set_draining, NodeId("f"), True)
+        while await cluster.describe() != ["a b c d e g"]:
+            await cluster.round()
+            cluster.gossip()
+        assert cluster.segment("g", _GROUP).promised == 2
+
+    _with_cluster(scenario, _SIX | {"g": "az3"})
+
+
 # Random scenarios
 
 
