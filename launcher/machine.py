@@ -10,6 +10,8 @@ from launcher.fork_server import ForkServer
 def main() -> int:
     args = argument_parser("launcher.machine", __doc__).parse_args()
     fork_server = ForkServer()  # it imports the services while this process imports the agent
+    # structlog imports rich if it can, for a renderer that we do not use. That costs 5 MiB which no fork shares.
+    sys.modules["rich"] = None  # type: ignore[assignment]
     from launcher.agent import EXPECTED_ERRORS, Agent
     from launcher.machine_processes import MachineProcesses
     from runtime import lifecycle, logs
