@@ -9,7 +9,8 @@ from cluster.engines.table_name import TableName
 from operations.comparison.coverage import Compared
 from operations.comparison.tables import Table, TableReader, Value
 from operations.errors import CommandFailed
-from operations.history.undo_dialect import UndoDialect
+from operations.history.undo.check import Inspector
+from operations.history.undo.dialect import UndoDialect
 from operations.history.writes import Writes
 from operations.text import counted
 
@@ -119,6 +120,8 @@ class HistoryEngine(Protocol):
 
     def undo_dialect(self, old: Any, new: Any, live: Any) -> UndoDialect:
         """Return the dialect for three results of `reader`."""
+
+    def undo_inspector(self, old: Any, new: Any, live: Any) -> Inspector: ...
 
     def transactions_between(self, old: Server, new: Server) -> Transactions:
         """Count the transactions that the temporary clone `new` has, and `old` lacks."""

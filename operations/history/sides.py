@@ -1,6 +1,6 @@
 """Opens the two states that `diff` and `undo` compare: those of a span of time, or around chosen transactions."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from typing import NamedTuple
 
@@ -10,8 +10,9 @@ from operations.history.engine import Server, Transactions
 from operations.history.past import Past
 from operations.history.selection import select_tables
 from operations.history.transactions import Span, TransactionId, spans_of
-from operations.history.undo_run import UndoRun
-from operations.history.undo_script import UndoScript
+from operations.history.undo.facts import UndoOptions
+from operations.history.undo.run import ChangedAgain, UndoRun
+from operations.history.undo.script import UndoScript
 from operations.reporting import notice
 
 
@@ -36,7 +37,9 @@ def chosen_by_ids(past: Past, cluster: str, ids: Sequence[TransactionId]) -> Cho
 
 
 @contextmanager
-def opened_sides(past: Past, chosen: Chosen, tables: Sequence[str], *, merge: bool) -> Iterator[list[Server]]:
+def opened_sides(
+    past: Past, chosen: Chosen, tables: Sequence[str], *, merge: bool, ignored: Collection[str] = ()
+) -> Iterator[list[Server]]:
     """Yield two temporary clones that differ by the chosen part.
 
     They are those of the last span. The earlier spans are reversed in the older clone, so that one undo covers all.
@@ -44,11 +47,13 @@ def opened_sides(past: Past, chosen: Chosen, tables: Sequence[str], *, merge: bo
     *earlier, last = chosen.spans
     with past.opened(*last) as (old, new):
         for span in reversed(earlier):
-            old = old._replace(time_us=_reverse_in(old, past, span, tables, merge=merge))
+            old = old._replace(
+                time_us=_reverse_in(old, past, span, UndoOptions(tables, merge, ignored_columns=ignored))
+            )
         yield [old, new]
 
 
-def _reverse_in(clone: Server, past: Past, span: Span, tables: Sequence[str], *, merge: bool) -> int:
+def _reverse_in(clone: Server, past: Past, span: Span, options: UndoOptions) -> int:
     """Undo the span in the clone, and return the time at which it begins."""
     engine = past.engine
     with ExitStack() as stack:
@@ -58,12 +63,10 @@ def _reverse_in(clone: Server, past: Past, span: Span, tables: Sequence[str], *,
             engine.reader(sides[1]) as new,
             engine.reader(clone) as live,
         ):
-            script = stack.enter_context(
-                closing(UndoScript(engine.undo_dialect(old, new, live), live, merge=merge))
-            )
-            only, _ = select_tables(engine, sides, (old, new), tables)
+            script = stack.enter_context(closing(UndoScript(engine, old, new, live, options)))
+            only, _ = select_tables(engine, sides, (old, new), options.tables)
             try:
-                script.build(old, new, only, source=sides[0])
+                script.build(only, sides[0])
             except CommandFailed as error:
                 raise CommandFailed(
                     f"{error}. That concerns a past state between the chosen transactions, so take one transaction"
@@ -74,12 +77,13 @@ def _reverse_in(clone: Server, past: Past, span: Span, tables: Sequence[str], *,
                     "one of the earlier transactions changed the schema. Only its dropped tables and columns count"
                     " here; `sixfold diff` with that transaction alone shows the rest"
                 )
-        if script.conflicts:
+        try:
+            outcome = UndoRun(engine, clone, script, is_rehearsal=True).run()
+        except ChangedAgain as error:
             raise CommandFailed(
-                f"a transaction between the chosen ones changed the same rows: {script.changed_again}. Choose it"
+                f"a transaction between the chosen ones changed the same rows: {error.conflicts.rows}. Choose it"
                 " too, or take one transaction at a time, the newest first"
-            )
-        for each in script.notices:
+            ) from error
+        for each in (*script.additions.notices, *outcome.notices):
             notice(printable(each))
-        UndoRun(engine, clone, script).run()
     return sides[0].time_us

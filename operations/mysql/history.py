@@ -21,9 +21,12 @@ from operations.mysql.restore_table import restore_table as restore_table
 from operations.mysql.row_copy import float_defaults
 from operations.mysql.staging import roll_back_prepared as roll_back_prepared
 from operations.mysql.table_reader import MysqlReader, stored_database
+from operations.mysql.undo_check import MysqlInspector
 from operations.mysql.undo_dialect import MysqlUndo
 
 ERROR: Final = pymysql.Error
+undo_dialect: Final = MysqlUndo
+undo_inspector: Final = MysqlInspector
 
 _NOT_ANSWERS: Final = {
     ER.PARSE_ERROR,
@@ -104,10 +107,6 @@ def _as_text(value: bytes | str | None) -> str | None:
 def reader(server: Server) -> Iterator[MysqlReader]:
     with connect(server) as connection:
         yield MysqlReader(connection, [server.login.database] if server.only_database else ())
-
-
-def undo_dialect(old: MysqlReader, new: MysqlReader, live: MysqlReader) -> MysqlUndo:
-    return MysqlUndo(old, live)
 
 
 def transactions_between(old: Server, new: Server) -> Transactions:

@@ -8,7 +8,8 @@ def quote_text(text: str) -> str:
     return f"'{escape_string(text)}'"
 
 
-def require(condition: str, message: str) -> str:
-    """Return a statement that fails with the message unless the condition is true."""
+def refuse(query: str) -> str:
+    """Return a statement that fails if the query has a row, with its text as the message."""
     # Only a stored program can SIGNAL. But the error for an invalid value of a variable quotes that value.
-    return f"SET sql_notes = IF({condition},\n  'ON', {quote_text(message)})"
+    rows, lock, _ = query.rpartition(" FOR UPDATE") if query.endswith(" FOR UPDATE") else (query, "", "")
+    return f"SET sql_notes = coalesce(({rows} LIMIT 1{lock}), 'ON')"

@@ -19,13 +19,13 @@ from operations.comparison.coverage import Compared
 from operations.comparison.tables import Table
 from operations.errors import CommandFailed
 from operations.history.engine import Server
-from operations.history.undo_dialect import ForeignKey
+from operations.history.undo.check import ForeignKey
 from operations.mysql.connections import connect, execute, rows_of
 from operations.mysql.full_text import OTHER_STOPWORDS, searches_differ
 from operations.mysql.quoting import quote_text
-from operations.mysql.row_copy import copy_rows, float_defaults, prepare_to_load, set_default, verify_rows
+from operations.mysql.row_copy import copy_rows, prepare_to_load, verify_rows
+from operations.mysql.table_definitions import create_table, foreign_keys
 from operations.mysql.table_reader import MysqlReader
-from operations.mysql.undo_dialect import foreign_keys
 
 _DEFINING: Final = (
     "SET sql_mode = '', time_zone = '+00:00', explicit_defaults_for_timestamp = 1, information_schema_stats_expiry = 0"
@@ -113,7 +113,7 @@ def _definition(
         execute(source, f"CREATE TABLE {new} LIKE {old}; ALTER TABLE {new} AUTO_INCREMENT = {counter or 0:d}")
     else:
         execute(source, f"RENAME TABLE {old} TO {new}")
-    return str(rows_of(source, f"SHOW CREATE TABLE {new}")[0][1])
+    return create_table(partial(rows_of, source), staging)
 
 
 def _claim(target: "pymysql.Connection[Any]", name: TableName, staging: TableName) -> None:
@@ -126,9 +126,6 @@ def _claim(target: "pymysql.Connection[Any]", name: TableName, staging: TableNam
 
 def _fill(source: MysqlReader, table: Table, target: "pymysql.Connection[Any]", staging: TableName) -> int:
     prepare_to_load(target)
-    for name, column, default in float_defaults(source.query, table.name.schema):
-        if name == table.name.name:
-            set_default(target, staging, column, default)
     copy_rows(source, table, target, staging)
     return verify_rows(source, table, target, staging)
 

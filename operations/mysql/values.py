@@ -54,9 +54,9 @@ def quoted_bytes(expression: str) -> str:
 class Codec:
     """The SQL for one column. This base class serves types whose text is exact, such as DATE."""
 
-    def __init__(self, column: Column) -> None:
+    def __init__(self, column: Column, alias: str) -> None:
         self._column: Final = column
-        self._name: Final = quote_name(column.name)
+        self._name: Final = f"{alias}.{quote_name(column.name)}" if alias else quote_name(column.name)
 
     def selected(self) -> list[str]:
         """Return the expressions whose results `decode` takes."""
@@ -70,6 +70,14 @@ class Codec:
     def hashed(self) -> list[str]:
         """Return short expressions that determine the stored value."""
         return [self._exact()]
+
+    def compared(self) -> list[str]:
+        """Return expressions that are equal for two columns of this type only if those store the same value."""
+        return list(map(_bytes_of, self.hashed()))
+
+    def assigned(self) -> str:
+        """Return the expression that copies the value to another column of this type."""
+        return self._name
 
     def literal(self, value: str) -> str:
         return quote_text(value)
@@ -91,6 +99,9 @@ class Codec:
 
 class _Exact(Codec):
     """An integer, a DECIMAL or a YEAR."""
+
+    def compared(self) -> list[str]:
+        return [self._name]
 
     def literal(self, value: str) -> str:
         # MySQL would compare a quoted number as a double, which cannot hold every BIGINT or DECIMAL.
@@ -148,6 +159,9 @@ class _Binary(Codec):
     def hashed(self) -> list[str]:
         # A result above max_allowed_packet would silently become NULL.
         return [f"SHA2({self._exact()}, 256)" if self._is_large() else self._exact()]
+
+    def compared(self) -> list[str]:
+        return [self._exact()]
 
     def literal(self, value: str) -> str:
         return f"X'{bytes.fromhex(value.removeprefix('0x')).hex()}'"
@@ -223,6 +237,12 @@ class _Choice(_Text):
     def hashed(self) -> list[str]:
         return [self._number(), self._exact()]
 
+    def compared(self) -> list[str]:
+        return [self._number()]
+
+    def assigned(self) -> str:
+        return self._number()
+
     def literal(self, value: str) -> str:
         found = _NUMBERED.fullmatch(value)
         return found[1] if found else quote_text(value)
@@ -284,8 +304,8 @@ _CODECS: Final[Sequence[tuple[str, type[Codec]]]] = (
 
 
 @cache
-def codec_of(column: Column) -> Codec:
-    return next((kind for pattern, kind in _CODECS if re.match(pattern, column.type)), Codec)(column)
+def codec_of(column: Column, alias: str = "") -> Codec:
+    return next((kind for pattern, kind in _CODECS if re.match(pattern, column.type)), Codec)(column, alias)
 
 
 def literal(column: Column, value: Value) -> str:

@@ -15,11 +15,13 @@ _AHEAD_MAX: Final = 32
 _SEQUENCES_PER_QUERY: Final = 200
 
 _SEQUENCES: Final = """
-SELECT seqrelid::regclass::text, relfilenode, seqincrement, seqmin, seqmax, seqcycle
+SELECT seqrelid::regclass::text, relfilenode, seqstart, seqincrement, seqmin, seqmax, seqcycle
 FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid WHERE relpersistence = 'p' ORDER BY 1
 """
 _COLUMNS: Final = """
-SELECT seqrelid::regclass::text, nspname, relname, attname, atttypid = ANY ('{int2,int4,int8,numeric}'::regtype[])
+SELECT seqrelid::regclass::text, nspname, relname, attname, CASE (
+    SELECT typoutput::text FROM pg_type WHERE oid = atttypid
+) WHEN 'int2out' THEN 15 WHEN 'int4out' THEN 31 WHEN 'int8out' THEN 63 WHEN 'numeric_out' THEN 63 ELSE 0 END
 FROM (
     SELECT objid, refobjid, refobjsubid FROM pg_depend
     WHERE classid = 'pg_class'::regclass AND refclassid = classid AND deptype IN ('a', 'i')
@@ -38,6 +40,7 @@ class Sequence(NamedTuple):
     """Its quoted and qualified name."""
     file: int
     """Its file number, which RESTART changes."""
+    start: int
     increment: int
     lowest: int
     highest: int
@@ -59,7 +62,8 @@ class _Column(NamedTuple):
 
     table: TableName
     name: str
-    is_number: bool
+    bits: int
+    """The size of its positive numbers, or 0 if it has no numbers."""
 
 
 def sequences(reader: PostgresReader) -> dict[str, Sequence]:
@@ -80,6 +84,28 @@ def columns_by_sequence(reader: PostgresReader) -> dict[str, list[_Column]]:
     return found
 
 
+def past_keys(old: PostgresReader, tables: Collection[TableName]) -> dict[str, Sequence]:
+    """Return the sequences, each moved past the values that these tables have in its columns.
+
+    The old state may have a sequence rewound already, because setval takes effect before its transaction commits. A
+    value in the second half of the range is a marker, such as 2147483647, which would exhaust the sequence.
+    """
+    found = sequences(old)
+    for name, columns in columns_by_sequence(old).items():
+        for column in (it for it in columns if it.table in tables and it.bits and name in found):
+            it, quoted, limit = found[name], quote_name(column.name), 2**column.bits
+            end = min(it.highest, limit) if it.increment > 0 else max(it.lowest, -limit)
+            sign, middle = (1 if it.increment > 0 else -1), (it.start + end) // 2
+            [(key,)] = old.query(
+                f"SELECT {'max' if sign > 0 else 'min'}({quoted}) FROM {quote_name(*column.table)}"
+                f" WHERE {quoted} {'<=' if sign > 0 else '>='} {middle}"
+            )
+            if key is not None and not it.cycles and (int(key) - it.next) * sign >= 0:
+                steps = (int(key) - it.next) // it.increment
+                found[name] = it._replace(last=it.next + steps * it.increment, is_called=True)
+    return found
+
+
 def rewound(
     old: PostgresReader,
     new: PostgresReader | None,
@@ -91,7 +117,7 @@ def rewound(
 
     Without `new`, the span ends now. A sequence is left out if only other tables than the chosen ones use it.
     """
-    then, now = sequences(old), sequences(live)
+    then, now = past_keys(old, restored), sequences(live)
     afterwards = sequences(new) if new else now
     columns = columns_by_sequence(old)
     for name, before in then.items():
@@ -120,11 +146,11 @@ def rewound(
 
 
 def _would_repeat(old: PostgresReader, column: _Column, before: Sequence, current: Sequence) -> bool:
-    low, high = sorted((current.next, before.last))
+    low, high = sorted((current.next, before.next - (1 if before.increment > 0 else -1)))
     query = (
         f"SELECT FROM {quote_name(*column.table)} WHERE {quote_name(column.name)} BETWEEN {low} AND {high}"
     )
-    return column.is_number and bool(old.query(f"{query} LIMIT 1"))
+    return bool(column.bits) and bool(old.query(f"{query} LIMIT 1"))
 
 
 def advance(before: Sequence, current: Sequence) -> str:

@@ -106,6 +106,16 @@ def quote_name(*parts: str) -> str:
     return ".".join('"' + part.replace('"', '""') + '"' for part in parts)
 
 
+def regclass(name: TableName) -> str:
+    return f"{quote_text(quote_name(*name))}::regclass"
+
+
+def with_partitions(name: TableName, query: str) -> str:
+    """Let the query read `tree`, which has the OIDs of the table and its partitions."""
+    oid = regclass(name)
+    return f"WITH tree AS (SELECT {oid}::oid UNION SELECT relid::oid FROM pg_partition_tree({oid})) {query}"
+
+
 def relation(table: Table) -> str:
     """Name the table in a query: with its partitions, but without the tables that inherit from it."""
     return ("" if table.partitioned else "ONLY ") + quote_name(*table.name)

@@ -1,15 +1,16 @@
-"""The PostgreSQL implementation of `UndoDialect` (operations/history/undo_dialect.py)."""
+"""The PostgreSQL implementation of `UndoDialect` (operations/history/undo/dialect.py)."""
 
 import re
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from cluster.engines.table_name import TableName
 from cluster.settings.postgres_sessions import TIMEOUTS, known_to
-from operations.comparison.tables import Column, Row, Table, Value
+from operations.comparison.tables import Column, Table, Value
 from operations.history.engine import Server
-from operations.history.undo_dialect import ForeignKey, KeyEnd, Related, TableRules
-from operations.history.undo_schema import Dropped
+from operations.history.undo.dialect import Additions, Batch, Join
+from operations.history.undo.facts import Change, TableRules
+from operations.history.undo.plan import Dropped
 from operations.postgres import large_objects, sequences, unvalidated
 from operations.postgres.literals import quote_text
 from operations.postgres.schema_restore.statements import PostgresSchemaRestore
@@ -19,27 +20,30 @@ from operations.postgres.table_reader import (
     PostgresReader,
     hash_of,
     quote_name,
+    regclass,
     relation,
+    with_partitions,
 )
 from operations.text import counted
 from runtime.sql.postgres import major_of
 
 _EVENTS: Final = ("INSERT", "UPDATE", "DELETE")
-_NUMBER_TYPES: Final = re.compile(r"(smallint|integer|bigint|numeric(\([0-9,-]+\))?)")
+_PLANNING: Final = (
+    "SET LOCAL random_page_cost = 0.25; SET LOCAL work_mem = '64MB'; SET LOCAL default_statistics_target = 10"
+)
+"""While other clients wait, rows should be found through their keys, and not by a scan of a large table."""
+_LOCKING: Final = """FOR attempt IN 1..17 LOOP BEGIN
+    PERFORM set_config('lock_timeout', least(100 * attempt, 700)::text, true);
+    {};
+    PERFORM set_config('lock_timeout', '10s', true);
+    RETURN;
+  EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
+    IF attempt = 17 THEN RAISE; END IF;
+    PERFORM pg_sleep(0.1);
+  END; END LOOP"""
+"""Other clients queue behind a lock that waits for a long transaction. So each attempt soon gives way to them."""
 
-_KEY_END: Final = """(
-    SELECT ARRAY[n.nspname::text, root.relname::text, (CASE relation.relkind WHEN 'p' THEN '' ELSE 'ONLY ' END) || relation.oid::regclass]
-        || (SELECT array_agg(attname::text ORDER BY position) FROM unnest({columns}) WITH ORDINALITY k (number, position)
-            JOIN pg_attribute ON attrelid = relation.oid AND attnum = k.number)
-    FROM pg_class relation
-    JOIN pg_class root ON root.oid = coalesce(pg_partition_root(relation.oid), relation.oid)
-    JOIN pg_namespace n ON n.oid = root.relnamespace WHERE relation.oid = {table}
-)"""
-_FOREIGN_KEYS: Final = f"""
-SELECT conname, convalidated, {_KEY_END.format(table="conrelid", columns="conkey")}, {_KEY_END.format(table="confrelid", columns="confkey")}
-FROM pg_constraint c WHERE contype = 'f' AND conparentid = 0 AND to_jsonb(c) -> 'conenforced' IS DISTINCT FROM 'false'
-ORDER BY 1
-"""
+_COLUMN_NUMBERS: Final = "FROM pg_attribute WHERE attrelid = {} AND attnum > 0 AND NOT attisdropped"
 _EXTENSION_OPERATORS: Final = """
 SELECT format_type(t.oid, NULL), o.oprnamespace::regnamespace::text
 FROM pg_operator o JOIN pg_type t ON o.oprleft IN (t.oid, t.typbasetype)
@@ -48,15 +52,12 @@ WHERE o.oprname = '=' AND o.oprleft = o.oprright AND o.oprnamespace <> 'pg_catal
 
 # The following queries read `tree`: a table and its partitions.
 _REINSERTED: Final = """
-SELECT attname, every(
-    attidentity <> 'a' AND indisunique AND indnatts = 1 AND indkey[0] = attnum AND indcollation[0] = attcollation
-    AND indpred IS NULL AND NOT indnullsnotdistinct
-) FROM pg_attribute LEFT JOIN pg_index ON indrelid = attrelid AND (indisunique OR indisexclusion) AND (
+SELECT attname FROM pg_attribute LEFT JOIN pg_index ON indrelid = attrelid AND (indisunique OR indisexclusion) AND (
     attnum = ANY (indkey) OR (indexrelid, attrelid, attnum::int) IN (
         SELECT objid, refobjid, refobjsubid FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = indexrelid
     )
 )
-WHERE attrelid IN (TABLE tree) AND (attidentity = 'a' OR indrelid IS NOT NULL) GROUP BY 1
+WHERE attrelid IN (TABLE tree) AND (attidentity = 'a' OR indrelid IS NOT NULL)
 """
 """pg_depend has the columns of an index's expressions and of its predicate."""
 _REQUIRED: Final = """
@@ -77,31 +78,13 @@ UNION ALL
 SELECT format('the temporal foreign key %I', conname), true, true, true FROM pg_constraint c
 WHERE contype = 'f' AND to_jsonb(c) -> 'conperiod' = 'true' AND (conrelid IN (TABLE tree) OR confrelid IN (TABLE tree))
 """
-_DEFERRABLE_KEYS: Final = """
-SELECT conname, (SELECT CASE relkind WHEN 'p' THEN '' ELSE 'ONLY ' END FROM pg_class WHERE oid = conrelid) || conrelid::regclass,
-    (SELECT string_agg(quote_ident(attname), ', ') FROM pg_attribute WHERE attrelid = conrelid AND attnum = ANY (conkey)),
-    pg_get_constraintdef(oid) LIKE 'UNIQUE NULLS NOT DISTINCT%'
-FROM pg_constraint WHERE conrelid IN (TABLE tree) AND contype IN ('p', 'u') AND condeferrable AND conparentid = 0
-"""
-
-
-def with_partitions(name: TableName, query: str) -> str:
-    """Let the query read `tree`, which has the OIDs of the table and its partitions."""
-    oid = f"{quote_text(quote_name(*name))}::regclass"
-    return f"WITH tree AS (SELECT {oid}::oid UNION SELECT relid::oid FROM pg_partition_tree({oid})) {query}"
-
-
-def _foreign_keys(reader: PostgresReader) -> Iterator[ForeignKey]:
-    for name, is_validated, *ends in reader.query(_FOREIGN_KEYS):
-        child, parent = (KeyEnd(TableName(*end[:2]), end[2], tuple(end[3:])) for end in ends)
-        yield ForeignKey(name, child, parent, is_validated)
 
 
 def _block(body: str) -> str:
     tag = "$undo$"
     while tag in body:
         tag = f"{tag[:-1]}_$"
-    return f"DO {tag} #variable_conflict use_column\nBEGIN\n  {body};\nEND {tag}"
+    return f"DO {tag} #variable_conflict use_column\nDECLARE problem text; BEGIN\n  {body};\nEND {tag}"
 
 
 class PostgresUndo:
@@ -109,124 +92,147 @@ class PostgresUndo:
 
     exclusive_lock = ""  # the script locks whole tables
     shared_lock = " FOR KEY SHARE"
+    join = " CROSS JOIN "
+    has_transactional_ddl = numbers_are_ids = True
+    own_settings: Sequence[str] = (OWN_SETTINGS,)
+    application_settings: Sequence[str] = (APPLICATION_SETTINGS,)
     name = staticmethod(quote_name)
+    text = staticmethod(quote_text)
     relation = staticmethod(relation)
 
     def __init__(self, old: PostgresReader, new: PostgresReader, live: PostgresReader) -> None:
         self._old, self._new, self._live = old, new, live
-        self._referring: dict[TableName, list[str]] = {}
-        self._absent_objects: set[int] = set()
-        self.query, self.query_old = live.query, old.query
-        self.live_rows = live.rows_where
         self._major = major_of(live.connection)
-        self._operator_schemas = dict(self.query(_EXTENSION_OPERATORS))
-
-    def schema_restore(self, dropped: Dropped, source: Server) -> PostgresSchemaRestore:
-        for name in (*dropped.tables, *dropped.columns):
-            self._referring[name] = large_objects.referring_columns(self._old, name)
-        return PostgresSchemaRestore(dropped, source, self._old, self._new, self._live)
-
-    def foreign_keys(self) -> list[ForeignKey]:
-        earlier = set(_foreign_keys(self._old))
-        return [it if it in earlier else it._replace(is_validated=True) for it in _foreign_keys(self._live)]
+        self._operator_schemas = dict(live.query(_EXTENSION_OPERATORS))
 
     def rules(self, table: Table) -> TableRules:
+        found, reinserted, required = (
+            self._live.query(with_partitions(table.name, each))
+            for each in (_OBSTACLES, _REINSERTED, _REQUIRED)
+        )
         obstacles = {
             event: obstacle
-            for obstacle, *applies in self.query(with_partitions(table.name, _OBSTACLES))
+            for obstacle, *applies in found
             for event, does_apply in zip(_EVENTS, applies, strict=True)
             if does_apply
         }
-        reinserted = dict(self.query(with_partitions(table.name, _REINSERTED)))
-        required = {name for (name,) in self.query(with_partitions(table.name, _REQUIRED))}
-        generated = [each.name for each in table.columns if each.generated]
-        unique = {name for name, is_simple in reinserted.items() if is_simple}
-        return TableRules(reinserted, (), obstacles, generated, required=required, unique=unique)
+        return TableRules({name for (name,) in reinserted}, (), obstacles, {name for (name,) in required})
 
-    def insert(self, table: TableName, columns: Sequence[str], rows: Sequence[str]) -> str:
-        head = f"INSERT INTO {quote_name(*table)}"
-        if not columns:
-            return f"{head} SELECT FROM generate_series(1, {len(rows)})"
-        return (
-            f"{head} ({', '.join(map(quote_name, columns))}) OVERRIDING SYSTEM VALUE VALUES\n"
-            + ",\n".join(rows)
-        )
+    def column_numbers(self, before: Table, after: Table) -> tuple[Mapping[str, int], Mapping[str, int]]:
+        query = f"SELECT attname, attnum {_COLUMN_NUMBERS.format(regclass(before.name))}"
+        return dict(self._old.query(query)), dict(self._new.query(query))
+
+    def schema_restore(self, dropped: Dropped, source: Server, id: str) -> PostgresSchemaRestore:
+        return PostgresSchemaRestore(dropped, source, self._old, self._new, self._live)
+
+    def add_related(
+        self,
+        script: Additions,
+        chosen: Collection[TableName],
+        changes: Sequence[Change],
+        batches: Callable[[TableName], Iterable[Batch]],
+    ) -> Iterator[str]:
+        old, live, absent = self._old, self._live, set[int]()
+        self._suspend_unvalidated(script, [each.live for each in changes if each.live])
+        for change in changes:
+            script.notices += old.inexact_values(change.old)
+            referring = large_objects.referring_columns(old, change.name)
+            positions = [at for at, name in enumerate(change.old.names) if name in referring]
+            for batch in batches(change.name) if positions else ():
+                values = (row[at] for _, (copies, _), (row, _) in batch if copies for at in positions)
+                absent.update(large_objects.absent(live, values))
+        oids = large_objects.existing(old, absent)
+        if oids:
+            script.restored.append(f"{counted(len(oids), 'large object')} that the rows refer to")
+        refilled = {each.name for each in changes if each.deleted or each.lost}
+        for before, current in sequences.rewound(old, self._new, live, chosen, refilled):
+            script.restored.append(f"the position of the sequence {before.name}")
+            script.after_rows.append(sequences.advance(before, current))
+        return large_objects.recreate(old, live, oids)
+
+    def _suspend_unvalidated(self, script: Additions, tables: Sequence[Table]) -> None:
+        found = unvalidated.obstacles(self._old, self._live, (it.name for each in tables for it in each.tree))
+        for each in found:
+            message = quote_text(f"the constraint {each.name} of {each.owner} has changed since")
+            differs = f"pg_get_constraintdef({each.oid}) IS DISTINCT FROM {quote_text(each.definition)}"
+            first = script.before_staging if each.is_of_domain else script.before_rows
+            first[:0] = [OWN_SETTINGS, self.refuse(f"SELECT {message} WHERE {differs}"), APPLICATION_SETTINGS]
+        script.before_staging += unvalidated.dropping([each for each in found if each.is_of_domain])
+        script.before_rows += unvalidated.dropping([each for each in found if not each.is_of_domain])
+        script.after_rows[:0] = unvalidated.adding(found)
 
     def literal(self, column: Column, value: Value) -> str:
-        if value is None:
-            return "NULL"
-        if _NUMBER_TYPES.fullmatch(column.type) and re.fullmatch(r"-?[0-9]+(\.[0-9]+)?", value):
-            return value
-        # Only types outside pg_catalog are qualified. A composite value cannot be compared without its type.
-        return quote_text(value, self._old.encoding) + (f"::{column.type}" if "." in column.type else "")
+        return "NULL" if value is None else quote_text(value, self._old.encoding)
+
+    def value(self, column: Column, alias: str) -> str:
+        return f"{alias}.{quote_name(column.name)}"
 
     def equals(self, column: Column) -> str:
         schema = self._operator_schemas.get(re.sub(r"\([^()]*\)$", "", column.type))
         return f"OPERATOR({schema}.=)" if schema else "="
 
-    def exact_match(self, column: Column, value: Value) -> str:
-        return ""
+    def same(self, columns: Sequence[Column], alias: str, other: str) -> str:
+        """The first test is the fast one. The second accepts what text does not reproduce, such as a NaN's sign."""
+        one, two = (f"ROW({', '.join(self.value(it, each) for it in columns)})" for each in (alias, other))
+        return f"(record_image_eq({one}, {two}) OR {one}::text = {two}::text)"
 
-    def key_hash(self, table: Table) -> str:
-        return hash_of(table, table.key or table.names)
+    def is_null(self, expression: str) -> str:
+        return f"(num_nulls({expression}) = 1)"  # IS NULL also holds for a composite value of NULLs
 
     def checksum(self, table: Table) -> str:
         return hash_of(table, table.names)
 
-    def require(self, condition: str, message: str) -> str:
-        return _block(f"IF NOT {condition}\n  THEN RAISE USING MESSAGE = {quote_text(message)}; END IF")
+    def temporary(self, table: Table, name: str) -> str:
+        return f"pg_temp.{name}"
 
-    def opening(self, tables: Sequence[Table]) -> list[str]:
-        locks = [f"LOCK TABLE {', '.join(map(relation, tables))} IN EXCLUSIVE MODE"] if tables else []
+    def create(self, name: str, own: str, table: Table, columns: Sequence[Column]) -> str:
+        parts = [own.format(number="bigint"), *(f"{quote_name(each.name)} {each.type}" for each in columns)]
+        return f"CREATE TEMPORARY TABLE {name} ({', '.join(parts)}) ON COMMIT DROP"
+
+    def analyze(self, *names: str) -> list[str]:
+        return [f"ANALYZE {', '.join(names)}"]
+
+    def insert(self, table: str, columns: Sequence[str], query: str) -> str:
+        listed = f" ({', '.join(map(quote_name, columns))})" if columns else ""
+        return f"INSERT INTO {table}{listed} OVERRIDING SYSTEM VALUE {query}"
+
+    def update(self, alias: str, values: Mapping[str, str], join: Join) -> str:
+        assignments = ", ".join(f"{quote_name(name)} = {value}" for name, value in values.items())
+        return f"UPDATE {join.sources[alias]} {alias} SET {assignments}{_others('FROM', alias, join)}"
+
+    def delete(self, alias: str, join: Join) -> str:
+        return f"DELETE FROM {join.sources[alias]} {alias}{_others('USING', alias, join)}"
+
+    def refuse(self, query: str) -> str:
+        return _block(f"FOR problem IN {query}\n  LOOP RAISE USING MESSAGE = problem; END LOOP")
+
+    def opening(self, changes: Sequence[Change]) -> list[str]:
         # A printed script runs in the user's session.
         timeouts = known_to(self._major, {**TIMEOUTS, "lock_timeout": "'10s'"})
         return [
             "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE",
             "; ".join(f"SET LOCAL {name} = {value}" for name, value in timeouts.items()),
-            f"{OWN_SETTINGS}; SET LOCAL session_replication_role = replica",
-            *locks,
+            f"{OWN_SETTINGS}; {_PLANNING}; SET LOCAL session_replication_role = replica",
         ]
 
-    def closing(self, tables: Sequence[Table]) -> list[str]:
-        return [each for table in tables for each in self._unique_checks(table)]
-
-    def _unique_checks(self, table: Table) -> Iterator[str]:
-        """Verify the deferrable keys, which are enforced by triggers, and so not during the script."""
-        for name, source, columns, nulls_are_equal in self.query(
-            with_partitions(table.name, _DEFERRABLE_KEYS)
-        ):
-            where = "" if nulls_are_equal else f" WHERE num_nulls({columns}) = 0"
-            yield self.require(
-                f"NOT EXISTS (SELECT FROM {source}{where} GROUP BY {columns} HAVING count(*) > 1)",
-                f"a restored row of {table.name} would be a duplicate (constraint {name})",
-            )
-
-    def around_writes(self, tables: Sequence[Table]) -> tuple[list[str], list[str]]:
-        found = unvalidated.obstacles(self._old, self._live, (it.name for each in tables for it in each.tree))
-        unchanged = [
-            self.require(
-                f"(pg_get_constraintdef({each.oid}) IS NOT DISTINCT FROM {quote_text(each.definition)})",
-                f"the constraint {each.name} of {each.owner} has changed since",
-            )
-            for each in found
+    def locking(self, changes: Sequence[Change], others: Sequence[Table]) -> list[str]:
+        tables = [each.live for each in changes if each.live]
+        widened = {each.name for each in changes if each.live and each.result.names != each.live.names}
+        locks = [
+            f"LOCK TABLE {relation(each)} IN {'ACCESS ' * (each.name in widened)}EXCLUSIVE MODE"
+            for each in (*tables, *others)
         ]
-        before = [*unchanged, *unvalidated.dropping(found), APPLICATION_SETTINGS]
-        return before, [*unvalidated.adding(found), OWN_SETTINGS]
+        unchanged = (
+            f"SELECT {quote_text(f'the columns of {each.name} have changed since')}"
+            f" {_COLUMN_NUMBERS.format(regclass(each.name))} HAVING count(*) <> {len(each.columns)}"
+            for each in tables
+        )
+        return [_block(_LOCKING.format("; ".join(locks))), *map(self.refuse, unchanged)] if locks else []
 
-    def note_restored(self, table: Table, rows: Sequence[Row]) -> None:
-        if table.name not in self._referring:
-            self._referring[table.name] = large_objects.referring_columns(self._live, table.name)
-        positions = [at for at, name in enumerate(table.names) if name in self._referring[table.name]]
-        values = (row.values[at] for at in positions for row in rows)
-        self._absent_objects.update(large_objects.absent(self._live, values))
+    def delimited(self, statement: str) -> str:
+        return f"{statement};\n"
 
-    def related(self, chosen: Collection[TableName], restored: Sequence[Table]) -> Iterator[Related]:
-        if oids := large_objects.existing(self._old, self._absent_objects):
-            statements = large_objects.recreate(self._old, self._live, oids)
-            yield Related(f"{counted(len(oids), 'large object')} that the rows refer to", statements)
-        names = {each.name for each in restored}
-        for before, current in sequences.rewound(self._old, self._new, self._live, chosen, names):
-            yield Related(f"the position of the sequence {before.name}", [sequences.advance(before, current)])
 
-    def inexact_values(self, table: Table) -> Iterator[str]:
-        return self._old.inexact_values(table)
+def _others(keyword: str, alias: str, join: Join) -> str:
+    others = ", ".join(f"{name} {each}" for each, name in join.sources.items() if each != alias)
+    return (f"\n  {keyword} {others}" if others else "") + f"\n  WHERE {join.condition}"

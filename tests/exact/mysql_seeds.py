@@ -8,7 +8,9 @@ from contextlib import ExitStack, closing, contextmanager
 from cluster.engine import EngineName, Login
 from cluster.imports import Import, ImportSource
 from operations.history.engine import Server
-from operations.history.undo_script import UndoScript
+from operations.history.undo.facts import UndoOptions
+from operations.history.undo.run import UndoRun
+from operations.history.undo.script import UndoScript
 from operations.mysql import history
 from operations.mysql.imports import importer as importing
 from tests.exact import mysql_judge as judge
@@ -50,12 +52,10 @@ def undo(plain, mistake, clone=None):
     with history.reader(as_server(clone or plain)) as old:
         plain.run(*mistake)
         with history.reader(server) as new, history.reader(server) as live:
-            script = UndoScript(history.undo_dialect(old, new, live), live)
-            script.build(old, new)
-    with closing(script), history.connect(server) as session:
-        assert script.first_conflicts == []
-        for statement in (*script.statements(), "COMMIT"):
-            history.execute(session, statement)
+            script = UndoScript(history, old, new, live, UndoOptions())
+            script.build(None, server)
+    with closing(script):
+        UndoRun(history, server, script).run()
     return script
 
 

@@ -171,7 +171,7 @@ def test_a_value_that_cannot_be_written_is_refused_with_its_column(source, targe
     with pytest.raises(CommandFailed, match=rf"shop\.t: .* {column} "):
         seeds.copy(source, target)
     target.reset()
-    with pytest.raises((CommandFailed, pymysql.Error), match=f" {column} "):
+    with pytest.raises(CommandFailed, match=f" {column} "):
         seeds.undo(source, ["DELETE FROM t"])
     assert _query(source, "SELECT count(*) FROM t") == [(0,)]
     source.run(*statements[1:])
@@ -224,17 +224,17 @@ def test_undo_tells_keys_with_the_same_local_time_apart(source, generated, mista
 def test_undo_puts_no_default_in_place_of_null(source, target):
     source.run("CREATE TABLE t (n int PRIMARY KEY, m int)", "INSERT INTO t VALUES (1, NULL), (2, NULL)")
     seeds.copy(source, target)
-    with pytest.raises(pymysql.Error, match="NOT NULL"):
+    with pytest.raises(CommandFailed, match="NOT NULL"):
         seeds.undo(source, ["DELETE FROM t", "ALTER TABLE t MODIFY m int NOT NULL"], target)
     assert _query(source, "TABLE t") == []
 
 
-def test_undo_names_a_counter_that_truncate_has_reset(source, target):
+def test_undo_advances_a_counter_that_truncate_has_reset(source, target):
     source.run("CREATE TABLE t (n int PRIMARY KEY AUTO_INCREMENT)", "INSERT INTO t VALUES (1), (9)")
     source.run("DELETE FROM t WHERE n = 9")
     seeds.copy(source, target)
-    [notice] = seeds.undo(source, ["TRUNCATE t"], target).notices
-    source.run(notice.partition("run: ")[2], "INSERT INTO t VALUES (NULL)")
+    seeds.undo(source, ["TRUNCATE t"], target)
+    source.run("INSERT INTO t VALUES (NULL)")
     assert _query(source, "TABLE t") == [(1,), (10,)]
 
 

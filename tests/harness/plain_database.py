@@ -6,9 +6,12 @@ from contextlib import ExitStack, closing, contextmanager
 from urllib.parse import urlsplit
 
 from cluster.engine import EngineName, Login
+from operations.errors import CommandFailed
 from operations.history.engine import Server
 from operations.history.past import history_engine
-from operations.history.undo_script import UndoScript
+from operations.history.undo.facts import UndoOptions
+from operations.history.undo.run import UndoRun
+from operations.history.undo.script import UndoScript
 from operations.postgres.connections import program_words
 from runtime.programs import MYSQL
 from sixfold.testing.drivers import DRIVERS, rows
@@ -60,23 +63,18 @@ class PlainDatabase:
         self.run(*statements)
         return old, self.snapshot()
 
-    def undo_script(self, old, new, *, merge: bool = False) -> UndoScript:
-        live = self.snapshot()
-        script = self._stack.enter_context(
-            closing(UndoScript(self.engine.undo_dialect(old, new, live), live, merge=merge))
-        )
-        script.build(old, new)
+    def undo_script(self, old, new, **options) -> UndoScript:
+        script = UndoScript(self.engine, old, new, self.snapshot(), UndoOptions(**options))
+        self._stack.enter_context(closing(script)).build(None, self.server)
         self.close_snapshots()
         return script
 
     def apply(self, script: UndoScript) -> str:
-        """Run the script through the driver, and return its error."""
+        """Run the script through the driver, and return its error. Without one, it sets `outcome`."""
         try:
-            with self.engine.connect(self.server) as connection:
-                for each in (*script.statements(), "COMMIT"):
-                    self.engine.execute(connection, each)
-        except self.engine.ERROR as error:
-            return self.engine.error_text(error)
+            self.outcome = UndoRun(self.engine, self.server, script).run()
+        except CommandFailed as error:
+            return str(error)
         return ""
 
     def apply_text(self, script: UndoScript) -> str:

@@ -199,6 +199,8 @@ class PlainPast(Past):
 
     @contextmanager
     def _started(self, states: Sequence[State]) -> Iterator[list[Server]]:
+        if not all(each.time_us for each in states):
+            self.record()
         keys = [(self.commit_at(each), each.cut if self.cuts_logs else None) for each in states]
         for key in keys:
             self._clones[key] = self._clones.get(key) or self._clone(*key)

@@ -9,8 +9,9 @@ from cluster.engines.table_name import TableName
 from operations.comparison.compare import compare
 from operations.history.engine import Server
 from operations.history.past import history_engine
-from operations.history.undo_run import UndoRun
-from operations.history.undo_script import UndoScript
+from operations.history.undo.facts import UndoOptions
+from operations.history.undo.run import Outcome, UndoRun
+from operations.history.undo.script import UndoScript
 from operations.postgres.connections import in_database, program_words
 from runtime.programs import MYSQL
 
@@ -34,7 +35,8 @@ class Timeline:
     def begin(self, setup: str, mistake: str, later: str = "") -> None:
         self._intended = (setup, later)
         self._record(setup, mistake)
-        self.run(later)
+        if later:
+            self.run(later)
 
     def _record(self, setup: str, mistake: str) -> None:
         raise NotImplementedError
@@ -53,25 +55,25 @@ class Timeline:
         """Return the values as text."""
         return list(self.engine.result(self.live, f"{self._USE}; {query}", read_only=False).rows)
 
-    def script(self, *tables: str, merge: bool = False) -> UndoScript:
+    def script(self, *tables: str, **options) -> UndoScript:
         reader, only = self.engine.reader, {TableName("s", each) for each in tables} or None
         with reader(self.old) as old, reader(self.new) as new, reader(self.live) as live:
-            script = UndoScript(self.engine.undo_dialect(old, new, live), live, merge=merge)
-            self._stack.enter_context(closing(script)).build(old, new, only, None, self.old)
+            script = UndoScript(self.engine, old, new, live, UndoOptions(**options))
+            self._stack.enter_context(closing(script)).build(only, self.old)
             return script
 
-    def apply(self, script: UndoScript) -> None:
-        UndoRun(self.engine, self.live, script).run()
+    def apply(self, script: UndoScript) -> Outcome:
+        """The result has the script's notices too."""
+        outcome = UndoRun(self.engine, self.live, script).run()
+        outcome.notices[:0] = script.additions.notices
+        return outcome
 
     def apply_text(self, script: UndoScript) -> None:
         done = subprocess.run(self._client(), input="".join(script.text()).encode(), capture_output=True)
         assert done.returncode == 0, done.stderr.decode()
 
-    def undo(self, *tables: str, merge: bool = False) -> UndoScript:
-        script = self.script(*tables, merge=merge)
-        assert script.first_conflicts == []
-        self.apply(script)
-        return script
+    def undo(self, *tables: str, **options) -> Outcome:
+        return self.apply(self.script(*tables, **options))
 
     def definitions(self, server: Server | None = None) -> list[str]:
         """Return the lines of the schema in an order that does not depend on that of the columns."""

@@ -11,7 +11,8 @@ import pytest
 from cluster.engines.table_name import TableName
 from operations.comparison.compare import other_differences
 from operations.errors import CommandFailed
-from operations.history.undo_script import UndoScript
+from operations.history.undo.facts import UndoOptions
+from operations.history.undo.script import UndoScript
 
 pytestmark = pytest.mark.long
 
@@ -54,8 +55,8 @@ class _Live:
     def script(self, old, new, only=None) -> UndoScript:
         reader = self._engine.reader
         with reader(old) as before, reader(new) as after, reader(self.server) as live:
-            script = UndoScript(self._engine.undo_dialect(before, after, live), live)
-            self._stack.enter_context(closing(script)).build(before, after, only)
+            script = UndoScript(self._engine, before, after, live, UndoOptions())
+            self._stack.enter_context(closing(script)).build(only, old)
             return script
 
     def undo(self, statements: str) -> UndoScript:
@@ -117,7 +118,7 @@ def test_a_clone_that_is_ahead_moves_no_sequence(live, postgres) -> None:
     for clone in span:
         with postgres.engine.connect(clone) as connection:
             connection.execute("SELECT setval('public.t_id_seq', 33)")
-    assert live.script(*span).related == []
+    assert live.script(*span).additions.restored == []
 
 
 _FILES = """
@@ -198,7 +199,7 @@ def test_values_that_text_cannot_express_are_named(live) -> None:
     live.run(
         "CREATE DOMAIN d AS float8[]; CREATE TABLE t AS SELECT '{-NaN}'::d AS signed, 'NaN'::float8 AS plain"
     )
-    [notice] = live.undo("DELETE FROM t").notices
+    [notice] = live.undo("DELETE FROM t").additions.notices
     assert "column signed of public.t" in notice
 
 

@@ -21,7 +21,6 @@ def test_undo_equals_a_run_without_the_bad_transaction(database, seeds: range) -
         run_transactions(database.session, *history.later)
         assert history.contents(database.session) != expected
         script = database.undo_script(*span, merge=seed % 4 in (1, 2))
-        assert script.conflicts == 0, (seed, script.first_conflicts)
         apply = database.apply if seed % 2 else database.apply_text
         assert apply(script) == "", seed
         assert history.contents(database.session) == expected, seed

@@ -20,10 +20,10 @@ def test_only_a_column_that_changed_twice_is_a_conflict(database) -> None:
     database.run(*_USERS)
     old, new = database.mistake("UPDATE users SET name = 'x'")
     database.run("UPDATE users SET logins = 1", "UPDATE users SET name = 'Bo' WHERE id = 2")
-    script = database.undo_script(old, new, merge=True)
-    assert (script.rows, script.first_conflicts) == (2, ["s.users (id = '2')"])
+    script = database.undo_script(old, new, merge=True, skip_changed=True)
     database.run("UPDATE users SET logins = 2")  # the application does not wait for the undo
     assert database.apply(script) == ""
+    assert (database.outcome.rows, database.outcome.conflicts.rows.first) == (2, ["s.users (id = '2')"])
     assert _users(database) == [(1, "a", "Ann", 2), (2, "b", "Bo", 2), (3, "c", None, 2)]
 
 
@@ -31,8 +31,8 @@ def test_a_conflict_leaves_out_only_its_own_column(database) -> None:
     database.run(*_USERS)
     span = database.mistake("UPDATE users SET name = 'x', logins = 1 WHERE id = 1")
     database.run("UPDATE users SET logins = 2")
-    script = database.undo_script(*span, merge=True)
-    assert (script.conflicting_columns, database.apply(script)) == ({"logins"}, "")
+    script = database.undo_script(*span, merge=True, skip_changed=True)
+    assert (database.apply(script), database.outcome.conflicts.columns) == ("", {"logins"})
     assert _users(database)[0] == (1, "a", "Ann", 2)
 
 
@@ -40,7 +40,7 @@ def test_without_merge_any_later_change_is_a_conflict(database) -> None:
     database.run(*_USERS)
     span = database.mistake("UPDATE users SET name = 'x'")
     database.run("UPDATE users SET logins = 1")
-    assert database.undo_script(*span).conflicts == 3
+    assert "3 of these rows changed again" in database.apply(database.undo_script(*span))
 
 
 @pytest.mark.parametrize(
@@ -50,7 +50,7 @@ def test_a_row_whose_key_changed_twice_is_a_conflict(database, later: str) -> No
     database.run(*_USERS)
     span = database.mistake("UPDATE users SET id = 11, email = NULL WHERE id = 1")
     database.run(later)
-    assert database.undo_script(*span, merge=True).first_conflicts == ["s.users (id = '11')"]
+    assert database.apply(database.undo_script(*span, merge=True)).endswith("later: s.users (id = '11')")
 
 
 def test_an_inserted_row_that_was_deleted_since_is_no_conflict(database) -> None:
@@ -58,7 +58,7 @@ def test_an_inserted_row_that_was_deleted_since_is_no_conflict(database) -> None
     span = database.mistake("INSERT INTO users (id) VALUES (4), (5)")
     database.run("DELETE FROM users WHERE id = 4")
     script = database.undo_script(*span, merge=True)
-    assert (script.conflicts, database.apply(script), len(_users(database))) == (0, "", 3)
+    assert (database.apply(script), len(_users(database))) == ("", 3)
 
 
 def test_inserted_and_deleted_rows_are_merged_too(database) -> None:
@@ -69,12 +69,11 @@ def test_inserted_and_deleted_rows_are_merged_too(database) -> None:
         "INSERT INTO users (id) VALUES (4), (5), (6)",
     )
     database.run("DELETE FROM users WHERE id IN (2, 4)", "UPDATE users SET logins = 1 WHERE id = 5")
-    script = database.undo_script(*span, merge=True)
-    assert script.first_conflicts == ["s.users (id = '5')", "s.users (id = '4')"]
-    assert script.notices == [
+    assert database.apply(database.undo_script(*span, merge=True, skip_changed=True)) == ""
+    assert sorted(database.outcome.conflicts.rows.first) == ["s.users (id = '4')", "s.users (id = '5')"]
+    assert database.outcome.notices == [
         "1 row of s.users that the span changed and a later commit deleted will not return"
     ]
-    assert database.apply_text(script) == ""
     assert _users(database) == [(1, "a", "Ann", 0), (3, "c", None, 0), (5, None, None, 1)]
 
 
@@ -84,8 +83,9 @@ def test_swapped_unique_values_return_with_the_later_ones(database) -> None:
         "UPDATE users SET email = NULL",
         "UPDATE users SET email = CASE id WHEN 1 THEN 'b' WHEN 2 THEN 'a' END",
     )
+    script = database.undo_script(*span, merge=True)
     database.run("UPDATE users SET logins = id")
-    assert database.apply(database.undo_script(*span, merge=True)) == ""
+    assert database.apply(script) == ""
     assert _users(database) == [(1, "a", "Ann", 1), (2, "b", "Bob", 2), (3, "c", None, 3)]
 
 
@@ -115,7 +115,7 @@ def test_values_that_an_expression_makes_unique_are_swapped_back(postgres) -> No
         ("UPDATE users SET name = 'x'", "UPDATE users SET name = 'y' WHERE id = 3"),
         (
             "UPDATE users SET email = NULL; UPDATE users SET email = 'b' WHERE id = 1",
-            "UPDATE users SET logins = 1",
+            "UPDATE users SET email = 'z' WHERE id = 2",
         ),
     ],
 )
@@ -124,7 +124,8 @@ def test_a_change_after_the_script_was_built_is_never_overwritten(database, mist
     script = database.undo_script(*database.mistake(*mistake.split("; ")), merge=True)
     database.run(later)
     before = _users(database)
-    assert "s.users has changed" in database.apply(script)
+    assert "1 of these rows changed again" in database.apply(script)
+    assert "s.users has changed" in database.apply_text(script)
     assert _users(database) == before
 
 

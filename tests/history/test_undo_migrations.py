@@ -1,5 +1,7 @@
 """Dropped tables and columns return, and other schema changes are refused with advice that works."""
 
+import re
+
 import pytest
 
 from cluster.engine import EngineName
@@ -34,13 +36,14 @@ def test_dropped_columns_return_with_their_definitions(timeline, is_printed: boo
     )
     script = timeline.script()
     (timeline.apply_text if is_printed else timeline.apply)(script)
-    assert script.conflicts == 0
     assert (
         f"the column age of s.users, in position {4 + (timeline.name is EngineName.POSTGRES)}"
-        in script.related
+        in script.additions.restored
     )
-    assert "the default value in the column age for 1 later row: s.users (id = '4')" in script.notices
-    assert timeline.script().is_empty
+    assert (
+        "the default value in the column age for 1 later row: s.users (id = '4')" in script.additions.notices
+    )
+    assert timeline.undo(merge=True).rows == 0
     timeline.assert_as_without_mistake()
 
 
@@ -59,9 +62,7 @@ def test_a_column_that_was_added_again_is_filled_where_it_is_empty(timeline) -> 
         "ALTER TABLE users DROP email",
         "ALTER TABLE users ADD email varchar(20); UPDATE users SET email = 'new' WHERE id = 2",
     )
-    script = timeline.script()
-    assert script.first_conflicts == ["s.users (id = '2')"]
-    timeline.apply(script)
+    assert timeline.undo(skip_changed=True).conflicts.rows.first == ["s.users (id = '2')"]
     assert timeline.rows("SELECT email FROM users ORDER BY id") == [("a",), ("new",), ("c",)]
     assert timeline.definitions() == timeline.definitions(timeline.old)
 
@@ -70,9 +71,7 @@ def test_a_skipped_row_still_gets_its_dropped_values(timeline) -> None:
     timeline.begin(
         _SHOP, "UPDATE users SET logins = 5; ALTER TABLE users DROP email", "UPDATE users SET logins = 6"
     )
-    script = timeline.script(merge=True)
-    assert script.conflicts == 3
-    timeline.apply(script)
+    assert timeline.undo(merge=True, skip_changed=True).conflicts.rows.count == 3
     assert timeline.rows("SELECT email, logins FROM users ORDER BY id") == [
         ("a", "6"),
         ("b", "6"),
@@ -101,7 +100,7 @@ def test_dropped_tables_return_with_the_keys_that_referred_to_them(timeline, is_
         f"{_SHOP}; {cycle}; UPDATE plans SET owner = 1", _DROP_TABLES, "INSERT INTO orders (buyer) VALUES (3)"
     )
     (timeline.apply_text if is_printed else timeline.apply)(timeline.script())
-    assert timeline.script().is_empty
+    assert timeline.undo().rows == 0
     timeline.assert_as_without_mistake()
 
 
@@ -143,7 +142,6 @@ def test_a_table_needs_the_dropped_table_that_it_refers_to(timeline) -> None:
     ("mistake", "later", "error", "advice"),
     [
         ("ALTER TABLE users RENAME COLUMN email TO mail", "", "rename it back", "ALTER TABLE users RENAME COLUMN mail TO email"),
-        ("ALTER TABLE users ADD mail varchar(20), DROP email", "", "Drop it", "ALTER TABLE users DROP mail"),
         ("ALTER TABLE log RENAME TO lines2", "", "s.log became rows of s.lines2", "ALTER TABLE lines2 RENAME TO log"),
         ("CREATE TABLE extra (n int); DROP TABLE log", "", "s.extra was created", "DROP TABLE extra"),
         ("DELETE FROM log", "ALTER TABLE log RENAME COLUMN line TO l", "rename it back", "ALTER TABLE log RENAME COLUMN l TO line"),
@@ -165,13 +163,12 @@ def test_the_advice_of_a_refusal_works(timeline, mistake: str, later: str, error
     ("mistake", "later", "error"),
     [
         ("ALTER TABLE t {}", "", "type of the column a of s.t changed"),
-        ("DELETE FROM t", "ALTER TABLE t {}", "Change it back"),
+        ("DELETE FROM t", "ALTER TABLE t {}", "redefined since"),
         ("ALTER TABLE t DROP b", "", "no key that lasted"),
-        ("UPDATE t SET a = 2", "ALTER TABLE t ADD c int", "would lose their values in c"),
     ],
 )
 def test_what_cannot_be_matched_is_refused(timeline, mistake: str, later: str, error: str) -> None:
-    retype = "MODIFY a bigint" if timeline.name is EngineName.MYSQL else "ALTER a TYPE bigint"
+    retype = "MODIFY a text" if timeline.name is EngineName.MYSQL else "ALTER a TYPE text"
     timeline.begin(
         "CREATE TABLE t (a int, b int); INSERT INTO t VALUES (1, 1)",
         mistake.format(retype),
@@ -212,9 +209,10 @@ ALTER DEFAULT PRIVILEGES GRANT UPDATE ON TABLES TO pg_monitor
 )
 def test_postgres_restores_what_cascade_removed(postgres_timeline, mistake: str) -> None:
     postgres_timeline.begin(_POSTGRES_OBJECTS, mistake)
-    script = postgres_timeline.undo()
-    assert {"the view s.outer_notes", "the type s.mood"} <= set(script.related)
-    assert postgres_timeline.script().related == []
+    script = postgres_timeline.script()
+    postgres_timeline.apply(script)
+    assert {"the view s.outer_notes", "the type s.mood"} <= set(script.additions.restored)
+    assert postgres_timeline.script().additions.restored == []
     postgres_timeline.assert_as_without_mistake()
     assert postgres_timeline.rows("INSERT INTO t (id) VALUES (3); SELECT max(n), (TABLE total) FROM t") == [
         ("3", "3")
@@ -253,8 +251,8 @@ def test_mysql_finishes_in_a_second_run_wherever_the_first_one_stopped(mysql_tim
             f"{_SHOP}; {_MYSQL_OBJECTS}", f"{mistake}; UPDATE users SET logins = 1; DELETE FROM orders"
         )
         script = timeline.script()
-        statements = [*script.statements(), "COMMIT", *script.schema.after_commit]
-        ends = [at for at, each in enumerate(statements) if each.startswith(("CREATE", "ALTER", "COMMIT"))]
+        statements = [*script.deciding(), *script.writing(), "COMMIT", *script.finishing()]
+        ends = [at for at, each in enumerate(statements) if re.match("CREATE (?!TEMP)|ALTER|COMMIT", each)]
         if stop == len(ends):
             timeline.apply_text(script)
             timeline.assert_as_without_mistake()

@@ -32,9 +32,9 @@ def test_rows_that_changed_again_are_named_and_left_out(database) -> None:
     database.run(*_SHOP)
     span = database.mistake("UPDATE customers SET name = 'x'", "DELETE FROM orders")
     database.run("UPDATE customers SET email = 'new' WHERE id = 1", "INSERT INTO orders VALUES (20, 1)")
-    script = database.undo_script(*span)
-    assert script.first_conflicts == ["s.customers (id = '1')", "s.orders (id = '20')"]
-    assert (script.rows, database.apply(script)) == (2, "")
+    assert database.apply(database.undo_script(*span, skip_changed=True)) == ""
+    assert database.outcome.conflicts.rows.first == ["s.customers (id = '1')", "s.orders (id = '20')"]
+    assert database.outcome.rows == 2
     assert _shop(database) == [[(1, "new", "x"), (2, "b", "Bob")], [(10, 1), (20, 1)]]
 
 
@@ -44,7 +44,7 @@ def test_rows_that_changed_again_are_named_and_left_out(database) -> None:
         (
             "UPDATE customers SET name = 'x'",
             "UPDATE customers SET name = 'X' WHERE id = 2",
-            "s.customers has changed",
+            "changed",
         ),
         (
             "DELETE FROM orders",
@@ -84,7 +84,7 @@ def test_many_rows_in_a_cycle_of_foreign_keys(database) -> None:
         "UPDATE t SET next = mod(id + 1, 1100)",
     )
     script = database.undo_script(*database.mistake("DELETE FROM t WHERE mod(id, 3) > 0"))
-    assert (script.rows, database.apply(script)) == (1100, "")
+    assert (database.apply(script), database.outcome.rows) == ("", 1100)
     assert database.rows("SELECT count(*) FROM t WHERE next = mod(id + 1, 1100)") == [(1100,)]
 
 

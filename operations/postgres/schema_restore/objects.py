@@ -13,6 +13,9 @@ from operations.postgres.table_reader import PostgresReader
 PG_CLASS: Final = 1259
 _PG_CONSTRAINT: Final = 2606
 _PG_REWRITE: Final = 2618
+PG_NAMESPACE: Final = 2615
+_PUBLIC: Final = 2200
+"""The only schema of the user that initdb creates."""
 
 _TABLE_KINDS: Final = "('r', 'p', 'f')"
 _PART: Final = (
@@ -24,7 +27,7 @@ _PART: Final = (
 _EDGES: Final = f"""
 SELECT classid, objid, {_PART.format("objid", "objsubid")}, refclassid, refobjid, {_PART.format("refobjid", "refobjsubid")},
     deptype::text
-FROM pg_depend WHERE objid >= 16384 AND refobjid >= 16384
+FROM pg_depend WHERE objid >= 16384 AND (refobjid >= 16384 OR refobjid = {_PUBLIC})
 """
 _OBJECTS: Final = f"""
 SELECT class, object, part, type, identity FROM (
@@ -33,7 +36,7 @@ SELECT class, object, part, type, identity FROM (
     UNION SELECT c.tableoid, attrelid, attnum FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
     WHERE attnum > 0 AND NOT attisdropped AND relkind IN {_TABLE_KINDS}
 ) found (class, object, part), pg_identify_object(class, object, part)
-WHERE object >= 16384 AND schema IS DISTINCT FROM 'pg_toast'
+WHERE (object >= 16384 OR object = {_PUBLIC}) AND schema IS DISTINCT FROM 'pg_toast'
 """
 _WITH_ROWS: Final = ("table", "foreign table", "table column", "foreign table column")
 
@@ -100,9 +103,13 @@ def select_objects(
     live: PostgresReader,
     tables: Collection[int],
     columns: Collection[Object],
+    expired: Collection[int],
 ) -> Selection:
-    """Raises CommandFailed if one of the tables' or columns' own objects cannot return."""
+    """`expired` are the partitions that were removed later. Raises CommandFailed if a table's own object cannot return."""
     graph, names = _Graph(old), _names(old)
+    of_expired = [each for each in names if each.catalog == PG_CLASS and each.oid in expired]
+    for each in _closure(of_expired, graph.parts.__getitem__):
+        names.pop(each, None)
     at_end, present = _names(new), set(_names(live).values())
     kept = set(at_end.values())
     seeds = {each for each in names if each.catalog == PG_CLASS and each.oid in tables} | set(columns)
@@ -115,7 +122,9 @@ def select_objects(
         return [it for it in found if it in seeds or (it in names and names[it][0] not in _WITH_ROWS)]
 
     own = _closure(seeds, lambda it: usable(graph.parts[it]))
-    removed = _closure(seeds, lambda it: usable(graph.users[it]))
+    # No catalog says what the body of a function uses, so a dropped schema returns with all that it had.
+    schemas = {it for each in seeds for it in graph.needs[each] if it.catalog == PG_NAMESPACE} - at_end.keys()
+    removed = _closure(seeds | schemas, lambda it: usable(graph.users[it]))
     notices, wanted = [], set()
     resumes = any(names[each] in present for each in seeds)
     for each in sorted(removed):

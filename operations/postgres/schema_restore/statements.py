@@ -1,25 +1,29 @@
-"""The PostgreSQL implementation of `SchemaRestore` (operations/history/undo_schema.py).
+"""The PostgreSQL implementation of `SchemaRestore` (operations/history/undo/dialect.py).
 
 `pg_dump` supplies the definitions. It has a column, with its default and its checks, only within CREATE TABLE, so those
 come from the catalogs. All statements run in the transaction of the undo.
 """
 
+import re
 import secrets
 from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 
 from cluster.engines.table_name import TableName
 from operations.history.engine import Server
-from operations.history.undo_schema import ColumnName, Dropped, SchemaScript
+from operations.history.undo.dialect import Additions, Earlier
+from operations.history.undo.facts import ColumnName
+from operations.history.undo.plan import Dropped
 from operations.postgres import sequences
 from operations.postgres.literals import quote_text
 from operations.postgres.schema_restore.archive import Archive
-from operations.postgres.schema_restore.objects import PG_CLASS, Object, select_objects
-from operations.postgres.table_reader import APPLICATION_SETTINGS, OWN_SETTINGS, PostgresReader, quote_name
+from operations.postgres.schema_restore.objects import PG_CLASS, PG_NAMESPACE, Object, select_objects
+from operations.postgres.table_reader import PostgresReader, quote_name, regclass
 
 _COLUMN: Final = """
 SELECT attrelid, attnum, attrelid::regclass::text, quote_ident(attname), attislocal, attnotnull,
     atthasdef AND attgenerated = '' OR typdefaultbin IS NOT NULL,
+    CASE WHEN typtype = 'd' AND attgenerated = '' THEN format(' DEFAULT (''{{}}''::%s)[1]', typarray::regtype) END,
     CASE WHEN attidentity <> '' THEN pg_get_serial_sequence(attrelid::regclass::text, attname) END,
     concat(
         format_type(atttypid, atttypmod), ' COMPRESSION ' || CASE attcompression WHEN 'p' THEN 'pglz' WHEN 'l' THEN 'lz4' END,
@@ -53,6 +57,42 @@ SELECT tableoid, oid, conrelid, true,
         || quote_literal(obj_description(oid, 'pg_constraint')), '')
 FROM pg_constraint WHERE contype = 'c' AND conislocal AND conrelid <> 0 AND oid = ANY ({oids}) ORDER BY 2
 """
+_LATER_CHILDREN: Final = """
+WITH RECURSIVE tree (child, parent, depth) AS (
+    SELECT {table}::regclass::oid, 0::oid, 0
+    UNION SELECT inhrelid, inhparent, depth + 1 FROM pg_inherits JOIN tree ON inhparent = child
+)
+SELECT child::regclass::text, parent::regclass::text, relispartition FROM tree JOIN pg_class ON oid = child WHERE depth > 0
+ORDER BY depth
+"""
+_DEFAULT: Final = """
+SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum)
+WHERE adrelid = to_regclass({table}) AND attname = {column} AND attgenerated = ''
+"""
+_LEAF: Final = 1000
+_INDEXES: Final = f"""
+SELECT CASE WHEN c.oid IS NULL THEN 'pg_class' ELSE 'pg_constraint' END::regclass::oid, coalesce(c.oid, indexrelid),
+    CASE relkind WHEN 'I' THEN (SELECT count(*) FROM pg_partition_ancestors(indrelid)) ELSE {_LEAF} END
+FROM pg_index JOIN pg_class i ON i.oid = indexrelid
+LEFT JOIN pg_constraint c ON conindid = indexrelid AND contype IN ('p', 'u', 'x') WHERE indexrelid >= 16384
+"""
+_ONLY: Final = re.compile(
+    r"^(ALTER TABLE|CREATE (?:UNIQUE )?INDEX .*? ON) ONLY (?=.* USING \w+ \(|.*\n    ADD CONSTRAINT)", re.M
+)
+_PUBLIC_SCHEMA: Final = """
+SELECT oid, concat(
+    'CREATE SCHEMA public AUTHORIZATION ', nspowner::regrole,
+    '; COMMENT ON SCHEMA public IS ', quote_nullable(obj_description(oid, 'pg_namespace')),
+    (SELECT string_agg(format(
+        '; GRANT %s ON SCHEMA public TO %s%s', privilege_type,
+        CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END, CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END
+    ), '') FROM aclexplode(nspacl))
+) FROM pg_namespace WHERE nspname = 'public'
+"""
+"""pg_dump takes this schema for granted."""
+_JOINED: Final = """
+SELECT conrelid, confrelid FROM pg_constraint WHERE contype = 'f' AND oid = ANY ({oids})
+"""
 _RELATIONS: Final = """
 SELECT oid, oid::regclass::text, relkind = 'S' FROM pg_class
 WHERE oid = ANY ({oids}) AND (relkind = 'S' OR relkind = 'm' AND relispopulated)
@@ -69,6 +109,8 @@ class _Column(NamedTuple):
     is_local: bool
     is_not_null: bool
     has_default: bool
+    empty: str | None
+    """For a domain, a clause that leaves all rows NULL, despite the default and the constraints of the domain."""
     identity_sequence: str | None
     definition: str
     """Without its default and its constraints."""
@@ -82,21 +124,35 @@ class _Column(NamedTuple):
 class PostgresSchemaRestore:
     """The definitions for one undo."""
 
+    earlier = Earlier.NONE
+
     def __init__(
         self, dropped: Dropped, source: Server, old: PostgresReader, new: PostgresReader, live: PostgresReader
     ) -> None:
         self._dropped, self._old, self._live = dropped, old, live
-        before = old.tables()
+        before, self._present = old.tables(), live.tables()
+        existing = {it.name for table in self._present.values() for it in table.tree}
+        expired = [it.name for name in dropped.columns for it in before[name].tree if it.name not in existing]
         self._columns = {
-            (name, column.name): [self._column(each.name, column.name) for each in before[name].tree]
+            (name, column.name): [
+                self._column(each.name, column.name) for each in before[name].tree if each.name in existing
+            ]
             for name, columns in dropped.columns.items()
             for column in sorted(columns, key=lambda it: it.generated)
         }
         """Each column in its table, followed by the same one in the partitions."""
         tables = {oid for oid, name in old.storage().items() if name in dropped.tables}
         columns = [each.object for tree in self._columns.values() for each in tree]
-        self._selection = select_objects(old, new, live, tables, columns)
+        self._selection = select_objects(
+            old,
+            new,
+            live,
+            tables,
+            columns,
+            [old.query(f"SELECT {regclass(it)}::oid")[0][0] for it in expired],
+        )
         self._archive = Archive(source)
+        self._sequences = sequences.past_keys(old, {*dropped.tables, *dropped.columns})
         self.with_default = {name for name, tree in self._columns.items() if tree[0].has_default}
         self.numbered = {name for name, tree in self._columns.items() if tree[0].identity_sequence}
 
@@ -104,12 +160,18 @@ class PostgresSchemaRestore:
         query = _COLUMN.format(table=quote_text(quote_name(*table)), column=quote_text(name))
         return _Column(*self._old.query(query)[0])
 
-    def script(self, incomplete: Collection[ColumnName]) -> SchemaScript:
+    def script(self, incomplete: Collection[ColumnName]) -> Additions:
         objects, of_columns = self._selection.objects, self._selection.of_columns
-        present = self._live.tables()
-        script = SchemaScript(notices=self._selection.notices)
+        present = self._present
+        script = Additions(notices=self._selection.notices)
         script.restored += [f"the table {name}" for name in self._dropped.tables if name not in present]
-        script.before_rows += self._created(objects - of_columns)
+        script.before_staging.append("SET LOCAL check_function_bodies = off")
+        first = objects - of_columns
+        for oid, statements in self._old.query(_PUBLIC_SCHEMA):
+            if (public := Object(PG_NAMESPACE, oid)) in first:
+                script.before_staging.append(statements)
+                first -= {public}
+        script.before_staging += self._created(first)
         widths = {name: len(table.columns) for name, table in present.items()}
         for (table, name), tree in self._columns.items():
             if tree[0].object in objects:
@@ -118,27 +180,28 @@ class PostgresSchemaRestore:
             self._add_column(script, (table, name), tree, is_complete=(table, name) not in incomplete)
         script.before_defaults += self._created(of_columns)
         self._add_rest(script)
+        for column, tree in self._columns.items():
+            if tree[0].object in objects:
+                script.before_defaults += self._later_children(column, tree[0])
         script.restored += self._selection.described
-        script.after_rows += [
+        script.after_commit += [
             f"ANALYZE {quote_name(*each)}" for each in (*self._dropped.tables, *self._dropped.columns)
         ]
-        # The functions of constraints, indexes and generated columns may depend on the application's settings.
-        for statements in (script.before_rows, script.after_rows):
-            statements[:] = [
-                f"{APPLICATION_SETTINGS}; SET LOCAL check_function_bodies = off",
-                *statements,
-                OWN_SETTINGS,
-            ]
         return script
 
     def _add_column(
-        self, script: SchemaScript, name: ColumnName, tree: list[_Column], *, is_complete: bool
+        self, script: Additions, name: ColumnName, tree: list[_Column], *, is_complete: bool
     ) -> None:
         root, objects = tree[0], self._selection.objects
         is_missing = root.object in objects
         if is_missing and root.is_local:  # a parent may have passed it on already
             script.before_rows.append(
                 f"ALTER TABLE {root.table} ADD COLUMN IF NOT EXISTS {root.name} {root.definition}"
+                + (
+                    f"{root.empty}; ALTER TABLE {root.table} ALTER {root.name} DROP DEFAULT"
+                    if root.empty
+                    else ""
+                )
             )
         if is_missing:
             script.after_rows += [statement for each in tree for statement in each.properties]
@@ -155,6 +218,20 @@ class PostgresSchemaRestore:
             if not is_missing:
                 script.restored.append(f"the NOT NULL constraint of the column {name[1]} of {name[0]}")
 
+    def _later_children(self, name: ColumnName, root: _Column) -> Iterator[str]:
+        """Pass the default on to the partitions and the inheriting tables that are newer than the span."""
+        table = quote_text(quote_name(*name[0]))
+        old = {child for child, *_ in self._old.query(_LATER_CHILDREN.format(table=table))}
+        origins: dict[str, str] = {}
+        for child, parent, is_partition in self._live.query(_LATER_CHILDREN.format(table=table)):
+            if child not in old and root.is_local:
+                origins[child] = origins.get(parent, parent)
+                query = _DEFAULT.format(table=quote_text(origins[child]), column=quote_text(name[1]))
+                for (default,) in self._old.query(query):
+                    yield f"ALTER TABLE ONLY {child} ALTER {root.name} SET DEFAULT {default}"
+                if not is_partition and root.has_default:
+                    yield f"UPDATE ONLY {child} SET {root.name} = DEFAULT WHERE num_nulls({root.name}) = 1"
+
     def _is_nullable(self, name: ColumnName) -> bool:
         table, column = quote_text(quote_name(*name[0])), quote_text(name[1])
         query = f"SELECT FROM pg_attribute WHERE attrelid = {table}::regclass AND attname = {column} AND NOT attnotnull"
@@ -162,7 +239,7 @@ class PostgresSchemaRestore:
 
     def _numbering(self, column: _Column, name: str) -> list[str]:
         """Number the later rows of an identity column. Its own sequence cannot exist until it is NOT NULL."""
-        sequence = sequences.sequences(self._old)[name]
+        sequence = self._sequences[name]
         return [
             f"CREATE TEMPORARY SEQUENCE {_counter(column)} INCREMENT {sequence.increment} MINVALUE {sequence.lowest}"
             f" MAXVALUE {sequence.highest}; SELECT setval('{_counter(column)}', {sequence.last}, {sequence.is_called})",
@@ -179,7 +256,7 @@ class PostgresSchemaRestore:
                 f"RESET ROLE; REASSIGN OWNED BY {role} TO SESSION_USER; DROP ROLE {role}"
             )
 
-    def _add_rest(self, script: SchemaScript) -> None:
+    def _add_rest(self, script: Additions) -> None:
         """Add the positions of sequences, defaults, constraints, indexes, triggers and the like."""
         objects, order = self._selection.objects, {each: at for at, each in enumerate(self._archive.objects)}
         oids = f"ARRAY{sorted(each.oid for each in objects)}::oid[]"
@@ -187,8 +264,10 @@ class PostgresSchemaRestore:
             it = Object(catalog, oid)
             if it in objects and it not in order and Object(PG_CLASS, table) not in objects:
                 (script.after_rows if is_check else script.before_defaults).append(statement)
-        if statements := self._archive.statements(objects, "post-data"):
-            script.after_rows.append(f"{statements}\n")
+        script.after_rows += self._post_data()
+        storage = self._old.storage()
+        for ends in self._old.query(_JOINED.format(oids=oids)):
+            script.locked += [self._present[it] for it in map(storage.get, ends) if it in self._present]
         counters = {
             tree[0].identity_sequence: tree[0] for tree in self._columns.values() if tree[0].object in objects
         }
@@ -207,7 +286,21 @@ class PostgresSchemaRestore:
                 )
             else:
                 [(last, is_called)] = self._old.query(f"SELECT last_value, is_called FROM {name}")
+                if moved := self._sequences.get(name):
+                    last, is_called = moved.last, moved.is_called
                 script.before_defaults.append(f"SELECT setval({quote_text(name)}, {last}, {is_called})")
+
+    def _post_data(self) -> Iterator[str]:
+        """Create indexes from the partitions upwards, without ONLY. So they also reach partitions that came later."""
+        rest, levels = set(self._selection.objects), dict[int, set[Object]]()
+        for catalog, oid, depth in self._old.query(_INDEXES):
+            if Object(catalog, oid) in rest:
+                levels.setdefault(depth, set()).add(Object(catalog, oid))
+        for depth, indexes in sorted(levels.items(), reverse=True):
+            statements, rest = self._archive.statements(indexes, "post-data"), rest - indexes
+            yield (statements if depth == _LEAF else _ONLY.sub(r"\1 ", statements)) + "\n"
+        if statements := self._archive.statements(rest, "post-data"):
+            yield f"{statements}\n"
 
 
 def _counter(column: _Column) -> str:

@@ -1,6 +1,7 @@
 """`sixfold when`, `diff`, `undo` and `restore-table`: find a mistake, and take back only that."""
 
 import sys
+from collections.abc import Iterable
 from functools import partial
 from typing import Annotated, Final
 
@@ -8,9 +9,10 @@ import typer
 
 from operations.history.past import State, open_past
 from operations.history.queries import found_json
-from operations.history.search import find_change
+from operations.history.search import commit_time, find_change
 from operations.history.sides import Chosen, chosen_by_ids
 from operations.history.transactions import Span, parse_ids
+from operations.history.undo.facts import UndoOptions
 from operations.reporting import command
 from operations.times import parse_time_us
 from runtime.files.user_files import checked_utf8, chunks_of, decode_text
@@ -155,6 +157,14 @@ def undo(
     skip_changed: Annotated[
         bool, typer.Option("--skip-changed", help="Keep the rows that have changed since, and undo the rest.")
     ] = False,
+    ignored_columns: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--ignore-column",
+            metavar="[TABLE.]COLUMN",
+            help="Keep the present values of this column, such as updated_at. Repeat it for several.",
+        ),
+    ] = None,
     max_transactions: Annotated[
         int | None,
         typer.Option(
@@ -187,18 +197,24 @@ def undo(
     span = Span(State(cluster, parse_time_us(at)), State(cluster, parse_time_us(to)))
     if not ids and span.old.time_us >= span.new.time_us:
         raise typer.BadParameter("--at must be before --to")
+    options = UndoOptions(
+        tables or (), merge, skip_changed, ignored_columns or (), max_transactions, all_transactions
+    )
+    # Relative times would mean another span when the user repeats the command.
+    words = _repeated("--transaction", transactions or ())
+    words += [] if ids else ["--at", commit_time(span.old.time_us), "--to", commit_time(span.new.time_us)]
+    words += _repeated("--table", options.tables) + _repeated("--ignore-column", options.ignored_columns)
+    words += _repeated("--database", filter(None, [database]))
+    words += _repeated("--max-transactions", filter(None, [max_transactions]))
+    flags = {"--all-transactions": all_transactions, "--merge": merge, "--apply": apply, "--json": as_json}
+    words += [flag for flag, is_set in flags.items() if is_set]
     with open_past(cluster, dir, control, database) as past:
-        undo_span(
-            past,
-            chosen_by_ids(past, cluster, ids) if ids else Chosen([span]),
-            tables or [],
-            apply=apply,
-            merge=merge,
-            skip_changed=skip_changed,
-            max_transactions=None if all_transactions else max_transactions,
-            all_transactions=all_transactions,
-            as_json=as_json,
-        )
+        chosen = chosen_by_ids(past, cluster, ids) if ids else Chosen([span])
+        undo_span(past, chosen, options, words, apply=apply, as_json=as_json)
+
+
+def _repeated(option: str, values: Iterable[object]) -> list[str]:
+    return [word for each in values for word in (option, str(each))]
 
 
 def restore_table(

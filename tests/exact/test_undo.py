@@ -1,0 +1,23 @@
+"""An undo of a generated database equals a server without the mistake, although clients write meanwhile."""
+
+import pytest
+
+from tests.exact import undo_seeds
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+
+SEEDS = (0, 1)
+
+
+@pytest.fixture(scope="module", params=["postgres", "mysql"])
+def subject(request):
+    with getattr(undo_seeds, request.param)() as opened:
+        yield opened
+
+
+def test_undo_while_clients_write(subject, history_seed: int) -> None:
+    """With `--seeds 100 -rx`, the expected failures are the refusals."""
+    refusal = undo_seeds.check_seed(subject, history_seed)
+    if refusal and history_seed not in SEEDS:
+        pytest.xfail(refusal)
+    assert not refusal

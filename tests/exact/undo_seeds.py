@@ -1,0 +1,313 @@
+"""Undoes a mistake in a generated database on plain servers, after a migration, and while two clients write.
+
+Copies from before and after the mistake stand for the clones. At the end, one of them repeats the migration and the
+clients' commits, and must then equal the live database: the earlier copy, or the later one if the undo has refused.
+"""
+
+import random
+import re
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from itertools import count
+from urllib.parse import urlsplit
+
+import psycopg
+import pymysql
+
+from cluster.engine import EngineName, Login
+from operations.errors import CommandFailed
+from operations.history.engine import Server
+from operations.history.past import history_engine
+from operations.history.undo.facts import UndoOptions
+from operations.history.undo.run import OutcomeUnknown, UndoRun
+from operations.history.undo.script import UndoScript
+from runtime.programs import POSTGRES
+from tests.exact import mysql_judge, mysql_seeds, postgres_judge
+from tests.exact.mysql_generator import DATABASE, SESSION, Database, quoted
+from tests.exact.mysql_servers import plain_mysql, run
+from tests.exact.postgres_generator import Workload, name
+from tests.harness.plain_servers import plain_server
+from tests.harness.waiting import wait_until
+
+_COLUMNS = "ADD logins int DEFAULT 0, ADD updated_at timestamp NULL, ADD tag varchar(4) DEFAULT 'pro'"
+_WRONG = "SET tag = 'free', updated_at = '2001-01-01'"
+_LOGIN = "SET logins = logins + 1, updated_at = '2002-01-01'"
+_OPTIONS = UndoOptions(merge=True, ignored_columns=["updated_at"])
+_PAUSE_S = 0.03
+_COPY_SETTINGS = """
+INSERT INTO pg_db_role_setting SELECT copy.oid, setrole, setconfig FROM pg_db_role_setting, pg_database copy, pg_database source
+WHERE copy.datname = %s AND source.datname = %s AND setdatabase = source.oid AND setrole = 0
+"""
+
+
+def check_seed(subject, seed):
+    """Return the reason of a refusal, or the empty string. Fails if the result is wrong."""
+    rng = random.Random(seed)
+    with subject.generated(seed, rng) as (old, new, live, migration):
+        subject.run(live, migration)
+        stop, commits, numbers = threading.Event(), [], count(1_000_000)
+        with ThreadPoolExecutor() as pool:
+            clients = [
+                pool.submit(_write, subject, live, random.Random(rng.random()), numbers, commits, stop)
+                for _ in "ab"
+            ]
+            try:
+                wait_until(lambda: commits or any(each.done() for each in clients), "a client's commit")
+                refusal, notices = _undo(old, new, live)
+            finally:
+                stop.set()
+        for each in clients:
+            each.result()
+        control = new if refusal else old
+        subject.run(control, [*migration, *commits])
+        subject.compare(control, live, notices)
+    return refusal
+
+
+def _write(subject, live, rng, numbers, commits, stop):
+    with subject.session(live) as session, session.cursor() as cursor:
+        while not stop.wait(_PAUSE_S):
+            statement = subject.write(rng, next(numbers))
+            try:
+                cursor.execute(statement)
+                commits.extend([statement] * (cursor.rowcount > 0))
+            except subject.MISSING as error:
+                if isinstance(error, pymysql.Error) and error.args[0] not in subject.MISSING_CODES:
+                    raise
+
+
+def _undo(old, new, live):
+    """Return the reason of a refusal, and the notices about values that text cannot express."""
+    engine = history_engine(live.engine)
+    try:
+        with ExitStack() as stack:
+            with engine.reader(old) as before, engine.reader(new) as after, engine.reader(live) as present:
+                script = stack.enter_context(closing(UndoScript(engine, before, after, present, _OPTIONS)))
+                script.build(None, old)
+            UndoRun(engine, live, script).run()
+    except OutcomeUnknown:
+        raise
+    except CommandFailed as error:
+        return str(error), ""
+    return "", "\n".join(each for each in script.additions.notices if "may lose" in each)
+
+
+class _Postgres:
+    """Three databases of one server."""
+
+    MISSING = psycopg.errors.UndefinedTable
+
+    def __init__(self, url):
+        self._url, self._address = url, urlsplit(url).netloc.partition("@")[2]
+
+    @contextmanager
+    def generated(self, seed, rng):
+        self._workload = workload = Workload(seed)
+        old, new, live = (
+            Server(EngineName.POSTGRES, self._address, Login("sixfold", each))
+            for each in ("old", "new", workload.database)
+        )
+        with psycopg.connect(self._url, autocommit=True) as admin:
+            try:
+                workload.create(self._url)
+                self.run(live, ["CREATE DOMAIN level int NOT NULL DEFAULT 3 CHECK (VALUE > 0)"])
+                added = [f"ALTER TABLE {each.sql} {_COLUMNS}, ADD level level" for each in workload.tables]
+                mistake, migration = self._history(rng)
+                for statements, copy in ((added, "old"), (mistake, "new")):
+                    self.run(live, statements)
+                    admin.execute(f"CREATE DATABASE {copy} TEMPLATE {workload.database}")
+                    admin.execute(_COPY_SETTINGS, [copy, workload.database])
+                yield old, new, live, migration
+            finally:
+                for each in ("old", "new"):
+                    admin.execute(f"DROP DATABASE IF EXISTS {each} WITH (FORCE)")
+                workload.drop(self._url)
+
+    def _history(self, rng):
+        tables = self._workload.tables
+        table, other = rng.sample([each for each in tables if each.shape != "keyless"], 2)
+        columns = ", ".join(f"DROP {name(each)} CASCADE" for each in rng.sample(sorted(table.columns), 3))
+        mistakes = {
+            "rows": self._workload.mistake(),
+            "update": [f"UPDATE {each.sql} {_WRONG}" for each in tables],
+            "columns": [
+                f"UPDATE {table.sql} SET level = n",
+                f"ALTER TABLE {table.sql} {columns}, DROP level",
+            ],
+            "table": [f"DELETE FROM {other.sql} WHERE n % 2 = 0", f"DROP TABLE {table.sql} CASCADE"],
+            "schema": ['DROP SCHEMA "other schema" CASCADE'],
+        }
+        kind = rng.choice([*mistakes, "rows", "columns"])
+        is_left = {"table": lambda it: it is not table, "schema": lambda it: it.schema == "public"}
+        migration = ["ALTER TYPE mood ADD VALUE 'later' BEFORE 'ok'"]
+        for each in filter(is_left.get(kind, bool), tables):
+            choices = [
+                f"ALTER TABLE {each.sql} ALTER tag TYPE varchar(30)",
+                f"CREATE INDEX ON {each.sql} (logins)",
+            ]
+            choices.append(f"ALTER TABLE {each.sql} ADD added int NOT NULL DEFAULT 7")
+            if each.shape == "partitioned":
+                bounds = "FROM (1000000) TO (2000000)"
+                migration.append(
+                    f"CREATE TABLE {each.beside('later')} PARTITION OF {each.sql} FOR VALUES {bounds}"
+                )
+            migration += rng.sample(choices, rng.randrange(3))
+        return mistakes[kind], migration
+
+    def session(self, server):
+        options = "-c standard_conforming_strings=on -c array_nulls=on -c xmloption=content"
+        options += " -c IntervalStyle=postgres -c default_transaction_isolation=read\\ committed"
+        return psycopg.connect(
+            self._url, dbname=server.login.database, client_encoding="UTF8", autocommit=True, options=options
+        )
+
+    def run(self, server, statements):
+        with self.session(server) as session:
+            for each in statements:
+                session.execute(each)
+
+    def write(self, rng, number):
+        table = rng.choice(self._workload.tables)
+        if table.shape == "keyless":
+            return f"INSERT INTO {table.sql} (n) VALUES ({number})"
+        if table.shape != "typed" and rng.random() < 0.2:
+            return f"INSERT INTO {table.sql} (n, id) OVERRIDING SYSTEM VALUE VALUES ({number}, {number})"
+        rows = _numbers(self._workload.setup, f"INSERT INTO {table.sql[:-1]}")
+        return f"UPDATE {table.sql} {_LOGIN} WHERE n = {rng.choice(rows)}"
+
+    def compare(self, control, live, notices):
+        expected, found = map(self._observe, (control, live))
+        wrong = postgres_judge.unnamed(postgres_judge.differences(expected, found), notices)
+        assert not wrong, wrong
+
+    def _observe(self, server):
+        """Leave out the order of columns, and what differs by design: the ignored column, and the IDs of the audit."""
+        state = {}
+        observed = postgres_judge.observe(self._url, server.login.database, POSTGRES.installed / "bin")
+        for item, value in observed.items():
+            if item.kind == postgres_judge.ROWS and not item.name.endswith("total"):
+                left_out = {"updated_at", "id" * (item.name == "audit")}
+                kept = sorted((it, at) for at, it in enumerate(value.columns) if it not in left_out)
+                rows = (tuple(row[at] for _, at in kept) for row in value.rows)
+                state[item] = postgres_judge.Rows([it for it, _ in kept], sorted(rows))
+            elif isinstance(value, str) and "DATABASE" not in item.kind + item.name:
+                state[item] = sorted(each.rstrip(",") for each in value.splitlines())
+            elif item.kind == postgres_judge.POSITION and item.name != "audit_id_seq":
+                state[item] = value
+        return state
+
+
+class _Mysql:
+    """Three servers that run the same statements."""
+
+    MISSING = pymysql.Error
+    MISSING_CODES = (1049, 1146, 1452)
+    """A missing database, table or parent row."""
+
+    def __init__(self, servers):
+        self._plain = {mysql_seeds.as_server(each): each for each in servers}
+
+    @contextmanager
+    def generated(self, seed, rng):
+        self._database = database = Database(seed)
+        old, new, live = self._plain
+        for each in self._plain.values():
+            each.reset(database.settings, database.create)
+        # As in clones, a table must have the same ID before and after the mistake.
+        ids = {each: self._next_id(each) for each in (old, new)}
+        for server in ids:
+            while ids[server] < max(ids.values()):
+                ids[server] = self._next_id(server)
+        setup = [
+            *database.setup,
+            *(f"ALTER TABLE {quoted(each.name)} {_COLUMNS}" for each in database.tables),
+        ]
+        mistake, migration = self._history(rng)
+        with ThreadPoolExecutor() as pool:
+            list(
+                pool.map(
+                    lambda it: self.run(it, setup + ["SET timestamp = 1e9", *mistake] * (it != old)),
+                    self._plain,
+                )
+            )
+        yield old, new, live, migration
+
+    def _next_id(self, server):
+        self.run(server, ["CREATE TABLE counted (n int)"])
+        with self.session(server) as session:
+            [(found,)] = mysql_judge.query(
+                session, "SELECT max(table_id) FROM information_schema.innodb_tables"
+            )
+            run(session, "DROP TABLE counted")
+        return found
+
+    def _history(self, rng):
+        tables = self._database.tables
+        keyed = [each for each in tables if each.shape != "no key"] or tables
+        table = rng.choice(keyed)
+        columns = ", ".join(f"DROP {each}" for each in rng.sample(sorted(table.columns.keys() - {"k"}), 3))
+        mistakes = {
+            "rows": self._database.mistake,
+            "update": [f"UPDATE {quoted(each.name)} {_WRONG}" for each in tables],
+            "columns": [f"ALTER TABLE {quoted(table.name)} {columns}"],
+            "table": [f"DROP TABLE {quoted(table.name)}, early_orders"],
+            "truncate": [f"TRUNCATE {quoted(each.name)}" for each in tables],
+        }
+        kind, migration = rng.choice([*mistakes, "rows", "columns"]), []
+        for each in (it for it in tables if (kind, it) != ("table", table)):
+            choices = [
+                "MODIFY tag varchar(30) DEFAULT 'pro'",
+                "ADD KEY (logins)",
+                "ADD added int NOT NULL DEFAULT 7",
+            ]
+            migration += [
+                f"ALTER TABLE {quoted(each.name)} {it}" for it in rng.sample(choices, rng.randrange(2))
+            ]
+        return mistakes[kind], migration
+
+    @contextmanager
+    def session(self, server):
+        with self._plain[server].root() as session:
+            run(session, SESSION, f"USE {DATABASE}", "SET timestamp = 11e8")
+            yield session
+
+    def run(self, server, statements):
+        with self.session(server) as session:
+            run(session, *statements)
+
+    def write(self, rng, number):
+        table = rng.choice(self._database.tables)
+        if table.shape == "no key" or (table.shape != "typed key" and rng.random() < 0.2):
+            return f"INSERT INTO {quoted(table.name)} (n) VALUES ({number})"
+        return f"UPDATE {quoted(table.name)} {_LOGIN} WHERE n = {rng.choice(_numbers(self._database.setup, f'INSERT IGNORE INTO {quoted(table.name)} '))}"
+
+    def compare(self, control, live, notices):
+        expected, found = map(self._observe, (control, live))
+        mysql_judge.assert_same(expected, found, "undo")
+
+    def _observe(self, server):
+        with self._plain[server].root() as session:
+            described = mysql_judge.describe(session)
+        return {
+            place: re.sub(r" AUTO_INCREMENT=\d+", "", repr(value)) if "orders" not in place else value
+            for place, value in described.items()
+            if "updated_at" not in place
+        }
+
+
+def _numbers(setup, insert):
+    """Return the numbers of the rows that a table had before the mistake."""
+    return [re.search(r"VALUES \((\d+)", each)[1] for each in setup if each.startswith(insert)]
+
+
+@contextmanager
+def postgres():
+    with plain_server(EngineName.POSTGRES) as url:
+        yield _Postgres(url)
+
+
+@contextmanager
+def mysql():
+    with ExitStack() as stack, ThreadPoolExecutor() as pool:
+        yield _Mysql(list(pool.map(lambda _: stack.enter_context(plain_mysql()), range(3))))

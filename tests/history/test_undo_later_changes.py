@@ -1,0 +1,270 @@
+"""An undo ends right, or refuses, whatever the application and its migrations have done meanwhile."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from cluster.engine import EngineName
+from operations.errors import CommandFailed
+from operations.history.undo.run import ChangedAgain
+from tests.harness.waiting import wait_until
+
+_CUSTOMERS = (
+    "CREATE TABLE t (id int PRIMARY KEY, plan varchar(9), logins int, updated_at timestamp NULL);"
+    " INSERT INTO t VALUES (1, 'pro', 0, NULL), (2, 'pro', 0, NULL)"
+)
+_FREE = "UPDATE t SET plan = 'free', updated_at = '2001-01-01'"
+_LOGIN = "UPDATE t SET logins = logins + 1, updated_at = '2002-01-01' WHERE id = 1"
+
+
+def _retype(timeline, column: str, type: str) -> str:
+    return f"ALTER TABLE t {f'MODIFY {column}' if timeline.name is EngineName.MYSQL else f'ALTER {column} TYPE'} {type}"
+
+
+def test_an_ignored_column_keeps_its_values_and_is_suggested(timeline) -> None:
+    timeline.begin(_CUSTOMERS, _FREE, _LOGIN)
+    with pytest.raises(ChangedAgain) as refusal:
+        timeline.undo()
+    assert refusal.value.conflicts.ignorable == ["updated_at"]
+    with pytest.raises(CommandFailed, match="cannot ignore 'updated'"):
+        timeline.undo(ignored_columns=["updated"])
+    timeline.undo(merge=True, ignored_columns=["t.updated_at"])
+    assert timeline.rows("SELECT plan, logins, extract(year FROM updated_at) FROM t ORDER BY id") == [
+        ("pro", "1", "2002"),
+        ("pro", "0", "2001"),
+    ]
+
+
+def test_a_real_conflict_stops_an_undo_that_ignores_a_column(timeline) -> None:
+    timeline.begin(_CUSTOMERS, _FREE, f"{_LOGIN}; UPDATE t SET plan = 'team' WHERE id = 2")
+    for ignored in ([], ["updated_at"]):
+        with pytest.raises(ChangedAgain, match="in plan") as refusal:
+            timeline.undo(merge=True, ignored_columns=ignored)
+        assert refusal.value.conflicts.ignorable == []
+
+
+def test_conflicts_are_decided_when_the_script_runs(timeline) -> None:
+    timeline.begin(_CUSTOMERS, _FREE)
+    script = timeline.script(merge=True, skip_changed=True)
+    timeline.run(f"{_LOGIN}; UPDATE t SET plan = 'team' WHERE id = 2")
+    timeline.apply_text(script)
+    assert timeline.rows("SELECT plan, logins FROM t ORDER BY id") == [("pro", "1"), ("team", "0")]
+
+
+def test_clients_pass_an_undo_that_waits_for_a_long_transaction(postgres_timeline) -> None:
+    timeline, waits = postgres_timeline, "SELECT count(*) FROM pg_locks WHERE NOT granted"
+    timeline.begin(_CUSTOMERS, _FREE)
+    script, has_written = timeline.script(merge=True, ignored_columns=["updated_at"]), threading.Event()
+    with timeline.engine.connect(timeline.live) as slow, ThreadPoolExecutor() as pool:
+        slow.execute("BEGIN; UPDATE s.t SET logins = 5 WHERE id = 2")
+        undo = pool.submit(timeline.apply, script)
+        wait_until(lambda: timeline.rows(waits) == [("1",)], "the undo to wait")
+        pool.submit(lambda: (timeline.run(_LOGIN), has_written.set()))
+        wait_until(has_written.is_set, "the other client")
+        slow.execute("COMMIT")
+        undo.result()
+    assert timeline.rows("SELECT plan, logins FROM t ORDER BY id") == [("pro", "1"), ("pro", "5")]
+
+
+@pytest.mark.parametrize("is_later", [False, True])
+def test_types_may_have_become_wider(timeline, is_later: bool) -> None:
+    wider = {"id": "bigint", "s": "varchar(30)", "n": "decimal(9, 4)"}
+    widen = "; ".join(_retype(timeline, *each) for each in wider.items())
+    mistake = "DELETE FROM t WHERE id = 1; UPDATE t SET n = 0"
+    timeline.begin(
+        "CREATE TABLE t (id int PRIMARY KEY, s varchar(2), n decimal(4, 2)); INSERT INTO t VALUES (1, 'a', 1.5), (2, 'b', 2)",
+        mistake if is_later else f"{mistake}; {widen}",
+        f"{widen}; INSERT INTO t VALUES (3, repeat('x', 30), 1.2345)",
+    )
+    timeline.undo()
+    timeline.assert_as_without_mistake()
+
+
+def test_a_value_that_no_longer_fits_is_refused(timeline) -> None:
+    timeline.begin(
+        "CREATE TABLE t (id int PRIMARY KEY, n decimal(4, 2)); INSERT INTO t VALUES (1, 1.25)",
+        "DELETE FROM t",
+        _retype(timeline, "n", "decimal(9, 1)"),
+    )
+    with pytest.raises(CommandFailed, match="do not fit the present type of n"):
+        timeline.undo()
+
+
+def test_the_old_column_returns_beside_the_one_that_replaced_it(timeline) -> None:
+    timeline.begin(
+        _CUSTOMERS, "ALTER TABLE t ADD tier varchar(9); UPDATE t SET tier = plan; ALTER TABLE t DROP plan"
+    )
+    assert "the column tier of s.t was added in that span, and stays" in timeline.undo().notices
+    assert timeline.rows("SELECT plan, tier FROM t") == [("pro", "pro")] * 2
+
+
+def test_a_column_that_the_mistake_left_alone_may_be_gone(timeline) -> None:
+    timeline.begin(_CUSTOMERS, _FREE, "ALTER TABLE t DROP logins")
+    timeline.undo()
+    timeline.assert_as_without_mistake()
+
+
+def test_rows_without_a_key_keep_the_values_of_an_added_column(timeline) -> None:
+    added = "ALTER TABLE t ADD c int DEFAULT 7"
+    timeline.begin("CREATE TABLE t (a int); INSERT INTO t VALUES (1), (2)", "UPDATE t SET a = -a", added)
+    timeline.run("UPDATE t SET c = 8 WHERE a = -1")
+    with pytest.raises(CommandFailed, match="would lose their values in c"):
+        timeline.undo()
+    timeline.run("UPDATE t SET c = 7")
+    timeline.undo()
+    timeline.assert_as_without_mistake()
+
+
+def test_a_row_under_a_reused_key_gets_no_old_value(timeline) -> None:
+    timeline.begin(
+        "CREATE TABLE t (bill int, line int, product text, discount int DEFAULT 0, PRIMARY KEY (bill, line));"
+        " INSERT INTO t VALUES (1, 1, 'pencil', 90), (2, 1, 'pen', 5)",
+        "ALTER TABLE t DROP discount",
+        "DELETE FROM t WHERE bill = 1; INSERT INTO t (bill, line, product) VALUES (1, 1, 'piano')",
+    )
+    with pytest.raises(ChangedAgain, match="bill = '1', line = '1'"):
+        timeline.undo()
+    timeline.undo(skip_changed=True)
+    timeline.assert_as_without_mistake()
+
+
+def test_the_default_of_a_later_column_needs_its_parent(timeline) -> None:
+    timeline.begin(
+        f"{_CUSTOMERS}; CREATE TABLE teams (id int PRIMARY KEY)",
+        "DELETE FROM t",
+        "ALTER TABLE t ADD team int DEFAULT 1, ADD CONSTRAINT plays FOREIGN KEY (team) REFERENCES teams (id)",
+    )
+    with pytest.raises(CommandFailed, match="foreign key plays"):
+        timeline.undo()
+
+
+def test_what_does_not_return_is_named(timeline) -> None:
+    timeline.begin(f"{_CUSTOMERS}; CREATE VIEW v AS SELECT 1 AS n", "DELETE FROM t; DROP VIEW v")
+    assert timeline.undo().notices[-1].endswith("does not return: the view s.v")
+
+
+def test_the_counter_of_a_dropped_column_goes_on(timeline) -> None:
+    timeline.begin(
+        "CREATE TABLE t (id int PRIMARY KEY, n serial); INSERT INTO t (id) VALUES (1), (2); DELETE FROM t WHERE id = 2",
+        "ALTER TABLE t DROP n",
+    )
+    timeline.undo()
+    assert timeline.rows("INSERT INTO t (id) VALUES (3); SELECT max(n) FROM t") == [("3",)]
+
+
+_PAIRS = "CREATE TABLE p (a int, b int, PRIMARY KEY (a, b)); INSERT INTO p VALUES (1, 1), (2, 1), (2, 2); CREATE TABLE t (id int PRIMARY KEY, a int, b int)"
+_TYPES = (
+    "CREATE TYPE mood AS ENUM ('ok', 'sad'); CREATE TYPE pair AS (a int, b int);"
+    " CREATE TABLE t (id int PRIMARY KEY, m mood[], p pair); INSERT INTO t VALUES (1, '{ok}', (1, 2))"
+)
+
+
+@pytest.mark.parametrize(
+    ("setup", "mistake", "later", "error"),
+    [
+        (
+            f"{_PAIRS}; INSERT INTO t VALUES (1); ALTER TABLE t ADD FOREIGN KEY (a, b) REFERENCES p MATCH FULL",
+            "UPDATE t SET a = 1, b = 1", "UPDATE t SET a = 2", "foreign key t_a_b_fkey",
+        ),
+        (
+            f"{_PAIRS}; INSERT INTO t VALUES (1, 1, 1); ALTER TABLE t ADD FOREIGN KEY (a, b) REFERENCES p NOT VALID",
+            "UPDATE t SET a = 2", "UPDATE t SET b = 2", "foreign key t_a_b_fkey",
+        ),
+        (
+            f"{_PAIRS}; INSERT INTO t VALUES (1, 1, 1), (2, 0, 1); ALTER TABLE t ADD CHECK (a >= b) NOT VALID",
+            "UPDATE t SET a = 2", "UPDATE t SET b = 2 WHERE id = 1", "constraint t_check",
+        ),
+        (
+            _TYPES, "DELETE FROM t",
+            "ALTER TYPE mood RENAME VALUE 'ok' TO 'good'; ALTER TYPE mood RENAME VALUE 'sad' TO 'ok'", "type s.mood",
+        ),
+        (_TYPES, "DELETE FROM t", "ALTER TYPE pair DROP ATTRIBUTE a, ADD ATTRIBUTE c int", "type s.pair"),
+        (_TYPES, "ALTER TYPE pair DROP ATTRIBUTE a, ADD ATTRIBUTE c int", "", "type s.pair"),
+        (
+            "CREATE DOMAIN d int NOT NULL; CREATE TABLE t (id int PRIMARY KEY, n d); INSERT INTO t VALUES (1, 1)",
+            "ALTER TABLE t DROP n", "INSERT INTO t VALUES (2)", "does not allow null",
+        ),
+    ],
+    ids=["match full", "unvalidated key", "unvalidated check", "label", "attribute", "in the span", "domain"],
+)  # fmt: skip
+def test_postgres_refuses_a_wrong_result(postgres_timeline, setup, mistake, later, error) -> None:
+    postgres_timeline.begin(setup, mistake, later)
+    before = postgres_timeline.rows("TABLE t ORDER BY id")
+    with pytest.raises(CommandFailed, match=f"nothing was undone.*{error}"):
+        postgres_timeline.undo(merge=True, skip_changed=True)
+    assert postgres_timeline.rows("TABLE t ORDER BY id") == before
+
+
+@pytest.mark.parametrize(
+    ("setup", "mistake", "later"),
+    [
+        (
+            "CREATE DOMAIN counter int DEFAULT 0; CREATE DOMAIN email text NOT NULL DEFAULT 'none';"
+            " CREATE TABLE t (id int PRIMARY KEY, n counter, e email); INSERT INTO t VALUES (1, 5, 'a'), (2, NULL, 'b')",
+            "ALTER TABLE t DROP n, DROP e", "INSERT INTO t (id) VALUES (3)",
+        ),
+        (
+            "CREATE TABLE t (id int PRIMARY KEY, s varchar(3) DEFAULT 'd', UNIQUE (s, id)) PARTITION BY LIST (id);"
+            " CREATE INDEX ON t (s); CREATE TABLE one PARTITION OF t FOR VALUES IN (1);"
+            " CREATE TABLE two PARTITION OF t FOR VALUES IN (2); INSERT INTO t VALUES (1, 'a'), (2, 'a')",
+            "ALTER TABLE t DROP s",
+            "DROP TABLE one; CREATE TABLE rest PARTITION OF t DEFAULT PARTITION BY LIST (id);"
+            " CREATE TABLE leaf PARTITION OF rest DEFAULT; INSERT INTO t (id) VALUES (3)",
+        ),
+        (
+            "CREATE TABLE t (id int PRIMARY KEY, n int NOT NULL DEFAULT 7); INSERT INTO t VALUES (1, 1)",
+            "ALTER TABLE t DROP n", "CREATE TABLE heir () INHERITS (t); INSERT INTO heir (id) VALUES (2)",
+        ),
+        (_TYPES, "DELETE FROM t", "ALTER TYPE mood ADD VALUE 'new' BEFORE 'ok'"),
+        (
+            "CREATE SEQUENCE public.numbers; CREATE FUNCTION public.next() RETURNS bigint LANGUAGE sql"
+            " AS 'SELECT nextval(''public.numbers'')'; CREATE TABLE public.t (n bigint DEFAULT public.next());"
+            " INSERT INTO public.t DEFAULT VALUES",
+            "DROP SCHEMA public CASCADE", "",
+        ),
+    ],
+    ids=["domains", "partitions", "child", "label", "public schema"],
+)  # fmt: skip
+def test_postgres_ends_as_without_the_mistake(postgres_timeline, setup, mistake, later) -> None:
+    postgres_timeline.begin(setup, mistake, later)
+    postgres_timeline.undo()
+    postgres_timeline.assert_as_without_mistake()
+
+
+def test_an_expression_may_be_printed_differently_when_it_returns(postgres_timeline) -> None:
+    postgres_timeline.begin("CREATE TABLE t (s varchar(3) CHECK (s IN ('a', 'b')))", "DROP TABLE t")
+    postgres_timeline.undo()
+    assert postgres_timeline.rows("TABLE t") == []
+
+
+def test_a_sequence_passes_the_keys_even_if_the_old_state_has_it_rewound(postgres_timeline) -> None:
+    postgres_timeline.begin(
+        "CREATE TABLE t (id serial PRIMARY KEY); INSERT INTO t VALUES (1), (9), (2147483647)", "DELETE FROM t"
+    )
+    postgres_timeline.undo()
+    assert postgres_timeline.rows("SELECT nextval('t_id_seq')") == [("10",)]
+
+
+_EMOJI = "sign varchar(9) DEFAULT '👍' CHECK (sign <> '💩?'), mood enum('ok', '👍', 'é?') DEFAULT '👍', tags set('👍', 'b')"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "mistake",
+    ["DROP TABLE t", "ALTER TABLE t DROP CHECK t_chk_1, DROP sign, DROP mood, DROP tags", "DROP SCHEMA s"],
+)
+def test_mysql_restores_what_show_create_table_omits(mysql_timeline, mistake: str) -> None:
+    timeline = mysql_timeline
+    timeline.begin(
+        f"CREATE TABLE t (id int PRIMARY KEY, {_EMOJI}); INSERT INTO t VALUES (1, 'Ann', 'ok', 'b');"
+        " CREATE FUNCTION uno() RETURNS int DETERMINISTIC RETURN 1",
+        mistake,
+        "ALTER TABLE t COLLATE utf8mb4_bin" if "ALTER" in mistake else "",
+    )
+    timeline.undo()
+    timeline.run("INSERT INTO t (id, tags) VALUES (2, '👍')")
+    assert timeline.rows("SELECT sign, mood, tags FROM t WHERE id = 2") == [("👍",) * 3]
+    assert timeline.rows("SELECT id FROM t WHERE sign = 'ann' AND id = uno()") == [("1",)]
+    with pytest.raises(timeline.engine.ERROR, match="t_chk_1"):
+        timeline.run("UPDATE t SET sign = '💩?'")
