@@ -17,6 +17,8 @@ from operations.mysql.table_definitions import column_types, counter, of_table
 from operations.mysql.table_reader import SETTINGS, MysqlReader, checksum_of
 from operations.mysql.values import codec_of, literal
 
+_ZONE_SHIFT_HOURS_MAX: Final = 3
+_IS_ZONE_FIXED: Final = "SELECT IF(@@global.time_zone = 'SYSTEM', @@system_time_zone, @@global.time_zone) REGEXP '^([-+][0-9]+:|UTC$)'"
 _SETTINGS: Final = (
     *SETTINGS,
     "innodb_lock_wait_timeout = 10",
@@ -47,6 +49,7 @@ class MysqlUndo:
 
     def __init__(self, old: MysqlReader, new: MysqlReader, live: MysqlReader) -> None:
         self._old, self._new, self._live = old, new, live
+        self._is_zone_fixed = live.query(_IS_ZONE_FIXED) == [(1,)]
         self._types: dict[tuple[TableName, Column], str] = {}
 
     def rules(self, table: Table) -> TableRules:
@@ -121,8 +124,16 @@ class MysqlUndo:
     def value(self, column: Column, alias: str) -> str:
         return codec_of(column, alias).assigned()
 
-    def equals(self, column: Column) -> str:
-        return "="
+    def equals(self, column: Column, indexed: str, value: str) -> str:
+        """MySQL looks a TIMESTAMP up by its local time, which repeats when daylight saving time ends."""
+        if self._is_zone_fixed or not column.type.startswith("timestamp"):
+            return f"{indexed} = {value}"
+        before, after = (f"{value} {sign} INTERVAL {_ZONE_SHIFT_HOURS_MAX} HOUR" for sign in "-+")
+        repeats = f"UNIX_TIMESTAMP({after}) - UNIX_TIMESTAMP({before}) > {2 * 3600 * _ZONE_SHIFT_HOURS_MAX}"
+        return (
+            f"{indexed} BETWEEN IF({repeats}, {before}, {value}) AND IF({repeats}, {after}, {value})"
+            f" AND UNIX_TIMESTAMP({indexed}) + 0 = UNIX_TIMESTAMP({value})"
+        )
 
     def same(self, columns: Sequence[Column], alias: str, other: str) -> str:
         one, two = (

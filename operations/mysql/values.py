@@ -134,6 +134,9 @@ class _Timestamp(Codec):
     def hashed(self) -> list[str]:
         return [f"UNIX_TIMESTAMP({self._name})"]
 
+    def assigned(self) -> str:
+        return self._in_utc("+00:00")
+
     def literal(self, value: str) -> str:
         return quote_text(value if value.startswith(ZERO_TIME) else f"{value}+00:00")
 
@@ -288,6 +291,10 @@ class _Json(_UntypedJson):
 
     def hashed(self) -> list[str]:
         return [f"SHA2({each}, 256)" for each in self.selected()]
+
+    def compared(self) -> list[str]:
+        # By itself, the list of types would be evaluated before its row is read.
+        return [_bytes_of(f"CONCAT_WS('/', {', '.join(self.hashed())})")]
 
 
 _CODECS: Final[Sequence[tuple[str, type[Codec]]]] = (

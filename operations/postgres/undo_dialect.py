@@ -167,9 +167,9 @@ class PostgresUndo:
     def value(self, column: Column, alias: str) -> str:
         return f"{alias}.{quote_name(column.name)}"
 
-    def equals(self, column: Column) -> str:
+    def equals(self, column: Column, indexed: str, value: str) -> str:
         schema = self._operator_schemas.get(re.sub(r"\([^()]*\)$", "", column.type))
-        return f"OPERATOR({schema}.=)" if schema else "="
+        return f"{indexed} OPERATOR({schema}.=) {value}" if schema else f"{indexed} = {value}"
 
     def same(self, columns: Sequence[Column], alias: str, other: str) -> str:
         """The first test is the fast one. The second accepts what text does not reproduce, such as a NaN's sign."""

@@ -204,6 +204,7 @@ class _Mysql:
     MISSING = pymysql.Error
     MISSING_CODES = (1049, 1146, 1452)
     """A missing database, table or parent row."""
+    _KEYLESS = ("no key", "child")
 
     def __init__(self, servers):
         self._plain = {mysql_seeds.as_server(each): each for each in servers}
@@ -244,7 +245,7 @@ class _Mysql:
 
     def _history(self, rng):
         tables = self._database.tables
-        keyed = [each for each in tables if each.shape != "no key"] or tables
+        keyed = [each for each in tables if each.shape not in self._KEYLESS] or tables
         table = rng.choice(keyed)
         columns = ", ".join(f"DROP {each}" for each in rng.sample(sorted(table.columns.keys() - {"k"}), 3))
         mistakes = {
@@ -278,7 +279,7 @@ class _Mysql:
 
     def write(self, rng, number):
         table = rng.choice(self._database.tables)
-        if table.shape == "no key" or (table.shape != "typed key" and rng.random() < 0.2):
+        if table.shape in self._KEYLESS or (table.shape != "typed key" and rng.random() < 0.2):
             return f"INSERT INTO {quoted(table.name)} (n) VALUES ({number})"
         return f"UPDATE {quoted(table.name)} {_LOGIN} WHERE n = {rng.choice(_numbers(self._database.setup, f'INSERT IGNORE INTO {quoted(table.name)} '))}"
 

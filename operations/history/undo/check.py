@@ -151,7 +151,8 @@ class Check:
             message = sql.text(
                 f"{change.name} has no key, so its rows would lose their values in {', '.join(stage.added)}"
             )
-            differs = f"EXISTS (SELECT 1 FROM {stage.names['a']} a WHERE a.{NUMBER} <> {stage.checksum(stage.added)})"
+            only = f"SELECT CASE count(*) WHEN 1 THEN min({NUMBER}) WHEN 0 THEN NULL ELSE 0 END FROM {stage.names['a']}"
+            differs = f"{stage.checksum(stage.added)} <> ({only})"
             yield stage.select(message, "tr", f"NOT {self._is_skipped}", differs)
 
     def _values(self, stage: Stage) -> Iterator[str]:
@@ -218,7 +219,7 @@ class Check:
             return
         pairs = list(zip(key.child.columns, key.parent.columns, stage.columns(end.columns), strict=True))
         nulls = [sql.is_null(f"t.{name(each)}") for each in key.child.columns]
-        joined = all_of(f"p.{name(other)} {sql.equals(it)} t.{name(own)}" for own, other, it in pairs)
+        joined = all_of(sql.equals(it, f"p.{name(other)}", f"t.{name(own)}") for own, other, it in pairs)
         is_orphan = (
             f"NOT {(all_of if key.is_full else any_of)(nulls)} AND NOT {key.excused}"
             f" AND NOT EXISTS (SELECT 1 FROM {key.parent.relation} p WHERE {joined}{sql.shared_lock})"
@@ -254,7 +255,7 @@ class Check:
             if not stage.key or not {*key.parent.columns} <= {*stage.kept}:
                 yield of_all_rows(problem)
                 return
-            refers = all_of(f"t.{name(own)} {sql.equals(it)} s.{name(other)}" for own, other, it in pairs)
+            refers = all_of(sql.equals(it, f"t.{name(own)}", f"s.{name(other)}") for own, other, it in pairs)
             for alias in "nl":
                 yield (
                     f"SELECT {message(problem)} FROM {stage.names[alias]} s{sql.join}{key.child.relation} t"

@@ -127,8 +127,8 @@ class UndoDialect(Protocol):
     def value(self, column: Column, alias: str) -> str:
         """Return the expression that copies a value to another column of the same type."""
 
-    def equals(self, column: Column) -> str:
-        """Return the column's equality operator."""
+    def equals(self, column: Column, indexed: str, value: str) -> str:
+        """Return a condition that finds the equal values of a column through its index."""
 
     def same(self, columns: Sequence[Column], alias: str, other: str) -> str:
         """Return the condition that two rows store the same values. NULL is the same as NULL."""

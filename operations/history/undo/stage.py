@@ -94,7 +94,9 @@ class Stage:
         if not self.key:
             return f"r.{NUMBER} = {self.checksum(self.kept)}"
         name, equals = self.sql.name, self.sql.equals
-        indexed = [f"t.{name(it.name)} {equals(it)} {alias}.{name(it.name)}" for it in self.columns(self.key)]
+        indexed = [
+            equals(it, f"t.{name(it.name)}", f"{alias}.{name(it.name)}") for it in self.columns(self.key)
+        ]
         return " AND ".join([*indexed, self.same(self.key, "t", alias)])  # 'a' may equal 'A'
 
     def select(self, selected: str, aliases: str, *conditions: str) -> str:
@@ -188,6 +190,7 @@ class Stage:
     def counting_copies(self) -> Iterator[str]:
         """For a table without a key, let `l` have the present number of each row's copies."""
         yield f"DELETE FROM {self.names['l']}"
-        rows = self.select(f"r.{NUMBER}", "tr")
+        # MySQL merges a derived table that selects only columns, and then computes wrong checksums of JSON.
+        rows = self.select(f"{self.checksum(self.kept)} AS {NUMBER}", "tr")
         counts = f"SELECT {NUMBER}, count(*) FROM ({rows}) found GROUP BY 1"
         yield self.sql.insert(self.names["l"], [NUMBER, COPY], counts)

@@ -211,5 +211,5 @@ class Writes:
 
     def _assign(self, values: dict[str, str], aliases: str, *conditions: str) -> str:
         """Return an UPDATE that changes no other columns, not even those that have ON UPDATE."""
-        kept = {each: f"t.{self._sql.name(each)}" for each in sorted(self._change.rules.automatic)}
+        kept = self.stage.values(sorted(self._change.rules.automatic), "t")
         return self._sql.update("t", kept | values, self.stage.join(aliases, *conditions))
