@@ -10,6 +10,7 @@ import pytest
 from deploy.container.settings import CannotStart, account_of
 from operations.deployment.access import token_in_environment
 from operations.errors import CommandFailed
+from runtime.password_file import read_password
 from runtime.tls.certificates import make_ca
 from runtime.tls.directory import Tls, write_identity
 from sixfold.cli import main
@@ -17,7 +18,6 @@ from sixfold.clusters.scripts import read_script
 from sixfold.commands.clusters.billing.prices import OWN_PRICES, read_prices
 from sixfold.commands.machines.join_token import read_join_token
 from sixfold.connections.client_input import decoded_script
-from sixfold.local.passwords import chosen_password
 from sixfold.parsing.source_urls import parse_source_url, source_password
 from volume.errors import InvalidRequest
 
@@ -58,7 +58,7 @@ def test_encodings_and_line_endings(tmp_path, encoding, newline):
 )
 def test_all_secret_files_are_read_alike(tmp_path, text, expected):
     (file := tmp_path / "file").write_bytes(text.encode())
-    readers = [source_password, _container_password, chosen_password]
+    readers = [source_password, _container_password, read_password]
     for read in readers if "keep" in text else [*readers, lambda it: read_join_token(it, "")]:
         with nullcontext() if expected else pytest.raises((InvalidRequest, CannotStart), match="one line"):
             assert read(file) == expected

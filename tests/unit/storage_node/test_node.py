@@ -44,6 +44,7 @@ from volume.errors import (
 from volume.frame import encode_frame, read_header
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.limits import LEASE_S, PIN_S
+from volume.quorum_set import Member, QuorumSet
 from volume.redo_record import encode_record
 
 _NONE = Epoch(0)
@@ -77,10 +78,16 @@ def test_acknowledged_log_survives_a_power_cut(batches: list[tuple[list[int], bo
 
 
 @pytest.mark.parametrize(
-    ("nodes", "vdl", "state"), [("n", 2, "failed"), ("n", 1, "behind"), ("n b c d e f", 2, "behind")]
+    ("nodes", "vdl", "state"),
+    [("n", 2, "failed"), ("n", 1, "behind"), ("n b c", 2, "behind"), ("n b c d e f", 2, "behind")],
 )
 def test_the_only_copy_fails_if_its_hot_log_has_lost_acknowledged_log(nodes, vdl, state, monkeypatch) -> None:
-    monkeypatch.setattr("tests.unit.storage_node.single_node.MEMBERSHIP", quorum_set(nodes))
+    slots = 6 // len(nodes.split())
+    members = tuple(
+        Member(first, node, f"{node}:1", "az1", more_slots=tuple(range(first + 1, first + slots)))
+        for first, node in zip(range(0, 6, slots), nodes.split(), strict=True)
+    )
+    monkeypatch.setattr("tests.unit.storage_node.single_node.MEMBERSHIP", QuorumSet(1, members))
 
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         first, _, third = (framed([log.write(page)], EPOCH_ONE, vdl) for page in (1, 2, 3))

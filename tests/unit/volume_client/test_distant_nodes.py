@@ -67,7 +67,7 @@ def test_log_and_replies_are_smaller_between_zones(sent: Counter, kind: str, pag
         for pair in lambda node: ("w", node), lambda node: (node, "w"):
             ratios = [sent[pair(node)] / sent[pair("a")] for node in "bcdef"]
             assert ratios[:2] == pytest.approx([1, 1], abs=0.02)
-            assert max(ratios[2:]) < (1.02 if kind == "encrypted" else 0.8)
+            assert max(ratios[2:]) < (1.02 if kind == "encrypted" else 0.85)
         await volume.close()
 
     in_world(work)

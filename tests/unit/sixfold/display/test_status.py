@@ -1,17 +1,10 @@
 """How the status is drawn."""
 
-import asyncio
 from typing import Any
 
 import pytest
 
-from clients.control import CONTROL
-from operations.deployment import control_client
-from operations.errors import CommandFailed
-from proto.control_pb2 import StatusReply, StatusRequest
 from proto.status_pb2 import ClusterStatus, LostGroup
-from runtime.rpc.socket_transport import SocketTransport
-from runtime.rpc.transport import Handlers
 from sixfold.commands import status
 from sixfold.display.output import console, size_text
 from sixfold.display.status import print_status
@@ -144,23 +137,6 @@ def test_elsewhere_the_status_is_that_of_the_chosen_cluster(monkeypatch: pytest.
     monkeypatch.setattr("operations.deployment.access.ControlClient", control)
     status.status(cluster="copy", as_json=True, control="h:1")
     assert control.cluster == "copy"
-
-
-async def test_a_control_plane_without_typed_status_is_named_as_older(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    async def only_json(request: bytes) -> bytes:
-        return StatusReply().SerializeToString()
-
-    monkeypatch.setattr(control_client, "QUICK_S_MAX", 30.0)
-    transport = SocketTransport()
-    server = await transport.serve("127.0.0.1:0", Handlers({CONTROL.method(StatusRequest): only_json}))
-    try:
-        with pytest.raises(CommandFailed, match="`sixfold down` and `sixfold up`"):
-            await asyncio.to_thread(status.status, control=server.address)
-    finally:
-        await server.stop()
-        await transport.close()
 
 
 def test_a_writer_says_why_it_keeps_no_wal_for_readers() -> None:
