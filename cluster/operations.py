@@ -28,14 +28,15 @@ class Kind(StrEnum):
     JOIN_REGION = "join-region"
     WHEN = "when"
     DIFF = "diff"
+    UNDO = "undo"
     TEMPORARY_CLONE = "temporary-clone"
     """Its cluster exists only as long as the operation runs."""
 
 
 OF_CLONES: Final = (Kind.CLONE, Kind.RESET, Kind.TEMPORARY_CLONE)
 """The role `operator` may run these in its own command."""
-QUERIES: Final = (Kind.WHEN, Kind.DIFF)
-"""The console's questions. They change nothing, and their results contain data, so those are never stored."""
+OF_CONSOLE: Final = (Kind.WHEN, Kind.DIFF, Kind.UNDO)
+"""They run beside other operations, and have one worker. Their results contain data, so those are never stored."""
 
 
 class OperationState(StrEnum):

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from api.client_networks import check_network
-from api.console.changes import diff, when
+from api.console.changes import diff, undo, when
 from api.console.history import history
 from api.console.identity import find_cluster
 from api.console.load import load
@@ -136,6 +136,7 @@ ACTIONS: Final = {
     "sql": ConsoleAction(run_sql, Action.ADMINISTER),
     "when": ConsoleAction(when, Action.ADMINISTER),
     "diff": ConsoleAction(diff, Action.ADMINISTER),
+    "undo": ConsoleAction(undo, Action.ADMINISTER),
     "tables": ConsoleAction(list_tables, Action.ADMINISTER),
     "table": ConsoleAction(read_table, Action.ADMINISTER),
 }

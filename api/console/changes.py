@@ -1,19 +1,24 @@
-"""`when` and `diff` for the console. Each is an operation, so a worker does the work."""
+"""`when`, `diff` and `undo` for the console. Each is an operation, so a worker does the work."""
 
 import asyncio
+import json
 import re
+from contextlib import suppress
 from typing import Any, Final
 
+from api.console.identity import find_cluster
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid
 from api.operations import run_operation
 from cluster.operations import UNFINISHED, Channel, Kind, OperationState, unpack
 from proto.operations_pb2 import CancelOperationRequest, Operation
+from volume.errors import DeadlineExceeded, PeerUnavailable
 
 RUN_S_MAX: Final = 110
 """The page waits two minutes for a response."""
 
 _OPTION: Final = re.compile(r"(?<![\w-])--[a-z]")
+_UNKNOWN: Final = "The outcome of the undo is unknown: check the rows before you try again."
 
 _running: Final = asyncio.Semaphore(2)
 
@@ -35,6 +40,38 @@ async def diff(
     if transaction:
         return await _query(control, Kind.DIFF, cluster, transaction=transaction)
     return await _query(control, Kind.DIFF, cluster, times_us=[round(time_s * 1e6), round(to_s * 1e6)])
+
+
+async def undo(
+    control: ControlClient, *, cluster: str, number: int, transaction: str, kept: str = "[]"
+) -> dict[str, Any]:
+    """Reverse what `diff` shows for a transaction, apart from the columns in the JSON list `kept`.
+
+    It takes no span, whose meaning could depend on the time of the request. It is never cancelled.
+    """
+    find_cluster(await control.describe(), cluster, number)
+    try:
+        found = await _run(
+            control, Kind.UNDO, cluster, number=number, transaction=transaction, kept=_names_in(kept)
+        )
+    except (PeerUnavailable, DeadlineExceeded) as error:
+        raise ApiError("OutcomeUnknown", f"The control plane did not answer. {_UNKNOWN}", 503) from error
+    if found.state in UNFINISHED:
+        how = f"`sixfold operations follow {found.id}` waits for it"
+        raise ApiError("OutcomeUnknown", f"The undo still runs, so its outcome is unknown: {how}.", 503)
+    result = _result(found)
+    if "applied" in result or "conflict" in result:
+        return result
+    if (result.get("is_explained") and found.error) or found.state == OperationState.DECLINED:
+        raise invalid(without_options(found.error))
+    raise ApiError("OutcomeUnknown", f"The undo was interrupted. {_UNKNOWN}", 503)
+
+
+def _names_in(text: str) -> list[str]:
+    with suppress(ValueError, RecursionError):
+        if isinstance(names := json.loads(text), list) and all(isinstance(each, str) for each in names):
+            return names
+    raise invalid("kept must be a JSON list of names.")
 
 
 async def _query(control: ControlClient, kind: Kind, cluster: str, **arguments: object) -> dict[str, Any]:

@@ -11,7 +11,7 @@ from typing import Final
 from cluster.operations import (
     ATTEMPTS_MAX,
     COMMAND_SILENCE_S_MAX,
-    QUERIES,
+    OF_CONSOLE,
     TAKEOVER_S,
     UNCHANGED_DATABASES,
     Kind,
@@ -118,7 +118,7 @@ class OperationController:
             await self.end(operation, OperationState.CANCELLED)
         elif operation.in_command:
             await self.end(operation, OperationState.FAILED, "its command has exited: run that again")
-        elif operation.attempt >= (1 if operation.kind in QUERIES else ATTEMPTS_MAX):
+        elif operation.attempt >= (1 if operation.kind in OF_CONSOLE else ATTEMPTS_MAX):
             await self.end(
                 operation, OperationState.FAILED, "its worker has exited: see `sixfold logs control`"
             )

@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 from google.protobuf.message import Message
 from prometheus_client.core import GaugeMetricFamily, Metric
 
-from cluster.operations import QUERIES, UNFINISHED, Channel, Kind, OperationState, OperationStep
+from cluster.operations import OF_CONSOLE, UNFINISHED, Channel, Kind, OperationState, OperationStep
 from cluster.scheduling.expressions import next_time_s
 from cluster.scheduling.schedules import Job, Schedule
 from control_plane.metadata.metadata import Metadata
@@ -98,7 +98,7 @@ class OperationHandlers:
         unstored.heard_s, unstored.activity = self._clock.monotonic(), request.activity
         lines = tuple((_parsed(Channel, each.channel), each.text) for each in request.lines)
         unstored.lines = max(lines, unstored.lines, key=len)
-        if found.kind in QUERIES and request.state:
+        if found.kind in OF_CONSOLE and request.state:
             unstored.answer, unstored.error = request.saved, request.error
             request.saved, request.error = b"", ""
         if request.step or request.saved or lines:
@@ -120,7 +120,7 @@ class OperationHandlers:
         message, unstored = _summary(operation), self._controller.unstored(operation.id)
         message.activity, message.error = unstored.activity, operation.error or unstored.error
         if not operation.is_running:
-            message.saved = unstored.answer if operation.kind in QUERIES else operation.saved
+            message.saved = unstored.answer if operation.kind in OF_CONSOLE else operation.saved
         for channel, text in max(unstored.lines, operation.lines, key=len)[: len(operation.lines)]:
             message.lines.add(channel=channel, text=text)
         return message
@@ -162,7 +162,7 @@ class OperationHandlers:
         counts = Counter(each.kind for each in operations.running(state))
         for kind in Kind:
             running.add_metric([kind], counts[kind])
-        last = {it.cluster: it for it in _by_age(state) if not it.is_running and it.kind not in QUERIES}
+        last = {it.cluster: it for it in _by_age(state) if not it.is_running and it.kind not in OF_CONSOLE}
         for name, each in last.items():
             if state.has_volume(name):
                 failed.add_metric(

@@ -30,6 +30,7 @@ _STEPS: Final = {
     Kind.JOIN_REGION: ("regions", "join"),
     Kind.WHEN: ("history.queries", "when"),
     Kind.DIFF: ("history.queries", "diff"),
+    Kind.UNDO: ("history.console_undo", "undo"),
 }
 """The module and the function of each kind. They are loaded on demand, because the drivers are slow to import."""
 

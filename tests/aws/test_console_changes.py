@@ -1,14 +1,20 @@
-"""The console finds a change and shows its rows, in Chromium."""
+"""The console finds a change, shows its rows and undoes it, in Chromium."""
 
+import json
+import os
 import re
+import signal
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import psycopg
 import pytest
 from selenium.webdriver import Keys
 
 from tests.aws.browser import Browser
-from tests.harness.console_http import link_of
+from tests.harness.console_http import link_of, send, sign_in
+from tests.harness.waiting import wait_until
 
 pytestmark = pytest.mark.long
 
@@ -64,7 +70,7 @@ def _check_page(browser, name):
     assert not re.search(r"--\w", re.sub(r"sixfold undo .*", "", browser.one("#changes").text))
 
 
-def test_a_deletion_between_inserts_is_found_and_shown(browser, session):
+def test_a_deletion_between_inserts_is_found_shown_and_undone(browser, session):
     browser.type("#when-sql", "SELEC", Keys.ENTER)
     browser.sees("#changes .bad", "syntax error")
     _choose(browser, _now_s(session))
@@ -90,9 +96,60 @@ def test_a_deletion_between_inserts_is_found_and_shown(browser, session):
     browser.press("Copy the command")
     browser.sees("#toasts", "command")
 
+    browser.press("Undo this transaction")
+    browser.screenshot("undo-dialog")
+    assert browser.confirm() == ""
+    browser.sees("#undo-outcome", "Reversed the changes of 60 rows.")
+    assert session.execute("SELECT count(*) FROM lost").fetchall() == [(72,)]
+
     browser.press("Trace")
     browser.sees("#change-rows", "Inserted public.lost (id = '72'")
     session.execute("DROP TABLE lost")
     browser.press("Compare with now")
     browser.sees("#changes", "public.lost (dropped) 0 0 70")
     _check_page(browser, "diff")
+
+
+def test_a_conflict_changes_nothing_and_a_time_stamp_can_stay(browser, session):
+    _choose(browser, _now_s(session))
+    session.execute("UPDATE lost SET note = 'wrong', updated_at = now() WHERE id <= 2")
+    session.execute("UPDATE lost SET note = 'later', updated_at = '2100-01-01' WHERE id = 2")
+    browser.type("#when-sql", "SELECT note FROM lost WHERE id = 1", Keys.ENTER)
+    browser.press("Undo this transaction")
+    assert "nothing was undone" in browser.confirm()
+    _check_page(browser, "conflict")
+
+    session.execute("UPDATE lost SET note = 'wrong' WHERE id = 2")
+    assert browser.confirm() == ""
+    browser.press("Undo, and keep the present updated_at")
+    assert browser.confirm() == ""
+    kept = "SELECT note, updated_at = '2100-01-01' FROM lost WHERE id <= 2 ORDER BY id"
+    assert session.execute(kept).fetchall() == [(MARKUP, False), (MARKUP, True)]
+
+
+def test_an_undo_needs_its_cluster_and_says_when_its_outcome_is_unknown(cluster, session):
+    headers, since_s = sign_in(cluster, link_of(cluster)), _now_s(session)
+    session.execute("DELETE FROM lost")
+
+    def do(action, **fields):
+        return send(cluster, f"/console/do/{action}", {"cluster": "main", **fields}, headers)[:2]
+
+    number = do("state")[1]["cluster"]["number"]
+    id = do("when", sql="SELECT count(*) FROM lost", time_s=since_s)[1]["transaction"]["id"]
+    assert do("undo", transaction=id)[0] == 400
+    assert do("undo", transaction=id, number=number + 1000)[0] == 404
+    assert "JSON list" in do("undo", transaction=id, number=number, kept="{")[1]["error"]
+    assert "is not the ID" in do("undo", transaction="1", number=number)[1]["error"]
+
+    waiting = "SELECT FROM pg_locks WHERE NOT granted"
+    with closing(psycopg.connect(cluster.dsn)) as other, ThreadPoolExecutor() as pool:
+        other.execute("LOCK lost IN EXCLUSIVE MODE")
+        undoing = pool.submit(do, "undo", transaction=id, number=number)
+        wait_until(lambda: session.execute(waiting).rowcount, "the undo's lock", 60)
+        lines = cluster.must("logs", "control", "--json").splitlines()
+        started = [each for each in map(json.loads, lines) if each.get("event") == "operation.worker_started"]
+        os.kill(started[-1]["pid"], signal.SIGKILL)
+        status, answer = undoing.result()
+    assert (status, "outcome of the undo is unknown" in answer["error"]) == (503, True)
+    assert session.execute("SELECT count(*) FROM lost").fetchall() == [(0,)]
+    assert do("undo", transaction=id, number=number)[1]["rows"] == 70

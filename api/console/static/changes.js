@@ -1,8 +1,8 @@
-// Finds the transaction that changed a query's answer, and shows the changed rows.
+// Finds the transaction that changed a query's answer, shows the changed rows, and undoes a transaction.
 
-import { copy } from "./actions.js";
+import { ask, copy } from "./actions.js";
 import { byId, h, table } from "./dom.js";
-import { read } from "./server.js";
+import { act, read } from "./server.js";
 import { counted, inLocalTime } from "./words.js";
 
 const [search, rows] = ["change-search", "change-rows"].map(byId);
@@ -82,7 +82,12 @@ function command(cluster, options) {
 
 function showTransaction(page, { id }) {
   for (const each of search.querySelectorAll("tr[data-id]")) each.ariaCurrent = each.dataset.id === id || null;
-  showDiff({ ...page, transaction: id }, `Changes of the transaction ${id}`, ({ tables }) => tables.length > 0 && command(page.cluster, `--transaction ${id}`));
+  showDiff({ ...page, transaction: id }, `Changes of the transaction ${id}`, ({ tables }) => {
+    const outcome = h("div", { id: "undo-outcome", role: "status" });
+    const button = h("button", { class: "danger", onclick: () => undo({ ...page, transaction: id }, tables, outcome) }, "Undo this transaction");
+    outcome.append(button);
+    return tables.length > 0 && [command(page.cluster, `--transaction ${id}`), outcome];
+  });
 }
 
 function showSpan(page, found) {
@@ -117,4 +122,28 @@ function showDiff(fields, title, footer) {
     found.more_rows > 0 && remarks([`Not shown: ${counted(found.more_rows, "more row")}.`]),
     footer(found),
   ]);
+}
+
+/** `fields` name the cluster and the transaction whose `tables` the page shows. `kept`: columns that stay as they are. */
+function undo(fields, tables, outcome, kept = []) {
+  const names = tables.map(({ schema, table }) => `${schema}.${table}`).join(", ");
+  const text = `Reverses the changes shown for ${names}. Later commits stay${kept.length ? `, and so do the present values of ${kept.join(", ")}` : ""}.
+    A snapshot keeps the state before the undo.`;
+  ask({ title: `Undo this transaction in ${fields.cluster}?`, text, verb: "Undo", destroys: true }, async () => {
+    const done = await act("undo", { ...fields, kept: JSON.stringify(kept) }).catch((error) => {
+      outcome.replaceChildren(outcome.querySelector("button"), h("p", { class: "notice bad" }, error.message));
+      throw error;
+    });
+    if (done.conflict) {
+      const onclick = () => undo(fields, tables, outcome, [...kept, ...done.columns]);
+      const button = h("button", { class: "danger", onclick }, `Undo, and keep the present ${done.columns.join(", ")}`);
+      outcome.replaceChildren(button, h("p", { class: "notice" }, done.conflict));
+      return "Nothing was undone.";
+    }
+    const result = done.applied
+      ? `Reversed the changes of ${counted(done.rows, "row")}. The snapshot ${done.snapshot} has the state before the undo.`
+      : "Nothing was left to undo.";
+    outcome.replaceChildren(h("p", {}, result), ...remarks([...done.related.map((each) => `Also restored: ${each}.`), ...done.notes]));
+    return result;
+  });
 }

@@ -1,13 +1,14 @@
 """Rules for stored operations. Each returns the next state, or raises InvalidRequest. Pure.
 
-A cluster has at most one running operation, apart from queries. Only the holder of its claim can advance it.
+A cluster has at most one running operation, apart from the console's. Only the holder of its claim can advance it.
 """
 
 from dataclasses import replace
 from hmac import compare_digest
 from typing import Any, Final
 
-from cluster.operations import QUERIES, Kind, OperationState, OperationStep
+from cluster.operations import OF_CONSOLE, Kind, OperationState, OperationStep
+from control_plane.state.machine_versions import check_format_15
 from control_plane.state.models.operations import Operation
 from control_plane.state.rules import check_name, check_name_unused
 from control_plane.state.state import State
@@ -23,7 +24,7 @@ def running(state: State) -> list[Operation]:
 
 
 def running_on(state: State, cluster: str) -> Operation | None:
-    return next((it for it in running(state) if it.cluster == cluster and it.kind not in QUERIES), None)
+    return next((it for it in running(state) if it.cluster == cluster and it.kind not in OF_CONSOLE), None)
 
 
 def named(state: State, id: str) -> Operation:
@@ -51,8 +52,10 @@ def check_none_runs(state: State, cluster: str) -> None:
 def begin(state: State, new: Operation) -> State:
     """Also raises VolumeBusy."""
     check_name(new.cluster, f"cannot start the {new.kind}")
-    if new.kind not in QUERIES:
+    if new.kind not in OF_CONSOLE:
         check_none_runs(state, new.cluster)
+    if new.kind is Kind.UNDO:
+        check_format_15(state, "an undo in the console")
     if new.kind is Kind.TEMPORARY_CLONE:
         check_name_unused(state, new.cluster, "cannot create a temporary clone")
     limit = IN_COMMANDS_MAX if new.in_command else WORKERS_MAX

@@ -1,0 +1,35 @@
+"""The undo of one transaction as an operation, for the console."""
+
+from cluster.operations import OperationStep
+from operations.clusters.software import described
+from operations.errors import CommandFailed
+from operations.history.past import open_past
+from operations.history.sides import chosen_by_ids
+from operations.history.transactions import parse_ids
+from operations.history.undo.facts import UndoOptions
+from operations.history.undo.operation import prepared_undo
+from operations.history.undo.run import ChangedAgain
+from operations.stored.run import Run
+
+
+def undo(run: Run) -> None:
+    """The result has the fields of `undo --json`. After a failure, `is_explained` says that the error tells what the
+    undo has changed, and `conflict` that it would succeed if it kept the `columns`."""
+    if run.has_begun:  # another attempt would take the first one's commit for a conflict
+        raise CommandFailed("the undo was interrupted, and may or may not have been committed")
+    options = UndoOptions(merge=True, ignored_columns=tuple(run.arguments["kept"]))
+    run.saved["is_explained"] = True
+    with open_past(run.cluster, run.dir, run.control, None) as past:
+        chosen = chosen_by_ids(past, run.cluster, parse_ids([run.arguments["transaction"]]))
+        with prepared_undo(past, chosen, options) as prepared:
+            if described(run.client, run.cluster).number != run.arguments["number"]:
+                raise CommandFailed(f"nothing was undone, because another cluster is now named {run.cluster}")
+            run.saved["is_explained"] = False
+            run.advance(OperationStep.FINISHING)
+            try:
+                run.saved = prepared.apply().as_json()
+            except CommandFailed as error:
+                run.saved["is_explained"] = True
+                if isinstance(error, ChangedAgain) and error.conflicts.ignorable:
+                    run.saved.update(conflict=str(error), columns=error.conflicts.ignorable)
+                raise
