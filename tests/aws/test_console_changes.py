@@ -16,7 +16,7 @@ from tests.aws.browser import Browser
 from tests.harness.console_http import link_of, send, sign_in
 from tests.harness.waiting import wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 MARKUP = "<img src=x onerror=alert(1)>"
 

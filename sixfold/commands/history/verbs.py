@@ -69,8 +69,8 @@ def when(
 ) -> None:
     """Find the transaction from which a query has its current answer.
 
-    An error is an answer too. If the answer changes all the time, ask whether a
-    certain row exists.
+    An error is an answer too. If a number has changed several times, its largest
+    steps are listed, and a count is traced to its largest decrease.
 
     Example:
         sixfold when "SELECT count(*) FROM orders" --since '2 hours ago'
