@@ -285,7 +285,7 @@ class Group:
     def voter_of(self, slot: int) -> SlotHolder | None:
         """Return the voter that holds the slot. In a handover, that is the one that gives it up."""
         holders = (member for member in self.voters if slot in member.slots)
-        return min(holders, key=lambda member: member.slot != slot, default=None)
+        return min(holders, key=lambda member: len(member.slots), default=None)
 
     def slots_from(self, slot: int) -> tuple[int, ...]:
         """Return the slots that move with this one: it, and the later ones of its member."""

@@ -51,15 +51,15 @@ def wait_until_converged(cluster: BaseCluster) -> Finding:
     """Wait until each group has six segments with the same SCL, and none is being replaced."""
     begin = time.monotonic()
     if cluster.until(cluster.is_converged, cluster.CONVERGED_S_MAX):
-        return Finding("six copies", [], f"after {time.monotonic() - begin:.1f} s")
+        return Finding("all copies", [], f"after {time.monotonic() - begin:.1f} s")
     status = cluster.status()
     if status is None:
-        return Finding("six copies", ["the control plane does not answer"])
+        return Finding("all copies", ["the control plane does not answer"])
     scls = [
         f"pg{each['group']} at {each['node']}: {each['scl']}" for each in status["segments"] if each["lag"]
     ]
     return Finding(
-        "six copies", [f"not within {cluster.CONVERGED_S_MAX:.0f} s", *health_problems(status), *scls]
+        "all copies", [f"not within {cluster.CONVERGED_S_MAX:.0f} s", *health_problems(status), *scls]
     )
 
 

@@ -141,6 +141,11 @@ def test_the_counts_of_copies_say_whether_there_is_a_quorum() -> None:
                 assert count.total == len(group.voters)
 
 
+def test_a_slot_keeps_its_voter_until_the_change_has_ended() -> None:
+    for before, during, _ in _changes():
+        assert all(during.voter_of(slot).node == before.voter_of(slot).node for slot in range(6))
+
+
 def test_a_fork_during_a_change_starts_with_the_members_before_it() -> None:
     for before, during, _ in _changes():
         assert members_of_fork(during) == before.members
