@@ -34,8 +34,6 @@ class GrantedWriter(NamedTuple):
     volume: VolumeId
     epoch: Epoch
     scls: list[tuple[GroupId, Lsn]]
-    expand: Callable[[bytes], bytes] | None = None
-    """Returns the original of a compressed message. Without it, the run declines such a message."""
 
 
 class AppendGrant(NamedTuple):
@@ -81,7 +79,6 @@ class Writer(Protocol):
     stream: Stream
     volume: VolumeId
     epoch: Epoch
-    expand: Callable[[bytes], bytes]
 
     def ordinary_segments(self) -> Iterable[SegmentStore]:
         """Return the writer's recently used segments for which it needs no reply other than their SCL."""
@@ -129,9 +126,7 @@ class FastAppend:
             for segment in writer.ordinary_segments()
             if segment.is_settled and not self._host.log.has_bulk_file(segment.key)
         ]
-        return (
-            GrantedWriter(writer.stream, writer.volume, writer.epoch, scls, writer.expand) if scls else None
-        )
+        return GrantedWriter(writer.stream, writer.volume, writer.epoch, scls) if scls else None
 
     def _book(self, writers: list[Writer], report: AppendReport | Exception) -> None:
         host = self._host

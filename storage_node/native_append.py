@@ -6,6 +6,7 @@ from typing import NamedTuple, cast
 from native import core, has
 from runtime.fast_path import Channel, FileEnd, LoopMonitor, LoopState
 from runtime.files.disk import QUICK_SYNC_S
+from runtime.rpc import log_compression
 from runtime.rpc.socket_stream import SocketStream
 from storage_node.fast_append import AppendGrant, AppendReport, GrantedWriter, RunAppend
 
@@ -21,6 +22,7 @@ class AppendRun(NamedTuple):
     room: int
     frame_bytes_max: int
     slow_sync_s: float = QUICK_SYNC_S
+    expand: Callable[[bytes], bytes] = log_compression.expand
 
 
 def native_append() -> RunAppend | None:

@@ -22,7 +22,6 @@ typedef struct {
     Run *run;
     Channel channel;
     u64 volume, epoch;
-    PyObject *expand; /* borrowed */
     Segment segments[SEGMENTS_MAX];
     int segment_count;
 } Writer;
@@ -34,6 +33,7 @@ struct Run {
     int file;
     long long offset;
     PyObject *encrypt; /* borrowed; None without encryption at rest */
+    PyObject *expand; /* borrowed */
     Py_buffer blocks; /* has no buffer unless the file is open for direct I/O */
     u64 room, frame_bytes_max;
     double slow_sync_s;
@@ -101,7 +101,7 @@ static bool accept_request(Writer *writer, Input message) {
 static bool accept_message(void *context, Input message) {
     Writer *writer = context;
     if (!message.left || *message.at != KEY_COMPRESSED) return accept_request(writer, message);
-    PyObject *original = PyObject_CallFunction(writer->expand, "y#", message.at, (Py_ssize_t)message.left);
+    PyObject *original = PyObject_CallFunction(writer->run->expand, "y#", message.at, (Py_ssize_t)message.left);
     bool is_expanded = original && open_input(original, &message);
     /* An exception would fail the whole hot log. The general path meets the error again, and fails only this stream. */
     PyErr_Clear();
@@ -226,8 +226,7 @@ static bool parse_writer(Run *run, PyObject *tuple, PyObject *channel) {
     *writer = (Writer){.run = run};
     PyObject *scls;
     if (!(parse_channel(channel, &writer->channel) && GET_FIELD(tuple, writer, volume) &&
-          GET_FIELD(tuple, writer, epoch) && GET_FIELD(tuple, writer, expand) &&
-          get_typed(tuple, INTERNED("scls"), &PyList_Type, &scls)))
+          GET_FIELD(tuple, writer, epoch) && get_typed(tuple, INTERNED("scls"), &PyList_Type, &scls)))
         return false;
     if (PyList_Size(scls) > SEGMENTS_MAX) return PyErr_Format(PyExc_ValueError, "too many segments");
     watch(&run->loop, writer->channel.fd);
@@ -261,8 +260,8 @@ static bool parse_run(PyObject *tuple, Run *run) {
     } it;
     bool is_parsed = PARSE_FIELD(tuple, loop, parse_loop, &run->loop) && PARSE_FIELD(tuple, end, parse_file_end, run) &&
                      GET_FIELD(tuple, run, room) && GET_FIELD(tuple, run, frame_bytes_max) &&
-                     GET_FIELD(tuple, run, slow_sync_s) && GET_LIST(tuple, &it, writers) &&
-                     GET_LIST(tuple, &it, channels);
+                     GET_FIELD(tuple, run, slow_sync_s) && GET_FIELD(tuple, run, expand) &&
+                     GET_LIST(tuple, &it, writers) && GET_LIST(tuple, &it, channels);
     for (Py_ssize_t i = 0; is_parsed && i < PyList_Size(it.writers); i++) {
         PyObject *channel = PyList_GetItem(it.channels, i);
         is_parsed = channel && parse_writer(run, PyList_GetItem(it.writers, i), channel);

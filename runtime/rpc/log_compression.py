@@ -1,110 +1,54 @@
-"""Compresses the AppendRequests of one log stream with zstd. A compressed message is an AppendRequest, too.
+"""Compresses an AppendRequest with zstd. The result is an AppendRequest, too, which any distant node can get."""
 
-Small messages are the numbered parts of one endless zstd frame, so each can refer to the log before it. They must be
-expanded in the order in which they were compressed. A large message is a frame of its own, which several nodes can get.
-"""
-
-from typing import IO, Final, cast
+import threading
+from functools import lru_cache
+from typing import Final
 
 import zstandard
 from google.protobuf.message import DecodeError
 
 from proto.storage_pb2 import AppendRequest
 from volume.errors import InvalidRequest
-from volume.limits import MESSAGE_BYTES_MAX
-from volume.page import checksum
+from volume.limits import KIB, MESSAGE_BYTES_MAX
 
-_WINDOW_LOG: Final = 20
-"""Each end of a stream keeps the last 2 ** _WINDOW_LOG bytes of its log."""
+_BYTES_MIN: Final = 1 * KIB
+"""A smaller message is a lone commit. Its client would wait longer, to save hardly more than the packets' headers."""
 
-_PARAMETERS: Final = zstandard.ZstdCompressionParameters.from_level(1, window_log=_WINDOW_LOG)
 _COMPRESSED_KEY: Final = bytes([AppendRequest.COMPRESSED_FIELD_NUMBER << 3 | 2])
 
 
-def compress_alone(message: bytes) -> bytes:
-    """Compress a message for any stream. Any thread may call this."""
-    return _wrap(zstandard.ZstdCompressor(compression_params=_PARAMETERS).compress(message), message, 0)
-
-
-def _wrap(compressed: bytes, message: bytes, part: int) -> bytes:
-    request = AppendRequest(compressed=compressed, part=part, size=len(message), crc=checksum(message))
-    return request.SerializeToString()
-
-
-class LogCompressor:
-    """The writer's end of a stream."""
+class _Contexts(threading.local):
+    """The zstd contexts of one thread. New ones would cost more than a small message."""
 
     def __init__(self) -> None:
-        self._frame = zstandard.ZstdCompressor(compression_params=_PARAMETERS).compressobj()
-        self._part = 0
-
-    def compress(self, message: bytes) -> bytes:
-        """Return the next part, which the caller must send."""
-        self._part += 1
-        compressed = self._frame.compress(message) + self._frame.flush(zstandard.COMPRESSOBJ_FLUSH_BLOCK)
-        return _wrap(compressed, message, self._part)
+        self.compressor = zstandard.ZstdCompressor(level=1, write_checksum=True)
+        self.decompressor = zstandard.ZstdDecompressor()
 
 
-class _Source:
-    """The input of a zstd reader. It must not refer to the reader, whose cycles Python does not collect."""
-
-    unread = b""
-
-    def read(self, _size: int) -> bytes:
-        unread, self.unread = self.unread, b""
-        return unread
+_contexts: Final = _Contexts()
 
 
-class _Frame:
-    """Decompresses a zstd frame that arrives in parts. Unlike `decompressobj`, it limits the size of each result."""
-
-    def __init__(self) -> None:
-        self._source = _Source()
-        decompressor = zstandard.ZstdDecompressor(max_window_size=1 << _WINDOW_LOG)
-        self._reader = decompressor.stream_reader(cast(IO[bytes], self._source))
-
-    def expand(self, request: AppendRequest) -> bytes:
-        """Raises ValueError, ZstdError."""
-        if not 0 < request.size <= MESSAGE_BYTES_MAX:
-            raise ValueError(f"a message cannot have {request.size} bytes")
-        self._source.unread = request.compressed
-        message = self._reader.read(request.size)
-        if len(message) != request.size or checksum(message) != request.crc:
-            raise ValueError("its size or checksum differs")
+def compress(message: bytes) -> bytes:
+    """Return the message itself if it is small, or does not become smaller. Any thread may call this."""
+    if len(message) < _BYTES_MIN:
         return message
+    compressed = AppendRequest(compressed=_contexts.compressor.compress(message)).SerializeToString()
+    return min(message, compressed, key=len)
 
 
-class LogExpander:
-    """The storage node's end of a stream."""
+compress_once: Final = lru_cache(maxsize=1)(compress)
+"""Like `compress`, for a message that several nodes get in a row."""
 
-    def __init__(self) -> None:
-        self._frame: _Frame | None = None
-        self._part = 0
-        self._last = b"", b""
-        """The last part, and its content."""
-        self._failure = ""
 
-    def expand(self, message: bytes) -> bytes:
-        """Return the original of a message, which need not be compressed.
-
-        A handler may decline a message, so the last part may be passed again.
-        Raises InvalidRequest, and from then on for every message.
-        """
-        if not self._failure:
-            try:
-                return self._expand(message) if message.startswith(_COMPRESSED_KEY) else message
-            except (DecodeError, ValueError, zstandard.ZstdError) as error:
-                self._failure = f"expand compressed log: {error}"
-        raise InvalidRequest(self._failure)
-
-    def _expand(self, message: bytes) -> bytes:
-        if message == self._last[0]:
-            return self._last[1]
-        request = AppendRequest.FromString(message)
-        if not request.part:
-            return _Frame().expand(request)
-        if request.part != self._part + 1:
-            raise ValueError(f"part {request.part} follows part {self._part}")
-        self._frame = self._frame or _Frame()
-        self._part, self._last = request.part, (message, self._frame.expand(request))
-        return self._last[1]
+def expand(message: bytes) -> bytes:
+    """Return the original of a message, which need not be compressed. Raises InvalidRequest."""
+    if not message.startswith(_COMPRESSED_KEY):
+        return message
+    try:
+        frame = AppendRequest.FromString(message).compressed
+        # zstd would allocate whatever size the frame declares.
+        if not 0 < (size := zstandard.frame_content_size(frame)) <= MESSAGE_BYTES_MAX:
+            raise InvalidRequest(f"expand compressed log: a message cannot have {size} bytes")
+        return _contexts.decompressor.decompress(frame, allow_extra_data=False)
+    except (DecodeError, zstandard.ZstdError) as error:
+        raise InvalidRequest(f"expand compressed log: {error}") from None

@@ -6,12 +6,12 @@ that may have to wait: memberships, failed segments, full memory, and a writer t
 """
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from functools import partial
 from typing import Final
 
 from proto import storage_pb2 as pb
-from runtime.rpc.log_compression import LogExpander
+from runtime.rpc.log_compression import expand
 from runtime.rpc.log_messages import encode_ack, read_heartbeat, read_log
 from runtime.rpc.storage_messages import membership_message
 from runtime.rpc.transport import Stream
@@ -36,7 +36,6 @@ class ConnectedWriter:
         self.stream = stream
         self.volume = volume
         self.epoch = epoch
-        self.expand: Callable[[bytes], bytes] = LogExpander().expand
         self._membership: dict[GroupId, int] = {}
         """The membership epoch that the writer knows for each group."""
         self._changed: dict[GroupId, SegmentStore] = {}
@@ -71,7 +70,6 @@ class ConnectedWriter:
             # The tasks' tracebacks keep this object until a full garbage collection, which is rare. It must not
             # keep dropped segments, with their log in memory, for that long.
             self._changed, self._unsynced, self._recent = {}, {}, {}
-            self.expand = LogExpander().expand
         for task in tasks:
             if not task.cancelled() and (error := task.exception()) is not None:
                 raise error
@@ -82,10 +80,10 @@ class ConnectedWriter:
         await self._take(first)
         while (data := await self.stream.receive(self._take_inline)) is not None:
             self._sync_and_acknowledge()  # the log before this message must not wait for it
-            await self._take(pb.AppendRequest.FromString(self.expand(data)))
+            await self._take(pb.AppendRequest.FromString(expand(data)))
 
     def _take_inline(self, message: bytes, more_follow: bool) -> bool:
-        message = self.expand(message)
+        message = expand(message)
         if (heartbeat := read_heartbeat(message)) is not None:
             return self._take_heartbeat(heartbeat)
         fast_path = self._node.fast_path

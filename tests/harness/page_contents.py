@@ -2,16 +2,16 @@
 
 import random
 from collections.abc import Callable
-from pathlib import Path
 from typing import Final
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-_TEXT: Final = (Path(__file__).parents[2] / "ARCHITECTURE.md").read_bytes()
+_LETTERS: Final = b"eeeetttaaooiinnsshrdlcumwfgypb"
+_WORDS: Final = [bytes(random.Random(seed).choices(_LETTERS, k=2 + seed % 8)) for seed in range(500)]
 
 
 def _text(rng: random.Random, size: int) -> bytes:
-    return b" ".join(rng.choices(_TEXT.split(), k=size))[:size]
+    return b" ".join(rng.choices(_WORDS, k=size))[:size]
 
 
 def _encrypted(rng: random.Random, size: int) -> bytes:

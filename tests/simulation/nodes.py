@@ -18,6 +18,7 @@ import db_instance.files.inodes
 import db_instance.files.new_blocks
 import db_instance.management.space_reclamation
 import db_instance.volume_io.volume_files
+import runtime.rpc.log_compression
 import storage_node.compaction.constants
 import storage_node.fast_append
 import storage_node.layers.compressed_file
@@ -206,6 +207,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     volume_client.writing.thrifty_quorum: {"HEDGE_S": _HEDGE_S, "_HEDGE_S_MAX": _HEDGE_S},
     volume_client.writing.fast_log: {"QUICK_COMMIT_S": 1000.0},
     volume_client.writing.bulk_pace: {"_SLOW_QUEUE_BYTES": 20_000},
+    runtime.rpc.log_compression: {"_BYTES_MIN": 300},
     volume_client.writing.node_client: {"_LARGE_BYTES": 6_000},
     volume_client.writing.send_queue: {
         "APPEND_MESSAGE_BYTES_MAX": 8_000,

@@ -28,6 +28,7 @@ from db_instance.mount.protocol import ANSWER_HEADER_BYTES, HEADER_BYTES, Operat
 from native import core
 from runtime.clock import Clock
 from runtime.fast_path import Channel, PageFile
+from runtime.rpc.log_compression import expand
 from runtime.rpc.log_messages import read_log
 from tests.harness.fuse_requests import fuse_request
 from tests.simulation.open_files import OpenFiles
@@ -112,8 +113,6 @@ class SimMount:
         self._channels: list[Channel] = []
         self._last_lsn = 0
         self._is_unserved = False
-        self._compressed = b"", b""
-        """The message that a run has last compressed, and its original."""
         self._sent_groups: set[int] = set()
         """The groups of the commit that the last request has caused."""
         self._opened: set[int] = set()
@@ -271,8 +270,6 @@ class SimMount:
         run = self._run = FastRun(self._io, self._rng, _ENDS, self._finish)
         self._grant, self._last_lsn = grant, max(chain.last_lsn for chain in grant.log.end.chains)
         streams = (LentStream(each, self._process, run.resume, self._on_send) for each in grant.log.streams)
-        compressors = tuple(each and partial(self._compress, each) for each in grant.log.compressors)
-        grant = grant._replace(log=grant.log._replace(compressors=compressors))
         self._channels = [Channel(self._io.open(stream)) for stream in streams]
         self._buffer[: len(self._request)] = self._request
         request = self._device.fd, self._buffer, len(self._request)
@@ -300,17 +297,11 @@ class SimMount:
             self._loop.call_at(check_s, self._check_hedge, self._last_lsn, check_s)
         return not self._is_unserved
 
-    def _compress(self, compress: Callable[[bytes], bytes], message: bytes) -> bytes:
-        self._counts["compressed_commits"] += 1
-        self._compressed = compress(message), message
-        return self._compressed[0]
-
     def _on_send(self, message: bytes) -> None:
-        if message == self._compressed[0]:
-            message = self._compressed[1]
         if not self._sent_groups:
             self.check_no_table_waits()
-        for header, _ in read_log(message)[0]:
+        self._counts["compressed_commits"] += (original := expand(message)) != message
+        for header, _ in read_log(original)[0]:
             self._sent_groups.add(header.group)
             self._last_lsn = max(self._last_lsn, header.last_lsn)
 

@@ -15,7 +15,7 @@ from lz4.block import compress
 
 from native import core
 from proto import storage_pb2 as pb
-from runtime.rpc.log_compression import LogCompressor, LogExpander
+from runtime.rpc.log_compression import expand
 from volume.errors import InvalidRequest
 
 _PAGES: Final = [1, 2, 3, 4, 6, 9]
@@ -37,12 +37,12 @@ class Frames:
         body = _record(1, 1) + _record(2, 1, 0) + _record(3, 2, 3)
         frame = struct.pack("<4sIQII5QII", b"SXFR", 2, 1, 0, 3, 1, 0, 1, 3, 0, len(body), 0) + body
         plain = pb.AppendRequest(volume=1, epoch=1, vdl=1, read_floor=1, frames=frame).SerializeToString()
-        return [plain, LogCompressor().compress(plain)]
+        return [plain, pb.AppendRequest(compressed=zstandard.compress(plain)).SerializeToString()]
 
     def __call__(self, data: bytes) -> bool:
-        run = Grant(message=data, room=4096, frame_bytes_max=2048, slow_sync_s=0.0)
+        run = Grant(message=data, room=4096, frame_bytes_max=2048, slow_sync_s=0.0, expand=expand)
         run.writers, run.channels = (
-            [Grant(volume=1, epoch=1, scls=[(0, 0), (1, 0)], expand=(expand := LogExpander().expand))],
+            [Grant(volume=1, epoch=1, scls=[(0, 0), (1, 0)])],
             [Grant(fd=-1, **_PLAIN)],
         )
         run.end, run.loop = (

@@ -8,7 +8,7 @@ import ssl
 import struct
 from collections import Counter
 from collections.abc import Callable
-from contextlib import ExitStack, nullcontext
+from contextlib import ExitStack
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -16,7 +16,7 @@ import pytest
 
 from native import core
 from runtime.fast_path import Channel, FileEnd
-from runtime.rpc.log_compression import LogCompressor, LogExpander
+from runtime.rpc.log_compression import compress
 from runtime.rpc.log_messages import encode_ack, encode_log
 from runtime.tls.directory import new_context
 from storage_node.fast_append import SEGMENTS_MAX, WRITERS_MAX, GrantedWriter
@@ -33,7 +33,6 @@ from tests.harness.lent_sockets import (
     varint,
 )
 from tests.harness.tls_sessions import TlsSessions, leave_openssl_error, needs_libssl, with_wrong_tag
-from volume.errors import InvalidRequest
 from volume.frame import FRAME_FORMAT, split_frames
 from volume.page import checksum
 
@@ -202,16 +201,14 @@ def test_a_message_of_our_writer_is_appended_and_acknowledged() -> None:
 
 @pytest.mark.parametrize("fault", ["damaged", "gap"])
 def test_a_run_appends_compressed_log_and_hands_back_what_it_declines(fault: str) -> None:
-    compress, expand = LogCompressor().compress, LogExpander().expand
-    frames = [_frame(prev=prev, first=prev + 1, last=prev + 1) for prev in (0, 1, 2 + (fault == "gap"))]
-    originals = [encode_log(1, 1, 0, [frame]) for frame in frames]
-    first, second = map(compress, originals[:2])
-    third = compress(originals[2])[: -1 if fault == "damaged" else None]
-    writer = GrantedWriter(None, 1, 1, [(0, 0)], expand)
-    seen = _observe(Case([writer], [Link()], expand(first), [[packet(second) + packet(third)]]))
+    prevs = 0, 1, 2 + (fault == "gap")
+    frames = [_frame(b"body" * 300, prev=prev, first=prev + 1, last=prev + 1) for prev in prevs]
+    first, second, third = (compress(encode_log(1, 1, 0, [frame])) for frame in frames)
+    assert len(third) < 200
+    third = third[:-1] + bytes([third[-1] ^ (fault == "damaged")])
+    case = _one_frame(frame_bytes_max=2000)._replace(message=first, pieces=[[packet(second) + packet(third)]])
+    seen = _observe(case)
     assert (seen["file"][16:], seen["leftovers"]) == (b"".join(frames[:2]), [(packet(third), b"")])
-    with pytest.raises(InvalidRequest) if fault == "damaged" else nullcontext():
-        assert expand(third) == originals[2]
 
 
 @pytest.mark.parametrize("file", ["refuses_writes", "refuses_syncs"])

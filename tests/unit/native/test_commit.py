@@ -24,7 +24,7 @@ from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
 from db_instance.mount.protocol import Operation
 from proto.storage_pb2 import AppendReply
-from runtime.rpc.log_compression import LogCompressor, LogExpander
+from runtime.rpc.log_compression import compress_once, expand
 from runtime.rpc.log_messages import encode_ack, read_log
 from runtime.rpc.stream_format import HEAD
 from tests.harness.fuse_requests import fuse_request
@@ -408,16 +408,13 @@ def test_invalid_chains_are_refused(quorums: list[int]) -> None:
         _observe(_one_commit(None, ZERO_PAGE, end))
 
 
-@pytest.mark.parametrize("page", [ZERO_PAGE, _NOISE[:PAGE]], ids=["zeros", "noise"])
-def test_only_the_nodes_with_a_compressor_get_compressed_log(page: bytes) -> None:
-    case = _one_commit(None, page)
-    log = case.grant.log._replace(
-        compressors=(None, LogCompressor().compress, None, LogCompressor().compress)
-    )
+def test_only_the_nodes_with_a_compressor_get_compressed_log() -> None:
+    case = _one_commit(None, _NOISE.hex().encode()[:PAGE])
+    log = case.grant.log._replace(compressors=(None, compress_once, None, compress_once))
     seen = _observe(case._replace(grant=case.grant._replace(log=log), requests=case.requests[:2]))
     plain, *others = (messages_in(b"".join(each))[0] for each in seen["sent"])
     assert [each == plain for each in others] == [False, True, False]
-    assert [LogExpander().expand(each) for each in others] == [plain] * 3
+    assert [expand(each) for each in others] == [plain] * 3
 
 
 def test_a_commit_is_stamped_with_the_corrected_wall_clock() -> None:

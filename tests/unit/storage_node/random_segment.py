@@ -5,6 +5,7 @@ import random
 from contextlib import closing, suppress
 from pathlib import Path
 
+from native import core
 from proto import storage_pb2 as pb
 from runtime.clock import RealClock
 from runtime.encryption.ciphers import Key
@@ -20,6 +21,7 @@ from tests.unit.storage_node.images import image_of
 from tests.unit.storage_node.log_model import GROUP, VOLUME, GroupLog, framed
 from tests.unit.storage_node.single_node import MEMBERSHIP, NoTransport
 from volume.ids import SegmentId
+from volume.limits import PAGE_SIZE_BYTES
 
 PAGES = [*range(1, 15), *range(40, 46), 90]
 
@@ -127,7 +129,7 @@ class RandomSegment:
         )
         runs = [range(first, first + count) for count in (1, 2, 2, 9, 30)]
         pages = self.rng.choice([*runs, sorted(self.rng.sample(range(1, 47), 8))])
-        return self.request(page=pages, read_lsn=lsn, required_scl=lsn, **changed)
+        return self.request(page=pages, read_lsn=lsn, required_scl=lsn, wants_dense=first % 2 == 1, **changed)
 
     def expected(self, request: pb.ReadPagesRequest) -> list[bytes]:
         return [self.log.page_at(page, request.read_lsn)[1] for page in request.page]
@@ -136,6 +138,10 @@ class RandomSegment:
 def versions_in(reply: bytes, request: pb.ReadPagesRequest) -> list[tuple[int, bytes]]:
     message = pb.ReadPagesReply.FromString(reply)
     assert (message.id, message.error) == (request.id, "")
+    if message.dense:
+        lsns, content = core.unpack_reply(reply, request.page[:])
+        pages = (bytes(content[at : at + PAGE_SIZE_BYTES]) for at in range(0, len(content), PAGE_SIZE_BYTES))
+        return list(zip(memoryview(lsns).cast("Q"), pages, strict=True))
     return pages_of(message, request.page[:]).unpack(request.page[:])
 
 

@@ -222,11 +222,8 @@ async def test_a_damaged_request_is_declined_or_served_as_by_the_twin(tmp_path: 
                 *(sound[:at] + bytes([byte ^ 1 << bit]) + sound[at + 1 :] for bit in range(8)),
             ):
                 if isinstance(reply := both.in_c(data), bytes):
-                    request, expected = pb.ReadPagesRequest.FromString(data), both.in_twin(data)
-                    if pb.ReadPagesReply.FromString(reply).dense:
-                        assert request.wants_dense and reply == expected
-                    else:
-                        assert versions_in(reply, request) == versions_in(expected, request)
+                    request = pb.ReadPagesRequest.FromString(data)
+                    assert versions_in(reply, request) == versions_in(both.in_twin(data), request)
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -67,28 +67,13 @@ def test_log_and_replies_are_smaller_between_zones(sent: Counter, kind: str, pag
         for pair in lambda node: ("w", node), lambda node: (node, "w"):
             ratios = [sent[pair(node)] / sent[pair("a")] for node in "bcdef"]
             assert ratios[:2] == pytest.approx([1, 1], abs=0.02)
-            assert max(ratios[2:]) < (1.02 if kind == "encrypted" else 0.85)
+            assert max(ratios[2:]) < (1.02 if kind == "encrypted" else 0.9)
         await volume.close()
 
     in_world(work)
 
 
-def test_each_new_stream_begins_a_new_compression() -> None:
-    async def work(world: World) -> None:
-        volume = await world.open("w")
-        await _write_and_read(world, volume, "text", 2)
-        before = clients(volume)["f"].compress
-        world.network.reset("w")
-        await soon(lambda: clients(volume)["f"].compress not in (None, before))
-        after = clients(volume)["f"].compress
-        await _write_and_read(world, volume, "digits", 2)
-        assert clients(volume)["f"].compress == after
-        await volume.close()
-
-    in_world(work)
-
-
-def test_a_node_that_ignores_the_offer_gets_plain_log(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_that_returns_and_ignores_the_offer_gets_plain_log(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node of the previous release ignores that field, and would drop compressed log."""
     write = sim_transport._End._write
     offer = pb.AppendRequest(offers_compression=True).SerializeToString()
@@ -96,10 +81,13 @@ def test_a_node_that_ignores_the_offer_gets_plain_log(monkeypatch: pytest.Monkey
     def without_offer(end, message: bytes) -> None:
         write(end, message.removesuffix(offer) if end._target == "f" else message)
 
-    monkeypatch.setattr(sim_transport._End, "_write", without_offer)
-
     async def work(world: World) -> None:
         volume = await world.open("w")
+        await soon(lambda: bool(clients(volume)["f"].compress))
+        monkeypatch.setattr(sim_transport._End, "_write", without_offer)
+        await world.restart_node("f")
+        await soon(lambda: not clients(volume)["f"].connected)
+        await soon(lambda: clients(volume)["f"].connected)
         await _write_and_read(world, volume, "text", 2)
         assert [node for node, client in sorted(clients(volume).items()) if client.compress] == list("cde")
         await volume.close()

@@ -102,6 +102,16 @@ def test_several_threads_read_while_the_segment_changes(is_secure: bool, tmp_pat
     uvloop.run(main())
 
 
+@also_secure
+async def test_a_thread_sends_a_dense_reply_only_if_asked(node: Node) -> None:
+    await node.flush()
+    requests = [node.request(id=1), node.request(id=2, wants_dense=True)]
+    replies = await node.ask(requests)
+    assert [bool(pb.ReadPagesReply.FromString(each).dense) for each in replies] == [False, True]
+    assert list(map(pages_in, replies, requests)) == list(map(node.expected, requests))
+    assert node.threads.pages_served() == 2 * len(PAGES)
+
+
 async def _read_during_changes(node: Node) -> None:
     streams = [node.connect() for _ in range(3)]
     for change in node.flush, node.write, node.compress, node.truncate, node.compact, node.write, node.flush:
