@@ -103,6 +103,26 @@ def test_a_reader_lags_by_the_given_time_also_over_a_schema_change(cluster):
     assert _effects(cluster) == [1]
 
 
+@pytest.mark.parametrize("deployment", [EngineName.MYSQL], indirect=True)
+def test_a_lag_of_mysql_is_not_rounded_and_covers_checked_values(cluster):
+    cluster.must(
+        "sql", "CREATE TABLE dated (id int PRIMARY KEY, at timestamp, day date AS (date(at)) STORED)"
+    )
+    assert cluster.unequal_readers() == []
+    cluster.must("faults", "lag", "1.5s")
+    with cluster.connect() as writer, _at_reader_endpoint(cluster) as reader:
+        assert (
+            _value(reader, "SELECT desired_delay FROM performance_schema.replication_applier_configuration")
+            == 0
+        )
+        for id in range(1, 4):
+            began_s = time.monotonic()
+            writer.execute(f"INSERT INTO dated (id, at) VALUES ({id}, now())")
+            cluster.until(lambda id=id: _value(reader, "SELECT count(*) FROM dated") == id)
+            assert time.monotonic() - began_s > 1.5
+        writer.execute("DROP TABLE dated")
+
+
 @pytest.mark.parametrize("fault", ["lag 2s", "stop-replay", "stale-endpoint 2s", ""])
 def test_a_drill_without_an_effect_fails_and_is_removed(cluster, fault):
     if fault:

@@ -1,7 +1,6 @@
 """Unmodified MySQL as the engine of an instance, with its data directory on a mounted volume."""
 
 import asyncio
-import math
 from collections.abc import Mapping
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -404,12 +403,11 @@ class Mysql:
     async def delay_replay(self, delay_s: float) -> None:
         assert isinstance(self._applier, ReaderApplierWatch)
         with closing(root_session(self._sandbox.folder)) as session:
-            await self._gate.set_delay(session, math.ceil(delay_s))
-        self._applier.allow_delay(math.ceil(delay_s))
+            await self._gate.set_delay(session, delay_s)
+        self._applier.allow_delay(delay_s)
 
     async def holds_commit(self) -> bool:
-        assert isinstance(self._applier, ReaderApplierWatch)
-        return self._applier.lag_s > 0
+        return self._gate.delay.holds_commit
 
     async def set_passwords(self, password: str, replica_password: str) -> None:
         if self._replication is None:

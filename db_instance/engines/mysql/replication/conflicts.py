@@ -29,7 +29,7 @@ _APPLIES_SLOWLY: Final = """EXISTS (SELECT 1 FROM performance_schema.replication
   WHERE applying_transaction <> '' AND applying_transaction_start_apply_timestamp < now(6) - INTERVAL 0.5 SECOND)"""
 """Notices a wait one call earlier than the delay does."""
 
-_POSITIONS: Final = """
+POSITIONS: Final = """
 SELECT received_transaction_set AS received, @@global.gtid_executed AS executed
   FROM performance_schema.replication_connection_status WHERE channel_name = %s
 """
@@ -108,7 +108,7 @@ class ApplierWatch:
                 events.warning("replication.conflict", user=row["user"], client=row["host"])
 
     async def _delay_s(self) -> float:
-        rows, now_s = await self._session.query(_POSITIONS, self._channel), self._clock.monotonic()
+        rows, now_s = await self._session.query(POSITIONS, self._channel), self._clock.monotonic()
         if not rows:
             return 0.0
         if gtids.is_within(self._awaited, gtids.text_of(rows[0]["executed"])):
@@ -129,8 +129,8 @@ class ReaderApplierWatch(ApplierWatch):
         self.lag_s = 0.0
         """The last measured delay, with the allowed part."""
 
-    def allow_delay(self, delay_s: int) -> None:
-        """MySQL rounds a commit's time up to a second. The measurement restarts, because a shorter delay leaves a backlog."""
+    def allow_delay(self, delay_s: float) -> None:
+        """A second more allows for the sampling in replay_delay.py. The measurement restarts, because a shorter delay leaves a backlog."""
         self.allowed_s, self._awaited = delay_s + 1 if delay_s else 0, gtids.NONE
 
     async def _delay_s(self) -> float:

@@ -17,6 +17,7 @@ from cluster.engines.mysql_names import quote_name
 from cluster.engines.table_name import TableName
 from db_instance.engines.mysql.replication import gtids
 from db_instance.engines.mysql.replication.generated_value_check import GeneratedValueCheck, ValuesDiffer
+from db_instance.engines.mysql.replication.replay_delay import ReplayDelay
 from db_instance.engines.mysql.replication.source_tables import SourceTables
 from db_instance.engines.mysql.replication.statements import (
     Hazard,
@@ -94,6 +95,7 @@ class StatementGate:
         """Why the applier must not run its next statement."""
         self.error = ""
         """Why else the applier has stopped permanently."""
+        self.delay: Final = ReplayDelay(session)
         self._session = session
         self._source = SourceTables(session, to_source)
         self._values = GeneratedValueCheck(session, to_source)
@@ -115,21 +117,25 @@ class StatementGate:
             finally:
                 await self._values.close()
 
-    async def _apply(self, last: str) -> None:
-        """Run the applier up to this GTID, or with an empty one up to the next schema change."""
-        until = f" UNTIL SQL_AFTER_GTIDS = '{last}'" if last else ""
+    async def _apply(self, checked: str) -> None:
+        """Run the applier up to this GTID, or with an empty one up to the next schema change or delayed commit."""
         while True:
+            changes = self._delay_changes
+            last = await self.delay.until_due(checked)
             async with self._controlling:
-                changes = self._delay_changes
+                if changes != self._delay_changes:
+                    continue
+                until = f" UNTIL SQL_AFTER_GTIDS = '{last}'" if last else ""
                 await self._session.query(f"START REPLICA SQL_THREAD{until}")
             status = await self._until_stopped()
             async with self._controlling:
                 if last and gtids.is_within(last, gtids.text_of(status["Executed_Gtid_Set"])):
-                    return
-                if changes == self._delay_changes:  # else `set_delay` may have stopped it
+                    if checked in ("", last):
+                        return
+                elif changes == self._delay_changes:  # else `set_delay` may have stopped it
                     return await self._handle_stop(status)
 
-    async def set_delay(self, session: SqlSession, delay_s: int) -> None:
+    async def set_delay(self, session: SqlSession, delay_s: float) -> None:
         """Make the applier wait this long after each commit. One that has stopped at a statement stops there again.
 
         This may wait for clients' locks, so `session` must not be shared. Raises SqlError.
@@ -137,9 +143,8 @@ class StatementGate:
         async with self._controlling:
             if not (self.hazard or self.error):
                 try:
-                    await session.query(
-                        "STOP REPLICA SQL_THREAD; CHANGE REPLICATION SOURCE TO SOURCE_DELAY = %s", delay_s
-                    )
+                    await session.query("SET sql_notes = 0; STOP REPLICA SQL_THREAD")  # it may be stopped
+                    self.delay.set(delay_s)
                 finally:
                     self._delay_changes += 1
 
