@@ -4,7 +4,7 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Final, NamedTuple
 
 import typer
 
@@ -13,6 +13,7 @@ from operations.deployment.access import connect
 from operations.deployment.control_client import ControlClient
 from operations.deployment.names import check_cluster_exists, cluster_names, instance_names, snapshot_names
 from operations.errors import REPORTED_ERRORS
+from operations.reporting import command
 from sixfold.parsing.hosts import parse_address
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
@@ -48,6 +49,20 @@ Control = Annotated[
 ]
 
 
+class Deployment(NamedTuple):
+    """The deployment that a command acts on: that of the data directory, unless a control plane is named."""
+
+    dir: Dir = DEFAULT_DIR
+    control: Control = None
+
+    def connect(self) -> ControlClient:
+        return connect(self.dir, self.control)
+
+    def command(self, *words: str, cluster: str | None = None) -> str:
+        """Return a command on this deployment, for a message's advice."""
+        return command(*words, dir=self.dir, control=self.control, cluster=cluster)
+
+
 def resolve_cluster_name(context: typer.Context, name: str) -> str:
     """Return the control plane's name of a cluster or snapshot. Raises CommandFailed if there is none.
 
@@ -69,14 +84,14 @@ def resolve_cluster_name(context: typer.Context, name: str) -> str:
     return resolved
 
 
-def _target_of(context: typer.Context) -> tuple[Path, str | None]:
+def _target_of(context: typer.Context) -> Deployment:
     """Return --dir and --control. They are eager, so they are known before the other parameters."""
-    return Path(context.params.get("dir") or DEFAULT_DIR), context.params.get("control")
+    return Deployment(Path(context.params.get("dir") or DEFAULT_DIR), context.params.get("control"))
 
 
 def _completion_of(names: Callable[[ControlClient], list[str]]) -> Callable[[typer.Context], list[str]]:
     def complete(context: typer.Context) -> list[str]:
-        with suppress(*REPORTED_ERRORS), connect(*_target_of(context)) as client:
+        with suppress(*REPORTED_ERRORS), _target_of(context).connect() as client:
             return names(client)
         return []
 

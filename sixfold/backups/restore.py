@@ -9,7 +9,6 @@ import asyncio
 import time
 from collections.abc import Callable
 from dataclasses import replace
-from pathlib import Path
 from typing import Final
 
 from backup.contents import BackupIndex, ClusterProperties
@@ -25,7 +24,7 @@ from operations.deployment.control_client import ControlClient
 from operations.deployment.engines import fetch_for
 from operations.deployment.readiness import status_with_retry
 from operations.errors import CommandFailed
-from operations.reporting import activity, command
+from operations.reporting import activity
 from operations.times import format_time_us, parse_time_us
 from proto.archive_pb2 import ObjectAccess
 from proto.restore_pb2 import RestoreRequest
@@ -39,6 +38,7 @@ from sixfold.local.settings import Settings, check_engines, new_spec
 from sixfold.local.source_binaries import with_source_binaries
 from sixfold.local.starting import start_processes
 from sixfold.local.stop import stop
+from sixfold.options import Deployment
 from volume.commit_stamps import wall_us
 from volume.errors import NotRestorable
 from volume.ids import MAIN_VOLUME
@@ -54,9 +54,8 @@ _WAIT_S_MAX: Final = 70.0
 def restore_from(
     url: str,
     new: str,
-    dir: Path,
+    deployment: Deployment,
     settings: Settings = NO_SETTINGS,
-    control: str | None = None,
     at: str | None = None,
     snapshot: str = "",
     key: KeySource | None = None,
@@ -68,18 +67,18 @@ def restore_from(
     directory: with the backup's own data key if `keeps_data_key`, as a takeover requires. `wait` replaces the wait.
     """
     check_name(new, "restore")
-    data_dir, cluster = DataDirectory(dir), new
-    if key and control is None and data_dir.exists() and not data_dir.key_file:
+    data_dir, cluster = DataDirectory(deployment.dir), new
+    if key and deployment.control is None and data_dir.exists() and not data_dir.key_file:
         raise _not_encrypted(data_dir)
     access = backup_access(url, key or key_source_of(data_dir))
     if (
         key
-        and control is None
+        and deployment.control is None
         and data_dir.key_file == data_dir.cluster_key_file
         and ARCHIVE_KEY not in access.keys
     ):
         raise _not_encrypted(data_dir)  # only the restore of an encrypted backup is encrypted there
-    if key and control is not None and ARCHIVE_KEY not in access.keys:
+    if key and deployment.control is not None and ARCHIVE_KEY not in access.keys:
         raise CommandFailed(
             "omit the master key: this backup needs none, and a running deployment accepts none"
         )
@@ -88,7 +87,7 @@ def restore_from(
         raise CommandFailed(
             f"{format_time_us(time_us)} is in the future; omit --at to restore to the latest restorable time"
         )
-    if control is None:
+    if deployment.control is None:
         restore_plan = asyncio.run(inspect_backup(access, time_us, snapshot))
         if not data_dir.exists():
             settings = with_source_binaries(settings, restore_plan.properties.engine, access.url)
@@ -99,8 +98,8 @@ def restore_from(
         raise CommandFailed(
             "--base-port, --copies, --set, --postgres and --mysql apply only to a deployment on this machine"
         )
-    status_command = command("status", dir=dir, control=control, cluster=cluster)
-    with connect(dir, control) as client:
+    status_command = deployment.command("status", cluster=cluster)
+    with deployment.connect() as client:
         status_with_retry(client)  # the control plane may be restarting
         location = ObjectAccess(url=access.url, keys=access.keys)
         client.change(RestoreRequest(access=location, name=cluster, time_us=time_us, snapshot=snapshot))
@@ -113,7 +112,7 @@ def restore_from(
                     return status_with_retry(client, cluster)
                 return wait_until_restored(client, data_dir, cluster, status_command)
         except CommandFailed:
-            if control is None and status_with_retry(client).restore.state == RestorePhase.FAILED:
+            if deployment.control is None and status_with_retry(client).restore.state == RestorePhase.FAILED:
                 stop(data_dir, data_dir.load())  # the deployment has no cluster
             raise
 

@@ -12,6 +12,7 @@ from typer.main import get_command
 
 from sixfold import __version__
 from sixfold.cli.help import Command, Group
+from sixfold.cli.option_groups import with_option_groups
 
 
 class Entry(NamedTuple):
@@ -163,7 +164,7 @@ def _command(module: ModuleType, verb: str) -> Command:
     """
     name, app = verb.replace("-", "_"), typer.Typer(add_completion=False, rich_markup_mode=None)
     app.command(verb, cls=getattr(module, "COMMAND_CLASS", Command))(
-        getattr(module, f"{name}_", None) or getattr(module, name)
+        with_option_groups(getattr(module, f"{name}_", None) or getattr(module, name))
     )
     command = get_command(app)
     assert isinstance(command, Command)

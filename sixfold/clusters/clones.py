@@ -5,7 +5,6 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from pathlib import Path
 
 from clients.instance import clone_login_message
 from cluster.engine import EngineName, parse_engine_name
@@ -17,7 +16,6 @@ from operations.clusters.catch_up import catch_up
 from operations.clusters.creation import make_cluster, wait_for_new_cluster
 from operations.clusters.software import described
 from operations.clusters.temporary_clone import temporary_clone
-from operations.deployment.access import connect
 from operations.deployment.control_client import SLOW_S_MAX, ControlClient
 from operations.errors import CommandFailed
 from operations.times import format_time, format_time_us, parse_time_us
@@ -33,6 +31,7 @@ from sixfold.display.disabled import copy_object, print_disabled
 from sixfold.display.import_status import warn_of_unfollowed
 from sixfold.display.output import console, json_result, print_lines
 from sixfold.engines import writer_connection_lines
+from sixfold.options import Deployment
 from volume.errors import InvalidRequest, NotAllowed
 from volume.ids import MAIN_VOLUME
 
@@ -55,10 +54,10 @@ class CloneOptions:
     is_isolated: bool = True
 
 
-def clone_and_report(options: CloneOptions, dir: Path, control: str | None, *, as_json: bool) -> None:
+def clone_and_report(options: CloneOptions, deployment: Deployment, *, as_json: bool) -> None:
     """Clone a cluster or a snapshot, wait until the clone serves, and print how to connect."""
-    with json_result(as_json) as result, connect(dir, control) as client:
-        result |= _Cloning(options, client, dir, control).run()
+    with json_result(as_json) as result, deployment.connect() as client:
+        result |= _Cloning(options, client, deployment).run()
         if "password" in result and not as_json:  # with --json, this text usually goes to a log
             console.out(f"  {result['url']}")
 
@@ -66,11 +65,10 @@ def clone_and_report(options: CloneOptions, dir: Path, control: str | None, *, a
 class _Cloning:
     """One run of `sixfold clone`."""
 
-    def __init__(self, options: CloneOptions, client: ControlClient, dir: Path, control: str | None) -> None:
+    def __init__(self, options: CloneOptions, client: ControlClient, deployment: Deployment) -> None:
         self._options = replace(options, source=options.source or MAIN_VOLUME)
         self._client = client
-        self._dir = dir
-        self._control = control
+        self._deployment = deployment
         self._password = password_for(client, options.name)
         self._started_s = time.monotonic()
 
@@ -87,7 +85,7 @@ class _Cloning:
         from sixfold.clusters.prepared_clones import prepare_clone  # other clones start sooner
 
         prepared = prepare_clone(
-            self._client, request, options.database, self._dir, self._control, no_wait=options.no_wait
+            self._client, request, options.database, self._deployment, no_wait=options.no_wait
         )
         if options.no_wait:
             return prepared
@@ -135,13 +133,13 @@ class _Cloning:
         found = described(client, name)
         if (writer := max(found.instance, key=lambda each: each.writes, default=None)) is None:
             raise CommandFailed(f"{name} is being deleted, or has lost its instance")
-        status = wait_for_new_cluster(client, writer.name, name, self._dir, self._control)
+        status = wait_for_new_cluster(client, writer.name, name, *self._deployment)
         if found.login:
             self._confirm_login(is_new=time_us is not None)
         if self._options.upgrade is not None:
             status = upgrade_clone(client, status, name, self._options.upgrade)
         self._print_summary(time_us, found.expires_s)
-        console.out(isolation_line(found, self._dir, self._control))
+        console.out(isolation_line(found, self._deployment))
         print_disabled(status)
         warn_of_unfollowed(client, self._options.source)
         fields = {"reused": time_us is None, "expires_s": found.expires_s or None, "isolated": found.isolated}
@@ -169,17 +167,17 @@ class _Cloning:
     def _report_connection(self, status: ClusterStatus, clone: Cluster) -> dict[str, object]:
         if self._options.login is not None:
             return login_object(status, clone, self._options.login, self._password, self._options.database)
-        print_lines(writer_connection_lines(status, DataDirectory(self._dir)))
+        print_lines(writer_connection_lines(status, DataDirectory(self._deployment.dir)))
         return {**urls_object(status, clone)}
 
 
 @contextmanager
-def clone_at(source: str, at: str, dir: Path, control: str | None) -> Iterator[str]:
+def clone_at(source: str, at: str, deployment: Deployment) -> Iterator[str]:
     """Yield the name of a running temporary clone, as of the time that the user typed."""
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         catch_up(client, source, at)
         with temporary_clone(client, source, parse_time_us(at)) as clone:
-            clone.wait(client, dir)
+            clone.wait(client, deployment.dir)
             if sys.stderr.isatty():
                 print(f"Reading {source} as of {format_time_us(clone.time_us)}.", file=sys.stderr)
             yield clone.name

@@ -35,7 +35,7 @@ _TLS_VARIABLE: Final = re.compile(r"PG(SSL(?!MODE)|GSS|KRB|CHANNELBINDING|REQUIR
 
 def import_and_report(call: OperationCall, name: str, options: ImportOptions) -> dict[str, object]:
     """Returns the fields of --json."""
-    started_s, cluster = time.monotonic(), ImportingCluster(call.client, name, call.dir, call.control)
+    started_s, cluster = time.monotonic(), ImportingCluster(call.client, name, *call.deployment)
     engine, source = engine_import(options.engine), continued_source(cluster, options)
     advice = f"Run the same command again, or give up with `{cluster.command('clusters delete')}`."
     with (
@@ -56,7 +56,7 @@ def import_and_report(call: OperationCall, name: str, options: ImportOptions) ->
         return call.result
     status, elapsed_s = status_with_retry(call.client, name), time.monotonic() - started_s
     console.out(f"Imported {call.result['source']} into {name} in {elapsed_s:.1f} s.")
-    print_lines(writer_connection_lines(status, DataDirectory(call.dir)))
+    print_lines(writer_connection_lines(status, DataDirectory(call.deployment.dir)))
     if call.result["follows"]:
         console.out(
             f"{name} follows its source. Stop all writes there, then run: {cluster.command('cut-over')}"
@@ -80,7 +80,7 @@ def _log_in(engine: EngineImport, source: ImportSource) -> Importer:
 
 def _why_here(call: OperationCall, engine: EngineName, source: ImportSource) -> str:
     """Return why a worker must not even try to log in, because it could give the password to another server."""
-    if call.control or DataDirectory(call.dir).load().machine:
+    if call.deployment.control or DataDirectory(call.deployment.dir).load().machine:
         with suppress(OSError):
             if any(is_loopback(str(each[4][0])) for each in socket.getaddrinfo(source.host, source.port)):
                 return f"{source.host} is an address of this machine only"
@@ -91,7 +91,7 @@ def _why_here(call: OperationCall, engine: EngineName, source: ImportSource) -> 
 
 
 def end_import(call: OperationCall, kind: Kind, name: str, **arguments: object) -> None:
-    cluster = ImportingCluster(call.client, name, call.dir, call.control)
+    cluster = ImportingCluster(call.client, name, *call.deployment)
     job = copied_job_of(cluster) if kind is Kind.CUT_OVER else job_of(cluster)
     call.run(kind, name, arguments, why_here=_why_here(call, cluster.engine(), job.source))
 
@@ -131,4 +131,6 @@ def _print_end(call: OperationCall, name: str, elapsed_s: float, *, abandon: boo
     elif any(each["handling"] == Handling.NAMED for each in call.result["inventory"]):
         outcome += " except as listed above"
     console.out(f"Cut over in {elapsed_s:.1f} s: {name} {outcome}, and no longer follows it.")
-    print_lines(writer_connection_lines(status_with_retry(call.client, name), DataDirectory(call.dir)))
+    print_lines(
+        writer_connection_lines(status_with_retry(call.client, name), DataDirectory(call.deployment.dir))
+    )

@@ -1,12 +1,11 @@
 """The option and the report of a cluster's isolation (control_plane/state/clusters/isolation.py)."""
 
-from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from operations.reporting import command
 from proto.clusters_pb2 import Cluster
+from sixfold.options import Deployment
 
 Isolated = Annotated[
     bool | None,
@@ -17,11 +16,11 @@ Isolated = Annotated[
 ]
 
 
-def isolation_line(copy: Cluster, dir: Path, control: str | None) -> str:
+def isolation_line(copy: Cluster, deployment: Deployment) -> str:
     """Say whether a new copy can reach other servers, and how to change that."""
     if not copy.isolated:
         return f"{copy.name} is not isolated: dblink and other extensions reach the same servers as in its source."
-    allow = command("clusters set", copy.name, "--no-isolated", dir=dir, control=control)
+    allow = deployment.command("clusters set", copy.name, "--no-isolated")
     return (
         f"{copy.name} is isolated: it runs no scheduled job, and connects to no other server, such as through dblink or"
         f" a foreign table. To allow that: {allow}"

@@ -16,18 +16,19 @@ from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
 from proto.status_pb2 import ClusterStatus
 from sixfold.clusters.settings import settings_of
 from sixfold.connections.operations import OperationCall
+from sixfold.options import Deployment
 from volume.errors import ImportRuns
 
 
 def create_cluster(
-    client: ControlClient, request: MakeClusterRequest, version: str | None, dir: Path, control: str | None
+    client: ControlClient, request: MakeClusterRequest, version: str | None, deployment: Deployment
 ) -> ClusterStatus:
     """Create an empty cluster, and return its status once it serves. Its engine defaults to that of `main`."""
     engine = parse_engine_name(request.engine or client.status().engine)
     request.engine, request.engine_version = engine, "" if version is None else parse_version(engine, version)
-    if control is None:
-        fetch_for(DataDirectory(dir), engine, request.engine_version)
-    return wait_for_new_cluster(client, make_cluster(client, request).instance, request.name, dir, control)
+    if deployment.control is None:
+        fetch_for(DataDirectory(deployment.dir), engine, request.engine_version)
+    return wait_for_new_cluster(client, make_cluster(client, request).instance, request.name, *deployment)
 
 
 def start_cluster(client: ControlClient, name: str, dir: Path) -> ClusterStatus:
@@ -45,7 +46,7 @@ def check_not_stopped(client: ControlClient, name: str) -> None:
 
 
 def delete_cluster(
-    client: ControlClient, name: str, dir: Path, control: str | None, *, accepts_loss: bool = False
+    client: ControlClient, name: str, deployment: Deployment, *, accepts_loss: bool = False
 ) -> None:
     """Delete a cluster or a snapshot. An import's replication slot at the source is dropped first."""
     try:
@@ -53,4 +54,4 @@ def delete_cluster(
     except ImportRuns:
         from sixfold.clusters.imports import end_import
 
-        end_import(OperationCall(client, dir, control), Kind.DELETE, name)
+        end_import(OperationCall(client, deployment), Kind.DELETE, name)

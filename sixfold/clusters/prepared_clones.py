@@ -26,24 +26,24 @@ from sixfold.display.cluster_settings import refresh_text
 from sixfold.display.disabled import copy_object, print_disabled
 from sixfold.display.output import confirm, console
 from sixfold.display.way_back import print_way_back, way_back_object
+from sixfold.options import Deployment
 
 
-def _call(client: ControlClient, dir: Path, control: str | None, no_wait: bool) -> OperationCall:
-    return OperationCall(client, dir, control, no_wait, partial(run_with_client, dir, control))
+def _call(client: ControlClient, deployment: Deployment, no_wait: bool) -> OperationCall:
+    return OperationCall(client, deployment, no_wait, partial(run_with_client, deployment))
 
 
 def prepare_clone(
     client: ControlClient,
     request: MakeClusterRequest,
     database: str | None,
-    dir: Path,
-    control: str | None,
+    deployment: Deployment,
     *,
     no_wait: bool,
 ) -> dict[str, Any]:
     request.prepare_script = revised_script(client, request.source, "", request.prepare_script, database)
     call, reason = (
-        _call(client, dir, control, no_wait),
+        _call(client, deployment, no_wait),
         why_script_runs_here(client, request.source, request.prepare_script),
     )
     call.run(Kind.CLONE, request.name, {"request": MessageToDict(request)}, why_here=reason)
@@ -55,8 +55,7 @@ def reset_clone(
     name: str,
     prepare: Path | None,
     database: str | None,
-    dir: Path,
-    control: str | None,
+    deployment: Deployment,
     *,
     yes: bool,
     no_wait: bool,
@@ -77,7 +76,7 @@ def reset_clone(
         wait_for_writer(client, reply.term, name)
         time_us = reply.landed.time_us
     else:
-        call = _call(client, dir, control, no_wait)
+        call = _call(client, deployment, no_wait)
         call.run(Kind.RESET, name, {"script": script}, why_here=why_script_runs_here(client, name, script))
         if no_wait:
             return call.result
@@ -86,7 +85,7 @@ def reset_clone(
     prepared = "" if script is None else ", and ran its script,"
     console.out(f"Reset {name} to {source} as of {format_time_us(time_us)}{prepared} in {elapsed_s:.1f} s.")
     print_disabled(status)
-    print_way_back("reset", name, status.way_back, dir, control)
+    print_way_back("reset", name, status.way_back, deployment)
     wait_for_login(client, name)
     result = copy_object(name, time_us, status) | {"way_back": way_back_object(status.way_back)}
     return result | ({} if script is None else {UNCHANGED_DATABASES: unchanged})

@@ -14,6 +14,7 @@ from operations.clusters.software import described
 from operations.deployment.control_client import ControlClient
 from operations.errors import CommandFailed, Declined
 from runtime.files.user_files import checked_utf8, read_text
+from sixfold.options import Deployment
 
 _SCRIPT_BYTES_MAX: Final = 200 * 1024
 _SESSION_VARIABLES: Final = ("PGOPTIONS", "PGTZ", "PGDATESTYLE", "PGCLIENTENCODING", "PGSERVICE")
@@ -39,8 +40,8 @@ def revised_script(
     return with_database(engine, database or old_database, script or old_script)
 
 
-def run_with_client(dir: Path, control: str | None, cluster: str, script: str) -> bool:
-    where = ["--control", control] if control else ["--dir", str(dir)]
+def run_with_client(deployment: Deployment, cluster: str, script: str) -> bool:
+    where = ["--control", deployment.control] if deployment.control else ["--dir", str(deployment.dir)]
     sql = [sys.executable, "-P", "-m", "sixfold", "sql", "--cluster", cluster, *where]
     return subprocess.run(sql, input=script.encode(), stdout=sys.stderr).returncode == 0
 

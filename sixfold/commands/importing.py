@@ -6,16 +6,16 @@ from typing import Annotated
 
 import typer
 
-from operations.deployment.access import connect
 from operations.importing.first_copy import ImportOptions
 from sixfold.clusters.imports import cut_over_and_report, import_and_report
 from sixfold.connections.operations import OperationCall
 from sixfold.display.output import json_result
-from sixfold.options import DEFAULT_DIR, AsJson, Control, Dir, NewCluster, NoWait, complete_cluster
+from sixfold.options import AsJson, Deployment, NewCluster, NoWait, complete_cluster
 from sixfold.parsing.source_urls import PASSWORD_VARIABLE, parse_source_url, source_password
 
 
 def import_(
+    deployment: Deployment,
     name: NewCluster,
     url: Annotated[
         str,
@@ -40,8 +40,6 @@ def import_(
         bool, typer.Option("--restart", help="Discard the data of a running import, and copy it again.")
     ] = False,
     no_wait: NoWait = False,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Copy a live PostgreSQL or MySQL database into a new cluster, and keep following it.
@@ -57,11 +55,12 @@ def import_(
     options = ImportOptions(
         engine, replace(source, password=source_password(password_file)), engine_version, once, restart
     )
-    with json_result(as_json) as result, connect(dir, control) as client:
-        result |= import_and_report(OperationCall(client, dir, control, no_wait), name, options)
+    with json_result(as_json) as result, deployment.connect() as client:
+        result |= import_and_report(OperationCall(client, deployment, no_wait), name, options)
 
 
 def cut_over(
+    deployment: Deployment,
     name: Annotated[
         str,
         typer.Argument(
@@ -81,8 +80,6 @@ def cut_over(
         ),
     ] = None,
     no_wait: NoWait = False,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Complete an import, after you have stopped all writes at its source.
@@ -95,6 +92,6 @@ def cut_over(
     """
     if abandon and accept:
         raise typer.BadParameter("--abandon compares nothing, so it takes no --accept")
-    with connect(dir, control) as client:
-        call = OperationCall(client, dir, control, no_wait)
+    with deployment.connect() as client:
+        call = OperationCall(client, deployment, no_wait)
         cut_over_and_report(call, name, accept or [], abandon=abandon, as_json=as_json)

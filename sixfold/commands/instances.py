@@ -13,7 +13,6 @@ import typer
 from clients.as_json import json_object
 from launcher.data_directory import DataDirectory
 from operations.clusters.software import restart_instance
-from operations.deployment.access import connect
 from operations.deployment.control_client import SLOW_S_MAX
 from operations.deployment.names import cluster_of_instance
 from operations.deployment.readiness import wait_for_writer, wait_until_ready
@@ -23,7 +22,7 @@ from sixfold.clusters.events import reporting_warnings
 from sixfold.clusters.lifecycle import check_not_stopped
 from sixfold.display.output import console, json_result, print_json
 from sixfold.display.status import print_instances
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance
+from sixfold.options import AsJson, Cluster, Deployment, complete_instance
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_DEFAULT, TIER_MAX
 
@@ -40,15 +39,13 @@ Tier = Annotated[
 ]
 
 
-def list_(
-    dir: Dir = DEFAULT_DIR, cluster: Cluster = MAIN_VOLUME, control: Control = None, as_json: AsJson = False
-) -> None:
+def list_(deployment: Deployment, cluster: Cluster = MAIN_VOLUME, as_json: AsJson = False) -> None:
     """List a cluster's instances, with their role, address and lag.
 
     Example:
         sixfold instances list --cluster dev
     """
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         status = client.status(cluster)
     if as_json:
         print_json([json_object(each) for each in status.instances])
@@ -57,14 +54,13 @@ def list_(
 
 
 def add(
+    deployment: Deployment,
     az: Annotated[
         str | None,
         typer.Option(metavar="AZ", help="Availability zone. Default: the one with the fewest instances."),
     ] = None,
     tier: Tier = TIER_DEFAULT,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Add a reader (read replica) to a cluster.
@@ -76,11 +72,11 @@ def add(
         sixfold instances add --cluster dev
     """
     started_s = time.monotonic()
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         client.status()  # this fails within seconds if the control plane hangs
         request = AddReaderRequest(cluster=cluster, az=az or "", tier=tier)
         added = client.ask(request, AddInstanceReply, SLOW_S_MAX)
-        status = wait_until_ready(DataDirectory(dir), added.instance, client, cluster)
+        status = wait_until_ready(DataDirectory(deployment.dir), added.instance, client, cluster)
     role = "writer" if status.writer == added.instance else "reader"
     with json_result(
         as_json, cluster=cluster, instance=added.instance, role=role, az=added.az, address=added.sql
@@ -90,50 +86,45 @@ def add(
         )
 
 
-def set_(
-    instance: Instance, tier: Tier, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False
-) -> None:
+def set_(deployment: Deployment, instance: Instance, tier: Tier, as_json: AsJson = False) -> None:
     """Change an instance's promotion tier.
 
     Example:
         sixfold instances set db2 --tier 0
     """
-    with json_result(as_json, instance=instance, tier=tier), connect(dir, control) as client:
+    with json_result(as_json, instance=instance, tier=tier), deployment.connect() as client:
         cluster_of_instance(client, instance)
         client.change(ChangeInstanceRequest(name=instance, tier=tier))
         console.out(f"{instance} has promotion tier {tier}.")
 
 
-def restart(
-    instance: Instance, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False
-) -> None:
+def restart(deployment: Deployment, instance: Instance, as_json: AsJson = False) -> None:
     """Restart an instance's engine, without a failover. Its clients must reconnect.
 
     Example:
         sixfold instances restart db2
     """
     started_s = time.monotonic()
-    with json_result(as_json, restarted=[instance]) as result, connect(dir, control) as client:
+    with json_result(as_json, restarted=[instance]) as result, deployment.connect() as client:
         check_not_stopped(client, cluster := cluster_of_instance(client, instance))
         with reporting_warnings(client, cluster, result):
             restart_instance(client, cluster, instance)
         console.out(f"Restarted {instance} in {time.monotonic() - started_s:.1f} s.")
 
 
-def remove(
-    instance: Instance, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False
-) -> None:
+def remove(deployment: Deployment, instance: Instance, as_json: AsJson = False) -> None:
     """Stop a reader, and remove it from its cluster.
 
     Example:
         sixfold instances remove db2
     """
-    with json_result(as_json, removed=instance), connect(dir, control) as client:
+    with json_result(as_json, removed=instance), deployment.connect() as client:
         client.change(DropReaderRequest(name=instance))
         console.out(f"Removed {instance}.")
 
 
 def failover(
+    deployment: Deployment,
     to: Annotated[
         str | None,
         typer.Option(
@@ -142,8 +133,6 @@ def failover(
             help="The instance to promote. Default: the best reader.",
         ),
     ] = None,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     cluster: Cluster = MAIN_VOLUME,
     as_json: AsJson = False,
 ) -> None:
@@ -152,7 +141,7 @@ def failover(
     Example:
         sixfold failover --to db2
     """
-    with json_result(as_json, cluster=cluster) as result, connect(dir, control) as client:
+    with json_result(as_json, cluster=cluster) as result, deployment.connect() as client:
         started_s = time.monotonic()
         with reporting_warnings(client, cluster, result):
             _, term = client.fail_over(to or "", cluster)

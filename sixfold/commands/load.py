@@ -8,19 +8,19 @@ import typer
 
 from clients.as_json import json_object
 from cluster.load import KEEP_S
-from operations.deployment.access import connect
 from operations.errors import CommandFailed
 from operations.times import parse_past_s
 from proto import load_pb2 as pb
 from sixfold.display.load import print_load, print_sessions
 from sixfold.display.output import console
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance
+from sixfold.options import AsJson, Cluster, Deployment, complete_instance
 from volume.ids import MAIN_VOLUME
 
 _ASK_S_MAX: Final = 10.0
 
 
 def load(
+    deployment: Deployment,
     since: Annotated[
         str, typer.Option(metavar="TIME", help="The start of the time range, within the last 24 hours.")
     ] = "5 minutes ago",
@@ -33,8 +33,6 @@ def load(
     top: Annotated[int, typer.Option(metavar="N", min=1, max=200, help="Show this many statements.")] = 10,
     sessions: Annotated[bool, typer.Option("--sessions", help="Also list all current sessions.")] = False,
     as_json: AsJson = False,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     cluster: Cluster = MAIN_VOLUME,
 ) -> None:
     """Show the database load by wait event and statement, and the sessions that block others.
@@ -51,7 +49,7 @@ def load(
     request = pb.GetLoadRequest(
         cluster=cluster, instance=instance, since_s=since_s, until_s=until_s, sessions=True
     )
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         reply = client.ask(request, pb.GetLoadReply, _ASK_S_MAX)
     del reply.statements[top:]
     if as_json:

@@ -10,14 +10,13 @@ from typing import Annotated, Any
 import typer
 
 from cluster.operations import unpack
-from operations.deployment.access import connect
 from operations.deployment.control_client import ControlClient
 from operations.errors import CommandFailed
 from operations.times import format_time
 from proto.operations_pb2 import Operation
 from sixfold.connections.operations import cancel_and_wait, check_outcome, listed, watch, with_details
 from sixfold.display.output import console, json_result, on_interrupt, print_json, text_table
-from sixfold.options import DEFAULT_DIR, AsJson, Control, Dir
+from sixfold.options import AsJson, Deployment
 
 Which = Annotated[
     str,
@@ -25,13 +24,13 @@ Which = Annotated[
 ]
 
 
-def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+def list_(deployment: Deployment, as_json: AsJson = False) -> None:
     """List the running operations, and the last ones that have ended.
 
     Example:
         sixfold operations list
     """
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         found = listed(client)
     if as_json:
         print_json([_fields(each) for each in found])
@@ -45,7 +44,7 @@ def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = Fal
         console.out("There are no operations.")
 
 
-def follow(id: Which, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+def follow(deployment: Deployment, id: Which, as_json: AsJson = False) -> None:
     """Show an operation's messages, and wait until it has ended.
 
     The exit status is 1 if it has failed or was cancelled. Ctrl-C leaves it
@@ -56,7 +55,7 @@ def follow(id: Which, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: 
     """
     with (
         json_result(as_json) as result,
-        connect(dir, control) as client,
+        deployment.connect() as client,
         on_interrupt("The operation continues."),
     ):
         details = with_details(client, summary := _find(client, id))
@@ -66,13 +65,13 @@ def follow(id: Which, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: 
     check_outcome(found)
 
 
-def cancel(id: Which, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+def cancel(deployment: Deployment, id: Which, as_json: AsJson = False) -> None:
     """Stop an operation, as Ctrl-C in its command does. Completed steps are not undone.
 
     Example:
         sixfold operations cancel shop
     """
-    with json_result(as_json) as result, connect(dir, control) as client:
+    with json_result(as_json) as result, deployment.connect() as client:
         found = cancel_and_wait(client, _find(client, id).id)
         result |= _fields(found)
         console.out(_sentence(found))

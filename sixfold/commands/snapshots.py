@@ -13,7 +13,6 @@ import typer
 
 from operations.clusters.catch_up import catch_up
 from operations.clusters.creation import explaining_early_times
-from operations.deployment.access import connect
 from operations.deployment.control_client import SLOW_S_MAX
 from operations.deployment.names import snapshot_names, suggestion
 from operations.errors import CommandFailed
@@ -21,17 +20,17 @@ from operations.times import format_time, format_time_us, parse_time_us
 from proto import control_pb2 as pb
 from proto.clusters_pb2 import MakeSnapshotAtRequest
 from sixfold.display.output import confirm, console, json_result, print_json, text_table
-from sixfold.options import DEFAULT_DIR, AsJson, At, Cluster, Control, Dir, Yes, complete_snapshot
+from sixfold.options import AsJson, At, Cluster, Deployment, Yes, complete_snapshot
 from volume.ids import MAIN_VOLUME
 
 
-def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+def list_(deployment: Deployment, as_json: AsJson = False) -> None:
     """List the snapshots of all clusters.
 
     Example:
         sixfold snapshots list
     """
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         found = [each for each in client.describe() if each.is_snapshot]
     if as_json:
         print_json(
@@ -56,11 +55,10 @@ def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = Fal
 
 
 def create(
+    deployment: Deployment,
     name: Annotated[str, typer.Argument(metavar="NAME", help="The snapshot's name.")],
     at: At = None,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Create a snapshot of a cluster's current or past state. It is kept until you delete it.
@@ -68,7 +66,7 @@ def create(
     Example:
         sixfold snapshots create before-release
     """
-    with connect(dir, control) as client, explaining_early_times(client, cluster):
+    with deployment.connect() as client, explaining_early_times(client, cluster):
         catch_up(client, cluster, at)
         request = MakeSnapshotAtRequest(source=cluster, name=name, at=pb.Moment(time_us=parse_time_us(at)))
         restore_point = client.ask(request, pb.ForkVolumeReply, SLOW_S_MAX).landed.time_us
@@ -77,12 +75,11 @@ def create(
 
 
 def delete(
+    deployment: Deployment,
     name: Annotated[
         str, typer.Argument(metavar="NAME", autocompletion=complete_snapshot, help="The snapshot.")
     ],
     yes: Yes = False,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Permanently delete a snapshot, and free its unshared space.
@@ -90,7 +87,7 @@ def delete(
     Example:
         sixfold snapshots delete before-release
     """
-    with json_result(as_json, deleted=name), connect(dir, control) as client:
+    with json_result(as_json, deleted=name), deployment.connect() as client:
         if name not in (known := snapshot_names(client)):
             raise CommandFailed(
                 f"no snapshot is named {name!r}; `sixfold snapshots` lists them{suggestion(name, known)}"

@@ -13,16 +13,16 @@ from operations.reporting import notice
 from sixfold.connections.client_input import OUTCOME_UNKNOWN
 from sixfold.display.output import print_json
 from sixfold.engines import CLIENTS
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance
+from sixfold.options import AsJson, Cluster, Deployment, complete_instance
 from volume.ids import MAIN_VOLUME
 
 
 def sql(
+    deployment: Deployment,
     statement: Annotated[
         str | None,
         typer.Argument(metavar="SQL", help="The statement to run. Omit it for an interactive prompt."),
     ] = None,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     instance: Annotated[
         str | None,
@@ -32,7 +32,6 @@ def sql(
     at: Annotated[
         str | None, typer.Option(metavar="TIME", help="Query the database as of this point in time.")
     ] = None,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Run a statement, a script from standard input, or an interactive prompt, with psql or mysql.
@@ -49,12 +48,12 @@ def sql(
     """
     if as_json and statement is None:
         raise typer.BadParameter("--json requires the statement as an argument")
-    data_dir = DataDirectory(dir)
-    if control is None:
+    data_dir = DataDirectory(deployment.dir)
+    if deployment.control is None:
         use_password(data_dir)
 
     def run(name: str) -> bool:
-        status, address = status_and_address(data_dir, control, name, instance, reader=reader)
+        status, address = status_and_address(data_dir, deployment.control, name, instance, reader=reader)
         engine, login = parse_engine_name(status.engine), login_of(status.instances)
         bindir = "" if as_json else client_bindir(data_dir, status, downloads=True)
         try:
@@ -74,7 +73,7 @@ def sql(
         # Imported only here, so that other statements start quickly.
         from sixfold.clusters.clones import clone_at
 
-        with clone_at(cluster, at, dir, control) as copy:
+        with clone_at(cluster, at, deployment) as copy:
             done = run(copy)
     raise typer.Exit(0 if done else 1)
 

@@ -11,30 +11,26 @@ from operations.deployment.cluster_status import status_of
 from proto.status_pb2 import ClusterStatus
 from sixfold.display.output import console, print_json
 from sixfold.display.status import live_view, print_status, status_object
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir
+from sixfold.options import AsJson, Cluster, Deployment
 from volume.ids import MAIN_VOLUME
 
 REFRESH_S: Final = 1.0
 
 
-def status(
-    dir: Dir = DEFAULT_DIR, cluster: Cluster = MAIN_VOLUME, as_json: AsJson = False, control: Control = None
-) -> None:
+def status(deployment: Deployment, cluster: Cluster = MAIN_VOLUME, as_json: AsJson = False) -> None:
     """Show the health of a cluster: its machines, processes, instances, segments and backup.
 
     Example:
         sixfold status --cluster dev
     """
-    found = status_of(DataDirectory(dir), cluster, control, brief=not as_json)
+    found = status_of(DataDirectory(deployment.dir), cluster, deployment.control, brief=not as_json)
     if as_json:
         print_json(status_object(found))
     else:
         print_status(found)
 
 
-def top(
-    dir: Dir = DEFAULT_DIR, cluster: Cluster = MAIN_VOLUME, control: Control = None, as_json: AsJson = False
-) -> None:
+def top(deployment: Deployment, cluster: Cluster = MAIN_VOLUME, as_json: AsJson = False) -> None:
     """Show a live view of zones, processes, instances and replica lag. Ctrl-C exits.
 
     With --json, it prints the object of `sixfold status --json` on a new line every second.
@@ -42,7 +38,7 @@ def top(
     Example:
         sixfold top
     """
-    read = partial(status_of, DataDirectory(dir), cluster, control, brief=not as_json)
+    read = partial(status_of, DataDirectory(deployment.dir), cluster, deployment.control, brief=not as_json)
     with suppress(KeyboardInterrupt):
         (_print_lines if as_json else _redraw)(read)
 

@@ -11,12 +11,11 @@ import typer
 
 from clients.as_json import json_object
 from cluster.security.roles import TOKEN, AccessRole, aws_secret_of, key_id_of, parse_role, role_label
-from operations.deployment.access import connect
 from operations.text import counted
 from operations.times import format_duration, format_time, parse_duration
 from proto import rights_pb2 as pb
 from sixfold.display.output import console, print_json, text_table
-from sixfold.options import DEFAULT_DIR, AsJson, Control, Dir
+from sixfold.options import AsJson, Deployment
 
 _LIFETIME: Final = "30 days"
 _SECONDS_MAX: Final = 2**63
@@ -39,13 +38,13 @@ MaxTtl = Annotated[
 ]
 
 
-def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+def list_(deployment: Deployment, as_json: AsJson = False) -> None:
     """List the access tokens, with their role and expiry time.
 
     Example:
         sixfold tokens list
     """
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         found = client.ask(pb.ListTokensRequest(), pb.TokensReply).token
     if as_json:
         print_json([json_object(each) for each in found])
@@ -57,6 +56,7 @@ def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = Fal
 
 
 def create(
+    deployment: Deployment,
     name: Annotated[str, typer.Argument(metavar="NAME", help="The person or program.")],
     role: Annotated[
         str | None, typer.Option(metavar="ROLE", help="viewer (the default), operator or admin.")
@@ -67,8 +67,6 @@ def create(
     clones_of: ClonesOf = None,
     max_clones: MaxClones = None,
     max_ttl: MaxTtl = None,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Create an access token. It is shown only once.
@@ -92,7 +90,7 @@ def create(
         lifetime_s=_seconds(lifetime or _LIFETIME),
         clones=_scope(clones_of, max_clones, max_ttl),
     )
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         _show_new(client.ask(request, pb.MakeTokenReply), as_json)
 
 
@@ -136,9 +134,8 @@ def _show_new(reply: pb.MakeTokenReply, as_json: bool) -> None:
 
 
 def revoke(
+    deployment: Deployment,
     name: Annotated[str, typer.Argument(metavar="NAME", help="The person or program, a token, or its ID.")],
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Revoke one token, or all tokens of a name.
@@ -149,7 +146,7 @@ def revoke(
     if not name:
         raise typer.BadParameter("the name is empty")
     request = pb.RevokeTokenRequest(name=key_id_of(name) if TOKEN.fullmatch(name) else name)
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         found = client.ask(request, pb.TokensReply).token
     if as_json:
         print_json([json_object(each) for each in found])

@@ -5,18 +5,18 @@ import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any, Final
 
 from cluster.operations import LEASE_S, UNFINISHED, Channel, Kind, OperationState, OperationStep, unpack
 from operations.comparison.text import printable
 from operations.deployment.control_client import SLOW_S_MAX, ControlClient
 from operations.errors import CommandFailed, Declined
-from operations.reporting import activity, command, listener, remark
+from operations.reporting import activity, listener, remark
 from operations.stored.claims import claim_new
 from operations.stored.run import Run, ScriptRunner
 from proto import operations_pb2 as pb
 from sixfold.display.output import console
+from sixfold.options import Deployment
 from volume.errors import NotAllowed, NotTrusted, PeerUnavailable, VolumeError
 
 _POLL_S: Final = 0.25
@@ -28,8 +28,7 @@ class OperationCall:
     """A command's operation. If no worker can run it, the command runs the same steps itself."""
 
     client: ControlClient
-    dir: Path
-    control: str | None
+    deployment: Deployment
     no_wait: bool = False
     run_script: ScriptRunner | None = None
     result: dict[str, Any] = field(default_factory=dict)
@@ -50,7 +49,7 @@ class OperationCall:
             cluster=cluster,
             arguments=json.dumps(arguments, sort_keys=True),
             secrets=json.dumps(secrets),
-            hint_options=listener().hint_options(self.dir, self.control, None),
+            hint_options=listener().hint_options(*self.deployment, None),
         )
         if not why_here:
             try:
@@ -63,8 +62,7 @@ class OperationCall:
         remark(f"This command does the work itself, because {why_here}.")
         run = Run(
             self.client,
-            self.dir,
-            self.control,
+            *self.deployment,
             claim,
             cluster,
             {**arguments, **secrets},
@@ -86,7 +84,7 @@ class OperationCall:
         check_outcome(found)
         if self.no_wait:
             self.result = {"operation": found.id, "cluster": found.cluster}
-            how = command("operations follow", found.id, dir=self.dir, control=self.control)
+            how = self.deployment.command("operations follow", found.id)
             console.out(f"Started the operation {found.id}. To follow it: {how}")
 
     def _start(self, request: pb.StartOperationRequest) -> pb.Operation:

@@ -1,12 +1,11 @@
 """The way back from a backtrack, a reset or a major upgrade, as commands print it."""
 
 from datetime import UTC, datetime
-from pathlib import Path
 
-from operations.reporting import command
 from operations.times import format_time
 from proto.status_pb2 import WayBack
 from sixfold.display.output import console
+from sixfold.options import Deployment
 
 
 def exact_time(time_s: float) -> str:
@@ -14,13 +13,13 @@ def exact_time(time_s: float) -> str:
     return datetime.fromtimestamp(time_s, UTC).astimezone().isoformat(" ", "milliseconds")
 
 
-def way_back_command(cluster: str, time_s: float, dir: Path, control: str | None) -> str:
-    return command("backtrack", exact_time(time_s), dir=dir, control=control, cluster=cluster)
+def way_back_command(cluster: str, time_s: float, deployment: Deployment) -> str:
+    return deployment.command("backtrack", exact_time(time_s), cluster=cluster)
 
 
-def print_way_back(action: str, cluster: str, way_back: WayBack, dir: Path, control: str | None) -> None:
+def print_way_back(action: str, cluster: str, way_back: WayBack, deployment: Deployment) -> None:
     if way_back.time_s:
-        console.out(f"To undo the {action}: {way_back_command(cluster, way_back.time_s, dir, control)}")
+        console.out(f"To undo the {action}: {way_back_command(cluster, way_back.time_s, deployment)}")
 
 
 def way_back_text(way_back: WayBack) -> str:

@@ -21,6 +21,7 @@ from proto.clusters_pb2 import ChangeInstanceRequest, DropInstanceRequest
 from sixfold.commands.extensions.extensions import open_writer
 from sixfold.commands.extensions.reindex import rebuild_stale_indexes
 from sixfold.commands.upgrade.upgrade_report import upgrade_cluster
+from sixfold.options import Deployment
 from sixfold.testing import temporary_cluster
 from sixfold.testing.drivers import DRIVERS, rows
 from tests.capacity.auto_pause import SOON, instance_pids, until_paused
@@ -123,7 +124,7 @@ def resuming(cluster):
 def test_upgrade_waits_for_a_cluster_that_is_resuming(cluster):
     release = re.match(r"\D*([\d.]+)", ask(cluster, "SELECT version()")[0][0])[1]
     with resuming(cluster) as client:
-        result = upgrade_cluster(client, "main", release, cluster.folder, None, dry_run=True)
+        result = upgrade_cluster(client, "main", release, Deployment(cluster.folder), dry_run=True)
     assert result.from_version == release
 
 
@@ -136,10 +137,10 @@ def test_sql_waits_for_a_reader_that_is_resuming(cluster):
 def test_extensions_wait_for_a_cluster_that_is_resuming(cluster):
     if cluster.engine == "mysql":
         pytest.skip("MySQL has no extensions")
-    with resuming(cluster), open_writer(cluster.folder, None, "main") as (_, status, writer):
+    with resuming(cluster), open_writer(Deployment(cluster.folder), "main") as (_, status, writer):
         assert writer.instance == status.writer
     with resuming(cluster):
-        assert rebuild_stale_indexes(cluster.folder, None, "main") == []
+        assert rebuild_stale_indexes(Deployment(cluster.folder), "main") == []
 
 
 def test_a_paused_cluster_can_be_backtracked_and_stopped(cluster):

@@ -29,6 +29,7 @@ from operations.errors import CommandFailed
 from operations.history.bisection import Commit
 from operations.history.engine import Server
 from operations.history.past import Cut, Past, State, history_engine
+from sixfold.cli.option_groups import with_option_groups
 from sixfold.commands.history import verbs as commands
 from sixfold.testing.drivers import DRIVERS, rows
 from tests.harness.busy_histories import Ending, execute
@@ -161,7 +162,7 @@ class PlainPast(Past):
         """Run `sixfold when`, `diff` or `undo` in this process."""
         app, notices = typer.Typer(), _Notices()
         for each in (commands.when, commands.diff, commands.undo):
-            app.command()(each)
+            app.command()(with_option_groups(each))
         with (
             patch.object(commands, "open_past", lambda *_: nullcontext(self)),
             patch.object(reporting, "_listener", notices),

@@ -1,19 +1,18 @@
 """Opens the backup that a command names: the one at a URL, or else the cluster's own."""
 
 import asyncio
-from pathlib import Path
 from typing import NamedTuple
 
 from backup.encryption import stored_key
 from backup.store import BackupStore
 from launcher.data_directory import DataDirectory
-from operations.deployment.access import connect
 from operations.errors import CommandFailed
 from proto import archive_pb2 as pb
 from runtime.encryption.master_key import KeySource
 from runtime.objects.access import ARCHIVE_KEY, access_from_environment
 from runtime.objects.opening import open_objects
 from sixfold.local.master_key import backup_access, key_source_of
+from sixfold.options import Deployment
 
 
 class OpenBackup(NamedTuple):
@@ -24,19 +23,17 @@ class OpenBackup(NamedTuple):
     key: KeySource | None
 
 
-def open_backup(
-    url: str | None, cluster: str, dir: Path, control: str | None, key: KeySource | None
-) -> OpenBackup:
-    key = key or key_source_of(DataDirectory(dir))
-    reported = _backup_of(cluster, dir, control) if url is None else pb.BackupStatus(url=url)
+def open_backup(url: str | None, cluster: str, deployment: Deployment, key: KeySource | None) -> OpenBackup:
+    key = key or key_source_of(DataDirectory(deployment.dir))
+    reported = _backup_of(cluster, deployment) if url is None else pb.BackupStatus(url=url)
     access = backup_access(reported.url, key)
     return OpenBackup(
         BackupStore(open_objects(access)), reported, key if ARCHIVE_KEY in access.keys else None
     )
 
 
-def _backup_of(cluster: str, dir: Path, control: str | None) -> pb.BackupStatus:
-    with connect(dir, control) as client:
+def _backup_of(cluster: str, deployment: Deployment) -> pb.BackupStatus:
+    with deployment.connect() as client:
         status = client.status(cluster)
     if not status.backup.url:
         raise CommandFailed(f"{cluster} has no backup configured: specify the URL of a backup")

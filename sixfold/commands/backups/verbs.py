@@ -14,7 +14,6 @@ import typer
 
 from clients.as_json import json_object
 from launcher.data_directory import DataDirectory
-from operations.deployment.access import connect
 from operations.times import format_duration
 from proto import archive_pb2 as pb
 from sixfold.backups.schedules import (
@@ -36,7 +35,7 @@ from sixfold.commands.backups.verify import RestoreTest, verify
 from sixfold.display.backup_status import backup_line
 from sixfold.display.output import confirm, console, print_json
 from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes
+from sixfold.options import AsJson, Cluster, Deployment, Yes
 from volume.ids import MAIN_VOLUME
 
 _URLS: Final = "a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH"
@@ -64,11 +63,7 @@ MySqlToVerify = Annotated[
 
 
 def show(
-    wait: Wait = False,
-    dir: Dir = DEFAULT_DIR,
-    cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
-    as_json: AsJson = False,
+    deployment: Deployment, wait: Wait = False, cluster: Cluster = MAIN_VOLUME, as_json: AsJson = False
 ) -> None:
     """Show the backup's location and progress.
 
@@ -77,11 +72,12 @@ def show(
     Example:
         sixfold backups show --wait
     """
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         _print(*configure_backup(client, cluster, None, NO_CHANGES, wait=wait), cluster, as_json=as_json)
 
 
 def enable(
+    deployment: Deployment,
     url: Url,
     keep: Keep = None,
     rate: Rate = None,
@@ -93,9 +89,7 @@ def enable(
     verify_every: VerifyEvery = None,
     wait: Wait = False,
     yes: Yes = False,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Start the backup, move it, or change its retention period or rate.
@@ -109,12 +103,12 @@ def enable(
     schedules = ScheduleOptions(keep_daily, keep_weekly, keep_monthly, snapshot_at, verify_every)
     request = pb.SetBackupRequest(
         cluster=cluster,
-        access=backup_location(url, dir),
+        access=backup_location(url, deployment.dir),
         bytes_per_s=rate or 0,
         keep_s=keep or 0,
         take_over=take_over,
     )
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         if keep and not yes and (take_over or keep < client.status(cluster).backup.keep_s):
             confirm(
                 f"Restore points older than {format_duration(keep)} will be deleted from the backup.", yes=yes
@@ -125,6 +119,7 @@ def enable(
 
 
 def set_(
+    deployment: Deployment,
     keep_daily: KeepDaily = None,
     keep_weekly: KeepWeekly = None,
     keep_monthly: KeepMonthly = None,
@@ -132,9 +127,7 @@ def set_(
     verify_every: VerifyEvery = None,
     wait: Wait = False,
     yes: Yes = False,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Schedule snapshots in the backup, and its verification.
@@ -148,14 +141,12 @@ def set_(
     schedules = ScheduleOptions(keep_daily, keep_weekly, keep_monthly, snapshot_at, verify_every)
     if schedules == NO_CHANGES:
         raise typer.BadParameter("specify a schedule to change, such as --keep-daily 7")
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         confirm_expiry(client, cluster, schedules, yes=yes)
         _print(*configure_backup(client, cluster, None, schedules, wait=wait), cluster, as_json=as_json)
 
 
-def disable(
-    dir: Dir = DEFAULT_DIR, cluster: Cluster = MAIN_VOLUME, control: Control = None, as_json: AsJson = False
-) -> None:
+def disable(deployment: Deployment, cluster: Cluster = MAIN_VOLUME, as_json: AsJson = False) -> None:
     """Stop the backup. Nothing is deleted.
 
     Example:
@@ -163,7 +154,7 @@ def disable(
     """
     request = pb.SetBackupRequest(cluster=cluster, off=True)
     added: dict[str, object] = {}
-    with connect(dir, control) as client, reporting_warnings(client, cluster, added):
+    with deployment.connect() as client, reporting_warnings(client, cluster, added):
         before, after = configure_backup(client, cluster, request, NO_CHANGES, wait=False)
     if as_json and added:
         print_json(json_object(after) | added)
@@ -189,15 +180,14 @@ def _print(
 
 
 def verify_(
+    deployment: Deployment,
     url: OtherUrl = None,
     no_restore: NoRestore = False,
     postgres: PostgresToVerify = None,
     mysql: MySqlToVerify = None,
     master_key_file: MasterKeyFile = None,
     master_key_command: MasterKeyCommand = None,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Read the whole backup, and test-restore it into a temporary directory.
@@ -207,17 +197,20 @@ def verify_(
     """
     if no_restore and (postgres, mysql) != (None, None):
         raise typer.BadParameter("--postgres and --mysql apply only to the test restore")
-    backup = open_backup(url, cluster, dir, control, key_source(master_key_file, master_key_command))
-    verify(*backup, None if no_restore else RestoreTest(DataDirectory(dir), postgres, mysql), as_json=as_json)
+    backup = open_backup(url, cluster, deployment, key_source(master_key_file, master_key_command))
+    verify(
+        *backup,
+        None if no_restore else RestoreTest(DataDirectory(deployment.dir), postgres, mysql),
+        as_json=as_json,
+    )
 
 
 def snapshots(
+    deployment: Deployment,
     url: OtherUrl = None,
     master_key_file: MasterKeyFile = None,
     master_key_command: MasterKeyCommand = None,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """List the snapshots in the backup.
@@ -225,11 +218,12 @@ def snapshots(
     Example:
         sixfold backups snapshots
     """
-    backup = open_backup(url, cluster, dir, control, key_source(master_key_file, master_key_command))
+    backup = open_backup(url, cluster, deployment, key_source(master_key_file, master_key_command))
     asyncio.run(list_snapshots(backup.store, as_json=as_json))
 
 
 def delete_snapshot_(
+    deployment: Deployment,
     words: Annotated[
         list[str],
         typer.Argument(metavar="[URL] NAME", help="The backup, if not the cluster's own, and the snapshot."),
@@ -237,9 +231,7 @@ def delete_snapshot_(
     yes: Yes = False,
     master_key_file: MasterKeyFile = None,
     master_key_command: MasterKeyCommand = None,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Permanently delete a snapshot from the backup.
@@ -251,7 +243,7 @@ def delete_snapshot_(
     if len(urls) > 1:
         raise typer.BadParameter("expected `delete-snapshot [URL] NAME`")
     backup = open_backup(
-        next(iter(urls), None), cluster, dir, control, key_source(master_key_file, master_key_command)
+        next(iter(urls), None), cluster, deployment, key_source(master_key_file, master_key_command)
     )
     confirm(f"The snapshot {name} will be deleted from {backup.store.url}.", yes=yes)
     asyncio.run(delete_snapshot(backup.store, name, as_json=as_json))

@@ -16,10 +16,8 @@ import typer
 from cluster.engine import EngineName, parse_engine_name
 from launcher.data_directory import DataDirectory
 from operations.clusters.software import described
-from operations.deployment.access import connect
 from operations.deployment.names import snapshot_names
 from operations.errors import CommandFailed
-from operations.reporting import command
 from operations.times import format_time, parse_duration
 from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
 from sixfold.clusters.capacity import (
@@ -62,10 +60,8 @@ from sixfold.display.cluster_settings import (
 from sixfold.display.output import confirm, console, json_result, print_json, print_lines
 from sixfold.engines import AuroraDefaults, EngineVersion, parse_engine, writer_connection_lines
 from sixfold.options import (
-    DEFAULT_DIR,
     AsJson,
-    Control,
-    Dir,
+    Deployment,
     NewCluster,
     NoWait,
     Yes,
@@ -106,13 +102,13 @@ DeletionProtection = Annotated[
 ]
 
 
-def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+def list_(deployment: Deployment, as_json: AsJson = False) -> None:
     """List clusters and snapshots, with their source, expiry time and size.
 
     Example:
         sixfold clusters list
     """
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         found = client.clusters()
     if as_json:
         print_json([cluster_object(each) for each in found])
@@ -120,15 +116,13 @@ def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = Fal
         console.print(clusters_table(found))
 
 
-def show(
-    name: OptionalName = MAIN_VOLUME, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False
-) -> None:
+def show(deployment: Deployment, name: OptionalName = MAIN_VOLUME, as_json: AsJson = False) -> None:
     """Show a cluster's addresses and settings.
 
     Example:
         sixfold clusters show dev
     """
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         found = described(client, name)
         if as_json:
             print_json(settings_object(found) | present_urls(client, found))
@@ -137,6 +131,7 @@ def show(
 
 
 def create(
+    deployment: Deployment,
     new: NewCluster,
     engine: Annotated[
         EngineName | None,
@@ -146,8 +141,6 @@ def create(
     ] = None,
     engine_version: EngineVersion = None,
     aurora_defaults: AuroraDefaults = False,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     gateway: Gateway = None,
     min_acu: MinAcu = None,
     max_acu: MaxAcu = None,
@@ -165,15 +158,16 @@ def create(
     request = MakeClusterRequest(
         name=new, engine=engine or "", aurora_defaults=aurora_defaults, capacity=spec
     )
-    with json_result(as_json, cluster=new) as result, connect(dir, control) as client:
-        status = create_cluster(client, request, engine_version, dir, control)
+    with json_result(as_json, cluster=new) as result, deployment.connect() as client:
+        status = create_cluster(client, request, engine_version, deployment)
         result.update(engine=status.engine, endpoint=status.endpoint)
         label = parse_engine_name(status.engine).label
         console.out(f"Created the empty {label} cluster {new} in {time.monotonic() - started_s:.1f} s.")
-        print_lines(writer_connection_lines(status, DataDirectory(dir)))
+        print_lines(writer_connection_lines(status, DataDirectory(deployment.dir)))
 
 
 def set_(
+    deployment: Deployment,
     name: OptionalName = MAIN_VOLUME,
     set: Parameters = None,
     retention: Retention = None,
@@ -192,8 +186,6 @@ def set_(
     in_cooldown: InCooldown = None,
     no_autoscaling: NoAutoscaling = False,
     yes: Yes = False,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Change parameters, retention, deletion protection, capacity or scaling.
@@ -221,21 +213,19 @@ def set_(
     if not (request.ListFields() or scaling or refresh):
         raise typer.BadParameter("specify a setting to change; `sixfold clusters show` shows them")
     request.name = name
-    with json_result(as_json) as result, connect(dir, control) as client:
+    with json_result(as_json) as result, deployment.connect() as client:
         if refresh:
             schedule_refresh(client, name, refresh, yes=yes)
         with reporting_warnings(client, name, result):
-            found = apply_changes(client, request, scaling, is_here=control is None, yes=yes)
+            found = apply_changes(client, request, scaling, is_here=deployment.control is None, yes=yes)
         result |= settings_object(found)
         print_lines(change_lines(request, found))
         if set:
-            restart = command("clusters restart", name, dir=dir, control=control)
+            restart = deployment.command("clusters restart", name)
             print_lines(parameter_notes(parameters_of(client, name), restart))
 
 
-def parameters(
-    name: OptionalName = MAIN_VOLUME, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False
-) -> None:
+def parameters(deployment: Deployment, name: OptionalName = MAIN_VOLUME, as_json: AsJson = False) -> None:
     """List the parameters that were set, and those that wait for a restart.
 
     The source of a value is `cluster` (`sixfold clusters set`), `instance` (the
@@ -245,32 +235,32 @@ def parameters(
     Example:
         sixfold clusters parameters dev
     """
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         found = parameters_of(client, name)
     if as_json:
         print_json([parameter_object(each) for each in found])
     elif found:
         console.print(parameters_table(found))
     else:
-        how = command("clusters set", name, "--set", "NAME=VALUE", dir=dir, control=control)
+        how = deployment.command("clusters set", name, "--set", "NAME=VALUE")
         console.out(f"All parameters of {name} have their defaults. Change one with `{how}`.")
 
 
-def start(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+def start(deployment: Deployment, name: Name, as_json: AsJson = False) -> None:
     """Start the instances of a stopped cluster.
 
     Example:
         sixfold clusters start dev
     """
     started_s = time.monotonic()
-    with json_result(as_json, cluster=name) as result, connect(dir, control) as client:
-        status = start_cluster(client, name, dir)
+    with json_result(as_json, cluster=name) as result, deployment.connect() as client:
+        status = start_cluster(client, name, deployment.dir)
         result.update(endpoint=status.endpoint, instances=[each.id for each in status.instances])
         done = f"Started {name} at {status.endpoint} in {time.monotonic() - started_s:.1f} s"
         console.out(f"{done if status.instances else status.trouble}.")
 
 
-def stop(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+def stop(deployment: Deployment, name: Name, as_json: AsJson = False) -> None:
     """Shut down one cluster's instances. Its data and addresses are kept.
 
     It stays stopped until `sixfold clusters start`, even after `down` and `up`.
@@ -278,15 +268,13 @@ def stop(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: A
     Example:
         sixfold clusters stop dev
     """
-    with json_result(as_json, cluster=name, stopped=True) as result, connect(dir, control) as client:
+    with json_result(as_json, cluster=name, stopped=True) as result, deployment.connect() as client:
         with reporting_warnings(client, name, result):
             client.change(ChangeClusterRequest(name=name, stopped=True))
-        console.out(
-            f"Stopped {name}. Start it with `{command('clusters start', name, dir=dir, control=control)}`."
-        )
+        console.out(f"Stopped {name}. Start it with `{deployment.command('clusters start', name)}`.")
 
 
-def restart(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+def restart(deployment: Deployment, name: Name, as_json: AsJson = False) -> None:
     """Restart the engines one at a time, to apply pending parameters.
 
     The readers come first. There is no failover, and clients must reconnect.
@@ -295,7 +283,7 @@ def restart(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None, as_json
         sixfold clusters restart dev
     """
     started_s = time.monotonic()
-    with json_result(as_json, cluster=name) as result, connect(dir, control) as client:
+    with json_result(as_json, cluster=name) as result, deployment.connect() as client:
         check_not_stopped(client, name)
         with reporting_warnings(client, name, result):
             result["restarted"] = names = restart_cluster(client, name)
@@ -304,6 +292,7 @@ def restart(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None, as_json
 
 
 def reset(
+    deployment: Deployment,
     name: Annotated[str, _name(metavar="CLONE", help="The clone whose data is replaced.")],
     prepare: Annotated[
         Path | None,
@@ -315,8 +304,6 @@ def reset(
         str | None,
         typer.Option(metavar="NAME", help="The database in which the script begins. Default: the last one."),
     ] = None,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     as_json: AsJson = False,
     yes: Yes = False,
     no_wait: NoWait = False,
@@ -329,18 +316,17 @@ def reset(
     Example:
         sixfold clusters reset dev
     """
-    with json_result(as_json) as result, connect(dir, control) as client:
-        result |= reset_clone(client, name, prepare, database, dir, control, yes=yes, no_wait=no_wait)
+    with json_result(as_json) as result, deployment.connect() as client:
+        result |= reset_clone(client, name, prepare, database, deployment, yes=yes, no_wait=no_wait)
 
 
 def delete(
+    deployment: Deployment,
     name: Annotated[str, _name(help="A cluster other than `main`.")],
     yes: Yes = False,
     accepts_loss: Annotated[
         bool, typer.Option("--accept-loss", help="Delete it even if its backup cannot get the last commits.")
     ] = False,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Permanently delete a cluster, and free its unshared space.
@@ -352,24 +338,23 @@ def delete(
     Example:
         sixfold clusters delete dev
     """
-    with json_result(as_json, deleted=name), connect(dir, control) as client:
+    with json_result(as_json, deleted=name), deployment.connect() as client:
         if name in snapshot_names(client):
             raise CommandFailed(f"{name} is a snapshot: use `sixfold snapshots delete {name}`")
         confirm(
             f"The data and history of {name} will be lost. Its snapshots, clones and backup are kept.",
             yes=yes,
         )
-        delete_cluster(client, name, dir, control, accepts_loss=accepts_loss)
+        delete_cluster(client, name, deployment, accepts_loss=accepts_loss)
         console.out(f"Deleted {name}.")
 
 
 def events(
+    deployment: Deployment,
     name: OptionalName = MAIN_VOLUME,
     everything: Annotated[
         bool, typer.Option("--all", help="Show the events of all clusters, instances and snapshots.")
     ] = False,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """List each change of writer or primary region, with reason and downtime.
@@ -379,7 +364,7 @@ def events(
     Example:
         sixfold clusters events --all
     """
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         found = sorted(
             all_events(client) if everything else writer_changes(client, name), key=lambda it: it[0]
         )
@@ -390,11 +375,10 @@ def events(
 
 
 def bill(
+    deployment: Deployment,
     name: Annotated[
         str, typer.Argument(metavar="NAME", autocompletion=complete_cluster, help="Show only this cluster.")
     ] = "",
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     month: Annotated[
         str, typer.Option(metavar="YYYY-MM", help="The month to show (UTC). Default: the current month.")
     ] = "",
@@ -430,7 +414,7 @@ def bill(
     if show_prices:
         print(OWN_PRICES.read_text(), end="")
         return
-    found = estimate_cost(dir, control, name, month, read_prices(prices or OWN_PRICES), size.strip(), acus)
+    found = estimate_cost(deployment, name, month, read_prices(prices or OWN_PRICES), size.strip(), acus)
     if as_json:
         print(json.dumps(found, indent=2, default=lambda number: f"{number:f}"))
     else:

@@ -32,38 +32,39 @@ from runtime.objects.opening import write_privately
 from runtime.rpc.tls_by_token import TlsByToken
 from runtime.tls.directory import SHARED_NAME
 from sixfold.local.api_access import parse_api, url_of
+from sixfold.options import Deployment
 
 RESPONSE_TIMEOUT_S: Final = 30.0
 """This is generous because the API server imports its libraries when its first client connects."""
 
 
-def console_link(dir: Path, control: str | None, api: str | None) -> tuple[str, int]:
+def console_link(deployment: Deployment, api: str | None) -> tuple[str, int]:
     """Return a new link, and its lifetime in seconds. Raises CommandFailed."""
-    data_dir, token = DataDirectory(dir), token_in_environment() if control else ""
-    if control and not token:
+    data_dir, token = DataDirectory(deployment.dir), token_in_environment() if deployment.control else ""
+    if deployment.control and not token:
         raise CommandFailed(
             "without a data directory, the console needs an access token in SIXFOLD_TOKEN: see `sixfold tokens`"
         )
-    url = url_of(parse_api(api) if api else _api_address(data_dir, control))
+    url = url_of(parse_api(api) if api else _api_address(data_dir, deployment.control))
     try:
         if token:
             keys = AccessKey(key_id_of(token), aws_secret_of(token))
         else:
             keys = read_access_key(data_dir.data_dir("api") / KEY_FILE)
-        tls = _tls_for(url, control_address(dir, control).address, token) if token else None
+        tls = _tls_for(url, control_address(*deployment).address, token) if token else None
         return _new_link(url, keys, tls)
     except PermissionError as error:
         raise CommandFailed(
             "the deployment belongs to another user: use --control, with an access token in SIXFOLD_TOKEN"
         ) from error
     except (ConnectionError, TimeoutError, HTTPException, FileNotFoundError) as error:
-        if control:
+        if deployment.control:
             raise CommandFailed(
                 f"the console is unreachable at {url}. It listens on loopback unless `sixfold up --api`"
                 " set another address: open a tunnel to it, and pass the tunnel's local address with --api"
             ) from error
         raise CommandFailed(
-            f"the console is not responding: start it with `{command('up', dir=dir)}`"
+            f"the console is not responding: start it with `{command('up', dir=deployment.dir)}`"
         ) from error
     except ValueError as error:
         raise CommandFailed(str(error)) from error

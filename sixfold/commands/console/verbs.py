@@ -7,15 +7,14 @@ import typer
 from launcher.data_directory import DataDirectory
 from sixfold.commands.console.console_link import console_link, open_browser
 from sixfold.display.output import print_json
-from sixfold.options import DEFAULT_DIR, AsJson, Control, Dir
+from sixfold.options import AsJson, Deployment
 
 
 def console(
-    dir: Dir = DEFAULT_DIR,
+    deployment: Deployment,
     only_print: Annotated[
         bool, typer.Option("--print", help="Print the link without opening a browser.")
     ] = False,
-    control: Control = None,
     api: Annotated[
         str | None,
         typer.Option(
@@ -32,12 +31,12 @@ def console(
     Example:
         sixfold console --print
     """
-    link, valid_s = console_link(dir, control, api)
+    link, valid_s = console_link(deployment, api)
     if as_json:
         print_json({"link": link, "valid_s": valid_s})
         return
     if not only_print:
-        folder = None if control else DataDirectory(dir).data_dir("api")
+        folder = None if deployment.control else DataDirectory(deployment.dir).data_dir("api")
         lead = "If no browser opens, use" if open_browser(folder, link) else "Open"
         typer.echo(f"{lead} this link. It works once, within {valid_s // 60} minutes:")
     typer.echo(link)

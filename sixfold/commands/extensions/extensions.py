@@ -2,14 +2,12 @@
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Final
 
 import psycopg
 
 from cluster.engine import EngineName
 from launcher.data_directory import DataDirectory
-from operations.deployment.access import connect
 from operations.deployment.control_client import ControlClient
 from operations.deployment.engines import use_password
 from operations.deployment.readiness import is_paused_or_resuming, resume_and_wait
@@ -18,18 +16,19 @@ from operations.postgres.adding_extensions import ExtensionInstaller
 from proto.instance_pb2 import StatusReply
 from proto.status_pb2 import ClusterStatus
 from sixfold.display.output import console
+from sixfold.options import Deployment
 
 _ALIASES: Final = {"pgvector": "vector"}
 
 
 @contextmanager
 def open_writer(
-    dir: Path, control: str | None, cluster: str
+    deployment: Deployment, cluster: str
 ) -> Iterator[tuple[ControlClient, ClusterStatus, StatusReply]]:
     """Yield the client, the cluster's status and its writer, and turn the driver's errors into CommandFailed."""
-    if control is None:
-        use_password(DataDirectory(dir))
-    with connect(dir, control) as client:
+    if deployment.control is None:
+        use_password(DataDirectory(deployment.dir))
+    with deployment.connect() as client:
         try:
             yield client, *_status_and_writer(client, cluster)
         except psycopg.Error as error:

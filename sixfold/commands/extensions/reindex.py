@@ -1,7 +1,6 @@
 """Rebuilds the indexes that were built with another collation version, or other case folding."""
 
 import time
-from pathlib import Path
 
 import psycopg
 from psycopg import sql
@@ -9,17 +8,17 @@ from psycopg import sql
 from cluster.engine import EngineName, StaleIndex
 from cluster.instance_state import InstanceState, state_of
 from launcher.data_directory import DataDirectory
-from operations.deployment.access import connect
 from operations.deployment.engines import use_password
 from operations.deployment.readiness import is_paused_or_resuming, resume_and_wait
 from operations.errors import CommandFailed
 from operations.postgres.extensions import open_session
 from sixfold.display.output import console
+from sixfold.options import Deployment
 
 
-def rebuild_stale_indexes(dir: Path, control: str | None, cluster: str) -> list[StaleIndex]:
+def rebuild_stale_indexes(deployment: Deployment, cluster: str) -> list[StaleIndex]:
     """Rebuild the indexes, and return them. Raises CommandFailed if one of them fails."""
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         found = client.status(cluster)
         if is_paused_or_resuming(found) and found.engine != EngineName.MYSQL:
             found = resume_and_wait(client, cluster, "`sixfold extensions reindex`")
@@ -31,8 +30,8 @@ def rebuild_stale_indexes(dir: Path, control: str | None, cluster: str) -> list[
     )
     if writer is None:
         raise CommandFailed("no writer is accepting connections: see `sixfold status`")
-    if control is None:
-        use_password(DataDirectory(dir))
+    if deployment.control is None:
+        use_password(DataDirectory(deployment.dir))
     stale = [StaleIndex(each.database, each.schema, each.name) for each in writer.stale_indexes]
     failed = sum(not _rebuild(writer.sql_address, writer.login.user, index) for index in stale)
     if failed:

@@ -10,28 +10,24 @@ from typing import Annotated
 import typer
 from rich.text import Text
 
-from operations.deployment.access import connect
 from operations.deployment.readiness import status_with_retry
 from operations.postgres.extensions import list_all
-from operations.reporting import command
 from sixfold.clusters.events import reporting_warnings
 from sixfold.commands.extensions.extensions import add_extensions, open_writer
 from sixfold.commands.extensions.reindex import rebuild_stale_indexes
 from sixfold.commands.extensions.s3_access import requested_access, set_access, show_access
 from sixfold.display.output import console, json_result, new_table, print_json
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir
+from sixfold.options import AsJson, Cluster, Deployment
 from volume.ids import MAIN_VOLUME
 
 
-def list_(
-    dir: Dir = DEFAULT_DIR, cluster: Cluster = MAIN_VOLUME, control: Control = None, as_json: AsJson = False
-) -> None:
+def list_(deployment: Deployment, cluster: Cluster = MAIN_VOLUME, as_json: AsJson = False) -> None:
     """List the extensions that are installed, or that can be added.
 
     Example:
         sixfold extensions list
     """
-    with open_writer(dir, control, cluster) as (_, _, writer):
+    with open_writer(deployment, cluster) as (_, _, writer):
         found = list_all(writer.sql_address, writer.login.user, writer.login.database)
     if as_json:
         print_json([each._asdict() | {"version": each.version or None} for each in found])
@@ -44,6 +40,7 @@ def list_(
 
 
 def add(
+    deployment: Deployment,
     names: Annotated[list[str], typer.Argument(metavar="NAME...", help="The extensions, such as postgis.")],
     database: Annotated[
         str | None, typer.Option(metavar="NAME", help="The database to create them in. Default: main.")
@@ -51,9 +48,7 @@ def add(
     allow_older: Annotated[
         bool, typer.Option("--allow-older", help="Accept a package that needs an older minor release.")
     ] = False,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Add extensions to a cluster.
@@ -65,17 +60,18 @@ def add(
     Example:
         sixfold extensions add postgis vector
     """
-    with json_result(as_json) as result, open_writer(dir, control, cluster) as (client, status, writer):
+    with json_result(as_json) as result, open_writer(deployment, cluster) as (client, status, writer):
         with reporting_warnings(client, cluster, result):
             result |= add_extensions(
                 client, status, writer, names, database or writer.login.database, allow_older
             )
         if any(each.report.stale_indexes for each in status_with_retry(client, cluster).instances):
-            how = command("extensions reindex", dir=dir, control=control, cluster=cluster)
+            how = deployment.command("extensions reindex", cluster=cluster)
             console.out(f"The collation library has changed. Rebuild the affected indexes: {how}")
 
 
 def s3(
+    deployment: Deployment,
     import_from: Annotated[
         list[str] | None,
         typer.Option(
@@ -89,9 +85,7 @@ def s3(
         str | None, typer.Option(metavar="URL", help="The S3 server. Default: that of `up --aws-fallback`.")
     ] = None,
     off: Annotated[bool, typer.Option("--off", help="Allow nothing, and delete the keys.")] = False,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Show or replace what the extension aws_s3 may read and write.
@@ -107,15 +101,13 @@ def s3(
         raise typer.BadParameter(
             "give --import-from or --export-to, with an optional --endpoint; or only --off"
         )
-    with json_result(as_json, cluster=cluster) as result, connect(dir, control) as client:
+    with json_result(as_json, cluster=cluster) as result, deployment.connect() as client:
         if off or has_locations:
             set_access(client, cluster, requested_access(import_from or (), export_to or (), endpoint or ""))
         result |= show_access(client, cluster)
 
 
-def reindex(
-    dir: Dir = DEFAULT_DIR, control: Control = None, cluster: Cluster = MAIN_VOLUME, as_json: AsJson = False
-) -> None:
+def reindex(deployment: Deployment, cluster: Cluster = MAIN_VOLUME, as_json: AsJson = False) -> None:
     """Rebuild the indexes that `status` reports after a collation change.
 
     Statements on a table wait while one of its indexes is rebuilt.
@@ -124,6 +116,6 @@ def reindex(
         sixfold extensions reindex
     """
     with json_result(as_json, cluster=cluster) as result:
-        stale = rebuild_stale_indexes(dir, control, cluster)
+        stale = rebuild_stale_indexes(deployment, cluster)
         result["rebuilt"] = [each._asdict() for each in stale]
         console.out("Queries use all indexes again." if stale else "No index needs to be rebuilt.")

@@ -2,16 +2,15 @@
 
 import re
 from itertools import zip_longest
-from pathlib import Path
 
 from clients.as_json import json_object
 from clients.faults import INJECT_S, fault_message, known_faults
 from cluster.faults import Fault
-from operations.deployment.access import connect
 from operations.errors import CommandFailed
 from operations.times import parse_duration
 from proto.faults_pb2 import ClearFaultsRequest, FaultsReply, InjectFaultRequest
 from sixfold.display.output import json_result, print_lines
+from sixfold.options import Deployment
 
 
 def parse_seconds(text: str) -> float:
@@ -21,8 +20,8 @@ def parse_seconds(text: str) -> float:
     return parse_duration(text).total_seconds()
 
 
-def inject(dir: Path, control: str | None, cluster: str, fault: Fault, *, as_json: bool) -> None:
-    with connect(dir, control) as client:
+def inject(deployment: Deployment, cluster: str, fault: Fault, *, as_json: bool) -> None:
+    with deployment.connect() as client:
         reply = client.ask(
             InjectFaultRequest(cluster=cluster, fault=fault_message(fault)), FaultsReply, INJECT_S
         )
@@ -31,10 +30,10 @@ def inject(dir: Path, control: str | None, cluster: str, fault: Fault, *, as_jso
 
 
 def clear_faults(
-    dir: Path, control: str | None, cluster: str, kind: str, *, require_effect: bool, as_json: bool
+    deployment: Deployment, cluster: str, kind: str, *, require_effect: bool, as_json: bool
 ) -> None:
     """Raises CommandFailed after the removal, if an effect is required and the drill has tested nothing."""
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         reply = client.ask(ClearFaultsRequest(cluster=cluster, kind=kind), FaultsReply, INJECT_S)
     counts = list(zip_longest(reply.faults, reply.effects))  # the previous release counts nothing
     known = [(fault, count) for message, count in counts for fault in known_faults([message])]

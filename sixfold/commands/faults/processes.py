@@ -6,7 +6,6 @@ agent reports it later.
 """
 
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Final
 
 import typer
@@ -18,17 +17,18 @@ from launcher.data_directory import DataDirectory, ProcessSpec
 from operations.deployment.access import connect
 from operations.errors import CommandFailed
 from runtime.loops import poll_until_blocking
+from sixfold.options import Deployment
 from volume.errors import NotTrusted, PeerUnavailable
 
 SETTLE_S_MAX: Final = 3.0
 POLL_S: Final = 0.01
 
 
-def set_desired_state(dir: Path, control: str | None, target: str, wanted: DesiredState) -> list[str]:
+def set_desired_state(deployment: Deployment, target: str, wanted: DesiredState) -> list[str]:
     """Apply the state to a process, a zone or a machine, and return the affected processes."""
-    if control is None:
-        return _set_locally(DataDirectory(dir), target, wanted)
-    with connect(dir, control) as client:
+    if deployment.control is None:
+        return _set_locally(DataDirectory(deployment.dir), target, wanted)
+    with deployment.connect() as client:
         return client.set_wanted(target, wanted)
 
 

@@ -1,11 +1,9 @@
 """Crashes the instance that has a role in a cluster, as `faults kill writer` and `faults kill reader` do."""
 
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 from launcher.data_directory import DataDirectory
-from operations.deployment.access import connect
 from operations.deployment.control_client import ControlClient
 from operations.deployment.readiness import POLL_S, SILENCE_S_MAX, wait_for_writer, wait_until_ready
 from operations.errors import CommandFailed
@@ -13,25 +11,26 @@ from proto.faults_pb2 import CrashInstanceReply, CrashInstanceRequest
 from proto.status_pb2 import ClusterStatus
 from runtime.loops import poll_until_blocking
 from sixfold.display.output import console, json_result
+from sixfold.options import Deployment
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 
 ROLES: Final = ("writer", "reader")
 
 
-def is_role(target: str, cluster: str, dir: Path, control: str | None) -> bool:
+def is_role(target: str, cluster: str, deployment: Deployment) -> bool:
     """An instance may have the name of a role. It is meant unless the command names another cluster."""
     if target not in ROLES:
         return False
-    with suppress(VolumeError), connect(dir, control) as client:
+    with suppress(VolumeError), deployment.connect() as client:
         owners = [each.name for each in client.describe() for it in each.instance if it.name == target]
         return not (owners and cluster in (*owners, MAIN_VOLUME))
     return True
 
 
-def crash(role: str, cluster: str, dir: Path, control: str | None, *, wait: bool, as_json: bool) -> None:
+def crash(role: str, cluster: str, deployment: Deployment, *, wait: bool, as_json: bool) -> None:
     """The instance restarts by itself, because its role could no longer name it for `faults restart`."""
-    with json_result(as_json, cluster=cluster, state="killed") as result, connect(dir, control) as client:
+    with json_result(as_json, cluster=cluster, state="killed") as result, deployment.connect() as client:
         status = client.status(cluster)
         id = _instance_with(role, status)
         fails_over = id == status.writer
@@ -44,7 +43,7 @@ def crash(role: str, cluster: str, dir: Path, control: str | None, *, wait: bool
             result["writer"] = writer = wait_for_writer(client, term + 1, cluster)
             console.out(f"{writer} is the writer now.")
         elif wait:
-            wait_until_ready(DataDirectory(dir), id, client, cluster)
+            wait_until_ready(DataDirectory(deployment.dir), id, client, cluster)
             console.out(f"{id} is running again.")
 
 

@@ -15,15 +15,7 @@ from sixfold.commands.faults.injection import clear_faults, inject, parse_second
 from sixfold.commands.faults.processes import set_desired_state
 from sixfold.commands.faults.roles import ROLES, crash, is_role
 from sixfold.display.output import json_result, print_lines
-from sixfold.options import (
-    DEFAULT_DIR,
-    AsJson,
-    Cluster,
-    Control,
-    Dir,
-    complete_instance,
-    resolve_cluster_name,
-)
+from sixfold.options import AsJson, Cluster, Deployment, complete_instance, resolve_cluster_name
 from volume.ids import MAIN_VOLUME
 
 Target = Annotated[str, typer.Argument(metavar="TARGET", help="A process (s3), zone (az2) or machine.")]
@@ -38,6 +30,7 @@ _FOR: Final = "5m"
 
 
 def kill(
+    deployment: Deployment,
     context: typer.Context,
     target: Annotated[
         str,
@@ -46,8 +39,6 @@ def kill(
     wait: Annotated[
         bool, typer.Option("--wait", help="Wait for the next writer, or until the reader is back.")
     ] = False,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     cluster: Annotated[  # it is checked only for a role, because other targets need no control plane
         str,
         typer.Option(metavar="NAME", envvar="SIXFOLD_CLUSTER", help="The cluster of `writer` or `reader`."),
@@ -63,48 +54,47 @@ def kill(
         sixfold faults kill writer --wait
     """
     cluster = resolve_cluster_name(context, cluster) if target in ROLES else cluster
-    if is_role(target, cluster, dir, control):
-        return crash(target, cluster, dir, control, wait=wait, as_json=as_json)
+    if is_role(target, cluster, deployment):
+        return crash(target, cluster, deployment, wait=wait, as_json=as_json)
     if wait:
         raise typer.BadParameter(
             "--wait needs the role `writer` or `reader`, because other targets stay killed"
         )
-    _print(set_desired_state(dir, control, target, DesiredState.KILLED), "killed", as_json)
+    _print(set_desired_state(deployment, target, DesiredState.KILLED), "killed", as_json)
 
 
-def freeze(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+def freeze(deployment: Deployment, target: Target, as_json: AsJson = False) -> None:
     """Freeze processes with SIGSTOP, until `sixfold faults thaw`.
 
     Example:
         sixfold faults freeze s3
     """
-    _print(set_desired_state(dir, control, target, DesiredState.PAUSED), "paused", as_json)
+    _print(set_desired_state(deployment, target, DesiredState.PAUSED), "paused", as_json)
 
 
-def thaw(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+def thaw(deployment: Deployment, target: Target, as_json: AsJson = False) -> None:
     """Let frozen processes continue.
 
     Example:
         sixfold faults thaw s3
     """
-    _print(set_desired_state(dir, control, target, DesiredState.RUNNING), "running", as_json)
+    _print(set_desired_state(deployment, target, DesiredState.RUNNING), "running", as_json)
 
 
-def restart(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+def restart(deployment: Deployment, target: Target, as_json: AsJson = False) -> None:
     """Start killed processes again.
 
     Example:
         sixfold faults restart az2
     """
-    _print(set_desired_state(dir, control, target, DesiredState.RUNNING), "started", as_json)
+    _print(set_desired_state(deployment, target, DesiredState.RUNNING), "started", as_json)
 
 
 def lag(
+    deployment: Deployment,
     length: Length,
     instance: Readers = None,
     for_: For = _FOR,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     cluster: Cluster = MAIN_VOLUME,
     as_json: AsJson = False,
 ) -> None:
@@ -114,14 +104,13 @@ def lag(
         sixfold faults lag 5s
     """
     fault = Fault(FaultKind.LAG, parse_seconds(for_), tuple(instance or ()), parse_seconds(length))
-    inject(dir, control, cluster, fault, as_json=as_json)
+    inject(deployment, cluster, fault, as_json=as_json)
 
 
 def stop_replay(
+    deployment: Deployment,
     instance: Readers = None,
     for_: For = _FOR,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     cluster: Cluster = MAIN_VOLUME,
     as_json: AsJson = False,
 ) -> None:
@@ -131,14 +120,13 @@ def stop_replay(
         sixfold faults stop-replay
     """
     fault = Fault(FaultKind.STOP_REPLAY, parse_seconds(for_), tuple(instance or ()))
-    inject(dir, control, cluster, fault, as_json=as_json)
+    inject(deployment, cluster, fault, as_json=as_json)
 
 
 def stale_endpoint(
+    deployment: Deployment,
     length: Length,
     for_: For = _FOR,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     cluster: Cluster = MAIN_VOLUME,
     as_json: AsJson = False,
 ) -> None:
@@ -148,14 +136,13 @@ def stale_endpoint(
         sixfold faults stale-endpoint 5s
     """
     fault = Fault(FaultKind.STALE_ENDPOINT, parse_seconds(for_), delay_s=parse_seconds(length))
-    inject(dir, control, cluster, fault, as_json=as_json)
+    inject(deployment, cluster, fault, as_json=as_json)
 
 
 def slow_storage(
+    deployment: Deployment,
     length: Length,
     for_: For = _FOR,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     cluster: Cluster = MAIN_VOLUME,
     as_json: AsJson = False,
 ) -> None:
@@ -165,16 +152,15 @@ def slow_storage(
         sixfold faults slow-storage 20ms
     """
     fault = Fault(FaultKind.SLOW_STORAGE, parse_seconds(for_), delay_s=parse_seconds(length))
-    inject(dir, control, cluster, fault, as_json=as_json)
+    inject(deployment, cluster, fault, as_json=as_json)
 
 
 def clear(
+    deployment: Deployment,
     kind: Annotated[str | None, typer.Argument(metavar="[KIND]", help="Only this kind, such as lag.")] = None,
     require_effect: Annotated[
         bool, typer.Option("--require-effect", help="Fail if a fault had no effect, or if there is none.")
     ] = False,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     cluster: Cluster = MAIN_VOLUME,
     as_json: AsJson = False,
 ) -> None:
@@ -183,7 +169,7 @@ def clear(
     Example:
         sixfold faults clear lag --require-effect
     """
-    clear_faults(dir, control, cluster, kind or "", require_effect=require_effect, as_json=as_json)
+    clear_faults(deployment, cluster, kind or "", require_effect=require_effect, as_json=as_json)
 
 
 def _print(processes: list[str], state: str, as_json: bool) -> None:

@@ -13,7 +13,6 @@ from operations.history.search import commit_time, find_change
 from operations.history.sides import Chosen, chosen_by_ids
 from operations.history.transactions import Span, parse_ids
 from operations.history.undo.facts import UndoOptions
-from operations.reporting import command
 from operations.times import parse_time_us
 from runtime.files.user_files import checked_utf8, chunks_of, decode_text
 from sixfold.commands.history.diff import print_diff
@@ -22,12 +21,10 @@ from sixfold.commands.history.undo import undo_span
 from sixfold.commands.history.when import print_found
 from sixfold.display.output import json_result
 from sixfold.options import (
-    DEFAULT_DIR,
     AsJson,
     Cluster,
-    Control,
     Database,
-    Dir,
+    Deployment,
     Tables,
     complete_source,
     resolve_cluster_name,
@@ -48,6 +45,7 @@ _Transactions = Annotated[
 
 
 def when(
+    deployment: Deployment,
     query: Annotated[
         str,
         typer.Argument(
@@ -62,9 +60,7 @@ def when(
         str | None, typer.Option(metavar="TIME", help="A time after the change. Default: now.")
     ] = None,
     database: Database = None,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Find the transaction from which a query has its current answer.
@@ -81,13 +77,14 @@ def when(
     since_us, until_us = parse_time_us(since), parse_time_us(until)
     if until_us and since_us > until_us:
         raise typer.BadParameter("--since must be before --until")
-    with open_past(cluster, dir, control, database) as past:
+    with open_past(cluster, *deployment, database) as past:
         found = find_change(past, cluster, query, since_us, until_us)
     with json_result(as_json, cluster=cluster, **found_json(found)):
-        print_found(found, database, partial(command, dir=dir, control=control, cluster=cluster))
+        print_found(found, database, partial(deployment.command, cluster=cluster))
 
 
 def diff(
+    deployment: Deployment,
     context: typer.Context,
     old: Annotated[
         str | None,
@@ -110,9 +107,7 @@ def diff(
         bool, typer.Option("--exit-code", help=f"Exit with {_DIFFERENT} if the two differ.")
     ] = False,
     database: Database = None,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Compare the schema and the rows of two points in time, clones or snapshots.
@@ -136,7 +131,7 @@ def diff(
         State(resolve_cluster_name(context, name) if name else cluster, parse_time_us(time))
         for name, time in ((old, at), (new, to))
     ]
-    with open_past(states[0].source, dir, control, database) as past:
+    with open_past(states[0].source, *deployment, database) as past:
         chosen = chosen_by_ids(past, cluster, ids) if ids else Chosen([Span(*states)])
         differs = print_diff(past, chosen, tables or [], rows=rows, as_json=as_json)
     if exit_code and differs:
@@ -144,6 +139,7 @@ def diff(
 
 
 def undo(
+    deployment: Deployment,
     transactions: _Transactions = None,
     at: Annotated[str | None, typer.Option(metavar="TIME", help="The last time before the mistake.")] = None,
     to: Annotated[str | None, typer.Option(metavar="TIME", help="The first time after the mistake.")] = None,
@@ -178,9 +174,7 @@ def undo(
         typer.Option("--all-transactions", help="Reverse the span, however many transactions it has."),
     ] = False,
     database: Database = None,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Print or run the SQL that reverses transactions, or all commits in a span. Other commits stay.
@@ -208,7 +202,7 @@ def undo(
     words += _repeated("--max-transactions", filter(None, [max_transactions]))
     flags = {"--all-transactions": all_transactions, "--merge": merge, "--apply": apply, "--json": as_json}
     words += [flag for flag, is_set in flags.items() if is_set]
-    with open_past(cluster, dir, control, database) as past:
+    with open_past(cluster, *deployment, database) as past:
         chosen = chosen_by_ids(past, cluster, ids) if ids else Chosen([span])
         undo_span(past, chosen, options, words, apply=apply, as_json=as_json)
 
@@ -218,6 +212,7 @@ def _repeated(option: str, values: Iterable[object]) -> list[str]:
 
 
 def restore_table(
+    deployment: Deployment,
     table: Annotated[str, typer.Argument(metavar="TABLE", help="The table, as NAME or SCHEMA.NAME.")],
     at: Annotated[str, typer.Option(metavar="TIME", help="A time at which the table was intact.")],
     new_name: Annotated[
@@ -231,9 +226,7 @@ def restore_table(
         typer.Option("--allow-empty", help="Accept that unlogged tables and partitions return without rows."),
     ] = False,
     database: Database = None,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Bring one table back from a point in time, with its indexes.
@@ -245,5 +238,5 @@ def restore_table(
         sixfold restore-table orders --at '10 minutes ago' --as orders_before
     """
     state = State(cluster, parse_time_us(at))
-    with json_result(as_json, cluster=cluster) as result, open_past(cluster, dir, control, database) as past:
+    with json_result(as_json, cluster=cluster) as result, open_past(cluster, *deployment, database) as past:
         result |= restore_table_from(past, state, table, new_name, allow_empty=allow_empty)

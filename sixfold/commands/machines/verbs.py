@@ -16,7 +16,6 @@ import typer
 from clients.as_json import json_object
 from clients.rolling_upgrade import mark_safe_to_stop
 from launcher.data_directory import DataDirectory, MachineSpec
-from operations.deployment.access import connect
 from operations.deployment.cluster_status import status_of
 from operations.errors import CommandFailed
 from proto import machines_pb2 as pb
@@ -38,7 +37,7 @@ from sixfold.local.master_key import MasterKeyCommand, key_source
 from sixfold.local.options import Api, CacheDir, Detach, Dns, MySql, Postgres, engine_options
 from sixfold.local.systemd import UNITS
 from sixfold.local.up_options import check_json_detaches
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes
+from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Deployment, Dir, Yes
 from sixfold.parsing.hosts import own_address, parse_address, parse_zone
 from volume.ids import MAIN_VOLUME
 from volume.quorum import one_copy_refusal
@@ -106,13 +105,13 @@ TemporaryNodes = Annotated[
 ]
 
 
-def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+def list_(deployment: Deployment, as_json: AsJson = False) -> None:
     """List the machines, with their zone, state and version.
 
     Example:
         sixfold machines list
     """
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         status = mark_safe_to_stop(client.status())
     if as_json:
         print_json([json_object(each) for each in status.machines])
@@ -129,19 +128,19 @@ def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = Fal
         )
 
 
-def invite(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+def invite(deployment: Deployment, as_json: AsJson = False) -> None:
     """Print a single-use join token for a new machine. It expires after an hour.
 
     Example:
         sixfold machines invite
     """
-    if control is None and (spec := DataDirectory(dir).load()).machine is None:
+    if deployment.control is None and (spec := DataDirectory(deployment.dir).load()).machine is None:
         raise CommandFailed(
             one_copy_refusal("let a machine join")
             if spec.copies == 1
             else "this deployment listens only on loopback: run `sixfold up --listen ADDRESS` to let machines join"
         )
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         token = client.ask(pb.MakeJoinTokenRequest(), pb.MakeJoinTokenReply).token
     typer.echo(json.dumps({"token": token}) if as_json else token)
 
@@ -200,15 +199,14 @@ def join(
 
 
 def remove(
+    deployment: Deployment,
     name: Annotated[
         str | None, typer.Argument(metavar="MACHINE", help="Its name or address. Default: this machine.")
     ] = None,
     lost: Lost = False,
     temporary_nodes: TemporaryNodes = False,
     yes: Yes = False,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Remove a machine from its deployment.
@@ -218,9 +216,9 @@ def remove(
     Example:
         sixfold machines remove m3 --lost
     """
-    folder = DataDirectory(dir)
-    own = None if control else folder.load().machine
-    with json_result(as_json) as result, connect(dir, control) as client:
+    folder = DataDirectory(deployment.dir)
+    own = None if deployment.control else folder.load().machine
+    with json_result(as_json) as result, deployment.connect() as client:
         found = client.status(cluster)
         result["removed"] = machine = machine_named(name, own, found)
         if lost:

@@ -1,14 +1,12 @@
 """Adds storage nodes, and watches a drain."""
 
 import time
-from pathlib import Path
 from typing import Final
 
 import typer
 from rich.status import Status
 
 from launcher.data_directory import DataDirectory
-from operations.deployment.access import connect
 from operations.deployment.control_client import ControlClient
 from operations.deployment.readiness import status_with_retry, wait_until_ready
 from operations.errors import CommandFailed
@@ -17,6 +15,7 @@ from proto import status_pb2 as pb
 from proto.control_pb2 import AddNodeReply, AddNodeRequest, DrainReply, DrainRequest
 from sixfold.display.output import console, on_interrupt, print_progress
 from sixfold.display.status_tables import copy_progress, segment_name
+from sixfold.options import Deployment
 from volume.segment_state import SERVING_STATES
 
 POLL_S: Final = 0.25
@@ -27,16 +26,14 @@ The control plane plans twice a second.
 """
 
 
-def add_node(
-    dir: Path, control: str | None, az: str | None, id: str | None, address: str | None
-) -> AddNodeReply:
+def add_node(deployment: Deployment, az: str | None, id: str | None, address: str | None) -> AddNodeReply:
     """Start a node and wait until it responds, or register one that the user has started."""
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         if (id, address) == (None, None):
             placed = client.ask(AddNodeRequest(az=az or ""), AddNodeReply)
-            wait_until_ready(DataDirectory(dir), placed.node, client)
+            wait_until_ready(DataDirectory(deployment.dir), placed.node, client)
             return placed
-        if id and az and address and control:
+        if id and az and address and deployment.control:
             client.ask(AddNodeRequest(node=id, az=az, address=address), AddNodeReply)
             return AddNodeReply(node=id, az=az, address=address)
     raise typer.BadParameter("a node on another machine requires --id, --az, --address and --control")

@@ -12,7 +12,6 @@ from typing import Annotated
 import typer
 
 from clients.as_json import json_object
-from operations.deployment.access import connect
 from proto.control_pb2 import DrainReply, DrainRequest, RemoveNodeRequest, SetHistoryBudgetRequest
 from proto.status_pb2 import HistoryBudget
 from sixfold.commands.nodes.accept_loss import parse_group, rebuild_group
@@ -32,20 +31,20 @@ from sixfold.display.output import (
 from sixfold.display.status_warnings import copies_text
 from sixfold.local.layout import parse_size
 from sixfold.local.options import parse_copies
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes
+from sixfold.options import AsJson, Cluster, Deployment, Yes
 from volume.ids import MAIN_VOLUME
 from volume.limits import MIB
 
 Node = Annotated[str, typer.Argument(metavar="NODE", help="A storage node such as s3.")]
 
 
-def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+def list_(deployment: Deployment, as_json: AsJson = False) -> None:
     """List the storage nodes, with their health, segments and free space.
 
     Example:
         sixfold nodes list
     """
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         found = (status := client.status()).nodes
     if as_json:
         print_json([json_object(each) for each in found])
@@ -68,7 +67,7 @@ def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = Fal
 
 
 def add(
-    dir: Dir = DEFAULT_DIR,
+    deployment: Deployment,
     az: Annotated[
         str | None,
         typer.Option(metavar="AZ", help="Availability zone. Default: the one with the fewest storage nodes."),
@@ -80,7 +79,6 @@ def add(
         str | None,
         typer.Option(metavar="HOST:PORT", help="For a node on another machine: its listen address."),
     ] = None,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Add a storage node.
@@ -95,10 +93,10 @@ def add(
     Example:
         sixfold nodes add --az az2
     """
-    if (id, address) != (None, None) and not (id and az and address and control):
+    if (id, address) != (None, None) and not (id and az and address and deployment.control):
         raise typer.BadParameter("a node on another machine requires --id, --az, --address and --control")
     with json_result(as_json) as result:
-        added = add_node(dir, control, az, id, address)
+        added = add_node(deployment, az, id, address)
         result.update(node=added.node, az=added.az, address=added.address)
         console.out(f"Added storage node {added.node} in {added.az} at {added.address}.")
 
@@ -115,6 +113,7 @@ def _parse_budget(text: str) -> HistoryBudget:
 
 
 def set_(
+    deployment: Deployment,
     history_budget: Annotated[
         str | None,
         typer.Option(
@@ -126,8 +125,6 @@ def set_(
         typer.Option(parser=parse_copies, metavar="1|3|6", help="The number of copies of all clusters."),
     ] = None,
     yes: Yes = False,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Change the history budget, or the number of copies.
@@ -145,7 +142,7 @@ def set_(
     if history_budget is None and copies is None:
         raise typer.BadParameter("give --history-budget or --copies")
     budget = None if history_budget is None else _parse_budget(history_budget)
-    with json_result(as_json) as result, connect(dir, control) as client:
+    with json_result(as_json) as result, deployment.connect() as client:
         if budget is not None:
             if budget.ListFields():
                 confirm("History beyond the budget will be deleted. Snapshots and backups are kept.", yes=yes)
@@ -159,12 +156,11 @@ def set_(
 
 
 def drain(
+    deployment: Deployment,
     node: Node,
-    dir: Dir = DEFAULT_DIR,
     undo: Annotated[
         bool, typer.Option("--undo", help="Cancel the drain, so that the node accepts segments again.")
     ] = False,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Move all segments of a storage node to other nodes, without downtime.
@@ -176,7 +172,7 @@ def drain(
     Example:
         sixfold nodes drain s3
     """
-    with json_result(as_json, node=node, drained=not undo), connect(dir, control) as client:
+    with json_result(as_json, node=node, drained=not undo), deployment.connect() as client:
         if undo:
             client.ask(DrainRequest(node=node, undo=True), DrainReply)
             console.out(f"{node} accepts segments again.")
@@ -185,12 +181,7 @@ def drain(
             console.out(f"Drained {node}: it holds no segments.")
 
 
-def remove(
-    node: Node,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
-    as_json: AsJson = False,
-) -> None:
+def remove(deployment: Deployment, node: Node, as_json: AsJson = False) -> None:
     """Remove a storage node that holds no segments.
 
     Run `sixfold nodes drain` first. A lost node holds none once its segments have been
@@ -200,17 +191,16 @@ def remove(
     Example:
         sixfold nodes remove s3
     """
-    with json_result(as_json, removed=node), connect(dir, control) as client:
+    with json_result(as_json, removed=node), deployment.connect() as client:
         client.change(RemoveNodeRequest(node=node))
         console.out(f"Removed {node}.")
 
 
 def scrub(
-    dir: Dir = DEFAULT_DIR,
+    deployment: Deployment,
     node: Annotated[
         list[str] | None, typer.Option(metavar="ID", help="Scrub only this node. Repeatable.")
     ] = None,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Verify all data on the storage nodes, and repair corruption.
@@ -225,7 +215,7 @@ def scrub(
     Example:
         sixfold nodes scrub --node s1
     """
-    with json_result(as_json) as result, connect(dir, control) as client:
+    with json_result(as_json) as result, deployment.connect() as client:
         replies = scrub_nodes(client, node or [])
         print_lines([*finding_lines(replies), summary_line(replies)])
         result["intact"] = is_intact(replies)
@@ -243,10 +233,9 @@ def scrub(
 
 
 def accept_loss(
+    deployment: Deployment,
     group: Annotated[str, typer.Argument(metavar="GROUP", help="A protection group such as pg3.")],
-    dir: Dir = DEFAULT_DIR,
     yes: Yes = False,
-    control: Control = None,
     cluster: Cluster = MAIN_VOLUME,
     as_json: AsJson = False,
 ) -> None:
@@ -263,6 +252,6 @@ def accept_loss(
         sixfold nodes accept-loss pg3
     """
     number = parse_group(group)
-    with json_result(as_json, cluster=cluster, group=number), connect(dir, control) as client:
+    with json_result(as_json, cluster=cluster, group=number), deployment.connect() as client:
         rebuild_group(client, cluster, number, yes=yes)
         console.out(f"Rebuilding pg{number} from the remaining copies. `sixfold status` shows the progress.")

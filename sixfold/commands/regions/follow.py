@@ -31,7 +31,7 @@ from sixfold.display.output import console
 from sixfold.local.master_key import backup_access, use_master_key
 from sixfold.local.settings import Settings, check_engines, check_ports, new_spec
 from sixfold.local.source_binaries import with_source_binaries
-from sixfold.options import DEFAULT_DIR
+from sixfold.options import DEFAULT_DIR, Deployment
 from sixfold.parsing.region_urls import names_control_plane, parse_region
 from volume.commit_stamps import wall_us
 from volume.errors import NotTrusted, PeerUnavailable, VolumeError
@@ -90,7 +90,7 @@ def follow_primary(
     result: dict[str, object] = {}
 
     def join(client: ControlClient) -> None:
-        call = OperationCall(client, dir, None, no_wait)
+        call = OperationCall(client, Deployment(dir), no_wait)
         call.run(Kind.JOIN_REGION, MAIN_VOLUME, {"primary": primary.sql})
         result.update(call.result)
 
@@ -98,7 +98,7 @@ def follow_primary(
         write_privately(file, (region_state_message(region_state) or pb.RegionState()).SerializeToString())
         if password:
             write_password(data_dir.password_file, password)
-        restore_from(backup, MAIN_VOLUME, dir, settings, wait=join)
+        restore_from(backup, MAIN_VOLUME, Deployment(dir), settings, wait=join)
     except (CommandFailed, VolumeError, OSError) as error:
         if not data_dir.exists():
             file.unlink(missing_ok=True)

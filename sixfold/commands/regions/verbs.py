@@ -13,7 +13,6 @@ from typing import Annotated
 import typer
 
 from clients.as_json import json_object
-from operations.deployment.access import connect
 from operations.errors import CommandFailed
 from operations.times import parse_lag_limit
 from proto import regions_pb2 as pb
@@ -26,7 +25,7 @@ from sixfold.display.output import confirm, console, json_result, print_json
 from sixfold.display.region_status import region_notes, regions_table
 from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
 from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, NoWait, Yes
+from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Deployment, Dir, NoWait, Yes
 from volume.ids import MAIN_VOLUME
 
 PrimaryUrl = Annotated[
@@ -51,20 +50,19 @@ OwnUrl = Annotated[
 ]
 
 
-def list_(
-    dir: Dir = DEFAULT_DIR, cluster: Cluster = MAIN_VOLUME, control: Control = None, as_json: AsJson = False
-) -> None:
+def list_(deployment: Deployment, cluster: Cluster = MAIN_VOLUME, as_json: AsJson = False) -> None:
     """Show the primary and secondary regions, and their lag.
 
     Example:
         sixfold regions list
     """
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         check_is_cluster(client, cluster)
         _print(client.status(cluster).regions, as_json=as_json)
 
 
 def set_(
+    deployment: Deployment,
     max_lag: Annotated[
         str,
         typer.Option(
@@ -72,9 +70,7 @@ def set_(
             help="Block commits while every secondary region lags by more than this, such as '20 s'; or off.",
         ),
     ],
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Limit the lag of the secondary regions.
@@ -82,7 +78,7 @@ def set_(
     Example:
         sixfold regions set --max-lag '20 s'
     """
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         check_is_cluster(client, cluster)
         client.ask_region(pb.LimitLagRequest(max_lag_s=parse_lag_limit(max_lag), cluster=cluster))
         _print(client.status(cluster).regions, as_json=as_json)
@@ -147,15 +143,14 @@ def follow(
 
 
 def switchover(
+    deployment: Deployment,
     to: Annotated[
         str | None,
         typer.Option(
             metavar="REGION", help="The new primary. Default: this region, or its only secondary region."
         ),
     ] = None,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Make a secondary region the primary, without data loss. The old primary becomes a secondary.
@@ -165,19 +160,18 @@ def switchover(
     """
     with (
         json_result(as_json) as result,
-        connect(dir, control) as client,
+        deployment.connect() as client,
         reporting_warnings(client, cluster, result),
     ):
         result["primary"] = switch_over(client, cluster, to or "").primary
 
 
 def promote(
+    deployment: Deployment,
     force: Annotated[
         bool, typer.Option("--force", help="Promote even if the primary is reachable, or a table differs.")
     ] = False,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     yes: Yes = False,
     as_json: AsJson = False,
 ) -> None:
@@ -189,7 +183,7 @@ def promote(
     Example:
         sixfold regions promote --dir west
     """
-    with json_result(as_json) as result, connect(dir, control) as client:
+    with json_result(as_json) as result, deployment.connect() as client:
         confirm("Commits that have not reached this region will be missing from the new primary.", yes=yes)
         with reporting_warnings(client, cluster, result):
             term = promote_region(client, cluster, force=force)
@@ -197,14 +191,13 @@ def promote(
 
 
 def remove(
+    deployment: Deployment,
     region: Annotated[
         str | None,
         typer.Argument(metavar="REGION", help="A region that is permanently lost. Default: this one."),
     ] = None,
     yes: Yes = False,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Permanently detach a secondary region. It keeps its data, and starts to accept writes.
@@ -212,19 +205,18 @@ def remove(
     Example:
         sixfold regions remove --dir west
     """
-    with json_result(as_json) as result, connect(dir, control) as client:
+    with json_result(as_json) as result, deployment.connect() as client:
         confirm(f"{region or 'This region'} will stop replicating, and cannot be attached again.", yes=yes)
         result["removed"] = leave_region(client, cluster, region)
 
 
 def token(
+    deployment: Deployment,
     region: Annotated[str, typer.Argument(metavar="REGION", help="The other region.")],
     remove: Annotated[
         bool, typer.Option("--remove", help="Remove the token, and connect to the region without TLS.")
     ] = False,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Store an access token for another region that requires TLS.
@@ -243,7 +235,7 @@ def token(
         ).strip()
         if not secret:
             raise CommandFailed(f"no token was given: create one with `sixfold tokens create` in {region}")
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         check_is_cluster(client, cluster)
         client.ask(SetRegionTokenRequest(region=region, token=secret, cluster=cluster), SetRegionTokenReply)
     with json_result(as_json, region=region, has_token=bool(secret)):

@@ -8,10 +8,8 @@ from typing import Final
 from cluster.states import RestorePhase
 from launcher.data_directory import DataDirectory
 from operations.clusters.software import described
-from operations.deployment.access import connect
 from operations.deployment.engines import login_of
 from operations.errors import CommandFailed
-from operations.reporting import command
 from operations.times import format_duration, format_time_us, parse_time_us
 from proto.archive_pb2 import ObjectAccess, SetBackupRequest
 from proto.clusters_pb2 import ChangeClusterRequest
@@ -29,6 +27,7 @@ from sixfold.engines import writer_connection_lines
 from sixfold.local.launch import next_steps
 from sixfold.local.master_key import backup_access, key_source_of
 from sixfold.local.settings import Settings
+from sixfold.options import Deployment
 from volume.commit_stamps import wall_us
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
@@ -56,8 +55,7 @@ def restore_and_report(
     url: str,
     names: list[str],
     at: str | None,
-    dir: Path,
-    control: str | None,
+    deployment: Deployment,
     settings: Settings,
     key: KeySource | None,
     *,
@@ -68,33 +66,31 @@ def restore_and_report(
     """`names` are those of the snapshot, if there is one, and of the new cluster."""
     started_s, new, snapshot = time.monotonic(), names[-1], "".join(names[:-1])
     with text_output(as_json=as_json):
-        found = restore_from(url, new, dir, settings, control, at, snapshot, key, keeps_data_key=take_over)
+        found = restore_from(url, new, deployment, settings, at, snapshot, key, keeps_data_key=take_over)
         elapsed_s = time.monotonic() - started_s
         console.out(f"Restored {new} to {format_time_us(found.restore.time_us)} in {elapsed_s:.1f} s.")
         if take_over:
-            found = _take_over(url, found.volume.name, dir, control)
-        with connect(dir, control) as client:
+            found = _take_over(url, found.volume.name, deployment)
+        with deployment.connect() as client:
             copy = described(client, found.volume.name)
             if copy.isolated and not is_isolated:
                 request = ChangeClusterRequest(name=copy.name, isolated=False)
-                copy = change_settings(client, request, is_here=control is None)
-        console.out(isolation_line(copy, dir, control))
-        _print_result(found, dir, control)
+                copy = change_settings(client, request, is_here=deployment.control is None)
+        console.out(isolation_line(copy, deployment))
+        _print_result(found, deployment)
     if as_json:
         more = {"isolated": copy.isolated, "switched_off": _switched_off(found), **urls_object(found, copy)}
         print_copy_json(new, found.restore.time_us, found, **more)
 
 
-def _take_over(url: str, cluster: str, dir: Path, control: str | None) -> ClusterStatus:
+def _take_over(url: str, cluster: str, deployment: Deployment) -> ClusterStatus:
     access = access_from_environment(url)
     request = SetBackupRequest(cluster=cluster, access=ObjectAccess(url=access.url, keys=access.keys))
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         try:
             take_over_backup(client, request)
         except VolumeError as error:
-            again = command(
-                "backups enable", access.url, "--take-over", dir=dir, control=control, cluster=cluster
-            )
+            again = deployment.command("backups enable", access.url, "--take-over", cluster=cluster)
             raise CommandFailed(
                 f"{error}.\nThe restored cluster is running without a backup, and lacks any later commits of"
                 f" its source. To repeat only the takeover: {again}"
@@ -106,10 +102,10 @@ def _switched_off(status: ClusterStatus) -> list[str]:
     return [*([] if status.backup.url else ["backup"]), *_NOT_RESTORED]
 
 
-def _print_result(status: ClusterStatus, dir: Path, control: str | None) -> None:
+def _print_result(status: ClusterStatus, deployment: Deployment) -> None:
     cluster, login = status.volume.name, login_of(status.instances)
     if status.restore.state != RestorePhase.COMPLETE:
-        watch = command("status", dir=dir, control=control, cluster=cluster)
+        watch = deployment.command("status", cluster=cluster)
         console.out(
             f"The remaining data is fetched in the background. Keep the backup until `{watch}` no"
             " longer shows the restore."
@@ -118,12 +114,12 @@ def _print_result(status: ClusterStatus, dir: Path, control: str | None) -> None
         period = format_duration(status.backup.keep_s)
         console.out(f"Took over the backup at {status.backup.url}. Its retention period is {period}.")
     else:
-        start = command("backups enable", "URL", dir=dir, control=control, cluster=cluster)
+        start = deployment.command("backups enable", "URL", cluster=cluster)
         console.out(f"The new cluster has no backup. Start one with `{start}`.")
     console.out(f"These are off until you configure them again: {', '.join(_NOT_RESTORED)}.")
     print_disabled(status)
-    data_dir = DataDirectory(dir)
-    is_first = cluster == MAIN_VOLUME and control is None
+    data_dir = DataDirectory(deployment.dir)
+    is_first = cluster == MAIN_VOLUME and deployment.control is None
     print_lines(
         next_steps(data_dir.load(), data_dir, login)
         if is_first

@@ -8,7 +8,6 @@ from typing import Annotated
 
 import typer
 
-from operations.deployment.access import connect
 from operations.deployment.readiness import status_with_retry
 from operations.errors import CommandFailed
 from operations.times import format_time_us, parse_duration, parse_time_us
@@ -31,17 +30,7 @@ from sixfold.display.way_back import print_way_back, way_back_object
 from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
 from sixfold.local.options import BasePort, Copies, MySql, Postgres, Set, engine_options
 from sixfold.local.settings import Settings
-from sixfold.options import (
-    DEFAULT_DIR,
-    AsJson,
-    At,
-    Cluster,
-    Control,
-    Dir,
-    NewCluster,
-    NoWait,
-    complete_snapshot,
-)
+from sixfold.options import AsJson, At, Cluster, Deployment, NewCluster, NoWait, complete_snapshot
 from volume.ids import MAIN_VOLUME
 
 Ttl = Annotated[
@@ -77,6 +66,7 @@ Reuse = Annotated[
 
 
 def clone(
+    deployment: Deployment,
     new: NewCluster,
     at: At = None,
     ttl: Ttl = None,
@@ -86,9 +76,7 @@ def clone(
     database: CloneDatabase = None,
     reuse: Reuse = False,
     isolated: Isolated = None,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     gateway: Gateway = None,
     min_acu: MinAcu = None,
     max_acu: MaxAcu = None,
@@ -124,7 +112,7 @@ def clone(
         is_isolated=isolated is not False,
     )
     _check_clone(options)
-    clone_and_report(options, dir, control, as_json=as_json)
+    clone_and_report(options, deployment, as_json=as_json)
 
 
 def _parse_ttl(ttl: str | None) -> int:
@@ -152,6 +140,7 @@ def _check_clone(options: CloneOptions) -> None:
 
 
 def backtrack(
+    deployment: Deployment,
     to: Annotated[
         str,
         typer.Argument(
@@ -161,9 +150,7 @@ def backtrack(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Show the restore point, and change nothing.")
     ] = False,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Rewind a cluster in place to an earlier point in time. Clients must reconnect.
@@ -177,7 +164,7 @@ def backtrack(
         sixfold backtrack '10 minutes ago' --dry-run
     """
     time_us, started_s = parse_time_us(to), time.monotonic()
-    with connect(dir, control) as client, text_output(as_json=as_json):
+    with deployment.connect() as client, text_output(as_json=as_json):
         console.out(f"Requested time: {with_offset(time_us / 1e6)}.")
         if dry_run:
             time_us = find_restore_point(client, cluster, time_us)
@@ -189,7 +176,7 @@ def backtrack(
                 f"Backtracked {cluster} to {format_time_us(time_us)} in {time.monotonic() - started_s:.1f} s."
             )
             print_disabled(status)
-            print_way_back("backtrack", cluster, status.way_back, dir, control)
+            print_way_back("backtrack", cluster, status.way_back, deployment)
     if as_json and dry_run:
         print_json({"cluster": cluster, "time_s": time_us / 1e6})
     elif as_json:
@@ -215,13 +202,12 @@ FromBackup = Annotated[
 
 
 def restore(
+    deployment: Deployment,
     names: SourceAndNew = None,
     url: FromBackup = None,
     at: At = None,
     take_over: TakeOver = False,
     isolated: Isolated = None,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     base_port: BasePort = None,
     copies: Copies = None,
     set: Set = None,
@@ -251,7 +237,7 @@ def restore(
     is_isolated = isolated is not False
     if url is None:
         clone_and_report(
-            CloneOptions(names[0], names[1], is_isolated=is_isolated), dir, control, as_json=as_json
+            CloneOptions(names[0], names[1], is_isolated=is_isolated), deployment, as_json=as_json
         )
         return
     # Imported only here, so that a clone starts sooner.
@@ -262,8 +248,7 @@ def restore(
             url,
             names,
             at,
-            dir,
-            control,
+            deployment,
             settings,
             key,
             take_over=take_over,
@@ -271,7 +256,7 @@ def restore(
             as_json=as_json,
         )
     else:
-        describe_backup(url, at, dir, key, as_json=as_json)
+        describe_backup(url, at, deployment.dir, key, as_json=as_json)
 
 
 def _check_restore(

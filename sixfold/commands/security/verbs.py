@@ -14,7 +14,7 @@ import typer
 from clients.as_json import json_object
 from clients.pki import CONTROL_FILE
 from launcher.data_directory import DataDirectory
-from operations.deployment.access import connect, control_address
+from operations.deployment.access import control_address
 from operations.deployment.control_client import ControlClient
 from operations.errors import CommandFailed
 from operations.times import format_time, parse_past_s
@@ -34,19 +34,17 @@ from sixfold.display.backup_status import encryption_label
 from sixfold.display.output import console, json_result, print_fields, print_json
 from sixfold.display.status_warnings import rotation_line
 from sixfold.local.master_key import key_source
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir
+from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Deployment, Dir
 from volume.ids import MAIN_VOLUME
 
 
-def show(
-    dir: Dir = DEFAULT_DIR, cluster: Cluster = MAIN_VOLUME, control: Control = None, as_json: AsJson = False
-) -> None:
+def show(deployment: Deployment, cluster: Cluster = MAIN_VOLUME, as_json: AsJson = False) -> None:
     """Show the state of TLS, encryption at rest, allowed networks and rotations.
 
     Example:
         sixfold security show
     """
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         status = client.status(cluster)
     if as_json:
         shown = ("cluster", "accepts_plain", "encrypted", "master_key", "allowed_networks", "rotation")
@@ -64,6 +62,7 @@ def show(
 
 
 def audit(
+    deployment: Deployment,
     since: Annotated[
         str | None,
         typer.Option(
@@ -72,8 +71,6 @@ def audit(
         ),
     ] = None,
     as_json: AsJson = False,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
 ) -> None:
     """Show the audit log: who made each change, and each denied request.
 
@@ -81,7 +78,7 @@ def audit(
         sixfold security audit --since 'yesterday 14:00'
     """
     request = rights_pb2.GetAuditRequest(since_s=parse_past_s(since) if since else 0)
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         lines = client.ask(request, rights_pb2.GetAuditReply).line
     if as_json:
         print_json([json_object(each) for each in lines])
@@ -96,18 +93,19 @@ def _format_entry(line: rights_pb2.Line) -> str:
     return f"{format_time(line.time_s)}  {who}  {line.address or '-'}  {what}  {result}"
 
 
-def require_tls(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+def require_tls(deployment: Deployment, as_json: AsJson = False) -> None:
     """Require TLS for all connections. Every process needs a certificate first.
 
     Example:
         sixfold security require-tls
     """
-    with json_result(as_json) as result, connect(dir, control) as client:
+    with json_result(as_json) as result, deployment.connect() as client:
         result["certificates"] = names = list(client.ask(pb.SecureRequest(), pb.SecureReply).names)
         console.out(f"The deployment now requires TLS. Certificates were issued to: {', '.join(names)}.")
 
 
 def certificate(
+    deployment: Deployment,
     name: Annotated[
         str,
         typer.Argument(metavar="NAME", help="Name of the host or container that will use the certificate."),
@@ -122,8 +120,6 @@ def certificate(
     revoke: Annotated[
         bool, typer.Option("--revoke", help="Revoke the certificate with this name instead.")
     ] = False,
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Issue or revoke a certificate.
@@ -135,7 +131,7 @@ def certificate(
     """
     if revoke == (folder is not None):
         raise CommandFailed("specify --out DIR for a new certificate, or use --revoke without it")
-    where = control_address(dir, control)
+    where = control_address(*deployment)
     with json_result(as_json, name=name, revoked=revoke) as result, ControlClient(where) as client:
         if folder is None:
             client.ask(pb.RevokeRequest(name=name), pb.RevokeReply)

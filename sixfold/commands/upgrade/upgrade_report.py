@@ -20,10 +20,11 @@ from sixfold.clusters.upgrades import follow, has_failed, is_current, running_re
 from sixfold.display.output import console
 from sixfold.display.upgrade_status import is_running
 from sixfold.display.way_back import way_back_command
+from sixfold.options import Deployment
 
 
 def upgrade_cluster(
-    client: ControlClient, cluster: str, typed: str | None, dir: Path, control: str | None, *, dry_run: bool
+    client: ControlClient, cluster: str, typed: str | None, deployment: Deployment, *, dry_run: bool
 ) -> Upgrade:
     status = client.status(cluster)
     if is_paused_or_resuming(status, with_readers=True):
@@ -43,7 +44,7 @@ def upgrade_cluster(
     if dry_run:
         console.out(f"{cluster} can be upgraded to {engine.label} {version}. Nothing was changed.")
     else:
-        _report(_with_readers(client, cluster, dir), result, dir, control)
+        _report(_with_readers(client, cluster, deployment.dir), result, deployment)
     return result
 
 
@@ -55,7 +56,7 @@ def _with_readers(client: ControlClient, cluster: str, dir: Path) -> ClusterStat
     return status
 
 
-def _report(status: ClusterStatus, result: Upgrade, dir: Path, control: str | None) -> None:
+def _report(status: ClusterStatus, result: Upgrade, deployment: Deployment) -> None:
     release = next(each.report.engine_version for each in status.instances if each.id == status.writer)
     done = f"Upgraded {result.cluster} from {parse_engine_name(status.engine).label} {result.from_version} to {release}."
     if not result.is_major:
@@ -64,15 +65,15 @@ def _report(status: ClusterStatus, result: Upgrade, dir: Path, control: str | No
     console.out(f"{done} It had no writer for {result.downtime_s:.1f} s.")
     if window_s := status.volume.window_s:
         console.out(
-            f"To go back within {format_duration(window_s)}, without later commits: {_undo(result, dir, control)}"
+            f"To go back within {format_duration(window_s)}, without later commits: {_undo(result, deployment)}"
         )
 
 
-def failure_message(result: Upgrade, dir: Path, control: str | None) -> str:
+def failure_message(result: Upgrade, deployment: Deployment) -> str:
     if result.HasField("switched_s"):
-        return f"{result.problem}. To go back to {result.from_version}: {_undo(result, dir, control)}"
+        return f"{result.problem}. To go back to {result.from_version}: {_undo(result, deployment)}"
     return f"{result.cluster} was not upgraded: {result.problem}"
 
 
-def _undo(result: Upgrade, dir: Path, control: str | None) -> str:
-    return way_back_command(result.cluster, result.switched_s, dir, control)
+def _undo(result: Upgrade, deployment: Deployment) -> str:
+    return way_back_command(result.cluster, result.switched_s, deployment)

@@ -5,19 +5,18 @@ from typing import Annotated, Any
 import typer
 
 from clients.as_json import json_object
-from operations.deployment.access import connect
 from operations.errors import CommandFailed
-from operations.reporting import command
 from proto.upgrades_pb2 import CancelUpgradeRequest, Upgrade
 from sixfold.clusters.events import reporting_warnings
 from sixfold.clusters.upgrades import has_failed
 from sixfold.commands.upgrade.upgrade_report import failure_message, upgrade_cluster
 from sixfold.display.output import console, on_interrupt, print_json, text_output
-from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir
+from sixfold.options import AsJson, Cluster, Deployment
 from volume.ids import MAIN_VOLUME
 
 
 def upgrade(
+    deployment: Deployment,
     version: Annotated[
         str | None,
         typer.Argument(
@@ -29,9 +28,7 @@ def upgrade(
         bool, typer.Option("--dry-run", help="Stop after the checks and the rehearsal, and change nothing.")
     ] = False,
     cancel: Annotated[bool, typer.Option("--cancel", help="Cancel the running upgrade.")] = False,
-    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
     """Upgrade a cluster's engine.
@@ -48,7 +45,7 @@ def upgrade(
         raise typer.BadParameter("--cancel cannot be combined with a version or --dry-run")
     added: dict[str, Any] = {}
     with (
-        connect(dir, control) as client,
+        deployment.connect() as client,
         text_output(as_json=as_json),
         reporting_warnings(client, cluster, added),
     ):
@@ -56,11 +53,11 @@ def upgrade(
             result = client.ask(CancelUpgradeRequest(cluster=cluster), Upgrade)
             console.out(f"Cancelled the upgrade of {cluster} to {result.to_version}.")
         else:
-            how = command("upgrade", "--cancel", dir=dir, control=control, cluster=cluster)
+            how = deployment.command("upgrade", "--cancel", cluster=cluster)
             with on_interrupt(f"An upgrade that has started continues. To cancel it: {how}"):
-                result = upgrade_cluster(client, cluster, version, dir, control, dry_run=dry_run)
+                result = upgrade_cluster(client, cluster, version, deployment, dry_run=dry_run)
     if as_json:
         result.warnings.extend(added.get("warnings", ()))
         print_json(json_object(result))
     if has_failed(result) and not cancel:
-        raise CommandFailed(failure_message(result, dir, control))
+        raise CommandFailed(failure_message(result, deployment))

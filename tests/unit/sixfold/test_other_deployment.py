@@ -23,6 +23,7 @@ from sixfold.commands.console.verbs import console
 from sixfold.commands.sql import sql
 from sixfold.commands.up import up
 from sixfold.local.layout import cluster_spec
+from sixfold.options import Deployment
 from tests.harness.idle_process import idle_process
 from tests.harness.ports import free_ports
 from volume.errors import WrongDeployment
@@ -104,12 +105,12 @@ def test_sql_sends_nothing_to_a_port_that_its_instances_have_left(folder):
     ):
         pids.write_pid(folder, "s1", pid)
         with pytest.raises(CommandFailed, match="db1 is not running, and another deployment or program"):
-            sql("DROP TABLE orders", folder.path)
+            sql(Deployment(folder.path), "DROP TABLE orders")
 
 
 def test_the_console_of_another_deployment_is_not_opened(folder):
     with socket.create_server(("127.0.0.1", folder.load().base_port + 17)), pytest.raises(WrongDeployment):
-        console(folder.path, only_print=True)
+        console(Deployment(folder.path), only_print=True)
 
 
 def test_existing_creates_nothing(folder, tmp_path):

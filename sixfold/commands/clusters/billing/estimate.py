@@ -2,17 +2,16 @@
 
 import re
 from decimal import Decimal
-from pathlib import Path
 from typing import Any, Final
 
 from cluster.usage import SCALED
 from launcher.data_directory import DataDirectory
-from operations.deployment.access import connect
 from operations.deployment.control_client import SLOW_S_MAX
 from operations.errors import CommandFailed
 from proto.meter_pb2 import GetUsageReply, GetUsageRequest, Usage
 from sixfold.commands.clusters.billing.charges import SERVERLESS, Quantities, charges, quantities, totals
 from sixfold.commands.clusters.billing.prices import Prices
+from sixfold.options import Deployment
 
 DEFAULT_CLASS: Final = "db.r6g.large"
 _ACUS_MAX: Final = 256
@@ -20,7 +19,7 @@ TARIFFS: Final = ("standard", "io_optimized")
 
 
 def estimate_cost(
-    dir: Path, control: str | None, cluster: str, month: str, rates: Prices, size: str, acus: float
+    deployment: Deployment, cluster: str, month: str, rates: Prices, size: str, acus: float
 ) -> dict[str, Any]:
     """Return the bill of one cluster, or of all if `cluster` is empty, as the fields of --json."""
     if size not in (known := [*rates.instance_hour, SERVERLESS]):
@@ -28,9 +27,9 @@ def estimate_cost(
     if not 0 <= acus <= _ACUS_MAX:
         raise CommandFailed(f"--acus must be between 0 and {_ACUS_MAX}")
     request = GetUsageRequest(month=_parse_month(month))
-    with connect(dir, control) as client:
+    with deployment.connect() as client:
         reply = client.ask(request, GetUsageReply, SLOW_S_MAX)
-    return _bill(reply, _selected_usage(reply, cluster, dir, control), rates, size, Decimal(str(acus)))
+    return _bill(reply, _selected_usage(reply, cluster, deployment), rates, size, Decimal(str(acus)))
 
 
 def _parse_month(text: str) -> str:
@@ -41,13 +40,13 @@ def _parse_month(text: str) -> str:
     return ""
 
 
-def _selected_usage(reply: GetUsageReply, cluster: str, dir: Path, control: str | None) -> list[Usage]:
+def _selected_usage(reply: GetUsageReply, cluster: str, deployment: Deployment) -> list[Usage]:
     if not reply.usage:
         raise CommandFailed(
             f"no usage was recorded in {reply.month}; months with usage: {', '.join(reply.months) or 'none'}"
         )
-    if cluster and not control:
-        cluster = DataDirectory(dir).load().resolve_cluster(cluster)
+    if cluster and not deployment.control:
+        cluster = DataDirectory(deployment.dir).load().resolve_cluster(cluster)
     chosen = [each for each in reply.usage if cluster in ("", each.cluster)]
     if not chosen:
         names = ", ".join(each.cluster for each in reply.usage)

@@ -5,6 +5,7 @@ import typer
 
 from sixfold.commands.restore.verbs import clone
 from sixfold.commands.tokens import create
+from sixfold.options import Deployment
 
 
 @pytest.mark.parametrize(
@@ -20,4 +21,4 @@ from sixfold.commands.tokens import create
 )
 def test_an_option_that_would_have_no_effect_is_refused(command, options, tmp_path):
     with pytest.raises(typer.BadParameter):
-        command("pr", dir=tmp_path, **options)
+        command(Deployment(tmp_path), "pr", **options)

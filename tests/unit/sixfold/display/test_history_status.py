@@ -10,6 +10,7 @@ from proto import status_pb2 as pb
 from sixfold.commands.nodes import verbs as nodes
 from sixfold.display.cluster_settings import print_settings, settings_object
 from sixfold.display.history_status import history_notes
+from sixfold.options import Deployment
 from tests.unit.sixfold.fake_control import FakeControl
 
 
@@ -47,10 +48,10 @@ def test_clusters_show_has_the_actual_window(capsys):
 def test_the_budget_is_a_percentage_a_size_or_off(monkeypatch):
     monkeypatch.setattr("operations.deployment.access.ControlClient", control := FakeControl())
     for text in ("50%", "2GiB", "off"):
-        nodes.set_(text, control="h:1")
+        nodes.set_(Deployment(control="h:1"), text)
     for text in ("25", "0%", "101%", "-5%", "", "2.5%", "1e3", "99999999TiB"):
         with pytest.raises(typer.BadParameter):
-            nodes.set_(text, control="h:1")
+            nodes.set_(Deployment(control="h:1"), text)
     assert [(it.budget.percent, it.budget.size_bytes) for it in control.told] == [
         (50, 0),
         (0, 2 << 30),

@@ -9,6 +9,7 @@ from sixfold.commands import status
 from sixfold.display.output import console, size_text
 from sixfold.display.status import print_status
 from sixfold.display.status_warnings import without_read_quorum
+from sixfold.options import Deployment
 from tests.unit.sixfold.fake_control import FakeControl
 
 
@@ -135,7 +136,7 @@ def test_sizes_are_human_readable(size: int, expected: str) -> None:
 def test_elsewhere_the_status_is_that_of_the_chosen_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     control = FakeControl(statuses=[{}])
     monkeypatch.setattr("operations.deployment.access.ControlClient", control)
-    status.status(cluster="copy", as_json=True, control="h:1")
+    status.status(Deployment(control="h:1"), cluster="copy", as_json=True)
     assert control.cluster == "copy"
 
 

@@ -10,6 +10,7 @@ from launcher.data_directory import DataDirectory
 from operations.errors import CommandFailed
 from sixfold.commands.endpoints import verbs as endpoints
 from sixfold.local.layout import HOST, cluster_spec
+from sixfold.options import Deployment
 from tests.unit.sixfold.fake_control import FakeControl
 
 
@@ -23,8 +24,8 @@ def test_a_known_endpoint_can_be_changed_when_no_address_is_free(
         Endpoint(f"e{offset}", f"{HOST}:{60_000 + offset}") for offset in CUSTOM_PORTS
     ] + [Endpoint("reader", f"{HOST}:60001")]
     with pytest.raises(CommandFailed, match="at most 8 custom"):
-        endpoints.add("new", dir=folder.path, only=["db1"])
-    endpoints.add("e2", dir=folder.path, only=["db1"])
+        endpoints.add(Deployment(folder.path), "new", only=["db1"])
+    endpoints.add(Deployment(folder.path), "e2", only=["db1"])
     (request,) = control.told
     assert (request.endpoint.name, request.endpoint.address) == ("e2", f"{HOST}:60002")
     assert request.endpoint.only == ["db1"]

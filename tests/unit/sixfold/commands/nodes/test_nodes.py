@@ -19,6 +19,7 @@ from sixfold.commands.nodes import verbs as nodes
 from sixfold.commands.nodes.accept_loss import parse_group
 from sixfold.commands.nodes.nodes import progress, waiting_for
 from sixfold.local.layout import cluster_spec
+from sixfold.options import Deployment
 from tests.unit.sixfold.fake_control import FakeControl
 from volume.errors import InvalidRequest, PeerUnavailable, VolumeBusy
 
@@ -63,7 +64,7 @@ def test_a_node_is_requested_and_waited_for(
 ) -> None:
     starting = {"processes": [process("s7", "starting")]}
     control.statuses = [{"processes": []}, starting, {"processes": [process("s7", "running")]}]
-    nodes.add(tmp_path, "az2", control="control:1")
+    nodes.add(Deployment(tmp_path, "control:1"), "az2")
     assert control.told == [control_pb2.AddNodeRequest(az="az2")]
     assert capsys.readouterr().out == "Added storage node s7 in az2 at host:7.\n"
 
@@ -78,14 +79,14 @@ def test_a_node_that_does_not_start_fails_the_command(
     folder.stderr_file("s7").write_text("no such disk\n")
     control.statuses = [{"processes": [process("s7", "crashed", crashes=3)]}]
     with pytest.raises(CommandFailed, match="s7 did not start: exited with status 1"):
-        nodes.add(folder.path)
+        nodes.add(Deployment(folder.path))
     assert "no such disk" in capsys.readouterr().out
 
 
 def test_an_external_node_is_only_registered(
     control: FakeControl, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    nodes.add(az="az1", id="s7", address="host:1", control="control:1")
+    nodes.add(Deployment(control="control:1"), az="az1", id="s7", address="host:1")
     assert control.told == [control_pb2.AddNodeRequest(node="s7", az="az1", address="host:1")]
     assert "Added storage node s7" in capsys.readouterr().out
 
@@ -110,7 +111,7 @@ def test_a_drain_completes_when_no_segment_is_left(
     control: FakeControl, capsys: pytest.CaptureFixture[str]
 ) -> None:
     control.statuses = [found(1), found(1, to="s7"), found(1, to="s7"), found(0)]
-    nodes.drain("s3", control="h:1")
+    nodes.drain(Deployment(control="h:1"), "s3")
     assert control.told == [control_pb2.DrainRequest(node="s3", undo=False)]
     out, err = capsys.readouterr()
     assert err.splitlines() == [
@@ -121,7 +122,7 @@ def test_a_drain_completes_when_no_segment_is_left(
 
 
 def test_a_node_is_removed(control: FakeControl, capsys: pytest.CaptureFixture[str]) -> None:
-    nodes.remove("s7", control="h:1")
+    nodes.remove(Deployment(control="h:1"), "s7")
     assert control.told == [control_pb2.RemoveNodeRequest(node="s7")]
     assert capsys.readouterr().out == "Removed s7.\n"
 
@@ -129,29 +130,29 @@ def test_a_node_is_removed(control: FakeControl, capsys: pytest.CaptureFixture[s
 def test_a_drain_that_can_move_nothing_says_so(control: FakeControl) -> None:
     control.statuses = [found(1, stuck=1)]
     with pytest.raises(CommandFailed, match=r"cannot move 1 segment of s3: .*nodes add --az az2"):
-        nodes.drain("s3", control="h:1")
+        nodes.drain(Deployment(control="h:1"), "s3")
 
 
 def test_a_drain_waits_while_something_else_can_move(control: FakeControl) -> None:
     control.statuses = [*[found(2, stuck=1)] * 100, found(1, to="s7"), found(0)]
-    nodes.drain("s3", control="h:1")
+    nodes.drain(Deployment(control="h:1"), "s3")
 
 
 def test_a_drain_that_somebody_undid_ends(control: FakeControl) -> None:
     control.statuses = [found(1), found(1, draining=False)]
     with pytest.raises(CommandFailed, match="was cancelled; 1 segment left"):
-        nodes.drain("s3", control="h:1")
+        nodes.drain(Deployment(control="h:1"), "s3")
 
 
 def test_a_drain_tolerates_a_briefly_unreachable_control_plane(
     control: FakeControl, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     control.statuses = [found(1), PeerUnavailable("away"), PeerUnavailable("away"), found(0)]
-    nodes.drain("s3", control="h:1")
+    nodes.drain(Deployment(control="h:1"), "s3")
     monkeypatch.setattr(readiness, "SILENCE_S_MAX", 0.02)
     control.statuses = [PeerUnavailable("away")]
     with pytest.raises(CommandFailed, match="stopped responding"):
-        nodes.drain("s3", control="h:1")
+        nodes.drain(Deployment(control="h:1"), "s3")
 
 
 def test_a_drain_that_is_refused_says_why(control: FakeControl, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -160,11 +161,11 @@ def test_a_drain_that_is_refused_says_why(control: FakeControl, monkeypatch: pyt
 
     monkeypatch.setattr(control, "ask", refuse)
     with pytest.raises(InvalidRequest, match="drain s9: there is no"):
-        nodes.drain("s9", control="h:1")
+        nodes.drain(Deployment(control="h:1"), "s9")
 
 
 def test_a_drain_is_undone(control: FakeControl) -> None:
-    nodes.drain("s3", undo=True, control="h:1")
+    nodes.drain(Deployment(control="h:1"), "s3", undo=True)
     assert control.told == [control_pb2.DrainRequest(node="s3", undo=True)]
 
 
@@ -202,10 +203,10 @@ def test_the_groups_name_has_to_be_typed(
     control.statuses = [{"without_read_quorum": [LOST]}]
     monkeypatch.setattr("sys.stdin", io.StringIO("yes\npg3\n"))
     with pytest.raises(CommandFailed, match="nothing was changed"):
-        nodes.accept_loss("pg3", control="h:1")
+        nodes.accept_loss(Deployment(control="h:1"), "pg3")
     assert control.told == []
     capsys.readouterr()
-    nodes.accept_loss("pg3", control="h:1")
+    nodes.accept_loss(Deployment(control="h:1"), "pg3")
     assert control.told == [control_pb2.AcceptLossRequest(volume="main", group=3)]
     told = capsys.readouterr().out.splitlines()
     assert "pg3 has no read quorum: 2 of its 6 copies are available, 3 are needed." in told[0]
@@ -215,7 +216,7 @@ def test_the_groups_name_has_to_be_typed(
 
 def test_yes_skips_the_confirmation(control: FakeControl) -> None:
     control.statuses = [{"without_read_quorum": [LOST]}]
-    nodes.accept_loss("pg3", yes=True, control="h:1")
+    nodes.accept_loss(Deployment(control="h:1"), "pg3", yes=True)
     assert control.told == [control_pb2.AcceptLossRequest(volume="main", group=3)]
 
 
@@ -227,5 +228,5 @@ def test_yes_skips_the_confirmation(control: FakeControl) -> None:
 def test_a_loss_is_accepted_only_where_there_is_one(control: FakeControl, lost: list[Any], why: str) -> None:
     control.statuses = [{"without_read_quorum": lost}]
     with pytest.raises(CommandFailed, match=why):
-        nodes.accept_loss("pg3", yes=True, control="h:1")
+        nodes.accept_loss(Deployment(control="h:1"), "pg3", yes=True)
     assert control.told == []

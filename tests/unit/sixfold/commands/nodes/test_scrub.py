@@ -9,6 +9,7 @@ from proto.control_pb2 import NodeScrub, ScrubRequest
 from sixfold.commands.nodes import scrub as module
 from sixfold.commands.nodes.scrub import finding_lines, is_intact, summary_line
 from sixfold.commands.nodes.verbs import scrub
+from sixfold.options import Deployment
 from tests.unit.sixfold.fake_control import FakeControl
 from volume.errors import InvalidRequest, PeerUnavailable
 
@@ -34,7 +35,7 @@ def run(monkeypatch: pytest.MonkeyPatch) -> Any:
         sound = True
         with module.console.capture() as told:
             try:
-                scrub(control="h:1")
+                scrub(Deployment(control="h:1"))
             except typer.Exit:
                 sound = False
         return sound, told.get(), control
