@@ -36,41 +36,34 @@ def parse_interval(text: str) -> str:
     return f"rate({count} {unit}{'s' if count > 1 else ''})"
 
 
-def _count_option(help: str) -> object:
+def _count(help: str) -> object:
     return typer.Option(min=0, max=SNAPSHOTS_KEPT_MAX, metavar="N", help=help, rich_help_panel=_PANEL)
-
-
-KeepDaily = Annotated[int | None, _count_option("Take a snapshot every day, and keep those of N days.")]
-KeepWeekly = Annotated[int | None, _count_option("Keep the last daily snapshot of each of N weeks.")]
-KeepMonthly = Annotated[int | None, _count_option("Keep the last daily snapshot of each of N months.")]
-SnapshotAt = Annotated[
-    str | None,
-    typer.Option(
-        parser=parse_time_of_day,
-        metavar="HH:MM",
-        help="The time of the daily snapshot, in UTC. Default: 03:00.",
-        rich_help_panel=_PANEL,
-    ),
-]
-VerifyEvery = Annotated[
-    str | None,
-    typer.Option(
-        parser=parse_interval,
-        metavar="LENGTH|off",
-        help="Verify the backup's objects now, and then at this interval.",
-        rich_help_panel=_PANEL,
-    ),
-]
 
 
 class ScheduleOptions(NamedTuple):
     """The requested changes. None leaves a setting as it is, and the last two are schedule expressions."""
 
-    daily: int | None = None
-    weekly: int | None = None
-    monthly: int | None = None
-    snapshot_at: str | None = None
-    verify_every: str | None = None
+    keep_daily: Annotated[int | None, _count("Take a snapshot every day, and keep those of N days.")] = None
+    keep_weekly: Annotated[int | None, _count("Keep the last daily snapshot of each of N weeks.")] = None
+    keep_monthly: Annotated[int | None, _count("Keep the last daily snapshot of each of N months.")] = None
+    snapshot_at: Annotated[
+        str | None,
+        typer.Option(
+            parser=parse_time_of_day,
+            metavar="HH:MM",
+            help="The time of the daily snapshot, in UTC. Default: 03:00.",
+            rich_help_panel=_PANEL,
+        ),
+    ] = None
+    verify_every: Annotated[
+        str | None,
+        typer.Option(
+            parser=parse_interval,
+            metavar="LENGTH|off",
+            help="Verify the backup's objects now, and then at this interval.",
+            rich_help_panel=_PANEL,
+        ),
+    ] = None
 
 
 NO_CHANGES: Final = ScheduleOptions()
@@ -89,7 +82,7 @@ def changed_schedules(client: ControlClient, cluster: str, options: ScheduleOpti
 
 def confirm_expiry(client: ControlClient, cluster: str, options: ScheduleOptions, *, yes: bool) -> None:
     """Ask before the schedule begins to expire snapshots that the backup has kept so far."""
-    if yes or (options.daily, options.weekly, options.monthly) == (None, None, None):
+    if yes or (options.keep_daily, options.keep_weekly, options.keep_monthly) == (None, None, None):
         return
     old = _stored_schedule(client, cluster)
     new = _snapshot_schedule(old, options)
@@ -107,9 +100,9 @@ def _snapshot_schedule(old: BackupSchedule, options: ScheduleOptions) -> BackupS
     new = BackupSchedule(
         job=Job.BACKUP_SNAPSHOT,
         expression=options.snapshot_at or old.expression or _SNAPSHOT_AT,
-        daily=old.daily if options.daily is None else options.daily,
-        weekly=old.weekly if options.weekly is None else options.weekly,
-        monthly=old.monthly if options.monthly is None else options.monthly,
+        daily=old.daily if options.keep_daily is None else options.keep_daily,
+        weekly=old.weekly if options.keep_weekly is None else options.keep_weekly,
+        monthly=old.monthly if options.keep_monthly is None else options.keep_monthly,
     )
     if not (new.daily or new.weekly or new.monthly):
         if options.snapshot_at:

@@ -2,7 +2,7 @@
 
 import math
 from functools import partial
-from typing import Annotated, Final
+from typing import Annotated, Final, NamedTuple
 
 import typer
 
@@ -18,37 +18,41 @@ from proto.capacity_pb2 import Capacity, SetCapacityRequest
 MIN_ACU_HELP: Final = "Minimum capacity of an instance, in steps of 0.5 ACU. 0 enables auto-pause."
 MAX_ACU_HELP: Final = "Maximum capacity of an instance; 0 means no limit."
 capacity_option: Final = partial(typer.Option, rich_help_panel="Serverless and gateway")
-Gateway = Annotated[
-    bool | None,
-    capacity_option(
-        "--gateway/--no-gateway",
-        show_default=False,
-        help="Serve the cluster endpoint through the gateway, which keeps sessions open during a failover.",
-    ),
-]
-MinAcu = Annotated[float | None, capacity_option(metavar="ACUS", help=MIN_ACU_HELP)]
-MaxAcu = Annotated[float | None, capacity_option(metavar="ACUS", help=MAX_ACU_HELP)]
-PauseAfter = Annotated[
-    str | None, capacity_option(metavar="LENGTH", help="Idle time before auto-pause. Default: '5 minutes'.")
-]
-QuietClients = Annotated[
-    list[str] | None,
-    capacity_option(
-        metavar="NAME",
-        help="An application whose connections do not resume the cluster. Repeatable, or"
-        " comma-separated; '' clears the list.",
-    ),
-]
 
 
-def capacity_request(
-    gateway: bool | None,
-    min_acu: float | None,
-    max_acu: float | None,
-    pause_after: str | None,
-    quiet_clients: list[str] | None,
-) -> Capacity | None:
+class CapacityOptions(NamedTuple):
+    """The options for a cluster's gateway, capacity and auto-pause."""
+
+    gateway: Annotated[
+        bool | None,
+        capacity_option(
+            "--gateway/--no-gateway",
+            show_default=False,
+            help="Serve the cluster endpoint through the gateway, which keeps sessions open during a failover.",
+        ),
+    ] = None
+    min_acu: Annotated[float | None, capacity_option(metavar="ACUS", help=MIN_ACU_HELP)] = None
+    max_acu: Annotated[float | None, capacity_option(metavar="ACUS", help=MAX_ACU_HELP)] = None
+    pause_after: Annotated[
+        str | None,
+        capacity_option(metavar="LENGTH", help="Idle time before auto-pause. Default: '5 minutes'."),
+    ] = None
+    quiet_clients: Annotated[
+        list[str] | None,
+        capacity_option(
+            metavar="NAME",
+            help="An application whose connections do not resume the cluster. Repeatable, or"
+            " comma-separated; '' clears the list.",
+        ),
+    ] = None
+
+
+NO_CAPACITY_OPTIONS: Final = CapacityOptions()
+
+
+def capacity_request(options: CapacityOptions) -> Capacity | None:
     """Return the requested capacity settings, or None if no option was given."""
+    gateway, min_acu, max_acu, pause_after, quiet_clients = options
     spec = Capacity(gateway=gateway, min_acu=min_acu, max_acu=max_acu)
     if pause_after is not None:
         length = f"{pause_after} s" if pause_after.strip().isdecimal() else pause_after

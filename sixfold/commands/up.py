@@ -11,7 +11,7 @@ from launcher.data_directory import DataDirectory
 from operations.deployment.access import connect
 from operations.deployment.cluster_status import status_of
 from proto.control_pb2 import ShutdownReply, ShutdownRequest
-from sixfold.clusters.capacity import Gateway, MaxAcu, MinAcu, PauseAfter, QuietClients, capacity_request
+from sixfold.clusters.capacity import NO_CAPACITY_OPTIONS, CapacityOptions, capacity_request
 from sixfold.clusters.urls import urls_after_start
 from sixfold.display.output import console, json_result, print_json, print_warnings, text_output
 from sixfold.display.status import status_object
@@ -93,11 +93,7 @@ def up(
     az: Zone = None,
     master_key_file: MasterKeyFile = None,
     master_key_command: MasterKeyCommand = None,
-    gateway: Gateway = None,
-    min_acu: MinAcu = None,
-    max_acu: MaxAcu = None,
-    pause_after: PauseAfter = None,
-    quiet_clients: QuietClients = None,
+    capacity_options: CapacityOptions = NO_CAPACITY_OPTIONS,
     as_json: AsJson = False,
 ) -> None:
     """Start a deployment: six storage nodes in three zones, a control plane and a writer.
@@ -139,7 +135,7 @@ def up(
     settings = with_listen_address(settings, listen)
     if require_passwords:
         settings = requiring_passwords(folder, settings)
-    capacity = capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients)
+    capacity = capacity_request(capacity_options)
     check_first_capacity(capacity, folder, writers or 1)
     check_may_listen(folder, settings.listen)
     use_master_key(folder, key_source(master_key_file, master_key_command))

@@ -16,16 +16,7 @@ from clients.as_json import json_object
 from launcher.data_directory import DataDirectory
 from operations.times import format_duration
 from proto import archive_pb2 as pb
-from sixfold.backups.schedules import (
-    NO_CHANGES,
-    KeepDaily,
-    KeepMonthly,
-    KeepWeekly,
-    ScheduleOptions,
-    SnapshotAt,
-    VerifyEvery,
-    confirm_expiry,
-)
+from sixfold.backups.schedules import NO_CHANGES, ScheduleOptions, confirm_expiry
 from sixfold.backups.takeover import TakeOver
 from sixfold.clusters.events import reporting_warnings
 from sixfold.commands.backups.configuration import Keep, Rate, backup_location, configure_backup
@@ -82,11 +73,7 @@ def enable(
     keep: Keep = None,
     rate: Rate = None,
     take_over: TakeOver = False,
-    keep_daily: KeepDaily = None,
-    keep_weekly: KeepWeekly = None,
-    keep_monthly: KeepMonthly = None,
-    snapshot_at: SnapshotAt = None,
-    verify_every: VerifyEvery = None,
+    schedules: ScheduleOptions = NO_CHANGES,
     wait: Wait = False,
     yes: Yes = False,
     cluster: Cluster = MAIN_VOLUME,
@@ -100,7 +87,6 @@ def enable(
     Example:
         sixfold backups enable s3://bucket/shop --keep '14 days'
     """
-    schedules = ScheduleOptions(keep_daily, keep_weekly, keep_monthly, snapshot_at, verify_every)
     request = pb.SetBackupRequest(
         cluster=cluster,
         access=backup_location(url, deployment.dir),
@@ -120,11 +106,7 @@ def enable(
 
 def set_(
     deployment: Deployment,
-    keep_daily: KeepDaily = None,
-    keep_weekly: KeepWeekly = None,
-    keep_monthly: KeepMonthly = None,
-    snapshot_at: SnapshotAt = None,
-    verify_every: VerifyEvery = None,
+    schedules: ScheduleOptions = NO_CHANGES,
     wait: Wait = False,
     yes: Yes = False,
     cluster: Cluster = MAIN_VOLUME,
@@ -138,7 +120,6 @@ def set_(
     Example:
         sixfold backups set --keep-daily 7 --verify-every '7 days'
     """
-    schedules = ScheduleOptions(keep_daily, keep_weekly, keep_monthly, snapshot_at, verify_every)
     if schedules == NO_CHANGES:
         raise typer.BadParameter("specify a schedule to change, such as --keep-daily 7")
     with deployment.connect() as client:

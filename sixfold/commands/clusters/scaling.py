@@ -3,7 +3,7 @@
 import re
 from dataclasses import replace
 from functools import partial
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, NamedTuple
 
 import typer
 
@@ -34,46 +34,49 @@ def _seconds(text: str) -> int:
 
 
 _option: Final = partial(typer.Option, rich_help_panel="Auto scaling of readers")
-MinReaders = Annotated[
-    int | None,
-    _option(min=0, max=READERS_MAX, metavar="N", help="Minimum number of readers. Default: 0."),
-]
-MaxReaders = Annotated[
-    int | None,
-    _option(
-        min=1,
-        max=READERS_MAX,
-        metavar="N",
-        help="Maximum number of readers, including those added manually. It enables auto scaling.",
-    ),
-]
-Target = Annotated[
-    str | None,
-    _option(
-        metavar="LOAD",
-        help="Target for the readers' average load: 'cpu 70%' (the default) or 'connections 100'.",
-    ),
-]
-OutCooldown = Annotated[
-    str | None, _option(metavar="LENGTH", help="Cooldown before a reader is added. Default: 1 minute.")
-]
-InCooldown = Annotated[
-    str | None,
-    _option(metavar="LENGTH", help="Cooldown before a reader is removed. Default: 5 minutes."),
-]
+
+
+class ScalingOptions(NamedTuple):
+    """The options that change the policy of auto scaling."""
+
+    min_readers: Annotated[
+        int | None,
+        _option(min=0, max=READERS_MAX, metavar="N", help="Minimum number of readers. Default: 0."),
+    ] = None
+    max_readers: Annotated[
+        int | None,
+        _option(
+            min=1,
+            max=READERS_MAX,
+            metavar="N",
+            help="Maximum number of readers, including those added manually. It enables auto scaling.",
+        ),
+    ] = None
+    target: Annotated[
+        str | None,
+        _option(
+            metavar="LOAD",
+            help="Target for the readers' average load: 'cpu 70%' (the default) or 'connections 100'.",
+        ),
+    ] = None
+    out_cooldown: Annotated[
+        str | None, _option(metavar="LENGTH", help="Cooldown before a reader is added. Default: 1 minute.")
+    ] = None
+    in_cooldown: Annotated[
+        str | None,
+        _option(metavar="LENGTH", help="Cooldown before a reader is removed. Default: 5 minutes."),
+    ] = None
+
+
+NO_SCALING_OPTIONS: Final = ScalingOptions()
 NoAutoscaling = Annotated[
     bool, _option("--no-autoscaling", help="Disable auto scaling, and keep the current readers.")
 ]
 
 
-def scaling_changes(
-    min_readers: int | None,
-    max_readers: int | None,
-    target: str | None,
-    out_cooldown: str | None,
-    in_cooldown: str | None,
-) -> dict[str, Any]:
+def scaling_changes(options: ScalingOptions) -> dict[str, Any]:
     """Return the fields of the policy that these options change."""
+    min_readers, max_readers, target, out_cooldown, in_cooldown = options
     given: dict[str, Any] = {"min_readers": min_readers, "max_readers": max_readers}
     given |= zip(("load", "target"), parse_target(target), strict=True) if target is not None else {}
     for name, text in (("out_cooldown_s", out_cooldown), ("in_cooldown_s", in_cooldown)):

@@ -21,11 +21,8 @@ from operations.errors import CommandFailed
 from operations.times import format_time, parse_duration
 from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
 from sixfold.clusters.capacity import (
-    Gateway,
-    MaxAcu,
-    MinAcu,
-    PauseAfter,
-    QuietClients,
+    NO_CAPACITY_OPTIONS,
+    CapacityOptions,
     capacity_request,
     check_new_capacity,
 )
@@ -40,12 +37,9 @@ from sixfold.commands.clusters.billing.prices import OWN_PRICES, read_prices
 from sixfold.commands.clusters.billing.table import print_bill
 from sixfold.commands.clusters.changes import apply_changes, parse_parameters
 from sixfold.commands.clusters.scaling import (
-    InCooldown,
-    MaxReaders,
-    MinReaders,
+    NO_SCALING_OPTIONS,
     NoAutoscaling,
-    OutCooldown,
-    Target,
+    ScalingOptions,
     scaling_changes,
 )
 from sixfold.display.cluster_list import cluster_object, clusters_table
@@ -141,11 +135,7 @@ def create(
     ] = None,
     engine_version: EngineVersion = None,
     aurora_defaults: AuroraDefaults = False,
-    gateway: Gateway = None,
-    min_acu: MinAcu = None,
-    max_acu: MaxAcu = None,
-    pause_after: PauseAfter = None,
-    quiet_clients: QuietClients = None,
+    capacity_options: CapacityOptions = NO_CAPACITY_OPTIONS,
     as_json: AsJson = False,
 ) -> None:
     """Create an empty cluster, with either engine and any version.
@@ -154,7 +144,7 @@ def create(
         sixfold clusters create shop --engine mysql
     """
     started_s = time.monotonic()
-    check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
+    check_new_capacity(spec := capacity_request(capacity_options))
     request = MakeClusterRequest(
         name=new, engine=engine or "", aurora_defaults=aurora_defaults, capacity=spec
     )
@@ -174,16 +164,8 @@ def set_(
     refresh: Refresh = None,
     deletion_protection: DeletionProtection = None,
     isolated: Isolated = None,
-    gateway: Gateway = None,
-    min_acu: MinAcu = None,
-    max_acu: MaxAcu = None,
-    pause_after: PauseAfter = None,
-    quiet_clients: QuietClients = None,
-    min_readers: MinReaders = None,
-    max_readers: MaxReaders = None,
-    target: Target = None,
-    out_cooldown: OutCooldown = None,
-    in_cooldown: InCooldown = None,
+    capacity_options: CapacityOptions = NO_CAPACITY_OPTIONS,
+    scaling_options: ScalingOptions = NO_SCALING_OPTIONS,
     no_autoscaling: NoAutoscaling = False,
     yes: Yes = False,
     as_json: AsJson = False,
@@ -199,7 +181,7 @@ def set_(
         sixfold clusters set dev --set work_mem=64MB
         sixfold clusters set dev --deletion-protection --retention '3 days'
     """
-    scaling = scaling_changes(min_readers, max_readers, target, out_cooldown, in_cooldown)
+    scaling = scaling_changes(scaling_options)
     if no_autoscaling and scaling:
         raise typer.BadParameter("use either --no-autoscaling, or options such as --max-readers 4")
     request = ChangeClusterRequest(
@@ -207,7 +189,7 @@ def set_(
         window_s=None if retention is None else int(parse_duration(retention).total_seconds()),
         deletion_protection=deletion_protection,
         isolated=isolated,
-        capacity=capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients),
+        capacity=capacity_request(capacity_options),
         scaling=ChangeClusterRequest.AutoScaling() if no_autoscaling else None,
     )
     if not (request.ListFields() or scaling or refresh):

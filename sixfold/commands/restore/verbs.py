@@ -13,11 +13,8 @@ from operations.errors import CommandFailed
 from operations.times import format_time_us, parse_duration, parse_time_us
 from sixfold.backups.takeover import TakeOver
 from sixfold.clusters.capacity import (
-    Gateway,
-    MaxAcu,
-    MinAcu,
-    PauseAfter,
-    QuietClients,
+    NO_CAPACITY_OPTIONS,
+    CapacityOptions,
     capacity_request,
     check_new_capacity,
 )
@@ -77,11 +74,7 @@ def clone(
     reuse: Reuse = False,
     isolated: Isolated = None,
     cluster: Cluster = MAIN_VOLUME,
-    gateway: Gateway = None,
-    min_acu: MinAcu = None,
-    max_acu: MaxAcu = None,
-    pause_after: PauseAfter = None,
-    quiet_clients: QuietClients = None,
+    capacity_options: CapacityOptions = NO_CAPACITY_OPTIONS,
     no_wait: NoWait = False,
     as_json: AsJson = False,
 ) -> None:
@@ -96,7 +89,7 @@ def clone(
         sixfold clone dev --ttl '7 days'
         sixfold clone last-night --at 'yesterday 23:00'
     """
-    check_new_capacity(capacity := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
+    check_new_capacity(capacity := capacity_request(capacity_options))
     options = CloneOptions(
         cluster,
         new,

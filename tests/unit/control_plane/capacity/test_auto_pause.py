@@ -18,7 +18,7 @@ from control_plane.state.models.core import Instance, InstanceReport, WriterTerm
 from control_plane.state.state import State
 from operations.errors import CommandFailed
 from runtime.clock import RealClock
-from sixfold.clusters.capacity import capacity_request, check_new_capacity
+from sixfold.clusters.capacity import CapacityOptions, capacity_request, check_new_capacity
 from volume.errors import InvalidRequest
 
 PAUSES = Capacity(min_acu=0)
@@ -96,7 +96,7 @@ def test_the_name_of_a_client_stays_one_short_line():
 )
 def test_bad_options_are_refused(options):
     with pytest.raises((InvalidRequest, CommandFailed)):
-        check_new_capacity(capacity_request(None, *options, None))
+        check_new_capacity(capacity_request(CapacityOptions(None, *options)))
 
 
 def report(gateways, id, **sessions):
