@@ -4,10 +4,10 @@ import asyncio
 import os
 import resource
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import accumulate
 from pathlib import Path
-from typing import Final, cast
+from typing import Any, Final, TypeVar, cast
 
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
@@ -17,11 +17,33 @@ from runtime.loop_steps import LoopSteps
 from runtime.rpc.admission import caller_at
 from runtime.rpc.pending_connections import PendingConnections
 
+Values = float | Mapping[Any, float] | None
+"""A metric's only value, or its values by their only label. With None, the caller adds the series."""
+_Family = TypeVar("_Family", GaugeMetricFamily, CounterMetricFamily)
+
 _REQUEST_BYTES_MAX: Final = 8192
 _REQUEST_S: Final = 5.0
 
 
 _SECONDS: Final = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0)
+
+
+def gauge(name: str, help: str, values: Values = None, *, by: Sequence[str] = ()) -> GaugeMetricFamily:
+    """Return the gauge sixfold_NAME, whose series have the labels `by`."""
+    return _with_values(GaugeMetricFamily(f"sixfold_{name}", help, labels=by), values)
+
+
+def counter(name: str, help: str, values: Values = None, *, by: Sequence[str] = ()) -> CounterMetricFamily:
+    return _with_values(CounterMetricFamily(f"sixfold_{name}", help, labels=by), values)
+
+
+def _with_values(family: _Family, values: Values) -> _Family:
+    if isinstance(values, Mapping):
+        for label, value in values.items():
+            family.add_metric([label], value)
+    elif values is not None:
+        family.add_metric([], values)
+    return family
 
 
 class DurationHistogram:
@@ -43,26 +65,20 @@ class DurationHistogram:
 def memory_metrics() -> Iterator[Metric]:
     """Yield the metrics that every service has. Its memory and its number of asyncio tasks reveal leaks."""
     resident = int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    yield GaugeMetricFamily("sixfold_memory_bytes", "Memory used", value=resident)
+    yield gauge("memory_bytes", "Memory used", resident)
     most = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
-    yield GaugeMetricFamily("sixfold_memory_max_bytes", "Most memory used so far", value=most)
-    yield GaugeMetricFamily("sixfold_tasks", "Tasks of the event loop", value=len(asyncio.all_tasks()))
-    yield CounterMetricFamily(
-        "sixfold_log_lines_dropped",
-        "Log lines dropped while the disk was stalled or full",
-        value=LogFile.dropped_lines,
+    yield gauge("memory_max_bytes", "Most memory used so far", most)
+    yield gauge("tasks", "Tasks of the event loop", len(asyncio.all_tasks()))
+    yield counter(
+        "log_lines_dropped", "Log lines dropped while the disk was stalled or full", LogFile.dropped_lines
     )
     LoopSteps.update()
-    yield CounterMetricFamily(
-        "sixfold_event_loop_blocked_seconds",
+    yield counter(
+        "event_loop_blocked_seconds",
         "Time in steps of the event loop that took 50 ms or more",
-        value=LoopSteps.blocked_s,
+        LoopSteps.blocked_s,
     )
-    yield GaugeMetricFamily(
-        "sixfold_event_loop_step_max_seconds",
-        "Longest step of the event loop so far",
-        value=LoopSteps.longest_s,
-    )
+    yield gauge("event_loop_step_max_seconds", "Longest step of the event loop so far", LoopSteps.longest_s)
 
 
 async def serve_metrics(host: str, port: int, registry: CollectorRegistry) -> asyncio.Server:

@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from prometheus_client import CollectorRegistry
-from prometheus_client.core import CounterMetricFamily, Metric
+from prometheus_client.core import Metric
 
 from cluster.security.roles import Principal
 from control_plane.metadata.metadata import Metadata
@@ -19,6 +19,7 @@ from control_plane.state.audit_entries import ENTRIES_MAX, AuditCategory, AuditE
 from runtime.clock import Clock
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, Signal
+from runtime.metrics import counter
 from volume.errors import VolumeError
 
 events = get_logger("control")
@@ -56,12 +57,9 @@ class AuditLog:
         registry.register(self)
 
     def collect(self) -> Iterator[Metric]:
-        metric = CounterMetricFamily(
-            "sixfold_refusals", "Denied requests; `sixfold security audit` lists them", labels=["of"]
+        yield counter(
+            "refusals", "Denied requests; `sixfold security audit` lists them", self._refusals, by=["of"]
         )
-        for of, count in self._refusals.items():
-            metric.add_metric([of], count)
-        yield metric
 
     async def begin(self, attempt: AuditedRequest) -> tuple[int, AuditEntry]:
         number, entry = self._new(_entry_for(attempt, AuditCategory.CHANGES, "begun"))

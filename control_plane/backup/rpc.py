@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.core import Metric
 
 from control_plane.backup.controller import BackupController
 from control_plane.backup.schedule_status import schedule_metrics, schedule_status
@@ -12,6 +12,7 @@ from control_plane.state.clusters.local_regions import check_not_headless
 from control_plane.state.models.core import WriterTerm
 from control_plane.state.volumes.backups import backup_of, with_protection
 from proto import archive_pb2 as pb
+from runtime.metrics import gauge
 from runtime.objects.access import ObjectStoreAccess
 from runtime.uninterrupted import uninterrupted
 from volume.commit_stamps import JUMP_S, wall_us
@@ -72,22 +73,20 @@ class BackupHandlers:
         return pb.BackupStatus(held_by=self.backups.unopened.get(cluster, ""))
 
     def collect(self) -> Iterator[Metric]:
-        def gauge(name: str, meaning: str) -> GaugeMetricFamily:
-            return GaugeMetricFamily(f"sixfold_{name}", meaning, labels=["cluster"])
-
-        restorable = gauge("backup_restorable", "1 once the first base backup is complete")
+        by = ["cluster"]
+        restorable = gauge("backup_restorable", "1 once the first base backup is complete", by=by)
         behind = gauge(
-            "backup_behind_seconds", "Older commits are in the backup; infinite if that is not known"
+            "backup_behind_seconds", "Older commits are in the backup; infinite if that is not known", by=by
         )
-        held = gauge("backup_held", "1 while an error stalls the backup")
-        size = gauge("backup_bytes", "Size of the backup")
+        held = gauge("backup_held", "1 while an error stalls the backup", by=by)
+        size = gauge("backup_bytes", "Size of the backup", by=by)
         for cluster in (*self.backups.uploaders, *self.backups.unopened):
             status = self._describe(cluster)
             restorable.add_metric([cluster], status.restorable)
             behind.add_metric([cluster], status.behind_s if status.HasField("behind_s") else float("inf"))
             held.add_metric([cluster], bool(status.held_by))
             size.add_metric([cluster], status.size_bytes)
-        enabled = gauge("backup_enabled", "1 if the cluster has a backup. Clones have no such series")
+        enabled = gauge("backup_enabled", "1 if the cluster has a backup. Clones have no such series", by=by)
         state = self.backups.context.metadata.known
         for cluster in filter(state.is_cluster, state.named()):
             if cluster == MAIN_VOLUME or not state.is_cluster(state.source_of(cluster)):

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 
-from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.core import Metric
 
 from backup.snapshots import scheduled_snapshots
 from cluster.scheduling.schedules import Job
@@ -10,6 +10,7 @@ from control_plane.backup.uploader import Uploader
 from control_plane.state.state import State
 from control_plane.state.volumes.backups import backup_schedule
 from proto import archive_pb2 as pb
+from runtime.metrics import gauge
 
 
 def schedule_status(state: State, uploader: Uploader) -> pb.BackupStatus:
@@ -34,12 +35,12 @@ def schedule_status(state: State, uploader: Uploader) -> pb.BackupStatus:
 
 
 def schedule_metrics(state: State, uploaders: Mapping[str, Uploader]) -> Iterator[Metric]:
-    def gauge(name: str, meaning: str) -> GaugeMetricFamily:
-        return GaugeMetricFamily(f"sixfold_{name}", meaning, labels=["cluster"])
-
-    taken = gauge("backup_snapshot_timestamp_seconds", "When the last scheduled snapshot was taken")
-    verified = gauge("backup_verify_timestamp_seconds", "When the last scheduled verification ended")
-    problems = gauge("backup_verify_problems", "Corrupt or missing objects that this verification has found")
+    by = ["cluster"]
+    taken = gauge("backup_snapshot_timestamp_seconds", "When the last scheduled snapshot was taken", by=by)
+    verified = gauge("backup_verify_timestamp_seconds", "When the last scheduled verification ended", by=by)
+    problems = gauge(
+        "backup_verify_problems", "Corrupt or missing objects that this verification has found", by=by
+    )
     for cluster, uploader in uploaders.items():
         status = schedule_status(state, uploader)
         if status.snapshot_schedule.HasField("last_s"):

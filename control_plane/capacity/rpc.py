@@ -17,6 +17,7 @@ from control_plane.state.state import State
 from proto import capacity_pb2 as pb
 from proto.status_pb2 import ClusterStatus
 from runtime.clock import Clock
+from runtime.metrics import counter, gauge
 from runtime.uninterrupted import uninterrupted
 from volume.ids import MAIN_VOLUME
 
@@ -103,16 +104,12 @@ class CapacityHandlers:
         """Yield the Prometheus metrics."""
         by = ["cluster"]
         families: tuple[GaugeMetricFamily | CounterMetricFamily, ...] = (
-            GaugeMetricFamily("sixfold_cluster_paused", "1 while the cluster is auto-paused", labels=by),
-            CounterMetricFamily("sixfold_cluster_wakes", "Resumes after an auto-pause", labels=by),
-            GaugeMetricFamily("sixfold_gateway_sessions", "Sessions at all gateways", labels=by),
-            GaugeMetricFamily(
-                "sixfold_gateway_pinned", "Pinned sessions, which cannot move to a new writer", labels=by
-            ),
-            CounterMetricFamily("sixfold_gateway_moved", "Sessions that moved to a new writer", labels=by),
-            CounterMetricFamily(
-                "sixfold_gateway_ended", "Sessions that were closed with their writer", labels=by
-            ),
+            gauge("cluster_paused", "1 while the cluster is auto-paused", by=by),
+            counter("cluster_wakes", "Resumes after an auto-pause", by=by),
+            gauge("gateway_sessions", "Sessions at all gateways", by=by),
+            gauge("gateway_pinned", "Pinned sessions, which cannot move to a new writer", by=by),
+            counter("gateway_moved", "Sessions that moved to a new writer", by=by),
+            counter("gateway_ended", "Sessions that were closed with their writer", by=by),
         )
         state = self._metadata.known
         for name in filter(state.is_cluster, state.named()):

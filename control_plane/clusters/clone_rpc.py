@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.core import Metric
 
 from clients.instance import clone_login_from
 from cluster.phase import Phase
@@ -14,6 +14,7 @@ from control_plane.state.clusters import clone_tokens, clones
 from control_plane.state.rules import check_name
 from proto import clusters_pb2 as pb
 from runtime.clock import Clock
+from runtime.metrics import gauge
 from runtime.uninterrupted import uninterrupted
 
 
@@ -46,14 +47,6 @@ class CloneHandlers:
         return True
 
     def collect(self) -> Iterator[Metric]:
-        used = GaugeMetricFamily(
-            "sixfold_token_clones", "Clones that belong to a clone token", labels=["token"]
-        )
-        allowed = GaugeMetricFamily(
-            "sixfold_token_clones_limit",
-            "The most clones that it may have; 0 once it is invalid",
-            labels=["token"],
-        )
         state = self._metadata.known
         counts = clone_tokens.clone_counts(state)
         limits = {
@@ -61,7 +54,12 @@ class CloneHandlers:
             for each in state.tokens
             if each.scope and each.state(self._clock.now()) is TokenState.VALID
         }
-        for name in sorted({*counts, *limits}):
-            used.add_metric([name], counts[name])
-            allowed.add_metric([name], limits.get(name, 0))
-        yield from (used, allowed)
+        names = sorted({*counts, *limits})
+        used, allowed = {it: counts[it] for it in names}, {it: limits.get(it, 0) for it in names}
+        yield gauge("token_clones", "Clones that belong to a clone token", used, by=["token"])
+        yield gauge(
+            "token_clones_limit",
+            "The most clones that it may have; 0 once it is invalid",
+            allowed,
+            by=["token"],
+        )

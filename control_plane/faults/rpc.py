@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Final
 
-from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.core import Metric
 
 from clients.faults import fault_from, fault_message
 from clients.instance import INSTANCE
@@ -21,6 +21,7 @@ from proto import faults_pb2 as pb
 from proto.instance_pb2 import CrashReply, CrashRequest
 from runtime.clock import Clock
 from runtime.loops import ErrorLog, Signal, poll_until, run_loop
+from runtime.metrics import gauge
 from runtime.rpc.transport import Transport
 from runtime.uninterrupted import uninterrupted
 from volume.errors import InvalidRequest, VolumeBusy, VolumeError
@@ -132,11 +133,11 @@ class FaultHandlers:
 
     def collect(self) -> Iterator[Metric]:
         """Yield the Prometheus metrics."""
-        family = GaugeMetricFamily("sixfold_faults", "Injected faults", labels=["cluster", "kind"])
-        effects = GaugeMetricFamily(
-            "sixfold_fault_effects",
+        family = gauge("faults", "Injected faults", by=["cluster", "kind"])
+        effects = gauge(
+            "fault_effects",
             "Connections, requests or readers that they have affected",
-            labels=["cluster", "kind"],
+            by=["cluster", "kind"],
         )
         state = self._metadata.known
         for cluster in faults.clusters_with_faults(state):

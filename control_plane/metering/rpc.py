@@ -2,12 +2,13 @@
 
 from collections.abc import Iterator
 
-from prometheus_client.core import CounterMetricFamily, Metric
+from prometheus_client.core import Metric
 
 from control_plane.metering.controller import UsageMeter
 from control_plane.metering.history import Sample
 from control_plane.state.models.usage import Usage, end_of_month, month_of
 from proto import meter_pb2 as pb
+from runtime.metrics import counter
 from volume.typed_json import as_object
 
 
@@ -61,22 +62,25 @@ class MeterHandlers:
 
     def collect(self) -> Iterator[Metric]:
         """Yield the usage counters, which restart at zero each month."""
-
-        def counter(name: str, meaning: str) -> CounterMetricFamily:
-            return CounterMetricFamily(f"sixfold_{name}", meaning, labels=["cluster"])
-
-        instances = counter("usage_instance_seconds", "Billed time of instances, this month")
-        acus = counter("usage_acu_seconds", "Capacity of instances, times time, this month")
+        by = ["cluster"]
+        instances = counter("usage_instance_seconds", "Billed time of instances, this month", by=by)
+        acus = counter("usage_acu_seconds", "Capacity of instances, times time, this month", by=by)
         sums = {
-            "paused_s": counter("usage_paused_seconds", "Time for which the cluster was paused, this month"),
-            "used_byte_s": counter("usage_storage_byte_seconds", "Space used, times time, this month"),
-            "high_water_byte_s": counter(
-                "usage_high_water_byte_seconds", "The high-water mark, times time, this month"
+            "paused_s": counter(
+                "usage_paused_seconds", "Time for which the cluster was paused, this month", by=by
             ),
-            "backup_byte_s": counter("usage_backup_byte_seconds", "Billed backup, times time, this month"),
-            "reads": counter("usage_reads", "Pages of the engine read from storage, this month"),
-            "writes": counter("usage_writes", "Log written in units of 4 KiB, this month"),
-            "region_bytes": counter("usage_region_bytes", "Log received from another region, this month"),
+            "used_byte_s": counter("usage_storage_byte_seconds", "Space used, times time, this month", by=by),
+            "high_water_byte_s": counter(
+                "usage_high_water_byte_seconds", "The high-water mark, times time, this month", by=by
+            ),
+            "backup_byte_s": counter(
+                "usage_backup_byte_seconds", "Billed backup, times time, this month", by=by
+            ),
+            "reads": counter("usage_reads", "Pages of the engine read from storage, this month", by=by),
+            "writes": counter("usage_writes", "Log written in units of 4 KiB, this month", by=by),
+            "region_bytes": counter(
+                "usage_region_bytes", "Log received from another region, this month", by=by
+            ),
         }
         metering = self._meter.metering
         for usage in metering.usage.values():

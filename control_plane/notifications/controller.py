@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from prometheus_client import Metric
-from prometheus_client.core import GaugeMetricFamily
 
 from control_plane.metadata.metadata import Metadata
 from control_plane.notifications.rules import never_published, notification, pending_events
@@ -20,6 +19,7 @@ from control_plane.state.subscriptions import Subscription, advance, start_subsc
 from runtime.clock import LONG_IDLE_TICK_S, Clock
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, run_loop
+from runtime.metrics import gauge
 from volume.errors import VolumeError
 
 events = get_logger("control.notifications")
@@ -97,10 +97,10 @@ class EventPublisher:
 
     def collect(self) -> Iterator[Metric]:
         """Yield the Prometheus metrics."""
-        pending = GaugeMetricFamily(
-            "sixfold_subscription_pending_events",
+        pending = gauge(
+            "subscription_pending_events",
             "Events that an event subscription has yet to publish",
-            labels=["subscription"],
+            by=["subscription"],
         )
         for each in subscriptions_in(state := self._metadata.known):
             pending.add_metric([each.name], len(list(pending_events(state, each))))

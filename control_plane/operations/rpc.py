@@ -6,7 +6,7 @@ from enum import StrEnum
 from typing import Final, TypeVar
 
 from google.protobuf.message import Message
-from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.core import Metric
 
 from cluster.operations import OF_CONSOLE, UNFINISHED, Channel, Kind, OperationState, OperationStep
 from cluster.scheduling.expressions import next_time_s
@@ -21,6 +21,7 @@ from control_plane.state.rules import change_spec
 from control_plane.state.state import State
 from proto import operations_pb2 as pb
 from runtime.clock import Clock
+from runtime.metrics import gauge
 from runtime.uninterrupted import uninterrupted
 from volume.errors import InvalidRequest, VolumeBusy
 
@@ -150,25 +151,22 @@ class OperationHandlers:
         await uninterrupted(self._metadata.change(rule))
 
     def collect(self) -> Iterator[Metric]:
-        running = GaugeMetricFamily(
-            "sixfold_operations_running", "Stored operations that have not ended", labels=["kind"]
-        )
-        failed = GaugeMetricFamily(
-            "sixfold_operation_failed",
+        failed = gauge(
+            "operation_failed",
             "1 if the last listed operation on a cluster has failed",
-            labels=["cluster", "kind"],
+            by=["cluster", "kind"],
         )
         state = self._metadata.known
         counts = Counter(each.kind for each in operations.running(state))
-        for kind in Kind:
-            running.add_metric([kind], counts[kind])
+        running = {kind: counts[kind] for kind in Kind}
+        yield gauge("operations_running", "Stored operations that have not ended", running, by=["kind"])
         last = {it.cluster: it for it in _by_age(state) if not it.is_running and it.kind not in OF_CONSOLE}
         for name, each in last.items():
             if state.has_volume(name):
                 failed.add_metric(
                     [name, each.kind], each.state in (OperationState.FAILED, OperationState.DECLINED)
                 )
-        yield from (running, failed)
+        yield failed
 
 
 def _with_progress(state: State, request: pb.ReportOperationRequest, lines: Lines) -> State:

@@ -5,7 +5,7 @@ from dataclasses import replace
 from statistics import median_low
 from typing import Final
 
-from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.core import Metric
 
 from control_plane.metadata.metadata import Metadata
 from control_plane.state.clock_history import ClockHistory
@@ -14,6 +14,7 @@ from control_plane.state.state import State
 from runtime.clock import LONG_IDLE_TICK_S, SKEW_S, Clock
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, run_loop
+from runtime.metrics import gauge
 from volume.errors import VolumeError
 from volume.quorum import COPIES_PER_ZONE, READ_QUORUM, copies_per_zone
 
@@ -117,13 +118,13 @@ class DeploymentClock:
 
     def collect(self) -> Iterator[Metric]:
         jump = self.history().recent_jump()
-        yield GaugeMetricFamily(
-            "sixfold_clock_jump_seconds",
+        yield gauge(
+            "clock_jump_seconds",
             "Largest jump of the deployment's time in the last day that it ran; negative if it went back",
             jump.to_s - jump.from_s if jump else 0,
         )
-        yield GaugeMetricFamily(
-            "sixfold_clock_skew_seconds",
+        yield gauge(
+            "clock_skew_seconds",
             "How far the worst machine's clock is from the deployment's time; 0 up to a second",
             max(map(abs, self.skews().values()), default=0),
         )

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import asdict
 
-from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.core import Metric
 
 from cluster.regions import Progress, Region, RegionFacts
 from cluster.states import REGION_OK
@@ -16,6 +16,7 @@ from control_plane.state.clusters.regions import lost_snapshot_suffix
 from control_plane.state.state import State
 from proto import regions_pb2 as pb
 from runtime.clock import Clock
+from runtime.metrics import gauge
 from volume.ids import MAIN_VOLUME
 
 
@@ -87,14 +88,10 @@ class RegionMetrics:
 
     def collect(self) -> Iterator[Metric]:
         by = ["region", "cluster"]
-        lag = GaugeMetricFamily("sixfold_region_lag_seconds", "Replica lag of a secondary region", labels=by)
-        well = GaugeMetricFamily(
-            "sixfold_region_ok", "1 while the region responds and, as a secondary, replicates", labels=by
-        )
-        primary = GaugeMetricFamily("sixfold_region_primary", "1 for the primary region", labels=by)
-        holds = GaugeMetricFamily(
-            "sixfold_region_commits_wait", "1 while no secondary region is within the lag limit", labels=by
-        )
+        lag = gauge("region_lag_seconds", "Replica lag of a secondary region", by=by)
+        well = gauge("region_ok", "1 while the region responds and, as a secondary, replicates", by=by)
+        primary = gauge("region_primary", "1 for the primary region", by=by)
+        holds = gauge("region_commits_wait", "1 while no secondary region is within the lag limit", by=by)
         for controller in self._controllers.all():
             found = global_status(controller, self._metadata.known, self._clock.now())
             for each in found.members if found else ():

@@ -10,7 +10,6 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from prometheus_client import Metric
-from prometheus_client.core import GaugeMetricFamily
 
 from control_plane.metadata.metadata import Metadata
 from control_plane.schedules.rules import StoredSchedule, is_current, schedules_in, with_retention
@@ -18,6 +17,7 @@ from control_plane.state.state import State
 from runtime.clock import LONG_IDLE_TICK_S, Clock
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, cancel_and_wait, run_loop
+from runtime.metrics import gauge
 from volume.errors import VolumeError
 
 events = get_logger("control.schedules")
@@ -100,10 +100,10 @@ class Scheduler:
 
     def collect(self) -> Iterator[Metric]:
         """Yield the Prometheus metrics."""
-        overdue = GaugeMetricFamily(
-            "sixfold_schedule_overdue_seconds",
+        overdue = gauge(
+            "schedule_overdue_seconds",
             "How long a scheduled job has been due; 0 during its first attempt",
-            labels=["cluster", "schedule"],
+            by=["cluster", "schedule"],
         )
         for each in self._schedules:
             is_first_attempt = each in self._running and each not in self._retries

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from prometheus_client import CollectorRegistry
-from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.core import Metric
 
 from control_plane.machines import rotation_rules
 from control_plane.machines.address_conflicts import AddressConflicts
@@ -18,7 +18,7 @@ from control_plane.state.access_tokens import lasting_tokens
 from control_plane.state.event_log import warnings_in
 from control_plane.state.models.history import ActualWindow
 from control_plane.volumes.copy_rules import copies_of
-from runtime.metrics import memory_metrics
+from runtime.metrics import gauge, memory_metrics
 from volume.ids import VolumeId
 
 _GAUGES: Final = {
@@ -71,10 +71,7 @@ class Gauges:
         tokens = lasting_tokens(self._metadata.known.tokens)
         self._values["token_expiry_timestamp_seconds"] = {each.id: each.ends_s for each in tokens}
         for name, (meaning, label) in _GAUGES.items():
-            family = GaugeMetricFamily(f"sixfold_{name}", meaning, labels=[label])
-            for of, value in self._values.get(name, {}).items():
-                family.add_metric([of], float(value))
-            yield family
+            yield gauge(name, meaning, self._values.get(name), by=[label])
 
     async def update(
         self, poller: NodePoller, machines: MachineRegistry, windows: Mapping[VolumeId, ActualWindow]

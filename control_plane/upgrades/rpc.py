@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
-from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.core import Metric
 
 from cluster.states import Step
 from control_plane.state.clusters import upgrades
@@ -15,6 +15,7 @@ from control_plane.upgrades.context import UpgradeContext
 from control_plane.upgrades.controller import UpgradeController
 from proto import upgrades_pb2 as pb
 from runtime.loops import poll_until
+from runtime.metrics import gauge
 from runtime.uninterrupted import uninterrupted
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
@@ -76,12 +77,8 @@ class UpgradeHandlers:
         return await self.get_upgrade(pb.GetUpgradeRequest(cluster=name))
 
     def collect(self) -> Iterator[Metric]:
-        running = GaugeMetricFamily(
-            "sixfold_upgrade_running", "1 while an upgrade of the engine runs", labels=["cluster"]
-        )
-        failed = GaugeMetricFamily(
-            "sixfold_upgrade_failed", "1 if the last upgrade of the engine has failed", labels=["cluster"]
-        )
+        running = gauge("upgrade_running", "1 while an upgrade of the engine runs", by=["cluster"])
+        failed = gauge("upgrade_failed", "1 if the last upgrade of the engine has failed", by=["cluster"])
         state = self._context.metadata.known
         for each in state.upgrades:
             if upgrades.upgrade_of(state, each.cluster):

@@ -3,12 +3,12 @@
 from collections.abc import Iterator
 
 from prometheus_client import CollectorRegistry
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
 from endpoints.gateway.cluster_proxy import PinState
 from endpoints.gateway.gateways import Gateway
-from runtime.metrics import memory_metrics
+from runtime.metrics import counter, gauge, memory_metrics
 
 
 class _GatewayCollector(Collector):
@@ -19,25 +19,22 @@ class _GatewayCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         by = ["cluster"]
-        sessions = GaugeMetricFamily("sixfold_gateway_sessions", "Sessions of clients", labels=[*by, "state"])
-        holds = GaugeMetricFamily("sixfold_gateway_holds", "1 while new statements wait", labels=by)
-        moved = CounterMetricFamily("sixfold_gateway_moved", "Sessions that moved to a new writer", labels=by)
-        ended = CounterMetricFamily(
-            "sixfold_gateway_ended", "Sessions that were closed with their writer", labels=by
-        )
+        sessions = gauge("gateway_sessions", "Sessions of clients", by=[*by, "state"])
+        holds = gauge("gateway_holds", "1 while new statements wait", by=by)
+        moved = counter("gateway_moved", "Sessions that moved to a new writer", by=by)
+        ended = counter("gateway_ended", "Sessions that were closed with their writer", by=by)
         for name, proxy in self._gateways.proxies.items():
             for pin_state in PinState:
                 sessions.add_metric([name, pin_state.name.lower()], proxy.count(pin_state))
             holds.add_metric([name], proxy.holds)
             moved.add_metric([name], proxy.counts["moved"])
             ended.add_metric([name], proxy.counts["ended"])
-        refused = CounterMetricFamily(
-            "sixfold_endpoint_refused",
+        refused = counter(
+            "endpoint_refused",
             "Connections from outside the allowed networks, also at relays",
-            labels=by,
+            self._gateways.client_filter.refused,
+            by=by,
         )
-        for name, count in self._gateways.client_filter.refused.items():
-            refused.add_metric([name], count)
         yield from (sessions, holds, moved, ended, refused, *memory_metrics())
 
 

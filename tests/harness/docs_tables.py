@@ -73,8 +73,6 @@ METRICS_FILES: Final = {
 _METRIC_TYPES: Final = {
     "gauge": "gauge",
     "counter": "counter",
-    "GaugeMetricFamily": "gauge",
-    "CounterMetricFamily": "counter",
     "metric": "histogram",
 }
 """By the name of the function that makes the metric."""

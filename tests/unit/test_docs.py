@@ -78,7 +78,8 @@ def test_every_environment_variable_is_described() -> None:
 
 def test_the_metrics_table_covers_every_module_that_defines_metrics() -> None:
     sources = tracked_files("*.py", ":!tests", ":!bench")
-    defining = {_name(file) for file in sources if "MetricFamily" in file.read_text()}
+    defines = re.compile(r'MetricFamily|\b(gauge|counter)\(\s*"').search
+    defining = {_name(file) for file in sources if defines(file.read_text())}
     assert defining - set(METRICS_FILES) == set()
 
 
