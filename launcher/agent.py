@@ -18,7 +18,7 @@ from cluster.versions import VERSION
 from launcher.assignment import running_of, settings_of, with_assignment
 from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import DataDirectory, DataDirectoryError, DeploymentSpec, Stage
-from launcher.machine_processes import MachineProcesses
+from launcher.local_processes import ProcessSupervisor
 from launcher.rotation import RotationInstaller
 from proto import machines_pb2 as pb
 from runtime.encryption.master_key import master_id_in
@@ -45,7 +45,7 @@ _PROBE_EVERY_S: Final = 1.0
 class Agent:
     """Reports and applies in two loops, because a machine that does not report for seconds counts as unreachable."""
 
-    def __init__(self, folder: DataDirectory, processes: MachineProcesses) -> None:
+    def __init__(self, folder: DataDirectory, processes: ProcessSupervisor) -> None:
         spec = processes.spec()
         self._folder = folder
         self._processes = processes

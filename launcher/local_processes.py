@@ -9,9 +9,9 @@ import os
 import random
 import shutil
 import time
-from collections.abc import Callable, Collection
-from contextlib import suppress
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Callable, Collection
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, replace
 from signal import Signals
 from typing import Final
 
@@ -24,8 +24,9 @@ from cluster.processes import (
     restart_delay_s,
 )
 from launcher import pids
+from launcher.assignment import processes_to_stop
 from launcher.command_lines import CommandLine, command_line
-from launcher.data_directory import DataDirectory, DataDirectoryError, DeploymentSpec, ProcessSpec
+from launcher.data_directory import DataDirectory, DataDirectoryError, DeploymentSpec, ProcessSpec, Stage
 from launcher.fork_server import FORKED_ROLES, ForkServer
 from runtime.clock import LONG_IDLE_TICK_S, until_tick
 from runtime.files.shutdown_files import ShutdownFiles, Warnings
@@ -44,11 +45,17 @@ STOP_S_MAX: Final = 10.0
 
 POLL_S: Final = 0.01
 
+_LEADER_EXIT_S: Final = 5.0
+"""When the whole deployment stops: how long the leader has to notify all machines and the operator."""
+
 _RECONCILE_S: Final = 1.0
 """The poll interval. An operator may have frozen a process by hand, or edited cluster.json."""
 
 _SHORT_POLL_S: Final = 0.02
 """The poll interval while the fork server is starting, and until a signal has taken effect."""
+
+
+Assign = Callable[[DeploymentSpec], DeploymentSpec]
 
 
 @dataclass(slots=True)
@@ -86,6 +93,16 @@ class ProcessSupervisor:
         """True while all processes are being stopped."""
         self._wake = Signal()
         self._has_signalled = False
+        machine = self.spec().machine
+        self.is_assigned = machine is not None and machine.stage is not Stage.FOUNDING
+        """False while the only machine waits for its own control plane, which may reject the options of `up`."""
+        self._assign: Assign = lambda spec: spec
+        self._is_saved = True
+        self._stopping: dict[str, asyncio.Task[None]] = {}
+        self._held: tuple[str, ...] = ()
+        """The roles whose processes `stopped` keeps from restarting."""
+        self._seen: object = None
+        self._waiter: asyncio.Future[None] | None = None
 
     def spec(self) -> DeploymentSpec:
         """The content of cluster.json. The file is only read again if it was replaced."""
@@ -107,6 +124,14 @@ class ProcessSupervisor:
                 self.step()
             await self.wait_for_change()
 
+    def next_change(self) -> asyncio.Future[None]:
+        """Return a future that completes when a process starts, exits or is frozen.
+
+        It replaces any earlier one.
+        """
+        self._waiter = asyncio.get_running_loop().create_future()
+        return self._waiter
+
     def step(self) -> list[ProcessStatus]:
         """Returns the state of the processes afterwards."""
         statuses = self.statuses()
@@ -116,16 +141,21 @@ class ProcessSupervisor:
                 self._signal(id, pids.SIGNALS[action])
             elif self._may_start(self._spec.process(id)):
                 self._start(id)
-        return self.statuses() if actions else statuses
+        statuses = self.statuses() if actions else statuses
+        before, self._seen = self._seen, [(each.id, each.pid, each.paused) for each in statuses]
+        if self._seen != before and self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
+        return statuses
 
     def _may_start(self, process: ProcessSpec) -> bool:
-        return process.role not in FORKED_ROLES or not self._is_starting()
+        is_due = (self.is_assigned or process.role == "control") and process.id not in self._stopping
+        return is_due and (process.role not in FORKED_ROLES or not self._is_starting())
 
     def _is_starting(self) -> bool:
         return self._fork_server is not None and not self._fork_server.is_ready()
 
     async def wait_for_change(self) -> None:
-        """Return when a process has exited, after `wake`, or when the next poll is due."""
+        """Return when a process has exited, cluster.json has changed, or the next poll is due."""
         now = time.monotonic()
         restarts = [each.start_at - now for each in self._records.values() if each.start_at > now]
         is_soon = self._has_signalled or self._is_starting()
@@ -140,13 +170,72 @@ class ProcessSupervisor:
         states = {(each.role == "instance", each.wanted) for each in self._spec.processes}
         return states == {(True, DesiredState.STOPPED), (False, DesiredState.RUNNING)}
 
-    def wake(self) -> None:
-        """Make `wait_for_change` return at once, because cluster.json has changed."""
-        self._wake.set()
-
     def _reset_back_off(self, id: str) -> None:
         self._record_of(id).crashes = 0
         self._record_of(id).start_at = 0.0
+
+    def apply(self, assign: Assign) -> None:
+        """Make cluster.json and the processes match an assignment. Idempotent. Raises VolumeBusy.
+
+        A clean shutdown may take minutes, so it runs in the background, and delays no other process.
+        """
+        self._assign, before = assign, self.spec()
+        after = assign(before)
+        for id in processes_to_stop(before, after):
+            is_removed = id not in after.ids
+            if id not in self._stopping and (is_removed or self._record_of(id).pid):
+                self._stopping[id] = asyncio.create_task(self._stop_and_apply(id, is_removed=is_removed))
+        if not self.is_assigned:
+            self.is_assigned = True
+            self._wake.set()
+        if (after := self._assigned(before)) != before or not self._is_saved:
+            for process in set(after.processes) - set(before.processes):
+                self._reset_back_off(process.id)
+            self._spec, self._is_saved = after, False  # it also applies while the disk is full
+            self._wake.set()
+            self.change(self._assigned)
+            self._is_saved = True
+
+    def _assigned(self, before: DeploymentSpec) -> DeploymentSpec:
+        """Apply the assignment, except that a process keeps its entry until it has stopped."""
+        after = self._assign(before)
+        for each in (replace(it, wanted=DesiredState.STOPPED) for it in before.processes):
+            if each.id in self._stopping:
+                after = after.with_changed(each) if each.id in after.ids else after.with_process(each)
+        return after
+
+    async def _stop_and_apply(self, id: str, *, is_removed: bool) -> None:
+        with ErrorLog("machine.orders_failed", VolumeBusy, OSError, DataDirectoryError):
+            try:
+                await (self.remove(id) if is_removed else self.stop(id))
+            finally:
+                del self._stopping[id]
+            self.apply(self._assign)
+
+    @asynccontextmanager
+    async def stopped(self, *roles: str) -> AsyncIterator[None]:
+        """Stop these processes in this order, and restart them after the block. cluster.json does not change, so they
+        also restart if the agent is killed meanwhile."""
+        self._held = roles
+        try:
+            for role in roles:
+                await self._terminate([each for each in self.spec().processes if each.role == role])
+            yield
+        finally:
+            self._held = ()
+            self._wake.set()
+
+    async def stop_in_order(self, *, with_all_machines: bool) -> None:
+        """Stop all processes role by role, because each role needs the later ones while it shuts down."""
+        self.is_stopping = True
+        managed = list(self.spec().processes)
+        control = [each for each in managed if each.role == "control"]
+        await self._terminate([each for each in managed if each.role == "instance"])
+        await self._terminate([each for each in managed if each.role not in ("control", "etcd")])
+        if with_all_machines:
+            await poll_until(lambda: self._all_dead([each.id for each in control]), POLL_S, _LEADER_EXIT_S)
+        await self._terminate(control)
+        await self._terminate(managed)
 
     async def stop(self, id: str) -> None:
         """Stop a process whose desired state is stopped. Raises VolumeBusy if it does not exit."""
@@ -176,7 +265,7 @@ class ProcessSupervisor:
             self.folder.change(edit)
         except (OSError, DataDirectoryError) as error:
             raise VolumeBusy(f"cannot save the desired state: {error}") from error
-        self.wake()
+        self._wake.set()
 
     def _statuses_of(self, ids: Collection[str]) -> list[ProcessStatus]:
         return [self._observe(process) for process in self.spec().processes if process.id in ids]
@@ -185,6 +274,8 @@ class ProcessSupervisor:
         return self._records.setdefault(id, _ProcessRecord())
 
     def _observe(self, process: ProcessSpec) -> ProcessStatus:
+        if process.role in self._held:
+            process = replace(process, wanted=DesiredState.STOPPED)
         now = time.monotonic()
         record = self._record_of(process.id)
         alive = self._find(process.id, record)

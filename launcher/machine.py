@@ -13,14 +13,14 @@ def main() -> int:
     # structlog imports rich if it can, for a renderer that we do not use. That costs 5 MiB which no fork shares.
     sys.modules["rich"] = None  # type: ignore[assignment]
     from launcher.agent import EXPECTED_ERRORS, Agent
-    from launcher.machine_processes import MachineProcesses
+    from launcher.local_processes import ProcessSupervisor
     from runtime import lifecycle, logs
 
     logs.configure(args.dir / "log" / f"{args.id}.log")
     folder = DataDirectory(args.dir.parent)
     try:
         with folder.lock("machine.lock", wait=False):
-            return lifecycle.run(lambda stop: Agent(folder, MachineProcesses(folder, fork_server)).run(stop))
+            return lifecycle.run(lambda stop: Agent(folder, ProcessSupervisor(folder, fork_server)).run(stop))
     except EXPECTED_ERRORS as error:
         print(f"{args.id}: {error}", file=sys.stderr)
         return 1

@@ -11,7 +11,7 @@ from clients.pki import TRUST
 from clients.services import ETCD_MEMBERSHIP
 from launcher.data_directory import DataDirectory
 from launcher.etcd_files import ETCD_ID, EtcdFiles
-from launcher.machine_processes import MachineProcesses
+from launcher.local_processes import ProcessSupervisor
 from proto import etcd_members_pb2, trust_pb2
 from proto import machines_pb2 as pb
 from runtime.aws.signature import KEY_FILE
@@ -29,7 +29,7 @@ _SETTLE_S: Final = 3.0
 class RotationInstaller:
     """The part of a machine's agent that installs new certificates and passwords."""
 
-    def __init__(self, folder: DataDirectory, processes: MachineProcesses, transport: Transport) -> None:
+    def __init__(self, folder: DataDirectory, processes: ProcessSupervisor, transport: Transport) -> None:
         self.report = pb.RotationReport()
         self._folder = folder
         self._processes = processes

@@ -12,7 +12,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from launcher.agent import Agent
 from launcher.data_directory import DataDirectory
-from launcher.machine_processes import MachineProcesses
+from launcher.local_processes import ProcessSupervisor
 from runtime.clock import RealClock
 from runtime.rpc.socket_transport import SocketTransport
 from sixfold.local.layout import cluster_spec
@@ -29,7 +29,7 @@ async def test_the_agent_reports_a_local_fault_and_follows_the_metadata(tmp_path
     (folder := DataDirectory(tmp_path)).save(spec := cluster_spec(free_ports(20), copies=1))
     metadata, processes = (
         Metadata(SqliteStore(tmp_path / "db")),
-        MachineProcesses(folder, None, waiting_program),
+        ProcessSupervisor(folder, None, waiting_program),
     )
     await metadata.change(adopt, spec)
     registry, transport = MachineRegistry(metadata, RealClock()), SocketTransport()

@@ -16,7 +16,7 @@ from cluster.processes import DesiredState, ProcessStatus, plan_processes
 from launcher import local_processes, pids
 from launcher.assignment import running_of
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
-from launcher.machine_processes import MachineProcesses
+from launcher.local_processes import ProcessSupervisor
 from runtime.files.shutdown_files import ShutdownFiles
 from tests.harness.waiting import wait_until_async
 from volume.errors import VolumeBusy
@@ -51,8 +51,8 @@ class World:
         self.programs = {each.id: WAIT for each in SPEC.processes}
         self.local = self.agent()
 
-    def agent(self) -> MachineProcesses:
-        processes = MachineProcesses(self.folder, None, self._command)
+    def agent(self) -> ProcessSupervisor:
+        processes = ProcessSupervisor(self.folder, None, self._command)
         processes.is_assigned = True
         return processes
 
@@ -234,7 +234,7 @@ async def test_a_zone_is_paused_and_continues(world: World) -> None:
 
 
 async def test_only_the_control_plane_starts_before_the_first_assignment(world: World) -> None:
-    world.local = MachineProcesses(world.folder, None, world._command)
+    world.local = ProcessSupervisor(world.folder, None, world._command)
     assert [facts.id for facts in world.local.step() if facts.pid] == ["control"]
     world.local.apply(lambda spec: spec)
     assert all(facts.pid for facts in world.local.step())
