@@ -16,6 +16,7 @@ from runtime.aws.signature import KEY_FILE, AccessKey, ensure_access_key, read_a
 from runtime.deployment import add_deployment_option
 from runtime.encryption.master_key import add_encryption_option, load_data_key
 from runtime.lifecycle import run
+from runtime.loops import until_first_ends, until_readable
 from runtime.network.addresses import address_argument, host_and_port
 from runtime.rpc.leader_discovery import control_argument
 from runtime.rpc.local_users import owners_of
@@ -34,7 +35,7 @@ async def serve(
     deployment: str,
     stopping: asyncio.Event,
 ) -> int:
-    await _until_first_client(listener, stopping)
+    await until_first_ends(until_readable(listener.fileno()), stopping.wait())
     if stopping.is_set():
         return 0
     from api.control_client import ControlClient
@@ -50,16 +51,6 @@ async def serve(
     await transport.close()
     await region_transport.close()
     return 0
-
-
-async def _until_first_client(listener: socket.socket, stopping: asyncio.Event) -> None:
-    loop, woken = asyncio.get_running_loop(), asyncio.Event()
-    loop.add_reader(listener.fileno(), woken.set)
-    waiting = asyncio.create_task(stopping.wait())
-    waiting.add_done_callback(lambda _: woken.set())
-    await woken.wait()
-    waiting.cancel()
-    loop.remove_reader(listener.fileno())
 
 
 def _listen(address: str) -> socket.socket:

@@ -15,12 +15,12 @@ from db_instance.metrics import registry_of
 from db_instance.mount.mounting import CannotMount, enter_own_namespace
 from db_instance.mount.server import Mount
 from db_instance.server import InstanceService
-from db_instance.tasks import until_first_ends
 from runtime import logs
 from runtime.clock import RealClock
 from runtime.encryption.master_key import load_data_key
 from runtime.files import engine_lock
 from runtime.lifecycle import run
+from runtime.loops import until_first_ends
 from runtime.metrics import serve_metrics
 from runtime.network.addresses import host_and_port
 from runtime.network.other_users import add_owners_of

@@ -5,8 +5,8 @@ Every wait here uses the event loop's time, so it also runs on the simulator's c
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Collection
-from contextlib import nullcontext, suppress
+from collections.abc import Awaitable, Callable, Collection, Coroutine
+from contextlib import AsyncExitStack, nullcontext, suppress
 from typing import Any, Final, Literal, NoReturn, TypeVar
 
 from runtime.clock import until_tick
@@ -118,6 +118,24 @@ async def cancel_and_wait(*tasks: asyncio.Future[Any]) -> None:
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def start_task(stack: AsyncExitStack, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+    """Start a task, which the stack cancels on exit."""
+    task = asyncio.create_task(work)
+    stack.push_async_callback(cancel_and_wait, task)
+    return task
+
+
+async def until_first_ends(*works: Coroutine[Any, Any, Any]) -> None:
+    """Run these concurrently until one of them finishes, then cancel the others. Raises that one's error, if any."""
+    tasks = [asyncio.create_task(work) for work in works]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for task in done:
+            task.result()
+    finally:
+        await cancel_and_wait(*tasks)
 
 
 async def for_each(items: Collection[T], work: Callable[[T], Awaitable[object]], at_once: int) -> None:

@@ -10,9 +10,8 @@ from clients.faults import EffectCounter
 from cluster.faults import DURATION_S_MAX, OF_REPLAY, OF_STORAGE, Fault, FaultKind
 from db_instance.engines.engine import DelaysReplay, EngineError
 from db_instance.mount.server import Mount
-from db_instance.tasks import until_first_ends
 from runtime.clock import Clock
-from runtime.loops import Signal
+from runtime.loops import Signal, until_first_ends
 
 _RETRY_S: Final = 1.0
 _LOOK_S: Final = (0.05, 1.0)

@@ -9,10 +9,10 @@ from typing import Final
 
 from db_instance.engines.engine import Engine
 from db_instance.engines.progress import EngineProgress
-from db_instance.tasks import until_first_ends
 from db_instance.volume_io.volume_files import VolumeFiles
 from runtime.clock import Clock
 from runtime.logs import get_logger
+from runtime.loops import until_first_ends
 from volume.errors import VolumeError
 from volume.limits import LEASE_S
 from volume_client.volume import Volume

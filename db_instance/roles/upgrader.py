@@ -19,8 +19,7 @@ from db_instance.management.software import record
 from db_instance.roles.role import InstanceContext, events
 from db_instance.roles.writer import Writer
 from db_instance.served_files import ServedFiles
-from db_instance.tasks import start, until_first_ends
-from runtime.loops import Signal
+from runtime.loops import Signal, start_task, until_first_ends
 from runtime.uninterrupted import uninterruptible_exit_stack
 from volume.errors import VolumeBusy
 from volume_client.volume import Volume
@@ -80,7 +79,7 @@ class Upgrader(Writer):
             stack.enter_context(self.context.usage_counters.counting(fork.traffic))
             stack.push_async_callback(fork.close)
             fork.use(self.context.local_cache)
-            start(stack, self._renew(fork))
+            start_task(stack, self._renew(fork))
             await self._until_leased(fork)
             stack.push_async_callback(self.until_engine_ended)
             served = await stack.enter_async_context(self.mounted(fork))

@@ -226,7 +226,6 @@ DOWNWARD: Final = {
         "mount.protocol",
         "fast_path",
         "mount",
-        "tasks",
         "engines",
         "served_files",
         "faults",

@@ -7,6 +7,7 @@ from typing import Final
 
 from proto import storage_pb2 as pb
 from runtime.clock import Clock
+from runtime.loops import cancel_and_wait
 from volume.errors import VolumeError
 from volume.quorum_set import Member
 from volume_client.reading.homes import NodeDisk
@@ -54,6 +55,4 @@ class NodeDisks:
 
     async def close(self) -> None:
         self._is_closed = True
-        for task in self._tasks.values():
-            task.cancel()
-        await asyncio.gather(*self._tasks.values(), return_exceptions=True)
+        await cancel_and_wait(*self._tasks.values())

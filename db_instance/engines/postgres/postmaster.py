@@ -36,8 +36,8 @@ from db_instance.engines.postgres.startup.recovery_files import RecoveryFiles
 from db_instance.engines.postgres.startup.sequences import SEQUENCES
 from db_instance.engines.postgres.startup.two_phase import delete_unfinished_state_files
 from db_instance.engines.process import EngineProcess
-from db_instance.tasks import start
 from runtime.clock import Clock
+from runtime.loops import start_task
 
 ICU: Final = "icu"
 """A marker file with the ICU version that the last writer has used for collation."""
@@ -203,7 +203,7 @@ class Postmaster:
             self._process.signal(signal.SIGINT)  # disconnects clients and writes a checkpoint
             async with AsyncExitStack() as stack:
                 stack.enter_context(progress.waiting_for(lambda: shutdown.waits_for))
-                start(stack, shutdown.run())
+                start_task(stack, shutdown.run())
                 await progress.finishes(asyncio.shield(self.ended), within_s)
         self.kill()
 

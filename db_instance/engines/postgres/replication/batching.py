@@ -14,9 +14,9 @@ from contextlib import closing
 from typing import Final
 
 from db_instance.engines.postgres.replication.wal_receiver import WalReceiver, child_of
-from db_instance.tasks import until_first_ends
 from runtime.clock import Clock
 from runtime.logs import get_logger
+from runtime.loops import until_first_ends
 
 events = get_logger("instance")
 
