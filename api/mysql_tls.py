@@ -5,7 +5,7 @@ from ssl import SSLContext
 from typing import Final, TypeVar
 
 from runtime.sql.async_mysql import aiomysql
-from runtime.tls.unverified import unverified_tls
+from runtime.tls.engine_clients import engine_tls
 
 T = TypeVar("T")
 
@@ -20,4 +20,4 @@ async def with_tls_if_required(log_in: Callable[[SSLContext | None], Awaitable[T
         except aiomysql.Error as error:
             if error.args[:1] != (_TLS_REQUIRED,):
                 raise
-    return await log_in(unverified_tls())
+    return await log_in(engine_tls())

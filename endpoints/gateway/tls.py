@@ -15,6 +15,7 @@ from runtime.clock import RealClock
 from runtime.files.temporary import memory_file, path_of
 from runtime.rpc.transport import Transport
 from runtime.tls.directory import CERTIFICATE_FILE, KEY_FILE, Tls
+from runtime.tls.engine_clients import engine_tls
 
 _CERTIFY_S: Final = 2.0
 """How long clients wait for a certificate from the CA. After that they get the previous one, or the machine's."""
@@ -103,15 +104,7 @@ class GatewayTls:
         return _client_context(tls.authority if tls else "")
 
 
-@lru_cache(maxsize=2)
-def _client_context(authority: str) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    if authority:
-        context.load_verify_locations(cadata=authority)
-    else:
-        context.verify_mode = ssl.CERT_NONE
-    return context
+_client_context: Final = lru_cache(maxsize=2)(engine_tls)
 
 
 @cache

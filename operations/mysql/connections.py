@@ -11,7 +11,7 @@ from pymysql.constants import CLIENT, CR, ER
 from operations.history.engine import Server
 from runtime.network.addresses import host_and_port, is_loopback
 from runtime.sql import mysql
-from runtime.tls.unverified import unverified_tls
+from runtime.tls.engine_clients import engine_tls
 
 _Driver = Callable[..., "pymysql.Connection[Any]"]
 
@@ -54,7 +54,7 @@ def _connect(driver: _Driver, server: Server, password: str) -> "pymysql.Connect
         port=port,
         user=server.login.user,
         password=password.encode(),
-        ssl=unverified_tls() if password else None,
+        ssl=engine_tls() if password else None,
         connect_timeout=30,
         client_flag=CLIENT.MULTI_STATEMENTS,
     )

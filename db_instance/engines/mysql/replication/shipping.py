@@ -6,7 +6,6 @@ semi-synchronous replication, in which only other regions take part.
 """
 
 import asyncio
-import ssl
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import closing, suppress
@@ -26,6 +25,7 @@ from db_instance.engines.mysql.sessions import IN_UTC, SqlError, SqlSession
 from runtime.clock import Clock, until_tick
 from runtime.network.addresses import host_and_port
 from runtime.sql.mysql import connect_async
+from runtime.tls.engine_clients import engine_tls
 
 _MARK: Final = "region"
 _FINAL: Final = "final"
@@ -233,10 +233,7 @@ def session_with(address: str, password: str, authority: str = "") -> SqlSession
     """Return a session of the replication account. `authority` is the CA certificate that must have signed the server's."""
     host, port = host_and_port(address)
     # Like replication, the session is encrypted, but the certificate may be self-signed.
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    tls.check_hostname, tls.verify_mode = False, ssl.CERT_REQUIRED if authority else ssl.CERT_NONE
-    if authority:
-        tls.load_verify_locations(cadata=authority)
+    tls = engine_tls(authority)
 
     async def connect() -> Any:
         return await connect_async(
