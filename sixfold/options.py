@@ -55,6 +55,10 @@ class Deployment(NamedTuple):
     dir: Dir = DEFAULT_DIR
     control: Control = None
 
+    @property
+    def data_dir(self) -> DataDirectory:
+        return DataDirectory(self.dir)
+
     def connect(self) -> ControlClient:
         return connect(self.dir, self.control)
 

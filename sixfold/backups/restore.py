@@ -67,7 +67,7 @@ def restore_from(
     directory: with the backup's own data key if `keeps_data_key`, as a takeover requires. `wait` replaces the wait.
     """
     check_name(new, "restore")
-    data_dir, cluster = DataDirectory(deployment.dir), new
+    data_dir, cluster = deployment.data_dir, new
     if key and deployment.control is None and data_dir.exists() and not data_dir.key_file:
         raise _not_encrypted(data_dir)
     access = backup_access(url, key or key_source_of(data_dir))

@@ -11,7 +11,6 @@ from cluster.engine import EngineName, parse_engine_name
 from cluster.engines.software import parse_version
 from cluster.operations import UNCHANGED_DATABASES
 from cluster.security.clone_login import new_login
-from launcher.data_directory import DataDirectory
 from operations.clusters.catch_up import catch_up
 from operations.clusters.creation import make_cluster, wait_for_new_cluster
 from operations.clusters.software import described
@@ -167,7 +166,7 @@ class _Cloning:
     def _report_connection(self, status: ClusterStatus, clone: Cluster) -> dict[str, object]:
         if self._options.login is not None:
             return login_object(status, clone, self._options.login, self._password, self._options.database)
-        print_lines(writer_connection_lines(status, DataDirectory(self._deployment.dir)))
+        print_lines(writer_connection_lines(status, self._deployment.data_dir))
         return {**urls_object(status, clone)}
 
 

@@ -15,7 +15,6 @@ from typing import Final
 from cluster.engine import EngineName
 from cluster.imports import ImportSource
 from cluster.operations import Kind
-from launcher.data_directory import DataDirectory
 from operations.deployment.readiness import status_with_retry
 from operations.errors import CommandFailed
 from operations.importing.cluster import ImportingCluster, driver_errors, engine_import
@@ -56,7 +55,7 @@ def import_and_report(call: OperationCall, name: str, options: ImportOptions) ->
         return call.result
     status, elapsed_s = status_with_retry(call.client, name), time.monotonic() - started_s
     console.out(f"Imported {call.result['source']} into {name} in {elapsed_s:.1f} s.")
-    print_lines(writer_connection_lines(status, DataDirectory(call.deployment.dir)))
+    print_lines(writer_connection_lines(status, call.deployment.data_dir))
     if call.result["follows"]:
         console.out(
             f"{name} follows its source. Stop all writes there, then run: {cluster.command('cut-over')}"
@@ -80,7 +79,7 @@ def _log_in(engine: EngineImport, source: ImportSource) -> Importer:
 
 def _why_here(call: OperationCall, engine: EngineName, source: ImportSource) -> str:
     """Return why a worker must not even try to log in, because it could give the password to another server."""
-    if call.deployment.control or DataDirectory(call.deployment.dir).load().machine:
+    if call.deployment.control or call.deployment.data_dir.load().machine:
         with suppress(OSError):
             if any(is_loopback(str(each[4][0])) for each in socket.getaddrinfo(source.host, source.port)):
                 return f"{source.host} is an address of this machine only"
@@ -131,6 +130,4 @@ def _print_end(call: OperationCall, name: str, elapsed_s: float, *, abandon: boo
     elif any(each["handling"] == Handling.NAMED for each in call.result["inventory"]):
         outcome += " except as listed above"
     console.out(f"Cut over in {elapsed_s:.1f} s: {name} {outcome}, and no longer follows it.")
-    print_lines(
-        writer_connection_lines(status_with_retry(call.client, name), DataDirectory(call.deployment.dir))
-    )
+    print_lines(writer_connection_lines(status_with_retry(call.client, name), call.deployment.data_dir))

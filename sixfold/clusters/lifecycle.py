@@ -27,7 +27,7 @@ def create_cluster(
     engine = parse_engine_name(request.engine or client.status().engine)
     request.engine, request.engine_version = engine, "" if version is None else parse_version(engine, version)
     if deployment.control is None:
-        fetch_for(DataDirectory(deployment.dir), engine, request.engine_version)
+        fetch_for(deployment.data_dir, engine, request.engine_version)
     return wait_for_new_cluster(client, make_cluster(client, request).instance, request.name, *deployment)
 
 

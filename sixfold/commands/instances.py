@@ -11,7 +11,6 @@ from typing import Annotated
 import typer
 
 from clients.as_json import json_object
-from launcher.data_directory import DataDirectory
 from operations.clusters.software import restart_instance
 from operations.deployment.control_client import SLOW_S_MAX
 from operations.deployment.names import cluster_of_instance
@@ -76,7 +75,7 @@ def add(
         client.status()  # this fails within seconds if the control plane hangs
         request = AddReaderRequest(cluster=cluster, az=az or "", tier=tier)
         added = client.ask(request, AddInstanceReply, SLOW_S_MAX)
-        status = wait_until_ready(DataDirectory(deployment.dir), added.instance, client, cluster)
+        status = wait_until_ready(deployment.data_dir, added.instance, client, cluster)
     role = "writer" if status.writer == added.instance else "reader"
     with json_result(
         as_json, cluster=cluster, instance=added.instance, role=role, az=added.az, address=added.sql

@@ -5,7 +5,6 @@ from typing import Annotated
 import typer
 
 from cluster.engine import EngineName, Login, parse_engine_name
-from launcher.data_directory import DataDirectory
 from operations.deployment.engines import client_bindir, login_of, use_password
 from operations.deployment.sql_target import status_and_address
 from operations.errors import CommandFailed
@@ -48,7 +47,7 @@ def sql(
     """
     if as_json and statement is None:
         raise typer.BadParameter("--json requires the statement as an argument")
-    data_dir = DataDirectory(deployment.dir)
+    data_dir = deployment.data_dir
     if deployment.control is None:
         use_password(data_dir)
 

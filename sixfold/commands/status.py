@@ -6,7 +6,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from launcher.data_directory import DataDirectory
 from operations.deployment.cluster_status import status_of
 from proto.status_pb2 import ClusterStatus
 from sixfold.display.output import console, print_json
@@ -23,7 +22,7 @@ def status(deployment: Deployment, cluster: Cluster = MAIN_VOLUME, as_json: AsJs
     Example:
         sixfold status --cluster dev
     """
-    found = status_of(DataDirectory(deployment.dir), cluster, deployment.control, brief=not as_json)
+    found = status_of(deployment.data_dir, cluster, deployment.control, brief=not as_json)
     if as_json:
         print_json(status_object(found))
     else:
@@ -38,7 +37,7 @@ def top(deployment: Deployment, cluster: Cluster = MAIN_VOLUME, as_json: AsJson 
     Example:
         sixfold top
     """
-    read = partial(status_of, DataDirectory(deployment.dir), cluster, deployment.control, brief=not as_json)
+    read = partial(status_of, deployment.data_dir, cluster, deployment.control, brief=not as_json)
     with suppress(KeyboardInterrupt):
         (_print_lines if as_json else _redraw)(read)
 

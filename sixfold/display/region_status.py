@@ -1,7 +1,5 @@
 """What commands show about the regions of a global database."""
 
-from datetime import UTC, datetime
-
 from rich.table import Table
 from rich.text import Text
 
@@ -9,6 +7,7 @@ from cluster.regions import cluster_option
 from cluster.states import REGION_OK
 from proto.regions_pb2 import GlobalStatus
 from sixfold.display.output import new_table
+from sixfold.display.way_back import exact_time
 
 
 def own_cluster_option(regions: GlobalStatus) -> str:
@@ -77,7 +76,3 @@ def primary_changes(regions: GlobalStatus) -> list[tuple[float, str]]:
         line = f"{each.primary} became the primary: {how if each.term > 1 else 'initial primary'}"
         lines.append((each.since_s, line))
     return lines
-
-
-def exact_time(time_s: float) -> str:
-    return datetime.fromtimestamp(time_s, UTC).astimezone().isoformat(" ", "milliseconds")

@@ -216,8 +216,7 @@ def new_spec(engine: EngineName, settings: Settings) -> DeploymentSpec:
     options = [AURORA_DEFAULTS] if settings.aurora_defaults else []
     if settings.engine_version is not None:
         options.append(f"{ENGINE_VERSION}={parse_version(engine, settings.engine_version)}")
-    control = replace(spec.control, options=tuple(options))
-    return replace(spec, processes=tuple(control if it.id == control.id else it for it in spec.processes))
+    return spec.with_changed(replace(spec.control, options=tuple(options)))
 
 
 def saved_or_new_spec(folder: DataDirectory, settings: Settings) -> DeploymentSpec:

@@ -5,7 +5,6 @@ from typing import NamedTuple
 
 from backup.encryption import stored_key
 from backup.store import BackupStore
-from launcher.data_directory import DataDirectory
 from operations.errors import CommandFailed
 from proto import archive_pb2 as pb
 from runtime.encryption.master_key import KeySource
@@ -24,7 +23,7 @@ class OpenBackup(NamedTuple):
 
 
 def open_backup(url: str | None, cluster: str, deployment: Deployment, key: KeySource | None) -> OpenBackup:
-    key = key or key_source_of(DataDirectory(deployment.dir))
+    key = key or key_source_of(deployment.data_dir)
     reported = _backup_of(cluster, deployment) if url is None else pb.BackupStatus(url=url)
     access = backup_access(reported.url, key)
     return OpenBackup(

@@ -13,7 +13,6 @@ from typing import Annotated, Final
 import typer
 
 from clients.as_json import json_object
-from launcher.data_directory import DataDirectory
 from operations.times import format_duration
 from proto import archive_pb2 as pb
 from sixfold.backups.schedules import NO_CHANGES, ScheduleOptions, confirm_expiry
@@ -181,7 +180,7 @@ def verify_(
     backup = open_backup(url, cluster, deployment, key_source(master_key_file, master_key_command))
     verify(
         *backup,
-        None if no_restore else RestoreTest(DataDirectory(deployment.dir), postgres, mysql),
+        None if no_restore else RestoreTest(deployment.data_dir, postgres, mysql),
         as_json=as_json,
     )
 

@@ -14,7 +14,6 @@ from typing import Annotated, Final
 import typer
 
 from cluster.engine import EngineName, parse_engine_name
-from launcher.data_directory import DataDirectory
 from operations.clusters.software import described
 from operations.deployment.names import snapshot_names
 from operations.errors import CommandFailed
@@ -153,7 +152,7 @@ def create(
         result.update(engine=status.engine, endpoint=status.endpoint)
         label = parse_engine_name(status.engine).label
         console.out(f"Created the empty {label} cluster {new} in {time.monotonic() - started_s:.1f} s.")
-        print_lines(writer_connection_lines(status, DataDirectory(deployment.dir)))
+        print_lines(writer_connection_lines(status, deployment.data_dir))
 
 
 def set_(

@@ -40,7 +40,7 @@ RESPONSE_TIMEOUT_S: Final = 30.0
 
 def console_link(deployment: Deployment, api: str | None) -> tuple[str, int]:
     """Return a new link, and its lifetime in seconds. Raises CommandFailed."""
-    data_dir, token = DataDirectory(deployment.dir), token_in_environment() if deployment.control else ""
+    data_dir, token = deployment.data_dir, token_in_environment() if deployment.control else ""
     if deployment.control and not token:
         raise CommandFailed(
             "without a data directory, the console needs an access token in SIXFOLD_TOKEN: see `sixfold tokens`"

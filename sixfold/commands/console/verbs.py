@@ -4,7 +4,6 @@ from typing import Annotated
 
 import typer
 
-from launcher.data_directory import DataDirectory
 from sixfold.commands.console.console_link import console_link, open_browser
 from sixfold.display.output import print_json
 from sixfold.options import AsJson, Deployment
@@ -36,7 +35,7 @@ def console(
         print_json({"link": link, "valid_s": valid_s})
         return
     if not only_print:
-        folder = None if deployment.control else DataDirectory(deployment.dir).data_dir("api")
+        folder = None if deployment.control else deployment.data_dir.data_dir("api")
         lead = "If no browser opens, use" if open_browser(folder, link) else "Open"
         typer.echo(f"{lead} this link. It works once, within {valid_s // 60} minutes:")
     typer.echo(link)

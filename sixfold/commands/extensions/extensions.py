@@ -7,7 +7,6 @@ from typing import Final
 import psycopg
 
 from cluster.engine import EngineName
-from launcher.data_directory import DataDirectory
 from operations.deployment.control_client import ControlClient
 from operations.deployment.engines import use_password
 from operations.deployment.readiness import is_paused_or_resuming, resume_and_wait
@@ -27,7 +26,7 @@ def open_writer(
 ) -> Iterator[tuple[ControlClient, ClusterStatus, StatusReply]]:
     """Yield the client, the cluster's status and its writer, and turn the driver's errors into CommandFailed."""
     if deployment.control is None:
-        use_password(DataDirectory(deployment.dir))
+        use_password(deployment.data_dir)
     with deployment.connect() as client:
         try:
             yield client, *_status_and_writer(client, cluster)

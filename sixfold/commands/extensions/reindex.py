@@ -7,7 +7,6 @@ from psycopg import sql
 
 from cluster.engine import EngineName, StaleIndex
 from cluster.instance_state import InstanceState, state_of
-from launcher.data_directory import DataDirectory
 from operations.deployment.engines import use_password
 from operations.deployment.readiness import is_paused_or_resuming, resume_and_wait
 from operations.errors import CommandFailed
@@ -31,7 +30,7 @@ def rebuild_stale_indexes(deployment: Deployment, cluster: str) -> list[StaleInd
     if writer is None:
         raise CommandFailed("no writer is accepting connections: see `sixfold status`")
     if deployment.control is None:
-        use_password(DataDirectory(deployment.dir))
+        use_password(deployment.data_dir)
     stale = [StaleIndex(each.database, each.schema, each.name) for each in writer.stale_indexes]
     failed = sum(not _rebuild(writer.sql_address, writer.login.user, index) for index in stale)
     if failed:

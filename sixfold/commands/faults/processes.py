@@ -27,7 +27,7 @@ POLL_S: Final = 0.01
 def set_desired_state(deployment: Deployment, target: str, wanted: DesiredState) -> list[str]:
     """Apply the state to a process, a zone or a machine, and return the affected processes."""
     if deployment.control is None:
-        return _set_locally(DataDirectory(deployment.dir), target, wanted)
+        return _set_locally(deployment.data_dir, target, wanted)
     with deployment.connect() as client:
         return client.set_wanted(target, wanted)
 

@@ -3,7 +3,6 @@
 from contextlib import suppress
 from typing import Final
 
-from launcher.data_directory import DataDirectory
 from operations.deployment.control_client import ControlClient
 from operations.deployment.readiness import POLL_S, SILENCE_S_MAX, wait_for_writer, wait_until_ready
 from operations.errors import CommandFailed
@@ -43,7 +42,7 @@ def crash(role: str, cluster: str, deployment: Deployment, *, wait: bool, as_jso
             result["writer"] = writer = wait_for_writer(client, term + 1, cluster)
             console.out(f"{writer} is the writer now.")
         elif wait:
-            wait_until_ready(DataDirectory(deployment.dir), id, client, cluster)
+            wait_until_ready(deployment.data_dir, id, client, cluster)
             console.out(f"{id} is running again.")
 
 

@@ -134,7 +134,7 @@ def invite(deployment: Deployment, as_json: AsJson = False) -> None:
     Example:
         sixfold machines invite
     """
-    if deployment.control is None and (spec := DataDirectory(deployment.dir).load()).machine is None:
+    if deployment.control is None and (spec := deployment.data_dir.load()).machine is None:
         raise CommandFailed(
             one_copy_refusal("let a machine join")
             if spec.copies == 1
@@ -216,7 +216,7 @@ def remove(
     Example:
         sixfold machines remove m3 --lost
     """
-    folder = DataDirectory(deployment.dir)
+    folder = deployment.data_dir
     own = None if deployment.control else folder.load().machine
     with json_result(as_json) as result, deployment.connect() as client:
         found = client.status(cluster)

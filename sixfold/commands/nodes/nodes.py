@@ -6,7 +6,6 @@ from typing import Final
 import typer
 from rich.status import Status
 
-from launcher.data_directory import DataDirectory
 from operations.deployment.control_client import ControlClient
 from operations.deployment.readiness import status_with_retry, wait_until_ready
 from operations.errors import CommandFailed
@@ -31,7 +30,7 @@ def add_node(deployment: Deployment, az: str | None, id: str | None, address: st
     with deployment.connect() as client:
         if (id, address) == (None, None):
             placed = client.ask(AddNodeRequest(az=az or ""), AddNodeReply)
-            wait_until_ready(DataDirectory(deployment.dir), placed.node, client)
+            wait_until_ready(deployment.data_dir, placed.node, client)
             return placed
         if id and az and address and deployment.control:
             client.ask(AddNodeRequest(node=id, az=az, address=address), AddNodeReply)

@@ -13,7 +13,8 @@ from proto.status_pb2 import ClusterStatus
 from sixfold.commands.regions.steps import check_is_cluster, warn_about_tables
 from sixfold.display.disabled import print_disabled
 from sixfold.display.output import console
-from sixfold.display.region_status import backup_warning, exact_time
+from sixfold.display.region_status import backup_warning
+from sixfold.display.way_back import exact_time
 
 
 def switch_over(client: ControlClient, cluster: str, to: str) -> PrimaryTerm:

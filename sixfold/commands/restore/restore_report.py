@@ -118,7 +118,7 @@ def _print_result(status: ClusterStatus, deployment: Deployment) -> None:
         console.out(f"The new cluster has no backup. Start one with `{start}`.")
     console.out(f"These are off until you configure them again: {', '.join(_NOT_RESTORED)}.")
     print_disabled(status)
-    data_dir = DataDirectory(deployment.dir)
+    data_dir = deployment.data_dir
     is_first = cluster == MAIN_VOLUME and deployment.control is None
     print_lines(
         next_steps(data_dir.load(), data_dir, login)

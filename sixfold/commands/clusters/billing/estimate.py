@@ -5,7 +5,6 @@ from decimal import Decimal
 from typing import Any, Final
 
 from cluster.usage import SCALED
-from launcher.data_directory import DataDirectory
 from operations.deployment.control_client import SLOW_S_MAX
 from operations.errors import CommandFailed
 from proto.meter_pb2 import GetUsageReply, GetUsageRequest, Usage
@@ -46,7 +45,7 @@ def _selected_usage(reply: GetUsageReply, cluster: str, deployment: Deployment) 
             f"no usage was recorded in {reply.month}; months with usage: {', '.join(reply.months) or 'none'}"
         )
     if cluster and not deployment.control:
-        cluster = DataDirectory(deployment.dir).load().resolve_cluster(cluster)
+        cluster = deployment.data_dir.load().resolve_cluster(cluster)
     chosen = [each for each in reply.usage if cluster in ("", each.cluster)]
     if not chosen:
         names = ", ".join(each.cluster for each in reply.usage)
