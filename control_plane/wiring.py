@@ -130,8 +130,6 @@ class Components:
         self._secondaries = LocalSecondaries(metadata, self._clusters, self.regions, config.listen)
 
     def _new_region_controller(self, name: str) -> RegionController:
-        def controller_of(other: str) -> RegionController:
-            return self.regions.of(other)
 
         return RegionController(
             name,
@@ -139,7 +137,7 @@ class Components:
             self._clusters,
             self.transport,
             self._clock,
-            controller_of,
+            lambda other: self.regions.of(other),
             self._region_transport,
         )
 

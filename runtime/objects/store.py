@@ -35,8 +35,3 @@ class ObjectStore(Protocol):
 
     async def delete(self, names: Sequence[str]) -> None:
         """Delete the objects, ignoring those that do not exist."""
-
-
-async def list_sizes(objects: ObjectStore, folder: str = "", after: str = "") -> dict[str, int]:
-    """Return a whole listing. A backup can have a million objects, so this is only for its small parts."""
-    return {name: size async for page in objects.listing(folder, after) for name, size in page.items()}

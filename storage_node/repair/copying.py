@@ -54,7 +54,6 @@ class Copier:
     """Copies layers from peers to the segments of this node. Each method may raise VolumeError or OSError."""
 
     def __init__(self, host: SegmentHost, transport: Transport) -> None:
-        self._host = host
         self._transport = transport
         self.transfer = Transfer(host, transport)
         self.progress = self.transfer.progress

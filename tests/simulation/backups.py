@@ -40,7 +40,7 @@ from control_plane.state.volumes.backups import snapshots_to_back_up
 from control_plane.state.volumes.fork_points import ANY_LSN, Bound
 from control_plane.state.volumes.ways_back import record_departure
 from runtime.objects.access import ObjectStoreAccess
-from runtime.objects.store import list_sizes
+from tests.harness.listings import list_sizes
 from tests.simulation.backup_faults import BACKUP_FAULTS, BackupFaultInjector, store_is_full
 from tests.simulation.backup_ledger import Entry
 from tests.simulation.backup_world import PACE, PAGES_PER_GROUP, BackupWorld

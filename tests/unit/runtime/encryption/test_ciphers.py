@@ -10,10 +10,10 @@ from runtime.files.disk import RealDisk
 from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess
 from runtime.objects.keyring import KEYS_FILE, Keyring
 from runtime.objects.opening import DirectoryObjectStore, open_objects
-from runtime.objects.store import list_sizes
 from storage_node.encryption import disk_for
 from storage_node.log import hot_log
 from storage_node.log.hot_log import HotLog
+from tests.harness.listings import list_sizes
 from tests.simulation.sim_disk import SimDisk
 from tests.unit.storage_node.log_model import GroupLog, framed
 from volume.errors import InvalidRequest

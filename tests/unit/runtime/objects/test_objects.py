@@ -15,7 +15,7 @@ from backup.store import BackupStore
 from runtime.objects.access import ObjectStoreAccess, access_from_environment
 from runtime.objects.keyring import KEYS_FILE, Keyring
 from runtime.objects.opening import DirectoryObjectStore, open_objects
-from runtime.objects.store import list_sizes
+from tests.harness.listings import list_sizes
 from tests.harness.s3 import BUCKET, s3_server, s3_with_private_ca
 from volume.errors import InvalidRequest, ObjectExists, ObjectMissing, StoreUnavailable
 
