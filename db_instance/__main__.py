@@ -11,7 +11,7 @@ from db_instance.config import InstanceConfig, parse_arguments
 from db_instance.engines.engine import EngineError
 from db_instance.engines.kinds import kind_of
 from db_instance.instance import DbInstance
-from db_instance.metrics import registry_of
+from db_instance.metrics import InstanceCollector
 from db_instance.mount.mounting import CannotMount, enter_own_namespace
 from db_instance.mount.server import Mount
 from db_instance.server import InstanceService
@@ -83,7 +83,7 @@ async def serve(config: InstanceConfig, policy: OwnersOnly, stopping: asyncio.Ev
             _bypass_rule(config),
         )
         server = await transport.serve(config.listen, InstanceService(instance).handlers(), policy)
-        metrics = await serve_metrics(*host_and_port(config.metrics), registry_of(instance))
+        metrics = await serve_metrics(*host_and_port(config.metrics), InstanceCollector(instance))
         try:
             background = instance.prioritize_recovery(), instance.free_ended_roles()
             await until_first_ends(instance.run(stopping), *background)

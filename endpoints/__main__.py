@@ -24,7 +24,7 @@ from endpoints.balancing import excludes_writer, is_for_writes, is_stale, member
 from endpoints.gateway.cluster_proxy import WRITER_TIMEOUT_S
 from endpoints.gateway.gateways import STARTUP_HANDLERS, Gateway
 from endpoints.gateway.listener import GatewayListener
-from endpoints.gateway.metrics import registry_of
+from endpoints.gateway.metrics import GatewayCollector
 from endpoints.relay import RegionRelay, Relay
 from endpoints.relay_threads import RelayThreads
 from endpoints.tls_requirement import TlsRequirement
@@ -267,7 +267,7 @@ async def serve(
     endpoints = Endpoints(transport, control, host, tls)
     if metrics:
         try:
-            await serve_metrics(*host_and_port(metrics), registry_of(endpoints.gateways))
+            await serve_metrics(*host_and_port(metrics), GatewayCollector(endpoints.gateways))
         except OSError as error:  # serving clients matters more than metrics
             log.error("metrics.not_open", address=metrics, reason=str(error))
     if names:

@@ -9,8 +9,9 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Any, Final, TypeVar, cast
 
-from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client import generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.registry import Collector
 
 from runtime.files.log_file import LogFile
 from runtime.loop_steps import LoopSteps
@@ -81,7 +82,7 @@ def memory_metrics() -> Iterator[Metric]:
     yield gauge("event_loop_step_max_seconds", "Longest step of the event loop so far", LoopSteps.longest_s)
 
 
-async def serve_metrics(host: str, port: int, registry: CollectorRegistry) -> asyncio.Server:
+async def serve_metrics(host: str, port: int, collector: Collector) -> asyncio.Server:
     """Start the metrics server. Raises OSError if the port is in use."""
     pending_connections = PendingConnections(pending_s=_REQUEST_S)
 
@@ -91,7 +92,7 @@ async def serve_metrics(host: str, port: int, registry: CollectorRegistry) -> as
             with pending_connections.holding(connection.abort, caller_at(connection)):
                 head = await reader.readuntil(b"\r\n\r\n")
                 connection.set_write_buffer_limits(0)  # so the time limit covers the whole response
-                writer.write(_response(head, registry))
+                writer.write(_response(head, collector))
                 await writer.drain()
         except (asyncio.IncompleteReadError, asyncio.LimitOverrunError, OSError):
             pass  # an incomplete request gets no response
@@ -101,13 +102,13 @@ async def serve_metrics(host: str, port: int, registry: CollectorRegistry) -> as
     return await asyncio.start_server(answer, host, port, limit=_REQUEST_BYTES_MAX)
 
 
-def _response(head: bytes, registry: CollectorRegistry) -> bytes:
+def _response(head: bytes, collector: Collector) -> bytes:
     line = head.split(b"\r\n", 1)[0].split(b" ")
     if len(line) != 3 or line[0] != b"GET":
         return _reply(b"405 Method Not Allowed", b"only GET\n")
     path = line[1].split(b"?", 1)[0]
     if path == b"/metrics":
-        return _reply(b"200 OK", generate_latest(registry))
+        return _reply(b"200 OK", generate_latest(collector))
     if path == b"/healthz":
         return _reply(b"200 OK", b"ok\n")
     return _reply(b"404 Not Found", b"/metrics and /healthz\n")

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator
 
-from prometheus_client import CollectorRegistry
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
@@ -11,7 +10,7 @@ from endpoints.gateway.gateways import Gateway
 from runtime.metrics import counter, gauge, memory_metrics
 
 
-class _GatewayCollector(Collector):
+class GatewayCollector(Collector):
     """A Prometheus collector for the sessions and the client hold of each cluster."""
 
     def __init__(self, gateways: Gateway) -> None:
@@ -36,9 +35,3 @@ class _GatewayCollector(Collector):
             by=by,
         )
         yield from (sessions, holds, moved, ended, refused, *memory_metrics())
-
-
-def registry_of(gateways: Gateway) -> CollectorRegistry:
-    registry = CollectorRegistry()
-    registry.register(_GatewayCollector(gateways))
-    return registry
