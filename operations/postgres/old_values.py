@@ -4,7 +4,6 @@ PostgreSQL gives both to any role that may replicate. The staging clone's instan
 would keep them (db_instance/engines/postgres/configuration/settings.py).
 """
 
-import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
@@ -13,6 +12,7 @@ import psycopg
 from operations.errors import CommandFailed
 from operations.history.engine import Server
 from operations.postgres.staging import connect_to_any, databases
+from runtime.loops import poll_until_blocking
 
 Changes = Mapping[int, Mapping[int, str]]
 """By the OIDs of a database and of its table: a value that differs after the table has got old row versions."""
@@ -80,10 +80,7 @@ def _changes_in(session: psycopg.Connection[Any]) -> dict[int, str]:
 
 
 def _wait(is_done: Callable[[], bool], obstacle: str) -> None:
-    deadline_s = time.monotonic() + _WAIT_S_MAX
-    while not is_done():
-        if time.monotonic() > deadline_s:
-            raise CommandFailed(
-                f"cannot remove the old values after the script, so nothing was changed: {obstacle}"
-            )
-        time.sleep(0.1)
+    if not poll_until_blocking(is_done, 0.1, _WAIT_S_MAX):
+        raise CommandFailed(
+            f"cannot remove the old values after the script, so nothing was changed: {obstacle}"
+        )

@@ -1,6 +1,5 @@
 """The two sides of a PostgreSQL import, which the first copy and the cut-over share."""
 
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import cached_property, partial
@@ -26,6 +25,7 @@ from operations.postgres.imports.rows import RowCopy
 from operations.postgres.imports.schemas import Definitions
 from operations.postgres.imports.sessions import OF_SOURCE, OF_TARGET, source_options, target_options
 from operations.postgres.imports.settings import Settings, formats_like_c, setting_differences, settings_of
+from runtime.loops import poll_until_blocking
 from runtime.network.addresses import host_and_port
 from runtime.programs import POSTGRES
 from runtime.sql.postgres import connect
@@ -176,12 +176,10 @@ class Sides:
 
     def release_source(self, job: Import) -> None:
         # The WAL sender of a dropped subscription exits a moment later.
-        deadline_s = time.monotonic() + _SLOT_S_MAX
         slots = "FROM pg_replication_slots WHERE starts_with(slot_name, %s)"
-        while self.session.execute(f"SELECT {slots} AND active", [job.id]).rowcount:
-            if time.monotonic() > deadline_s:
-                raise CommandFailed(f"the source's replication slot {job.id} is still in use")
-            time.sleep(_POLL_S)
+        active = partial(self.session.execute, f"SELECT {slots} AND active", [job.id])
+        if not poll_until_blocking(lambda: not active().rowcount, _POLL_S, _SLOT_S_MAX):
+            raise CommandFailed(f"the source's replication slot {job.id} is still in use")
         self.session.execute(f"SELECT pg_drop_replication_slot(slot_name) {slots}", [job.id])
         self.session.execute(f"DROP PUBLICATION IF EXISTS {job.id}, {job.id}{TRUNCATE_SUFFIX}")
 
