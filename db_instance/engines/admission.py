@@ -12,10 +12,10 @@ A proxy in front of the engine would slow down every query. A trial login after 
 import asyncio
 import os
 import socket
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from cluster.routing.networks import contains
 from runtime.logs import get_logger
@@ -100,10 +100,7 @@ class ClientAdmission:
 
     def serve(self, sockets: str, engine_user: int) -> asyncio.Task[None]:
         """Answer the engine that has its sockets in this directory, until the task is cancelled."""
-        listener = listen_for_engine(f"{sockets}/{_SOCKET}", engine_user)
-        task = asyncio.create_task(self._answer_all(listener, engine_user))
-        task.add_done_callback(lambda _: listener.close())
-        return task
+        return serve_engine(f"{sockets}/{_SOCKET}", engine_user, lambda it: self._answer_all(it, engine_user))
 
     async def _answer_all(self, listener: socket.socket, engine_user: int) -> None:
         while True:
@@ -121,8 +118,10 @@ class ClientAdmission:
         )
 
 
-def listen_for_engine(path: str, engine_user: int) -> socket.socket:
-    """Return a Unix socket at which the engine's library reaches its instance."""
+def serve_engine(
+    path: str, engine_user: int, answer_all: Callable[[socket.socket], Coroutine[Any, Any, None]]
+) -> asyncio.Task[None]:
+    """Answer at a Unix socket where the engine's library reaches its instance, until the task is cancelled."""
     listener = socket.socket(socket.AF_UNIX)
     listener.setblocking(False)
     with suppress(FileNotFoundError):
@@ -130,7 +129,9 @@ def listen_for_engine(path: str, engine_user: int) -> socket.socket:
     listener.bind(path)
     os.chown(path, engine_user, -1, follow_symlinks=False)
     listener.listen()
-    return listener
+    task = asyncio.create_task(answer_all(listener))
+    task.add_done_callback(lambda _: listener.close())
+    return task
 
 
 async def accept_engine(listener: socket.socket) -> socket.socket:

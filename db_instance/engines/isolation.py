@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
-from db_instance.engines.admission import accept_engine, addresses_of, listen_for_engine
+from db_instance.engines.admission import accept_engine, addresses_of, serve_engine
 from runtime.logs import get_logger
 from runtime.loops import until_readable
 from runtime.network.addresses import address_at, host_and_port
@@ -57,10 +57,7 @@ class Isolation:
 
     def serve(self, sockets: str, engine_user: int) -> asyncio.Task[None]:
         """Answer the engine that has its sockets in this directory, until the task is cancelled."""
-        listener = listen_for_engine(f"{sockets}/{_SOCKET}", engine_user)
-        task = asyncio.create_task(self._answer_all(listener))
-        task.add_done_callback(lambda _: listener.close())
-        return task
+        return serve_engine(f"{sockets}/{_SOCKET}", engine_user, self._answer_all)
 
     async def _answer_all(self, listener: socket.socket) -> None:
         async with asyncio.TaskGroup() as answers:  # a slow name lookup must not delay other questions
