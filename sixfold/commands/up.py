@@ -18,8 +18,8 @@ from sixfold.display.status import status_object
 from sixfold.engines import AuroraDefaults, EngineOption, EngineVersion
 from sixfold.local.launch import run
 from sixfold.local.master_key import (
-    MasterKeyCommand,
-    MasterKeyFile,
+    NO_KEY,
+    KeyOptions,
     check_may_listen,
     key_source,
     use_master_key,
@@ -91,8 +91,7 @@ def up(
     allow_http: AllowHttp = None,
     listen: Listen = None,
     az: Zone = None,
-    master_key_file: MasterKeyFile = None,
-    master_key_command: MasterKeyCommand = None,
+    master_key: KeyOptions = NO_KEY,
     capacity_options: CapacityOptions = NO_CAPACITY_OPTIONS,
     as_json: AsJson = False,
 ) -> None:
@@ -138,7 +137,7 @@ def up(
     capacity = capacity_request(capacity_options)
     check_first_capacity(capacity, folder, writers or 1)
     check_may_listen(folder, settings.listen)
-    use_master_key(folder, key_source(master_key_file, master_key_command))
+    use_master_key(folder, key_source(*master_key))
     with text_output(as_json=as_json):
         run(dir, settings, detach=detach, capacity=capacity)
     if as_json:

@@ -4,7 +4,7 @@ import asyncio
 import os
 from dataclasses import replace
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final, NamedTuple
 
 import typer
 
@@ -33,6 +33,16 @@ MasterKeyCommand = Annotated[
         rich_help_panel="Encryption",
     ),
 ]
+
+
+class KeyOptions(NamedTuple):
+    """The two ways to name a master key."""
+
+    master_key_file: MasterKeyFile = None
+    master_key_command: MasterKeyCommand = None
+
+
+NO_KEY: Final = KeyOptions()
 
 
 def key_source(file: Path | None, command: str | None) -> KeySource | None:

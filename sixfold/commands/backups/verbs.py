@@ -24,7 +24,7 @@ from sixfold.commands.backups.snapshots import delete_snapshot, list_snapshots
 from sixfold.commands.backups.verify import RestoreTest, verify
 from sixfold.display.backup_status import backup_line
 from sixfold.display.output import confirm, console, print_json
-from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
+from sixfold.local.master_key import NO_KEY, KeyOptions, key_source
 from sixfold.options import AsJson, Cluster, Deployment, Yes
 from volume.ids import MAIN_VOLUME
 
@@ -165,8 +165,7 @@ def verify_(
     no_restore: NoRestore = False,
     postgres: PostgresToVerify = None,
     mysql: MySqlToVerify = None,
-    master_key_file: MasterKeyFile = None,
-    master_key_command: MasterKeyCommand = None,
+    master_key: KeyOptions = NO_KEY,
     cluster: Cluster = MAIN_VOLUME,
     as_json: AsJson = False,
 ) -> None:
@@ -177,7 +176,7 @@ def verify_(
     """
     if no_restore and (postgres, mysql) != (None, None):
         raise typer.BadParameter("--postgres and --mysql apply only to the test restore")
-    backup = open_backup(url, cluster, deployment, key_source(master_key_file, master_key_command))
+    backup = open_backup(url, cluster, deployment, key_source(*master_key))
     verify(
         *backup,
         None if no_restore else RestoreTest(deployment.data_dir, postgres, mysql),
@@ -188,8 +187,7 @@ def verify_(
 def snapshots(
     deployment: Deployment,
     url: OtherUrl = None,
-    master_key_file: MasterKeyFile = None,
-    master_key_command: MasterKeyCommand = None,
+    master_key: KeyOptions = NO_KEY,
     cluster: Cluster = MAIN_VOLUME,
     as_json: AsJson = False,
 ) -> None:
@@ -198,7 +196,7 @@ def snapshots(
     Example:
         sixfold backups snapshots
     """
-    backup = open_backup(url, cluster, deployment, key_source(master_key_file, master_key_command))
+    backup = open_backup(url, cluster, deployment, key_source(*master_key))
     asyncio.run(list_snapshots(backup.store, as_json=as_json))
 
 
@@ -209,8 +207,7 @@ def delete_snapshot_(
         typer.Argument(metavar="[URL] NAME", help="The backup, if not the cluster's own, and the snapshot."),
     ],
     yes: Yes = False,
-    master_key_file: MasterKeyFile = None,
-    master_key_command: MasterKeyCommand = None,
+    master_key: KeyOptions = NO_KEY,
     cluster: Cluster = MAIN_VOLUME,
     as_json: AsJson = False,
 ) -> None:
@@ -222,8 +219,6 @@ def delete_snapshot_(
     *urls, name = words
     if len(urls) > 1:
         raise typer.BadParameter("expected `delete-snapshot [URL] NAME`")
-    backup = open_backup(
-        next(iter(urls), None), cluster, deployment, key_source(master_key_file, master_key_command)
-    )
+    backup = open_backup(next(iter(urls), None), cluster, deployment, key_source(*master_key))
     confirm(f"The snapshot {name} will be deleted from {backup.store.url}.", yes=yes)
     asyncio.run(delete_snapshot(backup.store, name, as_json=as_json))

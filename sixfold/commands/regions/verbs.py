@@ -23,7 +23,7 @@ from sixfold.commands.regions.primary_change import promote_region, switch_over
 from sixfold.commands.regions.steps import check_is_cluster, leave_region
 from sixfold.display.output import confirm, console, json_result, print_json
 from sixfold.display.region_status import region_notes, regions_table
-from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
+from sixfold.local.master_key import NO_KEY, KeyOptions, key_source
 from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Deployment, Dir, NoWait, Yes
 from volume.ids import MAIN_VOLUME
@@ -110,8 +110,7 @@ def follow(
     set: Set = None,
     postgres: Postgres = None,
     mysql: MySql = None,
-    master_key_file: MasterKeyFile = None,
-    master_key_command: MasterKeyCommand = None,
+    master_key: KeyOptions = NO_KEY,
     no_wait: NoWait = False,
     as_json: AsJson = False,
 ) -> None:
@@ -132,13 +131,7 @@ def follow(
     settings = replace(engine_options(set, postgres, mysql), base_port=base_port, readers=readers)
     with json_result(as_json) as result:
         result |= follow_primary(
-            primary,
-            name,
-            own_url,
-            dir,
-            settings,
-            key_source(master_key_file, master_key_command),
-            no_wait=no_wait,
+            primary, name, own_url, dir, settings, key_source(*master_key), no_wait=no_wait
         )
 
 

@@ -24,7 +24,7 @@ from sixfold.commands.restore.backtrack import backtrack_cluster, find_restore_p
 from sixfold.display.disabled import print_copy_json, print_disabled
 from sixfold.display.output import console, print_json, text_output
 from sixfold.display.way_back import print_way_back, way_back_object
-from sixfold.local.master_key import MasterKeyCommand, MasterKeyFile, key_source
+from sixfold.local.master_key import NO_KEY, KeyOptions, key_source
 from sixfold.local.options import BasePort, Copies, MySql, Postgres, Set, engine_options
 from sixfold.local.settings import Settings
 from sixfold.options import AsJson, At, Cluster, Deployment, NewCluster, NoWait, complete_snapshot
@@ -206,8 +206,7 @@ def restore(
     set: Set = None,
     postgres: Postgres = None,
     mysql: MySql = None,
-    master_key_file: MasterKeyFile = None,
-    master_key_command: MasterKeyCommand = None,
+    master_key: KeyOptions = NO_KEY,
     as_json: AsJson = False,
 ) -> None:
     """Restore a snapshot or a backup into a new cluster. With --at, do a point-in-time restore.
@@ -224,7 +223,7 @@ def restore(
         sixfold restore before-release copy
         sixfold restore --from s3://bucket/shop --at 'yesterday 23:00' shop
     """
-    names, key = names or [], key_source(master_key_file, master_key_command)
+    names, key = names or [], key_source(*master_key)
     settings = replace(engine_options(set, postgres, mysql), base_port=base_port, copies=copies)
     _check_restore(names, url, at, take_over=take_over, starts=bool(key) or settings != Settings())
     is_isolated = isolated is not False

@@ -23,6 +23,7 @@ from sixfold.commands.console.verbs import console
 from sixfold.commands.sql import sql
 from sixfold.commands.up import up
 from sixfold.local.layout import cluster_spec
+from sixfold.local.master_key import KeyOptions
 from sixfold.options import Deployment
 from tests.harness.idle_process import idle_process
 from tests.harness.ports import free_ports
@@ -115,7 +116,7 @@ def test_the_console_of_another_deployment_is_not_opened(folder):
 
 def test_existing_creates_nothing(folder, tmp_path):
     with pytest.raises(CommandFailed, match=r"cluster\.json is missing"):
-        up(tmp_path / "unmounted", existing=True, master_key_file=tmp_path / "master.key")
+        up(tmp_path / "unmounted", existing=True, master_key=KeyOptions(tmp_path / "master.key"))
     assert list(tmp_path.iterdir()) == [folder.path]
     with pytest.raises(CommandFailed, match=r"metadata\.db is missing"):
         up(folder.path, existing=True)
