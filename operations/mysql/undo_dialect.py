@@ -104,8 +104,14 @@ class MysqlUndo:
                     self._types |= {
                         (table.name, it): types[it.name] for it in table.columns if it.name in types
                     }
-        for name in sorted(each.name for each in changes if each.live):
-            if (before := counter(self._old.query, name)) > counter(self._live.query, name) > 0:
+        changed = {each.name for each in changes}
+        for name in sorted(chosen):
+            before = counter(self._old.query, name)
+            if (
+                before > 1
+                and (name in changed or before > counter(self._new.query, name))
+                and before > counter(self._live.query, name) > 0
+            ):
                 # ALTER TABLE rounds the defaults that it omits.
                 defaults = "".join(
                     f", ALTER {quote_name(column)} SET DEFAULT {default!r}"

@@ -153,6 +153,14 @@ def test_the_counter_of_a_dropped_column_goes_on(timeline) -> None:
     assert timeline.rows("INSERT INTO t (id) VALUES (3); SELECT max(n) FROM t") == [("3",)]
 
 
+def test_the_counter_of_a_table_that_was_empty_goes_on(timeline) -> None:
+    restart = " RESTART IDENTITY" * (timeline.name is EngineName.POSTGRES)
+    insert = "INSERT INTO t (n) VALUES (1)"
+    timeline.begin(f"CREATE TABLE t (id serial, n int); {insert}; DELETE FROM t", f"TRUNCATE t{restart}")
+    timeline.undo()
+    assert timeline.rows(f"{insert}; SELECT id FROM t") == [("2",)]
+
+
 _PAIRS = "CREATE TABLE p (a int, b int, PRIMARY KEY (a, b)); INSERT INTO p VALUES (1, 1), (2, 1), (2, 2); CREATE TABLE t (id int PRIMARY KEY, a int, b int)"
 _TYPES = (
     "CREATE TYPE mood AS ENUM ('ok', 'sad'); CREATE TYPE pair AS (a int, b int);"
