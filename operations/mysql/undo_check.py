@@ -36,6 +36,8 @@ def _listed(expressions: str, order: str) -> str:
 _TABLE: Final = "table_schema|table_name"
 _OF_TABLE: Final = "' of '|table_schema|'.'|table_name"
 _COLUMNS: Final = "group_concat(column_name SEPARATOR '\\n')"
+_DEFAULT: Final = "IF(data_type = 'timestamp' AND column_default REGEXP '^[0-9]', 'a time', column_default)"
+"""The catalog has such a default as text, in the time zone of the session that defined it."""
 _CATALOG: Final = "\nUNION ALL ".join(
     [
         _objects("'the database '|schema_name", "schemata", "default_collation_name", on="schema_name|''"),
@@ -48,7 +50,7 @@ _CATALOG: Final = "\nUNION ALL ".join(
         _objects(
             f"'the column '|column_name|{_OF_TABLE}",
             "columns",
-            "column_type|collation_name|column_default|extra|column_comment|generation_expression|srs_id",
+            f"column_type|collation_name|{_DEFAULT}|extra|column_comment|generation_expression|srs_id",
             on=_TABLE,
             columns="column_name",
             rest="AND (table_schema, table_name) NOT IN (SELECT table_schema, table_name FROM information_schema.views)",

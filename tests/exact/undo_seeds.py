@@ -173,7 +173,9 @@ class _Postgres:
             return f"INSERT INTO {table.sql} (n) VALUES ({number})"
         if table.shape != "typed" and rng.random() < 0.2:
             return f"INSERT INTO {table.sql} (n, id) OVERRIDING SYSTEM VALUE VALUES ({number}, {number})"
-        rows = _numbers(self._workload.setup, f"INSERT INTO {table.sql[:-1]}")
+        # In a table without a key, such as the second child, any update of a row is a conflict.
+        targets = (table.sql, *table.children[:1])
+        rows = _numbers(self._workload.setup, tuple(f"INSERT INTO {each} " for each in targets)) or [0]
         return f"UPDATE {table.sql} {_LOGIN} WHERE n = {rng.choice(rows)}"
 
     def compare(self, control, live, notices):
@@ -202,8 +204,8 @@ class _Mysql:
     """Three servers that run the same statements."""
 
     MISSING = pymysql.Error
-    MISSING_CODES = (1049, 1146, 1452)
-    """A missing database, table or parent row."""
+    MISSING_CODES = (1049, 1146, 1452, 1213)
+    """A missing database, table or parent row, or a deadlock."""
     _KEYLESS = ("no key", "child")
 
     def __init__(self, servers):
