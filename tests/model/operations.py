@@ -409,7 +409,8 @@ def drill(world: World) -> None:
         faults.append(["stale-endpoint", "2s"])
     world.command(region, "faults", *world.rng.choice(faults), "--for", "10s", "--cluster", name)
     world.write(region, name)
-    region.succeed("failover", "--cluster", name)
+    crashes = not world.is_global(name) and world.rng.random() < 0.5
+    region.succeed(*(("faults", "kill", "writer", "--wait") if crashes else ("failover",)), "--cluster", name)
     cluster.paused = False
 
     def check_expired() -> None:
