@@ -51,6 +51,7 @@ class WriterState(NamedTuple):
     allows_skipping: bool
     redo: int = 0
     has_spare_slot: bool = False
+    az: str = ""
 
 
 async def ask_writer(
@@ -92,6 +93,7 @@ async def ask_writer(
         point.allows_skipping,
         point.redo,
         point.has_spare_slot,
+        point.az,
     )
 
 

@@ -357,7 +357,7 @@ class Mysql:
             self._sandbox.folder.write(PRIMARY_AUTHORITY, source.authority.encode())
             authority = f"{LOCAL}/{PRIMARY_AUTHORITY}"
         self._replication = Replication(
-            self._server.session, self._clock, source.address, password, authority
+            self._server.session, self._clock, source.address, password, authority, source.is_distant
         )
         watch = ReaderApplierWatch if self._is_reader else ApplierWatch
         self._applier = watch(self._server.session, self._clock)
@@ -398,7 +398,7 @@ class Mysql:
     async def follow(self, writer: Upstream, name: str) -> None:
         assert self._replication is not None
         with suppress(SqlError):  # the next call comes within a second
-            await self._replication.follow(writer.address)
+            await self._replication.follow(writer.address, writer.is_distant)
 
     async def delay_replay(self, delay_s: float) -> None:
         assert isinstance(self._applier, ReaderApplierWatch)

@@ -50,11 +50,18 @@ class Replication:
     """
 
     def __init__(
-        self, session: SqlSession, clock: Clock, address: str, password: str, authority: str = ""
+        self,
+        session: SqlSession,
+        clock: Clock,
+        address: str,
+        password: str,
+        authority: str = "",
+        compresses: bool = False,
     ) -> None:
         self.authority = authority
         self.address = address
         self.password = password
+        self._compresses = compresses
         self._session = session
         self._clock = clock
         self._last_progress = ""
@@ -71,17 +78,20 @@ class Replication:
     def _start_statements(self, address: str, threads: str = "") -> list[str]:
         """Return statements that make the server replicate from this address. The password is stored in no table."""
         host, port = host_and_port(address)
+        algorithms = "zstd,uncompressed" if self._compresses else "uncompressed"
         return [
             f"CHANGE REPLICATION SOURCE TO SOURCE_HOST = {escape_str(host)}, SOURCE_PORT = {port}, SOURCE_SSL = 1,"
             f" SOURCE_SSL_CA = {escape_str(self.authority)},"
+            f" SOURCE_COMPRESSION_ALGORITHMS = '{algorithms}', SOURCE_ZSTD_COMPRESSION_LEVEL = 1,"
             " SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 0, SOURCE_HEARTBEAT_PERIOD = 0.5"
             + ("" if threads else ", SOURCE_AUTO_POSITION = 1"),
             f"START REPLICA {threads} USER = '{REPLICA}' PASSWORD = {escape_str(self.password)}",
         ]
 
-    async def follow(self, address: str) -> None:
+    async def follow(self, address: str, compresses: bool) -> None:
         """Switch to a new source. The GTIDs are on the volume, so they continue at the next writer. Raises SqlError."""
         if address != self.address:
+            self._compresses = compresses
             # One multi-statement query, so that `state` never sees the stopped thread.
             statements = ["STOP REPLICA IO_THREAD", *self._start_statements(address, "IO_THREAD")]
             await self._session.query("; ".join(statements))
