@@ -21,7 +21,7 @@ from volume.errors import InvalidRequest
 _PAGES: Final = [1, 2, 3, 4, 6, 9]
 _PAGE: Final = compress(b"page" * 1024, store_size=False)
 _BLOCK: Final = struct.pack("<IB4Q", 1, 0, 5, 6, 7, 8) + compress(b"page" * 4096, store_size=False)
-_PLAIN: Final = {"decrypt": None, "encrypt": None}
+_PLAIN: Final = {"decrypt": None, "encrypt": None, "session": None}
 _FILE: Final = os.memfd_create("fuzzed")
 
 
