@@ -1,8 +1,7 @@
 /* Replaces the kernel's read-ahead for the engines' tables with one that begins later, and grows more slowly.
  *
  * The kernel takes any read after a cached page for a scan, so a range of three blocks would fetch twenty, each perhaps
- * from another layer. Autovacuum keeps few reads in flight, because a saturated disk serves each program in proportion
- * to them. These are only hints: no read returns other bytes.
+ * from another layer. These are only hints: no read returns other bytes.
  */
 #include <fcntl.h>
 #include <stdarg.h>
@@ -16,7 +15,6 @@
 #if defined(__LP64__) && defined(__GLIBC__) && !defined(__USE_FILE_OFFSET64)
 enum { SMALL_READ_BYTES = 16384, SCAN_READS_MIN = 6, SCAN_GAP_BYTES = 65536, AHEAD_BYTES_MAX = 4 << 20 };
 enum { SCAN_SPARSENESS_MAX = 3 }; /* the sample of an ANALYZE ascends, too, but skips most blocks */
-enum { AUTOVACUUM_AHEAD_BYTES_MAX = 256 * 1024 };
 enum { STEP_BYTES = 128 * 1024, SCANS = 32, FILES_MAX = 65536 };
 enum { FIRST_USER_RELATION = 16384 }; /* PostgreSQL's FirstNormalObjectId */
 
@@ -75,9 +73,8 @@ static void on_small_read(int file, off_t offset, off_t size) {
     }
     scan->last = offset;
     if (scan->fetched < offset) scan->fetched = offset;
-    off_t ahead = 2 * (scan->read_bytes += size),
-          ahead_max = is_autovacuum() ? AUTOVACUUM_AHEAD_BYTES_MAX : AHEAD_BYTES_MAX;
-    if (ahead > ahead_max) ahead = ahead_max;
+    off_t ahead = 2 * (scan->read_bytes += size);
+    if (ahead > AHEAD_BYTES_MAX) ahead = AHEAD_BYTES_MAX;
     if (++scan->reads < SCAN_READS_MIN || scan->fetched - offset > ahead / 2) return;
     if (fcntl(file, F_GETFL) & O_DIRECT) return;
     /* The kernel cuts a hint to its own limit, which only root has raised. So further hints cover the rest. */

@@ -40,7 +40,7 @@ CELL_BYTES: Final = CELL_PAGES * PAGE_BYTES
 DELTA_BYTES: Final = 16 * MIB
 
 ZSTD_RATIOS: Final = {"delta": 0.45, "image": 0.75}
-"""As measured for TPC-B."""
+"""That of deltas is measured with TPC-B, and that of images is an estimate."""
 
 MEMBERSHIP: Final = QuorumSet(1, tuple(Member(at, it, it, f"az{at // 2}") for at, it in enumerate("nbcdef")))
 

@@ -198,9 +198,3 @@ def test_only_autovacuum_reads_its_sample_block_by_block(hints, is_autovacuum):
         "base/5/16400", [(block, count) for block in range(0, 40, 2) for count in (0, 1)], is_autovacuum
     )
     assert (found == [_RANDOM]) == is_autovacuum and (_ahead(0, 1) in found) != is_autovacuum
-
-
-@pytest.mark.parametrize(("is_autovacuum", "blocks_ahead"), [(False, 512), (True, 32)])
-def test_autovacuum_scans_with_little_read_ahead(hints, is_autovacuum, blocks_ahead):
-    found = hints("base/5/16400", [(block, 1) for block in range(1000)], is_autovacuum)
-    assert blocks_ahead // 2 <= max(_hinted_blocks(found)) + 1 - 999 <= blocks_ahead
