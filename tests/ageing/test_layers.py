@@ -64,11 +64,15 @@ def test_the_current_state_is_at_most_three_times_the_live_pages(name, machine):
     _check_reads(model)
 
 
-@pytest.mark.parametrize("name", ["TPC-B", "a table that is loaded again and again"])
-def test_compression_on_busy_cores_does_not_let_the_current_state_grow(name):
+@pytest.mark.parametrize(
+    ("name", "compresses"), [("TPC-B", False), ("a table that is loaded again and again", True)]
+)
+def test_compression_on_busy_cores_does_not_let_the_current_state_grow(name, compresses):
+    """With TPC-B, the images alone slow the writer down, so compression gives way to them."""
     model = SegmentModel(WORKLOADS[name], machine=BUSY_CORES).set_budget(4 * GIB).run(deltas=400)
     assert model.totals.state_ratio_max <= 3
-    assert any(info.size_bytes < DELTA_BYTES for info in model.layers.layers)
+    assert any(info.size_bytes < DELTA_BYTES for info in model.layers.layers) == compresses
+    assert compresses or model.totals.delayed_s > 0
 
 
 def test_a_load_is_stored_once():
