@@ -132,6 +132,8 @@ class MysqlUndo:
 
     def equals(self, column: Column, indexed: str, value: str) -> str:
         """MySQL looks a TIMESTAMP up by its local time, which repeats when daylight saving time ends."""
+        if column.type.startswith(("enum(", "set(")):  # several values may have the empty text
+            return f"{indexed} = ({value} | 0)"
         if self._is_zone_fixed or not column.type.startswith("timestamp"):
             return f"{indexed} = {value}"
         before, after = (f"{value} {sign} INTERVAL {_ZONE_SHIFT_HOURS_MAX} HOUR" for sign in "-+")

@@ -254,6 +254,17 @@ def test_a_sequence_passes_the_keys_even_if_the_old_state_has_it_rewound(postgre
     assert postgres_timeline.rows("SELECT nextval('t_id_seq')") == [("10",)]
 
 
+@pytest.mark.long
+def test_mysql_finds_keys_that_have_the_same_text(mysql_timeline) -> None:
+    mysql_timeline.begin(
+        "CREATE TABLE t (e enum('', 'a'), s set('', 'a'), n int, PRIMARY KEY (e, s));"
+        " INSERT INTO t VALUES (0, 0, 1), (0, 1, 2), (1, 0, 3), (1, 1, 4)",
+        "UPDATE t SET n = 0",
+    )
+    assert mysql_timeline.undo(merge=True).rows == 4
+    mysql_timeline.assert_as_without_mistake()
+
+
 _EMOJI = "sign varchar(9) DEFAULT '👍' CHECK (sign <> '💩?'), mood enum('ok', '👍', 'é?') DEFAULT '👍', tags set('👍', 'b')"
 
 
