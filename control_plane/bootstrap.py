@@ -6,6 +6,7 @@ process is recorded, the metadata defines it, and cluster.json has a copy.
 
 from dataclasses import replace
 
+from cluster.deployment_spec import DeploymentSpec
 from cluster.engines.software import Software, parse_version
 from cluster.processes import LOOPBACK
 from cluster.routing.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, Endpoint
@@ -23,8 +24,8 @@ from control_plane.state.models.machines import Machine, SharedSettings
 from control_plane.state.rules import change_spec, create_volume, put_endpoints, put_nodes
 from control_plane.state.state import State
 from control_plane.state.volumes.budget import set_history_budget
-from launcher.data_directory import DataDirectory, DeploymentSpec
 from runtime.clock import RealClock
+from runtime.data_directory import DataDirectory
 from runtime.network.addresses import host_and_port
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME

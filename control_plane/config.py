@@ -5,10 +5,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from cluster.deployment_spec import AURORA_DEFAULTS, AWAITS_RESTORE, ENGINE_VERSION, ProcessSpec
 from cluster.engine import EngineName
 from control_plane.probes.health import RepairTimeouts
 from control_plane.state.models.core import Instance, Node, NodeId
-from launcher.data_directory import AURORA_DEFAULTS, AWAITS_RESTORE, ENGINE_VERSION, ProcessSpec
 from runtime.deployment import add_deployment_option
 from runtime.encryption.cluster_key import ClusterKey, add_cluster_key_option
 from runtime.encryption.master_key import add_encryption_option

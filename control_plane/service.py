@@ -6,6 +6,7 @@ import sys
 from typing import Any, Final
 
 from clients.pki import with_tls_renewal
+from cluster.deployment_spec import DataDirectoryError
 from control_plane.auth.audit import AuditLog
 from control_plane.auth.interceptor import AuthInterceptor
 from control_plane.bootstrap import record_processes
@@ -19,11 +20,10 @@ from control_plane.state.addresses import with_released_addresses
 from control_plane.state.event_log import with_events
 from control_plane.state.state import State
 from control_plane.wiring import Components
-from launcher import pids
 from launcher.command_lines import agent_command_line
-from launcher.data_directory import DataDirectory, DataDirectoryError
-from runtime import lifecycle, logs
+from runtime import lifecycle, logs, pids
 from runtime.clock import RealClock
+from runtime.data_directory import DataDirectory
 from runtime.encryption.master_key import load_data_key
 from runtime.loops import ErrorLog, cancel_and_wait, run_loop
 from runtime.metrics import serve_metrics

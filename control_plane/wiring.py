@@ -79,10 +79,10 @@ from control_plane.upgrades.rpc import UpgradeHandlers
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.forks import Forks
 from control_plane.volumes.repair_controller import RepairController
-from launcher.conflict_files import ConflictFiles
-from launcher.data_directory import DataDirectory
 from runtime.aws.fallback import FALLBACK_FILE
 from runtime.clock import Clock
+from runtime.conflict_files import ConflictFiles
+from runtime.data_directory import DataDirectory
 from runtime.deployment import ID_LENGTH
 from runtime.objects.keyring import Keyring
 from runtime.rpc.local_users import local_owners

@@ -13,14 +13,15 @@ from typing import Any, Final
 from clients.address_claims import claim_addresses
 from clients.pki import keep_renewed
 from clients.services import MACHINES
+from cluster.deployment_spec import DataDirectoryError, DeploymentSpec, Stage
 from cluster.processes import LOOPBACK, DesiredState
 from cluster.versions import VERSION
 from launcher.assignment import running_of, settings_of, with_assignment
-from launcher.conflict_files import ConflictFiles
-from launcher.data_directory import DataDirectory, DataDirectoryError, DeploymentSpec, Stage
 from launcher.local_processes import ProcessSupervisor
 from launcher.rotation import RotationInstaller
 from proto import machines_pb2 as pb
+from runtime.conflict_files import ConflictFiles
+from runtime.data_directory import DataDirectory
 from runtime.encryption.master_key import master_id_in
 from runtime.loops import ErrorLog, Signal, run_loop
 from runtime.rpc.leader_discovery import addresses_in

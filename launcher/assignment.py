@@ -3,9 +3,9 @@
 from collections.abc import Iterable
 from dataclasses import replace
 
+from cluster.deployment_spec import DeploymentSpec, ProcessSpec, Stage
 from cluster.engine import parse_engine_name
 from cluster.processes import DesiredState, ProcessStatus
-from launcher.data_directory import DeploymentSpec, ProcessSpec, Stage
 from proto import machines_pb2 as pb
 from proto.instance_pb2 import ProcessWarning
 from volume.ids import MAIN_VOLUME

@@ -5,10 +5,11 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+from cluster.deployment_spec import MODULES, DeploymentSpec, ProcessSpec
 from cluster.engine import EngineName
 from cluster.routing.ports import CONTROL_METRICS_PORT, CONTROL_PORT, GATEWAY_METRICS_PORT
-from launcher.data_directory import MODULES, DataDirectory, DeploymentSpec, ProcessSpec
 from runtime.aws.signature import KEY_FILE
+from runtime.data_directory import DataDirectory
 from runtime.installation import module_name
 
 CommandLine = Callable[[DataDirectory, DeploymentSpec, ProcessSpec], list[str]]

@@ -15,8 +15,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from launcher import pids
-from launcher.data_directory import MODULES
+from cluster.deployment_spec import MODULES
+from runtime import pids
 from runtime.installation import module_name
 from runtime.system import forks, linux
 

@@ -8,9 +8,9 @@ from dataclasses import replace
 from itertools import count
 from typing import Final
 
+from cluster.deployment_spec import DeploymentSpec, ProcessSpec
 from cluster.engine import EngineName
 from cluster.routing.ports import INSTANCE_METRICS_PORT, INSTANCE_PORT
-from launcher.data_directory import DeploymentSpec, ProcessSpec
 from runtime.network.addresses import host_and_port
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME

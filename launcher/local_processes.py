@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from signal import Signals
 from typing import Final
 
+from cluster.deployment_spec import DataDirectoryError, DeploymentSpec, ProcessSpec, Stage
 from cluster.processes import (
     Action,
     DesiredState,
@@ -23,12 +24,12 @@ from cluster.processes import (
     plan_processes,
     restart_delay_s,
 )
-from launcher import pids
 from launcher.assignment import processes_to_stop
 from launcher.command_lines import CommandLine, command_line
-from launcher.data_directory import DataDirectory, DataDirectoryError, DeploymentSpec, ProcessSpec, Stage
 from launcher.fork_server import FORKED_ROLES, ForkServer
+from runtime import pids
 from runtime.clock import LONG_IDLE_TICK_S, until_tick
+from runtime.data_directory import DataDirectory
 from runtime.files.shutdown_files import ShutdownFiles, Warnings
 from runtime.logs import get_logger
 from runtime.loops import NO_DEADLINE_S, ErrorLog, Signal, poll_until, wait_while

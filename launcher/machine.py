@@ -3,8 +3,8 @@
 import sys
 
 from launcher.command_lines import argument_parser
-from launcher.data_directory import DataDirectory
 from launcher.fork_server import ForkServer
+from runtime.data_directory import DataDirectory
 
 
 def main() -> int:

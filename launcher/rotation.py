@@ -9,12 +9,12 @@ from typing import Final
 
 from clients.pki import TRUST
 from clients.services import ETCD_MEMBERSHIP
-from launcher.data_directory import DataDirectory
 from launcher.etcd_files import ETCD_ID, EtcdFiles
 from launcher.local_processes import ProcessSupervisor
 from proto import etcd_members_pb2, trust_pb2
 from proto import machines_pb2 as pb
 from runtime.aws.signature import KEY_FILE
+from runtime.data_directory import DataDirectory
 from runtime.objects.opening import write_privately
 from runtime.password_file import read_replica_password, write_password, write_replica_password
 from runtime.rpc.transport import Transport

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from runtime.programs import Package
 
 NO_LOGIN_FILE: Final = {"MYSQL_TEST_LOGIN_FILE": "/nonexistent"}

@@ -3,16 +3,16 @@
 import time
 from collections.abc import Callable
 
+from clients.deployment.control_client import ControlClient
+from clients.deployment.readiness import READY_S_MAX, status_with_retry
+from clients.reporting import command
+from cluster.errors import CommandFailed
 from cluster.operations import OperationStep
 from cluster.states import REGION_OK
-from launcher.data_directory import DataDirectory
 from operations.clusters.restores import wait_until_restored
-from operations.deployment.control_client import ControlClient
-from operations.deployment.readiness import READY_S_MAX, status_with_retry
-from operations.errors import CommandFailed
-from operations.reporting import command
 from operations.stored.run import Run
 from proto import regions_pb2 as pb
+from runtime.data_directory import DataDirectory
 
 
 def join(run: Run) -> None:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from typing import Final
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.time_zones import instants_of, zones_named
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)

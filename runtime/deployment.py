@@ -1,6 +1,6 @@
 """The deployment ID, which stops commands and processes from acting on another deployment that uses the same ports.
 
-On loopback, the ID comes from the data directory (launcher/data_directory.py). A client sends it on each connection,
+On loopback, the ID comes from the data directory (runtime/data_directory.py). A client sends it on each connection,
 and a server with a different ID rejects the client. A peer without an ID, such as `--control`, is
 not checked. On several machines, the certificate authority identifies the deployment, and TLS verifies it.
 """

@@ -7,13 +7,13 @@ from urllib.parse import quote
 
 import typer
 
+from clients.deployment.engines import client_bindir, login_of
 from cluster.engine import EngineName, Login, parse_engine_name
 from cluster.engines.software import DEFAULT_SERIES, OFFERED
 from cluster.states import MachineState
-from launcher.data_directory import DataDirectory
-from operations.deployment.engines import client_bindir, login_of
 from proto import status_pb2 as pb
 from runtime import programs
+from runtime.data_directory import DataDirectory
 from runtime.network.addresses import address_at, host_and_port
 from sixfold.connections import mysql, postgres
 

@@ -6,11 +6,11 @@ from typing import Final
 from rich.table import Table
 from rich.text import Text
 
+from clients.deployment.control_client import ControlClient
+from cluster.deployment_spec import DeploymentSpec
 from cluster.engine import EngineName
+from cluster.errors import CommandFailed
 from cluster.writer_group import INCOMPATIBLE_TABLES_MAX, MEMBERS_MAX, MEMBERS_MIN, MemberState
-from launcher.data_directory import DeploymentSpec
-from operations.deployment.control_client import ControlClient
-from operations.errors import CommandFailed
 from proto import status_pb2 as pb
 from proto.instance_pb2 import CheckTablesReply, CheckTablesRequest
 from sixfold.display.output import new_table

@@ -8,12 +8,12 @@ from typing import Annotated, Final, NamedTuple
 
 import typer
 
-from launcher.data_directory import DataDirectory
-from operations.deployment.access import connect
-from operations.deployment.control_client import ControlClient
-from operations.deployment.names import check_cluster_exists, cluster_names, instance_names, snapshot_names
-from operations.errors import REPORTED_ERRORS
-from operations.reporting import command
+from clients.deployment.access import connect
+from clients.deployment.control_client import ControlClient
+from clients.deployment.names import check_cluster_exists, cluster_names, instance_names, snapshot_names
+from clients.reporting import command
+from cluster.errors import REPORTED_ERRORS
+from runtime.data_directory import DataDirectory
 from sixfold.parsing.hosts import parse_address
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME

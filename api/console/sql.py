@@ -11,9 +11,9 @@ from api.control_client import ControlClient
 from api.errors import ApiError, invalid
 from api.resume import resume
 from cluster.engine import EngineName, Login
-from launcher.data_directory import DataDirectory
 from proto import control_pb2 as pb
 from proto.status_pb2 import ClusterStatus, Instance
+from runtime.data_directory import DataDirectory
 from runtime.password_file import read_password
 
 RUNS_MAX: Final = 8

@@ -28,8 +28,9 @@ from bench.harness.commands import COMMAND_S_MAX, run, start
 from bench.harness.errors import BenchFailed
 from bench.harness.lag import Replication
 from bench.resources.disk import stats
+from cluster.deployment_spec import ProcessSpec
 from cluster.engine import EngineName, Login
-from launcher.data_directory import DataDirectory, ProcessSpec
+from runtime.data_directory import DataDirectory
 from runtime.network.addresses import host_and_port
 from runtime.tls.certificates import self_signed
 from tests.harness.chaos.setup import is_complete

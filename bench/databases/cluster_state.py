@@ -7,8 +7,8 @@ from typing import Any, Final
 from bench.databases.sixfold_side import SixfoldSide
 from bench.harness.errors import BenchFailed
 from clients.as_json import json_object
-from control_plane.state.models.core import WriterTerm
-from operations.deployment.control_client import ControlClient
+from clients.deployment.control_client import ControlClient
+from cluster.writer_term import WriterTerm
 from volume.errors import VolumeError
 
 RETRY_S: Final = 0.05

@@ -11,7 +11,7 @@ import pymysql
 
 from bench.databases.sixfold_side import ANSWER_S_MAX, SixfoldSide
 from bench.harness.errors import BenchFailed
-from launcher import pids
+from runtime import pids
 
 _POLL_S: Final = 0.01
 

@@ -23,9 +23,10 @@ from bench.harness.errors import BenchFailed
 from bench.harness.lag import Replication
 from bench.harness.processes import ProcessClass
 from bench.harness.sample import Commits
+from cluster.deployment_spec import ProcessSpec
 from cluster.engine import Login
-from launcher import pids
-from launcher.data_directory import DataDirectory, ProcessSpec
+from runtime import pids
+from runtime.data_directory import DataDirectory
 from runtime.network.addresses import host_and_port
 
 REPOSITORY: Final = Path(__file__).resolve().parents[2]

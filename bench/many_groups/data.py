@@ -19,8 +19,8 @@ from bench.harness.errors import BenchFailed
 from bench.harness.processes import until_idle
 from bench.harness.script import data_folder, say
 from bench.many_groups.filler import DATABASE_PAGES, SEGMENT_BYTES, add_groups
+from clients.deployment.cluster_status import status_of
 from db_instance.files.pages import PAGE
-from operations.deployment.cluster_status import status_of
 from proto.status_pb2 import ClusterStatus
 from runtime.loops import poll_until_blocking
 from volume.limits import MIB

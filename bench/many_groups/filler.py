@@ -18,7 +18,7 @@ from control_plane.state.state import State
 from control_plane.volumes.placement_rules import place
 from db_instance.files.free_space import bitmap_page
 from db_instance.files.pages import GROUP_PAGES, PAGE
-from launcher.data_directory import DataDirectory
+from runtime.data_directory import DataDirectory
 from runtime.files.disk import RealDisk
 from storage_node.layers.layer_map import LayerMap
 from storage_node.store.manifest import Manifest, ManifestFile, read_manifest

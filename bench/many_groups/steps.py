@@ -17,9 +17,9 @@ from bench.harness.errors import BenchFailed
 from bench.harness.processes import PROC, cpu_seconds, memory_bytes, until_idle
 from bench.many_groups.data import has_all_copies, until
 from bench.many_groups.filler import SEGMENT_BYTES
+from clients.deployment.cluster_status import status_of
 from cluster.instance_state import InstanceState
 from cluster.states import RestorePhase
-from operations.deployment.cluster_status import status_of
 from proto.status_pb2 import ClusterStatus
 from volume.limits import MIB
 

@@ -18,7 +18,7 @@ from bench.harness.processes import cpu_seconds, until_idle
 from bench.harness.rounds import spread
 from bench.harness.script import parser_of, report, say
 from bench.harness.tables import TextTable
-from operations.deployment.cluster_status import status_of
+from clients.deployment.cluster_status import status_of
 from proto.archive_pb2 import BackupStatus
 from sixfold.display.output import size_text
 from sixfold.local.layout import parse_size

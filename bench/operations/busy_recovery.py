@@ -23,7 +23,7 @@ from bench.harness.script import say
 from bench.harness.tables import TextTable
 from bench.harness.turns import stratified_delays
 from bench.operations.clone_phases import phases
-from launcher import pids
+from runtime import pids
 
 COLUMNS: Final = (
     "Measurement",

@@ -27,9 +27,9 @@ from bench.harness.processes import cpu_seconds, until_idle
 from bench.harness.script import parser_of, report, say
 from bench.harness.tables import TextTable
 from bench.throughput.postgres import POSTGRES_PORT_STEP
+from clients.deployment.control_client import ControlClient
 from cluster.engine import Login
 from control_plane.state.models.core import WINDOW_S
-from operations.deployment.control_client import ControlClient
 from proto import control_pb2 as pb
 from runtime.network.addresses import host_and_port
 from sixfold.local.layout import parse_size

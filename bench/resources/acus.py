@@ -17,9 +17,9 @@ from bench.harness.commands import run
 from bench.harness.errors import BenchFailed
 from bench.harness.script import parser_of, report
 from bench.harness.tables import TextTable
+from clients.deployment.access import control_address
+from clients.deployment.control_client import ControlClient
 from cluster.capacity import CORES_PER_ACU
-from operations.deployment.access import control_address
-from operations.deployment.control_client import ControlClient
 
 MAX_ACU: Final = 4
 PHASES: Final = ((5, 0), (15, 2000), (15, 8000), (50, 0), (12, 8000), (43, 500))

@@ -16,7 +16,7 @@ from bench.harness.processes import ProcessClass, cpu_seconds_by_class, memory_b
 from bench.harness.rounds import spread
 from bench.harness.script import add_wait_option, parser_of, positive, report, say
 from bench.harness.tables import TextTable
-from launcher import pids
+from runtime import pids
 from volume.limits import MIB
 
 ROUNDS: Final = 3

@@ -26,14 +26,14 @@ from bench.harness.processes import cpu_seconds, until_idle
 from bench.harness.rounds import spread
 from bench.harness.script import add_wait_option, parser_of, report, say
 from bench.harness.tables import TextTable
+from clients.deployment.access import control_address
+from clients.deployment.control_client import ControlClient
+from clients.deployment.sql_target import is_taken
 from cluster.engine import Login
 from cluster.processes import DesiredState
 from control_plane.failover.rules import STEADY_S
-from launcher import pids
-from operations.deployment.access import control_address
-from operations.deployment.control_client import ControlClient
-from operations.deployment.sql_target import is_taken
 from proto import clusters_pb2 as pb
+from runtime import pids
 from runtime.network.addresses import host_and_port
 
 CLIENTS: Final = 4

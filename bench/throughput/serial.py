@@ -37,8 +37,8 @@ from bench.harness.rounds import spread
 from bench.harness.script import matching, parser_of, positive, report, say
 from bench.harness.tables import TextTable
 from cluster.engine import EngineName
-from launcher import pids
-from launcher.data_directory import DataDirectory
+from runtime import pids
+from runtime.data_directory import DataDirectory
 from runtime.system.processor_time import process_cpu_ns
 from tests.harness.hosts import Host
 

@@ -5,11 +5,11 @@ from typing import Final
 
 from prometheus_client.core import Metric
 
+from cluster.writer_term import WriterTerm
 from control_plane.backup.controller import BackupController
 from control_plane.backup.schedule_status import schedule_metrics, schedule_status
 from control_plane.backup.uploader import Uploader
 from control_plane.state.clusters.local_regions import check_not_headless
-from control_plane.state.models.core import WriterTerm
 from control_plane.state.volumes.backups import backup_of, with_protection
 from proto import archive_pb2 as pb
 from runtime.metrics import gauge

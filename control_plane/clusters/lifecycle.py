@@ -15,6 +15,7 @@ from weakref import WeakValueDictionary
 from cluster import volume_names
 from cluster.engine import EngineName
 from cluster.phase import Phase
+from cluster.writer_term import WriterTerm
 from control_plane.clusters.capacity_rules import why_no_gateway, with_gateway_for_tokens
 from control_plane.clusters.deletion_rules import begin_deletion
 from control_plane.clusters.departures import Departures
@@ -28,7 +29,6 @@ from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.routing_table import RoutingTable
 from control_plane.state import rules
 from control_plane.state.clusters.networks import inherit_networks
-from control_plane.state.models.core import WriterTerm
 from control_plane.state.rules import check_name_unused, rename
 from control_plane.state.state import Rule, State, unchanged
 from control_plane.state.volumes.backups import backup_of, needed_by_backups

@@ -20,6 +20,7 @@ from cluster.settings.parameters import (
     new_admin,
     validate_settings,
 )
+from cluster.writer_term import WriterTerm
 from control_plane.auth.authentication import current_principal
 from control_plane.clusters import capacity_rules
 from control_plane.clusters.backup_clones import BackupClones
@@ -47,7 +48,7 @@ from control_plane.state.clusters.isolation import isolate_copy
 from control_plane.state.clusters.s3_access import note_roles
 from control_plane.state.clusters.software import request_software
 from control_plane.state.clusters.upgrades import is_upgrading
-from control_plane.state.models.core import ApiRecord, Instance, WriterTerm
+from control_plane.state.models.core import ApiRecord, Instance
 from control_plane.state.models.history import ActualWindow
 from control_plane.state.state import Rule, State
 from control_plane.state.subscriptions import start_subscriptions

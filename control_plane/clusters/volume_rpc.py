@@ -3,6 +3,7 @@
 import math
 from collections.abc import Iterable
 
+from cluster.writer_term import WriterTerm
 from control_plane.auth.authentication import current_principal
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.metadata.metadata import Metadata
@@ -13,7 +14,7 @@ from control_plane.state.clusters.clone_tokens import check_owner
 from control_plane.state.clusters.cluster_specs import check_not_idle
 from control_plane.state.clusters.imports import check_no_import
 from control_plane.state.clusters.regions import check_backtrack_allowed
-from control_plane.state.models.core import PlacedVolume, WriterTerm
+from control_plane.state.models.core import PlacedVolume
 from control_plane.state.models.history import HistoryBudget
 from control_plane.state.models.node_reports import sizes_of
 from control_plane.state.volumes.budget import set_history_budget

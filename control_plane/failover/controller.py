@@ -14,6 +14,7 @@ from cluster.engine import EngineName
 from cluster.faults import StaleEndpoint
 from cluster.regions import cluster_option
 from cluster.routing.endpoint import Target
+from cluster.writer_term import WriterTerm
 from control_plane.failover.instance_health import InstanceHealth
 from control_plane.failover.lease_check import check_writer_lease
 from control_plane.failover.replacement_rules import begin_replacement, finish_replacement, replaceable
@@ -41,7 +42,7 @@ from control_plane.state.clusters.cluster_specs import assignment_of, change_ins
 from control_plane.state.clusters.faults import StaleTimer
 from control_plane.state.clusters.software import record_release
 from control_plane.state.event_log import with_warning
-from control_plane.state.models.core import Instance, WriterTerm
+from control_plane.state.models.core import Instance
 from control_plane.state.state import State
 from control_plane.state.volumes.budget import binlog_bytes_max
 from launcher.local_instances import next_name

@@ -15,6 +15,7 @@ from cluster import volume_names
 from cluster.assignment import Assignment
 from cluster.routing.endpoint import Target
 from cluster.writer_group import GroupAssignment, GroupBootstrap, MemberState, Peer, majority_of
+from cluster.writer_term import WriterTerm
 from control_plane.failover.instance_health import InstanceHealth
 from control_plane.failover.multi_writer_rules import (
     Admit,
@@ -36,7 +37,7 @@ from control_plane.state import rules
 from control_plane.state.clusters import multi_writer
 from control_plane.state.clusters.aurora import assignment_for
 from control_plane.state.clusters.cluster_specs import assignment_of
-from control_plane.state.models.core import GroupMember, Instance, WriterTerm
+from control_plane.state.models.core import GroupMember, Instance
 from control_plane.state.state import State
 from control_plane.state.volumes.fork_points import Bound, RestorePoint
 from control_plane.state.volumes.ways_back import Departure, record_departure

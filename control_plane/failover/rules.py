@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
 
-from control_plane.state.models.core import WriterTerm
+from cluster.writer_term import WriterTerm
 from volume.limits import TIER_DEFAULT
 
 STEADY_S: Final = 10.0

@@ -13,8 +13,8 @@ from typing import Final
 from clients.address_claims import claim_addresses
 from cluster.routing.ports import CONTROL_PORT
 from control_plane.metadata.metadata import Metadata
-from launcher.conflict_files import ConflictFiles
 from runtime.clock import Clock, until_tick
+from runtime.conflict_files import ConflictFiles
 from runtime.logs import get_logger
 from runtime.rpc.callers import caller
 from runtime.tls.directory import Tls

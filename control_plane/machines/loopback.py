@@ -7,6 +7,7 @@ import socket
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 
+from cluster.deployment_spec import DeploymentSpec
 from cluster.operations import Kind
 from cluster.processes import LOOPBACK, DesiredState
 from cluster.routing.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
@@ -20,7 +21,6 @@ from control_plane.state.clusters.cluster_specs import PORTS
 from control_plane.state.clusters.operations import running
 from control_plane.state.models.core import Instance, Node
 from control_plane.state.state import State
-from launcher.data_directory import DeploymentSpec
 from launcher.local_instances import INSTANCE_PORTS, check_zone, emptiest_zone, free_endpoint, next_instance
 from runtime.network.addresses import PORT_MAX, host_and_port
 from runtime.network.endpoint_network import is_reached_by_host

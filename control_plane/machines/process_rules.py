@@ -4,6 +4,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Final
 
+from cluster.deployment_spec import ProcessSpec
 from cluster.phase import Phase
 from cluster.processes import LOOPBACK, DesiredState
 from cluster.routing.endpoint import WRITER_ENDPOINT
@@ -13,7 +14,6 @@ from control_plane.machines.rebalance_rules import instances_to_move
 from control_plane.state.models.core import Instance
 from control_plane.state.models.machines import ProcessOverride
 from control_plane.state.state import State
-from launcher.data_directory import ProcessSpec
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 

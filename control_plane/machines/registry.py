@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from cluster.deployment_spec import ProcessSpec
 from cluster.processes import LOOPBACK, DesiredState, ProcessStatus, plan_processes
 from cluster.routing.endpoint import Endpoint
 from control_plane.machines import loopback, placement_rules
@@ -21,11 +22,11 @@ from control_plane.state.event_log import with_process_warnings
 from control_plane.state.models.core import Instance, Node
 from control_plane.state.rules import check_has_peers
 from control_plane.state.state import Rule, State
-from launcher.data_directory import DataDirectory, ProcessSpec
 from launcher.local_instances import check_instance_limit, next_name
 from launcher.local_processes import SETTLE_S_MAX, STOP_S_MAX
 from proto import machines_pb2 as pb
 from runtime.clock import Clock
+from runtime.data_directory import DataDirectory
 from runtime.files import engine_lock
 from runtime.loops import NO_DEADLINE_S, ErrorLog, Signal, poll_until, wait_while
 from volume.errors import InvalidRequest, VolumeBusy, VolumeError

@@ -11,6 +11,7 @@ from cluster import volume_names
 from cluster.engine import EngineName
 from cluster.phase import TRANSITIONS, Transition, flags_for
 from cluster.routing.endpoint import Endpoint
+from cluster.writer_term import WriterTerm
 from control_plane.state.models.core import (
     WINDOW_S,
     ClusterSpec,
@@ -23,7 +24,6 @@ from control_plane.state.models.core import (
     Placement,
     Reason,
     SlotHolder,
-    WriterTerm,
     segments_by_node,
 )
 from control_plane.state.state import State, VolumeRecord

@@ -11,6 +11,7 @@ from cluster.routing.endpoint import Endpoint
 from cluster.routing.ports import CONTROL_PORT
 from cluster.versions import OLDEST_PEER, VERSION, is_supported
 from cluster.volume_names import USER_NAME, without_member
+from cluster.writer_term import WriterTerm
 from control_plane.state.access_tokens import AccessToken
 from control_plane.state.audit_entries import AuditEntry
 from control_plane.state.clock_history import ClockHistory
@@ -26,7 +27,6 @@ from control_plane.state.models.core import (
     PlacedVolume,
     RetiredVolume,
     WriterGroup,
-    WriterTerm,
 )
 from control_plane.state.models.etcd import EtcdCluster
 from control_plane.state.models.history import HistoryBudget

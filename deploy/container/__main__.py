@@ -17,10 +17,11 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from cluster.deployment_spec import DataDirectoryError
 from cluster.engine import EngineName
 from container.network import choose_network, claim_network, own_interfaces
 from container.settings import CannotStart, accounts_of, cluster_environment, engine_of, up_command
-from launcher.data_directory import DataDirectory, DataDirectoryError
+from runtime.data_directory import DataDirectory
 from runtime.network.endpoint_network import FIXED_PORTS_VARIABLE, NETWORK_VARIABLE
 from runtime.programs import package_of
 from runtime.system import linux

@@ -17,10 +17,10 @@ import pymysql
 from psycopg.sql import SQL, Identifier
 
 from cluster.engine import EngineName
+from cluster.errors import CommandFailed
 from container.mysql_first_start import create_accounts, script_environment
 from container.settings import INNER_PORT, Account, CannotStart, accounts_of, cluster_environment
-from launcher.data_directory import DataDirectory
-from operations.errors import CommandFailed
+from runtime.data_directory import DataDirectory
 from runtime.files.user_files import UserFile, chunks_of, read_text
 from runtime.loops import poll_until_blocking
 from runtime.sql.postgres import connect

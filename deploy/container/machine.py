@@ -16,7 +16,7 @@ from typing import Final, NoReturn
 
 from cluster.routing.ports import BASE_PORT, CONTROL_PORT
 from container import invitations, pod_addresses, reporting
-from launcher.data_directory import DataDirectory
+from runtime.data_directory import DataDirectory
 from runtime.loops import poll_until_blocking
 from runtime.objects.opening import write_privately
 from runtime.system.command_line import hide_secret_arguments

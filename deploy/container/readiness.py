@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from launcher.data_directory import DataDirectory
-from operations.deployment.cluster_status import status_of
+from clients.deployment.cluster_status import status_of
 from proto.status_pb2 import ClusterStatus
+from runtime.data_directory import DataDirectory
 from volume.quorum import WRITE_QUORUM
 
 _SPREAD_FILE: Final = "was-spread"

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn
 
-from launcher.data_directory import DataDirectory
+from runtime.data_directory import DataDirectory
 from runtime.password_file import read_password
 from volume.errors import InvalidRequest
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from cluster.engine import EngineName
-from launcher.data_directory import DataDirectory
+from runtime.data_directory import DataDirectory
 from runtime.password_file import read_password
 from volume.errors import InvalidRequest
 

@@ -4,9 +4,9 @@ A write through a secondary region's cluster endpoint goes to the primary region
 some lag.
 """
 
+from clients.deployment.control_client import ControlClient
+from clients.reporting import remark
 from cluster.regions import cluster_option
-from operations.deployment.control_client import ControlClient
-from operations.reporting import remark
 from proto.regions_pb2 import CatchUpRequest
 from volume.errors import InvalidRequest, VolumeBusy
 

@@ -5,14 +5,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from launcher.data_directory import DataDirectory
-from operations.deployment.control_client import SLOW_S_MAX, ControlClient
-from operations.deployment.readiness import StillStarting, wait_until_ready
-from operations.errors import CommandFailed, Interrupted
-from operations.reporting import activity, command, remark
+from clients.deployment.control_client import SLOW_S_MAX, ControlClient
+from clients.deployment.readiness import StillStarting, wait_until_ready
+from clients.reporting import activity, command, remark
+from cluster.errors import CommandFailed, Interrupted
 from operations.times import format_time
 from proto.clusters_pb2 import MakeClusterReply, MakeClusterRequest
 from proto.status_pb2 import ClusterStatus
+from runtime.data_directory import DataDirectory
 from runtime.loops import NO_DEADLINE_S
 from volume.errors import LsnCollected
 

@@ -7,22 +7,21 @@ from importlib import import_module
 
 from google.protobuf.json_format import ParseDict
 
+from clients.deployment.control_client import SLOW_S_MAX, ControlClient
+from clients.deployment.engines import client_bindir, login_of, use_password
+from clients.deployment.readiness import wait_for_writer
+from clients.deployment.sql_target import connection_target
+from clients.reporting import activity, notice, remark
 from cluster.engine import EngineName, parse_engine_name
+from cluster.errors import CommandFailed, Declined
 from cluster.operations import UNCHANGED_DATABASES, OperationStep, unchanged_text
-from launcher.data_directory import DataDirectory
 from operations.clusters.catch_up import catch_up
 from operations.clusters.creation import make_cluster, wait_for_new_cluster
 from operations.clusters.script_databases import replaces_database, split_database
 from operations.clusters.scripts import check_needs_no_client, run_as_sql, with_commits
 from operations.clusters.software import described
 from operations.clusters.temporary_clone import temporary_clone
-from operations.deployment.control_client import SLOW_S_MAX, ControlClient
-from operations.deployment.engines import client_bindir, login_of, use_password
-from operations.deployment.readiness import wait_for_writer
-from operations.deployment.sql_target import connection_target
-from operations.errors import CommandFailed, Declined
 from operations.history.engine import Server
-from operations.reporting import activity, notice, remark
 from operations.stored.run import Run
 from proto.clusters_pb2 import (
     GetPrepareScriptReply,
@@ -32,6 +31,7 @@ from proto.clusters_pb2 import (
 )
 from proto.control_pb2 import BacktrackReply
 from proto.status_pb2 import ClusterStatus
+from runtime.data_directory import DataDirectory
 from runtime.installation import module_name
 
 

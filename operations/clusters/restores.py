@@ -3,13 +3,13 @@
 import time
 from typing import Final
 
+from clients.deployment.control_client import ControlClient
+from clients.deployment.readiness import problem_of, status_with_retry
+from clients.reporting import activity
+from cluster.errors import CommandFailed
 from cluster.states import RestorePhase
-from launcher.data_directory import DataDirectory
-from operations.deployment.control_client import ControlClient
-from operations.deployment.readiness import problem_of, status_with_retry
-from operations.errors import CommandFailed
-from operations.reporting import activity
 from proto.status_pb2 import ClusterStatus
+from runtime.data_directory import DataDirectory
 
 _STALL_TIMEOUT_S: Final = 180.0
 """How long the command waits for a stalled restore. The restore itself continues afterwards."""

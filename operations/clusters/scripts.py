@@ -10,19 +10,19 @@ from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
+from clients.deployment.engines import fetch
+from clients.reporting import listener, notice
 from cluster.engine import EngineName
 from cluster.engines.mysql_names import quote_name
+from cluster.errors import CommandFailed, Declined
 from cluster.operations import Channel
 from operations.client_programs import NO_LOGIN_FILE, client_program
 from operations.clusters.script_databases import connect_target, split_database
-from operations.deployment.engines import fetch
-from operations.errors import CommandFailed, Declined
 from operations.history.engine import Server
 from operations.importing.pipelines import Program, run, started
 from operations.mysql.dumps import adapted
 from operations.postgres.dumps import DumpAdapter
 from operations.postgres.script_parts import Part, PartKind, Script
-from operations.reporting import listener, notice
 from runtime.files.temporary import memory_file
 from runtime.files.user_files import chunks_of
 from runtime.network.addresses import host_and_port

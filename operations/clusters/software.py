@@ -3,12 +3,12 @@
 import time
 from typing import Final
 
+from clients.deployment.control_client import SLOW_S_MAX, ControlClient
+from clients.deployment.readiness import POLL_S, READY_S_MAX, StartDeadline, status_with_retry
 from clients.instance import software_message
+from clients.reporting import activity
 from cluster.engines.software import Software
-from operations.deployment.control_client import SLOW_S_MAX, ControlClient
-from operations.deployment.readiness import POLL_S, READY_S_MAX, StartDeadline, status_with_retry
-from operations.errors import CommandFailed
-from operations.reporting import activity
+from cluster.errors import CommandFailed
 from proto import clusters_pb2 as pb
 from proto.instance_pb2 import FetchReply
 from volume.errors import no_such_cluster

@@ -10,16 +10,16 @@ from contextlib import contextmanager, redirect_stdout, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from clients.deployment.control_client import ControlClient
+from clients.deployment.readiness import wait_until_ready
 from cluster.operations import Kind, OperationState
-from launcher.data_directory import DataDirectory
 from operations.clusters.creation import make_cluster
-from operations.deployment.control_client import ControlClient
-from operations.deployment.readiness import wait_until_ready
 from operations.stored.claims import claim_new
 from proto.clusters_pb2 import MakeClusterRequest
 from proto.control_pb2 import DeleteClusterRequest, Moment
 from proto.operations_pb2 import ReportOperationRequest
 from proto.status_pb2 import ClusterStatus
+from runtime.data_directory import DataDirectory
 from volume.errors import VolumeError
 
 _RENEW_S: Final = 30.0

@@ -4,8 +4,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from cluster.engines.table_name import TableName
+from cluster.errors import CommandFailed
 from operations.comparison.tables import Table, TableReader
-from operations.errors import CommandFailed
 from operations.text import counted, some_of
 
 

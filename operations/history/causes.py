@@ -5,12 +5,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
+from clients.reporting import notice
 from operations.history.engine import Answer, Inseparable, Server, Transaction, Transactions
 from operations.history.past import Past, State
 from operations.history.steps import number_in
 from operations.history.transactions import NEIGHBORS, Flush, Span, flush_of, following
 from operations.history.writes import Writes
-from operations.reporting import notice
 
 _LATER_US: Final = (1_000_000, 60_000_000)
 """How long after a flush the next transactions are looked for."""

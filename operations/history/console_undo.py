@@ -1,8 +1,8 @@
 """The undo of one transaction as an operation, for the console."""
 
+from cluster.errors import CommandFailed
 from cluster.operations import OperationStep
 from operations.clusters.software import described
-from operations.errors import CommandFailed
 from operations.history.past import open_past
 from operations.history.sides import chosen_by_ids
 from operations.history.transactions import parse_ids

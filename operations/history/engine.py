@@ -6,9 +6,9 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from cluster.engine import EngineName, Login
 from cluster.engines.table_name import TableName
+from cluster.errors import CommandFailed
 from operations.comparison.coverage import Compared
 from operations.comparison.tables import Table, TableReader, Value
-from operations.errors import CommandFailed
 from operations.history.undo.check import Inspector
 from operations.history.undo.dialect import UndoDialect
 from operations.history.writes import Writes

@@ -5,19 +5,19 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from clients.deployment.access import connect
+from clients.deployment.control_client import SLOW_S_MAX, ControlClient
+from clients.deployment.engines import client_bindir, use_password
+from clients.deployment.sql_target import connection_target
 from cluster.engine import EngineName, parse_engine_name
-from launcher.data_directory import DataDirectory
+from cluster.errors import CommandFailed
 from operations.clusters.catch_up import catch_up
 from operations.clusters.creation import explaining_early_times
 from operations.clusters.temporary_clone import TemporaryClone, temporary_clone
-from operations.deployment.access import connect
-from operations.deployment.control_client import SLOW_S_MAX, ControlClient
-from operations.deployment.engines import client_bindir, use_password
-from operations.deployment.sql_target import connection_target
-from operations.errors import CommandFailed
 from operations.history.bisection import Commit
 from operations.history.engine import UNCOUNTED, HistoryEngine, Inseparable, Server, Transaction, Transactions
 from proto.control_pb2 import FindPointReply, FindPointRequest, Moment
+from runtime.data_directory import DataDirectory
 from volume.errors import QuorumLost, VolumeBusy, no_such_cluster
 
 _FIND_ATTEMPTS: Final = 3

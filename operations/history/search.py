@@ -4,16 +4,16 @@ import re
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
 
+from clients.reporting import Update, notice, progress
+from cluster.errors import CommandFailed
 from operations.clusters.creation import backup_hint
 from operations.comparison.text import printable
-from operations.errors import CommandFailed
 from operations.history.bisection import Bisection, Change, looking_back
 from operations.history.causes import Cause, find_cause
 from operations.history.engine import ANSWER_ROWS_MAX, Answer, Server, Transactions
 from operations.history.past import Past, State
 from operations.history.steps import largest_steps, size_of
 from operations.history.transactions import Span
-from operations.reporting import Update, notice, progress
 from operations.text import counted
 from operations.times import format_time_us
 

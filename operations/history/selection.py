@@ -2,13 +2,13 @@
 
 from collections.abc import Collection, Mapping, Sequence
 
+from clients.reporting import notice
 from cluster.engines.table_name import TableName
+from cluster.errors import CommandFailed
 from operations.comparison.coverage import all_tables
 from operations.comparison.tables import Table, TableReader
 from operations.comparison.text import printable
-from operations.errors import CommandFailed
 from operations.history.engine import HistoryEngine, Server
-from operations.reporting import notice
 
 
 def find_table(typed: str, names: Collection[TableName], when: str) -> TableName:

@@ -4,8 +4,9 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from typing import NamedTuple
 
+from clients.reporting import notice
+from cluster.errors import CommandFailed
 from operations.comparison.text import printable
-from operations.errors import CommandFailed
 from operations.history.engine import Server, Transactions
 from operations.history.past import Past
 from operations.history.selection import select_tables
@@ -13,7 +14,6 @@ from operations.history.transactions import Span, TransactionId, spans_of
 from operations.history.undo.facts import UndoOptions
 from operations.history.undo.run import ChangedAgain, UndoRun
 from operations.history.undo.script import UndoScript
-from operations.reporting import notice
 
 
 class Chosen(NamedTuple):

@@ -10,11 +10,11 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
 
-from operations.errors import CommandFailed
+from clients.reporting import progress
+from cluster.errors import CommandFailed
 from operations.history.bisection import Bisection
 from operations.history.engine import Inseparable, Log, Transaction
 from operations.history.past import Cut, Past, State
-from operations.reporting import progress
 
 NEIGHBORS: Final = 3
 """How many transactions are reported on each side of a change."""

@@ -8,24 +8,24 @@ from importlib import import_module
 from pathlib import Path
 from typing import Final, cast
 
+from clients.deployment.cluster_status import import_report
+from clients.deployment.control_client import ControlClient
+from clients.deployment.engines import client_bindir, fetch, login_of, use_password
+from clients.deployment.readiness import READY_S_MAX, StartDeadline, status_with_retry
+from clients.deployment.sql_target import status_and_address
 from clients.instance import import_from, import_message
+from clients.reporting import command
 from cluster.engine import EngineName, parse_engine_name
+from cluster.errors import CommandFailed, Declined, Interrupted
 from cluster.imports import Import, ImportPhase, ImportSource
 from cluster.states import ProcessState
-from launcher.data_directory import DataDirectory
 from operations.clusters.software import described
-from operations.deployment.cluster_status import import_report
-from operations.deployment.control_client import ControlClient
-from operations.deployment.engines import client_bindir, fetch, login_of, use_password
-from operations.deployment.readiness import READY_S_MAX, StartDeadline, status_with_retry
-from operations.deployment.sql_target import status_and_address
-from operations.errors import CommandFailed, Declined, Interrupted
 from operations.history.engine import Server
 from operations.importing.importer import EngineImport, Importer, LoginRefused
-from operations.reporting import command
 from operations.stored.run import Run
 from proto.clusters_pb2 import ChangeClusterRequest, GetImportRequest, ImportVersion
 from proto.instance_pb2 import ImportStatus
+from runtime.data_directory import DataDirectory
 from runtime.installation import module_name
 from runtime.loops import poll_until_blocking
 from volume.errors import NotAllowed, PeerUnavailable

@@ -7,10 +7,11 @@ from contextlib import ExitStack, nullcontext
 from dataclasses import asdict, replace
 from typing import Any, Final, NamedTuple
 
+from clients.reporting import activity, say
+from cluster.errors import CommandFailed
 from cluster.imports import Import, ImportPhase
 from cluster.operations import OperationStep
 from operations.comparison.coverage import Compared
-from operations.errors import CommandFailed
 from operations.history.engine import Server
 from operations.importing.cluster import (
     ErrorTimer,
@@ -21,7 +22,6 @@ from operations.importing.cluster import (
 )
 from operations.importing.findings import Difference, Handling, Item, difference_lines, named_lines
 from operations.importing.importer import Importer, SourceChanging, substitutes_of
-from operations.reporting import activity, say
 from operations.stored.run import Run
 from operations.text import some_of
 

@@ -2,9 +2,10 @@
 
 from contextlib import suppress
 
+from clients.reporting import say
+from cluster.errors import CommandFailed, Declined, Interrupted
 from cluster.imports import Import
 from cluster.operations import OperationStep
-from operations.errors import CommandFailed, Declined, Interrupted
 from operations.importing.cluster import (
     ImportingCluster,
     cluster_of,
@@ -13,7 +14,6 @@ from operations.importing.cluster import (
     source_session,
 )
 from operations.importing.cut_over import CutOver, job_of
-from operations.reporting import say
 from operations.stored.run import Run
 from proto.control_pb2 import DeleteClusterRequest
 

@@ -6,16 +6,16 @@ from contextlib import contextmanager
 from dataclasses import asdict, replace
 from typing import Any, NamedTuple
 
+from clients.deployment.engines import bindir_of, fetch_for, running_version
+from clients.deployment.readiness import StillStarting, status_with_retry
+from clients.reporting import activity, notice, say
 from cluster.engine import EngineName
 from cluster.engines.software import OFFERED, parse_version, series_of, version_key
+from cluster.errors import CommandFailed, Declined, Interrupted
 from cluster.imports import ID_PREFIX, Import, ImportPhase, ImportSource
 from cluster.operations import OperationStep
-from launcher.data_directory import DataDirectory
 from operations.clusters.creation import make_cluster, wait_for_new_cluster
 from operations.clusters.software import described
-from operations.deployment.engines import bindir_of, fetch_for, running_version
-from operations.deployment.readiness import StillStarting, status_with_retry
-from operations.errors import CommandFailed, Declined, Interrupted
 from operations.importing.cluster import (
     ImportingCluster,
     cluster_of,
@@ -26,9 +26,9 @@ from operations.importing.cluster import (
 from operations.importing.findings import Handling, Item, item_lines, named_lines
 from operations.importing.importer import Importer, LoginRefused, SourceReport, substitutes_of
 from operations.importing.pipelines import Program, outputs_of
-from operations.reporting import activity, notice, say
 from operations.stored.run import Run
 from proto.clusters_pb2 import MakeClusterRequest, Options
+from runtime.data_directory import DataDirectory
 from runtime.programs import PACKAGES
 
 

@@ -5,9 +5,9 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Protocol, runtime_checkable
 
+from cluster.errors import CommandFailed
 from cluster.imports import Import, ImportSource
 from operations.comparison.coverage import Compared
-from operations.errors import CommandFailed
 from operations.history.engine import Server
 from operations.importing.findings import Difference, Item
 from operations.importing.resuming import NextTarget

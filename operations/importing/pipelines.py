@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO, Final, NamedTuple
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from runtime.files.temporary import memory_file, path_of
 from runtime.sql.environment import program_environment
 from runtime.system.linux import exit_with_parent

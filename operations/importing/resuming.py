@@ -10,9 +10,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
-from operations.errors import CommandFailed, Interrupted
+from clients.reporting import activity, notice
+from cluster.errors import CommandFailed, Interrupted
 from operations.history.engine import Server
-from operations.reporting import activity, notice
 
 T = TypeVar("T")
 NextTarget = Callable[[], Server]

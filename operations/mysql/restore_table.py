@@ -15,9 +15,9 @@ from pymysql.constants import ER
 
 from cluster.engines.mysql_names import quote_name
 from cluster.engines.table_name import TableName
+from cluster.errors import CommandFailed
 from operations.comparison.coverage import Compared
 from operations.comparison.tables import Table
-from operations.errors import CommandFailed
 from operations.history.engine import Server
 from operations.history.undo.check import ForeignKey
 from operations.mysql.connections import connect, execute, rows_of

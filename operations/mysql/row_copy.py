@@ -15,8 +15,8 @@ import pymysql
 
 from cluster.engines.mysql_names import quote_name
 from cluster.engines.table_name import TableName
+from cluster.errors import CommandFailed
 from operations.comparison.tables import Column, Table
-from operations.errors import CommandFailed
 from operations.mysql.connections import execute, rows_of
 from operations.mysql.quoting import quote_text
 from operations.mysql.table_reader import SETTINGS, MysqlReader, checksum_of

@@ -12,7 +12,7 @@ from typing import Final
 
 from cluster.engines.mysql_names import quote_name
 from cluster.engines.table_name import TableName
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.history.undo.check import ForeignKey
 from operations.history.undo.dialect import Additions, Earlier
 from operations.history.undo.facts import ColumnName

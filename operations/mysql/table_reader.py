@@ -13,8 +13,8 @@ from pymysql.cursors import Cursor, SSCursor
 
 from cluster.engines.mysql_names import quote_name
 from cluster.engines.table_name import TableName
+from cluster.errors import CommandFailed
 from operations.comparison.tables import BUCKETS, Column, Row, Table
-from operations.errors import CommandFailed
 from operations.mysql import full_text
 from operations.mysql.quoting import quote_text
 from operations.mysql.values import CHARSET, UNTYPED_JSON, codec_of, quoted_bytes

@@ -17,8 +17,8 @@ from functools import cache
 from typing import Final
 
 from cluster.engines.mysql_names import quote_name
+from cluster.errors import CommandFailed
 from operations.comparison.tables import Column, Value
-from operations.errors import CommandFailed
 from operations.mysql.json_values import UnwritableJson, json_literal, typed_text, types_of
 from operations.mysql.quoting import quote_text
 

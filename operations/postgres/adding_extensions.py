@@ -6,14 +6,14 @@ Each step first checks whether it is needed, so an interrupted command can be re
 from collections.abc import Sequence
 from dataclasses import replace
 
+from clients.deployment.control_client import ControlClient
 from clients.instance import software_from, software_message
+from clients.reporting import say
 from cluster.engines.software import Software, version_key
+from cluster.errors import CommandFailed
 from operations.clusters.software import described, fetch_everywhere, restart_instance
-from operations.deployment.control_client import ControlClient
-from operations.errors import CommandFailed
 from operations.postgres import extensions
 from operations.postgres.extensions import PACKAGE_OF, Session
-from operations.reporting import say
 from proto.clusters_pb2 import ChangeClusterRequest
 from proto.instance_pb2 import StatusReply
 from proto.status_pb2 import ClusterStatus

@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 import psycopg
 from psycopg.sql import SQL, Identifier, Literal
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from runtime.network.addresses import host_and_port
 from runtime.programs import DEBIAN_EXTENSIONS
 from runtime.sql.postgres import WITH_USERS_RESULTS, connect

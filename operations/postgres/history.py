@@ -11,7 +11,7 @@ import psycopg
 from psycopg.adapt import AdaptersMap
 from psycopg.types.string import TextLoader
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.history.engine import ANSWER_ROWS_MAX, Answer, Result, Server
 from operations.postgres import connections, staging
 from operations.postgres.connections import error_text as error_text

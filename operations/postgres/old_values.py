@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import psycopg
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.history.engine import Server
 from operations.postgres.staging import connect_to_any, databases
 from runtime.loops import poll_until_blocking

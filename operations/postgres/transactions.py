@@ -9,9 +9,9 @@ from typing import Any, Final
 
 import psycopg
 
+from clients.reporting import notice
 from operations.history.engine import UNCOUNTED, Inseparable, Log, Server, Transaction, Transactions
 from operations.postgres import connections
-from operations.reporting import notice
 
 LAST_BYTES: Final = 16 << 20
 BYTES_MAX: Final = 64 << 20

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from clients.deployment.control_client import SLOW_S_MAX, ControlClient
 from cluster.operations import HEARTBEAT_S, LEASE_S, Kind, OperationState
-from operations.deployment.control_client import SLOW_S_MAX, ControlClient
 from proto import operations_pb2 as pb
 from runtime.system.process_identity import identity_of
 from volume.errors import InvalidRequest, NotAllowed, NotTrusted, VolumeError

@@ -11,10 +11,10 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
 
+from clients.deployment.control_client import ControlClient
+from clients.reporting import notice
+from cluster.errors import REPORTED_ERRORS, CommandFailed, Declined, Interrupted
 from cluster.operations import ATTEMPTS_MAX, LEASE_S, Kind, OperationState, OperationStep, pack
-from operations.deployment.control_client import ControlClient
-from operations.errors import REPORTED_ERRORS, CommandFailed, Declined, Interrupted
-from operations.reporting import notice
 from operations.stored.claims import HeldClaim
 from proto.operations_pb2 import ReportOperationRequest
 from runtime.installation import module_name

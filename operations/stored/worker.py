@@ -16,16 +16,17 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final
 
+from clients.deployment.access import connect
+from clients.reporting import Listener, Update, set_listener
+from cluster.deployment_spec import DataDirectoryError
+from cluster.errors import REPORTED_ERRORS
 from cluster.operations import HEARTBEAT_S, LEASE_S, Channel, unpack
 from control_plane.state.models.operations import Operation
-from launcher import pids
-from launcher.data_directory import DataDirectory, DataDirectoryError
-from operations.deployment.access import connect
-from operations.errors import REPORTED_ERRORS
-from operations.reporting import Listener, Update, set_listener
 from operations.stored.claims import HeldClaim
 from operations.stored.run import Run
 from proto.operations_pb2 import Claim, Line
+from runtime import pids
+from runtime.data_directory import DataDirectory
 from volume.typed_json import typed
 
 _TEXT_BYTES_MAX: Final = 128 * 1024

@@ -15,20 +15,21 @@ from backup.contents import BackupIndex, ClusterProperties
 from backup.encryption import stored_key
 from backup.restore_plan import RestorePlan, earliest_us, plan_restore, plan_snapshot_restore
 from backup.store import BackupStore
+from clients.deployment.access import connect
+from clients.deployment.control_client import ControlClient
+from clients.deployment.engines import fetch_for
+from clients.deployment.readiness import status_with_retry
+from clients.reporting import activity
+from cluster.deployment_spec import AWAITS_RESTORE, DeploymentSpec
+from cluster.errors import CommandFailed
 from cluster.states import RestorePhase
 from control_plane.state.rules import check_name
-from launcher.data_directory import AWAITS_RESTORE, DataDirectory, DeploymentSpec
 from operations.clusters.restores import wait_until_restored
-from operations.deployment.access import connect
-from operations.deployment.control_client import ControlClient
-from operations.deployment.engines import fetch_for
-from operations.deployment.readiness import status_with_retry
-from operations.errors import CommandFailed
-from operations.reporting import activity
 from operations.times import format_time_us, parse_time_us
 from proto.archive_pb2 import ObjectAccess
 from proto.restore_pb2 import RestoreRequest
 from proto.status_pb2 import ClusterStatus
+from runtime.data_directory import DataDirectory
 from runtime.encryption.master_key import KeySource, WrappedKey
 from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess, access_from_environment
 from runtime.objects.opening import open_objects

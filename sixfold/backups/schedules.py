@@ -6,11 +6,11 @@ from typing import Annotated, Final, NamedTuple
 
 import typer
 
+from clients.deployment.control_client import ControlClient
+from cluster.errors import CommandFailed
 from cluster.scheduling.expressions import next_time_s
 from cluster.scheduling.schedules import SNAPSHOTS_KEPT_MAX, Job
 from operations.clusters.software import described
-from operations.deployment.control_client import ControlClient
-from operations.errors import CommandFailed
 from operations.times import parse_duration
 from proto.clusters_pb2 import BackupSchedule, ChangeClusterRequest
 from sixfold.display.output import confirm

@@ -4,7 +4,7 @@ from typing import Annotated, Final
 
 import typer
 
-from operations.deployment.control_client import ControlClient
+from clients.deployment.control_client import ControlClient
 from proto.archive_pb2 import SetBackupReply, SetBackupRequest
 from sixfold.display.output import console
 

@@ -6,7 +6,7 @@ Exit status: 0 for success, 1 for a failure (with one line on stderr), 2 for a u
 import os
 import sys
 
-from operations.errors import REPORTED_ERRORS
+from cluster.errors import REPORTED_ERRORS
 from runtime.system.command_line import hide_secret_arguments
 from sixfold.cli.tree import root_command
 

@@ -7,11 +7,11 @@ from typing import Annotated, Final, NamedTuple
 import typer
 
 from clients.capacity import capacity_from
+from clients.deployment.control_client import ControlClient
+from clients.deployment.readiness import READY_S_MAX, StartDeadline, status_with_retry
+from clients.deployment.sql_target import is_taken
 from cluster.capacity import PAUSE_AFTER_S_MAX, check_capacity
-from operations.deployment.control_client import ControlClient
-from operations.deployment.readiness import READY_S_MAX, StartDeadline, status_with_retry
-from operations.deployment.sql_target import is_taken
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.times import parse_duration
 from proto.capacity_pb2 import Capacity, SetCapacityRequest
 

@@ -4,14 +4,14 @@ import secrets
 import time
 from urllib.parse import urlsplit
 
+from clients.deployment.control_client import RETRY_S, ControlClient
+from clients.deployment.engines import login_of
+from clients.deployment.readiness import READY_S_MAX, StartDeadline
 from cluster.engine import Login
+from cluster.errors import CommandFailed
 from cluster.security.clone_login import refusal_text
 from cluster.security.roles import clone_password_of
 from operations.clusters.software import described
-from operations.deployment.control_client import RETRY_S, ControlClient
-from operations.deployment.engines import login_of
-from operations.deployment.readiness import READY_S_MAX, StartDeadline
-from operations.errors import CommandFailed
 from proto.clusters_pb2 import Cluster
 from proto.status_pb2 import ClusterStatus
 from sixfold.clusters.urls import urls_object

@@ -6,17 +6,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
+from clients.deployment.control_client import SLOW_S_MAX, ControlClient
 from clients.instance import clone_login_message
 from cluster.engine import EngineName, parse_engine_name
 from cluster.engines.software import parse_version
+from cluster.errors import CommandFailed
 from cluster.operations import UNCHANGED_DATABASES
 from cluster.security.clone_login import new_login
 from operations.clusters.catch_up import catch_up
 from operations.clusters.creation import make_cluster, wait_for_new_cluster
 from operations.clusters.software import described
 from operations.clusters.temporary_clone import temporary_clone
-from operations.deployment.control_client import SLOW_S_MAX, ControlClient
-from operations.errors import CommandFailed
 from operations.times import format_time, format_time_us, parse_time_us
 from proto.capacity_pb2 import Capacity
 from proto.clusters_pb2 import Cluster, MakeClusterRequest, RenewCloneReply, RenewCloneRequest

@@ -5,9 +5,9 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from clients.deployment.control_client import ControlClient
 from cluster.faults import FAULT_CATEGORY
 from cluster.processes import WARNING_CATEGORY
-from operations.deployment.control_client import ControlClient
 from proto.clusters_pb2 import GetEventsReply, GetEventsRequest
 from sixfold.display.output import print_warnings
 from sixfold.display.region_status import primary_changes

@@ -12,11 +12,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from clients.deployment.readiness import status_with_retry
 from cluster.engine import EngineName
+from cluster.errors import CommandFailed
 from cluster.imports import ImportSource
 from cluster.operations import Kind
-from operations.deployment.readiness import status_with_retry
-from operations.errors import CommandFailed
 from operations.importing.cluster import ImportingCluster, driver_errors, engine_import
 from operations.importing.cut_over import copied_job_of, job_of
 from operations.importing.findings import Handling

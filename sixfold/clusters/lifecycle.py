@@ -2,18 +2,18 @@
 
 from pathlib import Path
 
+from clients.deployment.control_client import ControlClient
+from clients.deployment.engines import fetch_for
+from clients.deployment.readiness import wait_until_ready
 from cluster.engine import parse_engine_name
 from cluster.engines.software import parse_version
+from cluster.errors import CommandFailed
 from cluster.operations import Kind
-from launcher.data_directory import DataDirectory
 from operations.clusters.creation import make_cluster, wait_for_new_cluster
-from operations.deployment.control_client import ControlClient
-from operations.deployment.engines import fetch_for
-from operations.deployment.readiness import wait_until_ready
-from operations.errors import CommandFailed
 from proto import control_pb2 as pb
 from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
 from proto.status_pb2 import ClusterStatus
+from runtime.data_directory import DataDirectory
 from sixfold.clusters.settings import settings_of
 from sixfold.connections.operations import OperationCall
 from sixfold.options import Deployment

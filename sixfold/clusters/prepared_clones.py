@@ -7,13 +7,13 @@ from typing import Any
 
 from google.protobuf.json_format import MessageToDict
 
+from clients.deployment.control_client import SLOW_S_MAX, ControlClient
+from clients.deployment.readiness import status_with_retry, wait_for_writer
+from cluster.errors import CommandFailed
 from cluster.operations import UNCHANGED_DATABASES, Kind
 from operations.clusters.catch_up import catch_up
 from operations.clusters.prepared_clones import source_of, stored_script
 from operations.clusters.software import described
-from operations.deployment.control_client import SLOW_S_MAX, ControlClient
-from operations.deployment.readiness import status_with_retry, wait_for_writer
-from operations.errors import CommandFailed
 from operations.times import format_time_us
 from proto.clusters_pb2 import MakeClusterRequest, ResetClusterRequest
 from proto.control_pb2 import BacktrackReply

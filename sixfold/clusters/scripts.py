@@ -7,12 +7,12 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from clients.deployment.control_client import ControlClient
 from cluster.engine import EngineName, parse_engine_name
+from cluster.errors import CommandFailed, Declined
 from operations.clusters.script_databases import split_database, with_database
 from operations.clusters.scripts import check_needs_no_client
 from operations.clusters.software import described
-from operations.deployment.control_client import ControlClient
-from operations.errors import CommandFailed, Declined
 from runtime.files.user_files import checked_utf8, read_text
 from sixfold.options import Deployment
 

@@ -3,12 +3,12 @@
 import time
 from collections.abc import Sequence
 
+from clients.deployment.control_client import ControlClient
+from clients.deployment.readiness import POLL_S, READY_S_MAX
 from cluster.engine import EngineName
+from cluster.errors import CommandFailed
 from cluster.settings.parameters import canonical_name
 from operations.clusters.software import described, restart_instance, wait_for_restart
-from operations.deployment.control_client import ControlClient
-from operations.deployment.readiness import POLL_S, READY_S_MAX
-from operations.errors import CommandFailed
 from proto import clusters_pb2 as pb
 from sixfold.clusters.capacity import wait_until_settled
 from volume.errors import no_such_cluster

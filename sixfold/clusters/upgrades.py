@@ -4,12 +4,12 @@ import subprocess
 import time
 from typing import Final
 
+from clients.deployment.control_client import SLOW_S_MAX, ControlClient
+from clients.deployment.readiness import status_with_retry
 from cluster.engine import parse_engine_name
 from cluster.engines.software import parse_version, series_of, version_key
+from cluster.errors import CommandFailed
 from cluster.states import Step
-from operations.deployment.control_client import SLOW_S_MAX, ControlClient
-from operations.deployment.readiness import status_with_retry
-from operations.errors import CommandFailed
 from proto.control_pb2 import DeleteClusterRequest
 from proto.status_pb2 import ClusterStatus
 from proto.upgrades_pb2 import GetUpgradeRequest, StartUpgradeRequest, Upgrade

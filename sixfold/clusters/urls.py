@@ -3,12 +3,12 @@
 from contextlib import suppress
 from urllib.parse import quote
 
+from clients.deployment.control_client import ControlClient
+from clients.deployment.engines import login_of
 from cluster.engine import EngineName, Login, parse_engine_name
+from cluster.errors import CommandFailed
 from cluster.states import MachineState
 from operations.clusters.software import described
-from operations.deployment.control_client import ControlClient
-from operations.deployment.engines import login_of
-from operations.errors import CommandFailed
 from proto.clusters_pb2 import Cluster
 from proto.status_pb2 import ClusterStatus
 from runtime.network.addresses import address_at, host_and_port

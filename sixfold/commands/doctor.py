@@ -5,7 +5,7 @@ from typing import Final
 import typer
 from rich.text import Text
 
-from launcher.data_directory import DataDirectory
+from runtime.data_directory import DataDirectory
 from sixfold.display.output import console, print_json
 from sixfold.engines import EngineOption
 from sixfold.local.health_checks import findings

@@ -11,10 +11,10 @@ from typing import Annotated
 import typer
 
 from clients.as_json import json_object
+from clients.deployment.control_client import SLOW_S_MAX
+from clients.deployment.names import cluster_of_instance
+from clients.deployment.readiness import wait_for_writer, wait_until_ready
 from operations.clusters.software import restart_instance
-from operations.deployment.control_client import SLOW_S_MAX
-from operations.deployment.names import cluster_of_instance
-from operations.deployment.readiness import wait_for_writer, wait_until_ready
 from proto.clusters_pb2 import AddReaderRequest, ChangeInstanceRequest, DropReaderRequest
 from proto.control_pb2 import AddInstanceReply
 from sixfold.clusters.events import reporting_warnings

@@ -7,8 +7,8 @@ from typing import Annotated, Final
 import typer
 
 from clients.as_json import json_object
+from cluster.errors import CommandFailed
 from cluster.load import KEEP_S
-from operations.errors import CommandFailed
 from operations.times import parse_past_s
 from proto import load_pb2 as pb
 from sixfold.display.load import print_load, print_sessions

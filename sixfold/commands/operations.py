@@ -9,9 +9,9 @@ from typing import Annotated, Any
 
 import typer
 
+from clients.deployment.control_client import ControlClient
+from cluster.errors import CommandFailed
 from cluster.operations import unpack
-from operations.deployment.control_client import ControlClient
-from operations.errors import CommandFailed
 from operations.times import format_time
 from proto.operations_pb2 import Operation
 from sixfold.connections.operations import cancel_and_wait, check_outcome, listed, watch, with_details

@@ -11,11 +11,11 @@ from typing import Annotated
 
 import typer
 
+from clients.deployment.control_client import SLOW_S_MAX
+from clients.deployment.names import snapshot_names, suggestion
+from cluster.errors import CommandFailed
 from operations.clusters.catch_up import catch_up
 from operations.clusters.creation import explaining_early_times
-from operations.deployment.control_client import SLOW_S_MAX
-from operations.deployment.names import snapshot_names, suggestion
-from operations.errors import CommandFailed
 from operations.times import format_time, format_time_us, parse_time_us
 from proto import control_pb2 as pb
 from proto.clusters_pb2 import MakeSnapshotAtRequest

@@ -4,11 +4,11 @@ from typing import Annotated
 
 import typer
 
+from clients.deployment.engines import client_bindir, login_of, use_password
+from clients.deployment.sql_target import status_and_address
+from clients.reporting import notice
 from cluster.engine import EngineName, Login, parse_engine_name
-from operations.deployment.engines import client_bindir, login_of, use_password
-from operations.deployment.sql_target import status_and_address
-from operations.errors import CommandFailed
-from operations.reporting import notice
+from cluster.errors import CommandFailed
 from sixfold.connections.client_input import OUTCOME_UNKNOWN
 from sixfold.display.output import print_json
 from sixfold.engines import CLIENTS

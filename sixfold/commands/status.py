@@ -6,7 +6,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from operations.deployment.cluster_status import status_of
+from clients.deployment.cluster_status import status_of
 from proto.status_pb2 import ClusterStatus
 from sixfold.display.output import console, print_json
 from sixfold.display.status import live_view, print_status, status_object

@@ -6,11 +6,11 @@ from typing import Annotated
 
 import typer
 
+from clients.deployment.access import connect
+from clients.deployment.cluster_status import status_of
 from cluster.states import MachineState
-from launcher.data_directory import DataDirectory
-from operations.deployment.access import connect
-from operations.deployment.cluster_status import status_of
 from proto.control_pb2 import ShutdownReply, ShutdownRequest
+from runtime.data_directory import DataDirectory
 from sixfold.clusters.capacity import NO_CAPACITY_OPTIONS, CapacityOptions, capacity_request
 from sixfold.clusters.urls import urls_after_start
 from sixfold.display.output import console, json_result, print_json, print_warnings, text_output

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import IO, Final
 
+from cluster.errors import CommandFailed
 from operations.client_programs import whole_lines
-from operations.errors import CommandFailed
 from runtime.files.user_files import CHUNK_BYTES, UserFile
 
 OUTCOME_UNKNOWN: Final = (

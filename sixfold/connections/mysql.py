@@ -11,11 +11,11 @@ from contextlib import suppress
 from typing import Final
 from urllib.parse import quote
 
+from clients.reporting import notice
 from cluster.engine import Login
+from cluster.errors import CommandFailed
 from operations.client_programs import NO_LOGIN_FILE, client_program, program_command
-from operations.errors import CommandFailed
 from operations.mysql.dumps import adapted
-from operations.reporting import notice
 from runtime.files.temporary import memory_file
 from runtime.network.addresses import host_and_port, is_loopback
 from runtime.programs import MYSQL

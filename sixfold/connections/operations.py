@@ -7,11 +7,11 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from clients.deployment.control_client import SLOW_S_MAX, ControlClient
+from clients.reporting import activity, listener, remark
+from cluster.errors import CommandFailed, Declined
 from cluster.operations import LEASE_S, UNFINISHED, Channel, Kind, OperationState, OperationStep, unpack
 from operations.comparison.text import printable
-from operations.deployment.control_client import SLOW_S_MAX, ControlClient
-from operations.errors import CommandFailed, Declined
-from operations.reporting import activity, listener, remark
 from operations.stored.claims import claim_new
 from operations.stored.run import Run, ScriptRunner
 from proto import operations_pb2 as pb

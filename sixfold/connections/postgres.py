@@ -9,11 +9,11 @@ from importlib import import_module
 from typing import Final
 from urllib.parse import quote
 
+from clients.reporting import notice
 from cluster.engine import Login
 from operations.client_programs import client_program, program_command
 from operations.postgres.dumps import WHY_IN_PLACE, DumpAdapter, makes_tablespace_elsewhere
 from operations.postgres.script_parts import Script
-from operations.reporting import notice
 from runtime.network.addresses import host_and_port
 from runtime.programs import POSTGRES
 from runtime.sql.environment import libpq_variables_hidden

@@ -4,11 +4,11 @@ from contextlib import suppress
 
 from rich.text import Text
 
+from clients.deployment.cluster_status import import_report
+from clients.deployment.control_client import ControlClient
+from clients.reporting import notice
+from cluster.errors import CommandFailed
 from cluster.imports import ImportPhase
-from operations.deployment.cluster_status import import_report
-from operations.deployment.control_client import ControlClient
-from operations.errors import CommandFailed
-from operations.reporting import notice
 from proto.status_pb2 import ClusterStatus
 from sixfold.display.output import size_text
 from volume.errors import VolumeError

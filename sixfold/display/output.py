@@ -13,8 +13,8 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from operations.errors import CommandFailed
-from operations.reporting import set_listener
+from clients.reporting import set_listener
+from cluster.errors import CommandFailed
 from sixfold.display.split_table import SplitTable
 from sixfold.display.terminal import Terminal
 

@@ -9,8 +9,8 @@ from pathlib import Path
 from rich.console import Console
 from rich.text import Text
 
+from clients.reporting import Listener, Update
 from cluster.operations import Channel
-from operations.reporting import Listener, Update
 from sixfold.display.progress import ProgressLine
 from sixfold.options import DEFAULT_DIR
 from volume.ids import MAIN_VOLUME

@@ -5,12 +5,13 @@ import shlex
 
 import typer
 
+from clients.reporting import command
+from cluster.deployment_spec import DeploymentSpec
 from cluster.security.roles import KEY_PREFIX
-from launcher import pids
-from launcher.data_directory import DataDirectory, DeploymentSpec
-from operations.reporting import command
+from runtime import pids
 from runtime.aws.fallback import parse_fallback
 from runtime.aws.signature import KEY_FILE, REGION, AccessKey
+from runtime.data_directory import DataDirectory
 from runtime.network.addresses import PORT_MAX, address_at, host_and_port
 from sixfold.local.layout import HOST
 

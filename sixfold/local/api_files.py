@@ -3,8 +3,8 @@
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from launcher.data_directory import DataDirectory, DeploymentSpec
-from operations.errors import CommandFailed
+from cluster.deployment_spec import DeploymentSpec
+from cluster.errors import CommandFailed
 from runtime.aws.fallback import FALLBACK_FILE, read_fallback
 from runtime.aws.signature import (
     ALLOW_HTTP_FILE,
@@ -14,6 +14,7 @@ from runtime.aws.signature import (
     read_access_key,
     write_access_key,
 )
+from runtime.data_directory import DataDirectory
 from runtime.network.addresses import host_and_port, is_loopback
 from runtime.objects.opening import write_privately
 from sixfold.local.settings import Settings

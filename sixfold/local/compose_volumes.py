@@ -10,13 +10,14 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
+from cluster.deployment_spec import DeploymentSpec
+from cluster.errors import REPORTED_ERRORS, CommandFailed
 from cluster.routing.endpoint import BUILT_IN_ENDPOINTS
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state.state import State
-from launcher.data_directory import DataDirectory, DeploymentSpec
 from launcher.local_instances import next_instance
-from operations.errors import REPORTED_ERRORS, CommandFailed
+from runtime.data_directory import DataDirectory
 from sixfold.local.layout import cluster_spec, next_storage
 from volume.ids import MAIN_VOLUME
 

@@ -4,9 +4,9 @@ import socket
 from dataclasses import replace
 from typing import Final
 
+from cluster.deployment_spec import DeploymentSpec, ProcessSpec
+from cluster.errors import CommandFailed
 from cluster.processes import DesiredState
-from launcher.data_directory import DeploymentSpec, ProcessSpec
-from operations.errors import CommandFailed
 from runtime.network.addresses import host_and_port
 
 _OPTION: Final = "--names="

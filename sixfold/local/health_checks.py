@@ -13,14 +13,15 @@ from typing import Final, Literal, NamedTuple
 
 from cryptography import x509
 
+from clients.deployment.cluster_status import status_of
 from clients.rolling_upgrade import version_warning
+from cluster.deployment_spec import DeploymentSpec
+from cluster.errors import CommandFailed
 from cluster.states import ProcessState
-from launcher.data_directory import DataDirectory, DeploymentSpec
 from native import Capability, admission_library, missing
-from operations.deployment.cluster_status import status_of
-from operations.errors import CommandFailed
 from operations.times import format_time
 from proto import status_pb2 as pb
+from runtime.data_directory import DataDirectory
 from runtime.installation import module_name
 from runtime.tls.directory import CERTIFICATE_FILE, Tls
 from sixfold.display.backup_status import backup_line

@@ -9,21 +9,22 @@ import sys
 import time
 from pathlib import Path
 
+from clients.deployment.access import check_no_conflict, connect
+from clients.deployment.cluster_status import status_of
+from clients.deployment.engines import client_bindir, login_of
+from clients.deployment.readiness import did_not_start, status_or_none
+from clients.reporting import command
+from cluster.deployment_spec import DeploymentSpec
 from cluster.engine import Login
+from cluster.errors import CommandFailed
 from cluster.processes import DesiredState
 from cluster.states import ProcessState
-from launcher import pids
-from launcher.data_directory import DataDirectory, DeploymentSpec
 from native import admission_library
 from operations.client_programs import shortest_invocation
-from operations.deployment.access import check_no_conflict, connect
-from operations.deployment.cluster_status import status_of
-from operations.deployment.engines import client_bindir, login_of
-from operations.deployment.readiness import did_not_start, status_or_none
-from operations.errors import CommandFailed
-from operations.reporting import command
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import Capacity
+from runtime import pids
+from runtime.data_directory import DataDirectory
 from runtime.system.cgroups import usable_bytes
 from sixfold.clusters.capacity import apply_capacity
 from sixfold.display.capacity_status import pause_lines

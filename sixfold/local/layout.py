@@ -14,7 +14,9 @@ import re
 from dataclasses import replace
 from typing import Final
 
+from cluster.deployment_spec import DeploymentSpec, ProcessSpec
 from cluster.engine import EngineName
+from cluster.errors import CommandFailed
 from cluster.routing.ports import (
     API_PORT,
     BASE_PORT,
@@ -26,9 +28,7 @@ from cluster.routing.ports import (
     STORAGE_PORTS,
     metrics_port,
 )
-from launcher.data_directory import DeploymentSpec, ProcessSpec
 from launcher.local_instances import emptiest_zone, next_instance
-from operations.errors import CommandFailed
 from runtime.network.addresses import PORT_MAX, host_and_port
 from volume.ids import MAIN_VOLUME, ZONE_NAMES
 from volume.limits import SEGMENT_SIZE_BYTES

@@ -3,14 +3,15 @@
 from dataclasses import replace
 from typing import Final
 
+from clients.deployment.access import check_has_not_left, connect
+from clients.deployment.sql_target import is_taken
+from clients.reporting import command
+from cluster.deployment_spec import DeploymentSpec, MachineSpec, Stage
+from cluster.errors import CommandFailed
 from cluster.routing.ports import BASE_PORTS, CONTROL_PORT
-from launcher.data_directory import DataDirectory, DeploymentSpec, MachineSpec, Stage
-from operations.deployment.access import check_has_not_left, connect
-from operations.deployment.sql_target import is_taken
-from operations.errors import CommandFailed
-from operations.reporting import command
 from proto import status_pb2 as pb
 from proto.machines_pb2 import MakeJoinTokenReply, MakeJoinTokenRequest
+from runtime.data_directory import DataDirectory
 from runtime.network.addresses import address_at
 from runtime.password_file import new_password, password_in_environment, read_password, write_password
 from sixfold.display.output import console

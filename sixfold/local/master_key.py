@@ -9,8 +9,8 @@ from typing import Annotated, Final, NamedTuple
 import typer
 
 from backup.encryption import archive_key, stored_key
-from launcher.data_directory import DataDirectory
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
+from runtime.data_directory import DataDirectory
 from runtime.encryption.ciphers import Key
 from runtime.encryption.master_key import Encryption, KeySource, WrappedKey, create_master_key
 from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess, access_from_environment

@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from operations.deployment.control_client import SLOW_S_MAX, ControlClient, ControlTarget
-from operations.errors import CommandFailed
+from clients.deployment.control_client import SLOW_S_MAX, ControlClient, ControlTarget
+from cluster.errors import CommandFailed
 from proto.machines_pb2 import LeaveReply, LeaveRequest, MakeJoinTokenReply, MakeJoinTokenRequest
 from sixfold.display.output import console
 from volume.errors import NotAllowed

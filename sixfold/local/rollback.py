@@ -6,10 +6,11 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Final
 
-from launcher.data_directory import DataDirectory, DeploymentSpec
-from operations.deployment.access import connect
-from operations.errors import CommandFailed
+from clients.deployment.access import connect
+from cluster.deployment_spec import DeploymentSpec
+from cluster.errors import CommandFailed
 from proto.clusters_pb2 import DropReaderRequest
+from runtime.data_directory import DataDirectory
 from sixfold.local.api_files import changes_api_files, saved_api_files
 from sixfold.local.dns import dns_address, with_dns
 from sixfold.local.layout import moved, with_api

@@ -7,18 +7,19 @@ import sys
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 
+from clients.deployment.engines import bindir_of, fetch
+from clients.deployment.sql_target import is_taken
+from clients.reporting import command
+from cluster.deployment_spec import AURORA_DEFAULTS, ENGINE_VERSION, DeploymentSpec
 from cluster.engine import EngineName
 from cluster.engines.software import DEFAULT_SERIES, DEFAULT_SOFTWARE, Software, parse_version, series_of
+from cluster.errors import CommandFailed
 from cluster.processes import DesiredState
 from cluster.routing.ports import BASE_PORTS
 from cluster.settings.mysql_settings import normal, why_ignored
 from cluster.settings.postgres_settings import REQUIRE_PASSWORDS
-from launcher.data_directory import AURORA_DEFAULTS, ENGINE_VERSION, DataDirectory, DeploymentSpec
-from operations.deployment.engines import bindir_of, fetch
-from operations.deployment.sql_target import is_taken
-from operations.errors import CommandFailed
-from operations.reporting import command
 from runtime.aws.signature import AccessKey
+from runtime.data_directory import DataDirectory
 from runtime.installation import module_name
 from runtime.network.addresses import host_and_port
 from runtime.programs import package_of

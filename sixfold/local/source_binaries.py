@@ -8,11 +8,12 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
+from clients.deployment.access import connect
+from clients.deployment.engines import bindir_of
+from cluster.deployment_spec import DataDirectoryError
 from cluster.engine import EngineName
-from launcher.data_directory import DataDirectory, DataDirectoryError
-from operations.deployment.access import connect
-from operations.deployment.engines import bindir_of
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
+from runtime.data_directory import DataDirectory
 from sixfold.display.output import console
 from sixfold.local.settings import Settings
 from sixfold.options import DEFAULT_DIR

@@ -5,14 +5,15 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
-from launcher import pids
+from clients.deployment.access import check_no_conflict, connect
+from cluster.deployment_spec import DeploymentSpec, Stage
+from cluster.errors import CommandFailed
 from launcher.command_lines import agent_command_line, command_line
-from launcher.conflict_files import ConflictFiles
-from launcher.data_directory import DataDirectory, DeploymentSpec, Stage
 from launcher.etcd_files import EtcdFiles
-from operations.deployment.access import check_no_conflict, connect
-from operations.errors import CommandFailed
+from runtime import pids
 from runtime.aws.signature import KEY_FILE, ensure_access_key
+from runtime.conflict_files import ConflictFiles
+from runtime.data_directory import DataDirectory
 from sixfold.display.output import console
 from sixfold.local import machine_up
 from sixfold.local.api_files import ApiFiles, changes_api_files, check_access_key

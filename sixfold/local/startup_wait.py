@@ -3,13 +3,9 @@
 import time
 from typing import Final
 
-from cluster.processes import DesiredState
-from cluster.states import MachineState, RestorePhase
-from launcher import pids
-from launcher.data_directory import DataDirectory, DeploymentSpec, Stage
-from operations.deployment.access import connect
-from operations.deployment.control_client import ControlClient
-from operations.deployment.readiness import (
+from clients.deployment.access import connect
+from clients.deployment.control_client import ControlClient
+from clients.deployment.readiness import (
     CRASHES_MAX,
     StartDeadline,
     did_not_start,
@@ -19,11 +15,16 @@ from operations.deployment.readiness import (
     status_or_none,
     wait_for_other_clusters,
 )
-from operations.deployment.sql_target import is_taken
-from operations.errors import CommandFailed
-from operations.reporting import command
+from clients.deployment.sql_target import is_taken
+from clients.reporting import command
+from cluster.deployment_spec import DeploymentSpec, Stage
+from cluster.errors import CommandFailed
+from cluster.processes import DesiredState
+from cluster.states import MachineState, RestorePhase
 from proto import status_pb2 as pb
 from proto.clusters_pb2 import AddReaderRequest
+from runtime import pids
+from runtime.data_directory import DataDirectory
 from sixfold.display.output import console
 from sixfold.engines import CLIENTS
 from sixfold.local.machine_up import check_machine

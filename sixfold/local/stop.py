@@ -10,11 +10,12 @@ from pathlib import Path
 from signal import SIGKILL
 from typing import Final
 
-from launcher import pids
-from launcher.data_directory import DataDirectory, DeploymentSpec
-from operations.deployment.access import connect
-from operations.errors import CommandFailed
+from clients.deployment.access import connect
+from cluster.deployment_spec import DeploymentSpec
+from cluster.errors import CommandFailed
 from proto.control_pb2 import ShutdownReply, ShutdownRequest
+from runtime import pids
+from runtime.data_directory import DataDirectory
 from runtime.files.shutdown_files import ShutdownFiles
 from runtime.loops import poll_until_blocking
 from sixfold.display.output import print_warnings

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from runtime.loops import NO_DEADLINE_S
 
 UNITS: Final = Path("/etc/systemd/system")

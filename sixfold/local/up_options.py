@@ -7,13 +7,13 @@ from typing import Annotated, Final
 import typer
 
 from clients.capacity import capacity_from
+from cluster.errors import CommandFailed
 from cluster.routing.ports import BASE_PORT_MAX
 from cluster.settings.postgres_settings import REQUIRE_PASSWORDS
 from cluster.writer_group import MEMBERS_MAX
-from launcher.data_directory import DataDirectory
-from operations.errors import CommandFailed
 from proto.capacity_pb2 import Capacity
 from runtime.aws.signature import AccessKey
+from runtime.data_directory import DataDirectory
 from sixfold.clusters.capacity import check_new_capacity
 from sixfold.local.api_access import parse_access_key, parse_aws_fallback
 from sixfold.local.layout import parse_size

@@ -7,9 +7,9 @@ from ipaddress import ip_address
 
 import typer
 
+from clients.deployment.access import TypedAddress, split_address
+from cluster.errors import CommandFailed
 from control_plane.state.models.machines import is_full_name
-from operations.deployment.access import TypedAddress, split_address
-from operations.errors import CommandFailed
 from runtime.network.addresses import is_loopback
 from volume.ids import ZONE_NAMES
 

@@ -3,7 +3,7 @@
 import re
 from locale import locale_alias
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 
 
 def parse_locale(text: str) -> str:

@@ -5,9 +5,9 @@ from typing import Final
 from urllib.parse import parse_qs, urlsplit
 
 from cluster.engine import EngineName
+from cluster.errors import CommandFailed
 from cluster.regions import Region
 from cluster.routing.ports import BASE_PORT, BASE_PORTS, CONTROL_PORT
-from operations.errors import CommandFailed
 from runtime.network.addresses import host_and_port
 
 _SCHEMES: Final = ("", "postgresql", "postgres", "mysql", "sixfold")

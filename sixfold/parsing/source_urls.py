@@ -6,8 +6,8 @@ from typing import Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from cluster.engine import EngineName
+from cluster.errors import CommandFailed
 from cluster.imports import ImportSource
-from operations.errors import CommandFailed
 from runtime.files.user_files import read_certificates
 from runtime.password_file import password_in_environment, read_password
 

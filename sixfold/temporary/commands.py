@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 
 SIXFOLD: Final = (sys.executable, "-P", "-m", "sixfold")
 FIRST_CLUSTER: Final = "main"

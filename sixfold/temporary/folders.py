@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Final, NamedTuple
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from sixfold.temporary.commands import SIXFOLD, Commands
 
 _BASE_PORTS: Final = range(13_000, 20_000, 50)

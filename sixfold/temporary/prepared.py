@@ -11,8 +11,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from cluster.errors import CommandFailed
 from cluster.versions import VERSION
-from operations.errors import CommandFailed
 from sixfold.temporary.cluster import RunningCluster
 from sixfold.temporary.commands import Commands
 from sixfold.temporary.folders import reserved_ports, temporary_folder

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 from urllib.parse import urlsplit
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.times import parse_duration
 from sixfold.temporary.cluster import RunningCluster, temporary_clone
 from sixfold.temporary.commands import Commands

@@ -1,6 +1,6 @@
 """Throw-away clusters for test suites (docs/guides/testing.md). Importing this package does not need pytest."""
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from sixfold.testing.cluster import Cluster, temporary_cluster
 from sixfold.testing.database import Database
 

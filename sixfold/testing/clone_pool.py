@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from sixfold.temporary.cluster import new_clone_name
 from sixfold.temporary.commands import output_of
 from sixfold.testing.cluster import Cluster

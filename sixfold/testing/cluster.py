@@ -9,8 +9,8 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from datetime import UTC, datetime
 from typing import Any, Final
 
+from cluster.errors import CommandFailed
 from cluster.instance_state import InstanceState
-from operations.errors import CommandFailed
 from runtime.loops import poll_until_blocking
 from sixfold.temporary.cluster import RunningCluster, temporary_clone
 from sixfold.temporary.folders import reserved_ports, temporary_folder

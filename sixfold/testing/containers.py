@@ -14,7 +14,7 @@ from urllib.parse import quote
 from testcontainers.core.container import DockerContainer, ExecConfig
 
 from cluster.engine import EngineName
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from runtime.network.endpoint_network import CLONE_PORTS
 from sixfold.temporary.cluster import new_clone_name
 from sixfold.temporary.commands import FIRST_CLUSTER, Commands

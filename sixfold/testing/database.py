@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from psycopg import errors, sql
 
 from cluster.engine import EngineName
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from sixfold.testing.cluster import Cluster
 from sixfold.testing.drivers import DRIVERS
 

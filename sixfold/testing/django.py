@@ -16,7 +16,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.migrations.loader import MigrationLoader
 from django.test import override_settings
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from sixfold.testing import Cluster, Database
 from sixfold.testing.fixtures import CacheRules, clone_of, clones_inherit
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import pytest
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from sixfold.temporary.prepared import Preparation
 from sixfold.temporary.sources import DEFAULT_TTL, SOURCE_SYNTAX, Source, parse_ttl
 from sixfold.testing import Cluster, Database, temporary_cluster

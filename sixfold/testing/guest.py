@@ -10,7 +10,7 @@ from itertools import pairwise
 from typing import Final
 
 from cluster.engine import EngineName
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from sixfold.temporary.commands import Commands, has_target
 from sixfold.testing.cluster import Cluster
 from sixfold.testing.drivers import rows

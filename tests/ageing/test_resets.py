@@ -5,9 +5,10 @@ import subprocess
 import pytest
 
 from cluster import volume_names
+from cluster.writer_term import WriterTerm
 from control_plane.state import rules
 from control_plane.state.clusters import clones
-from control_plane.state.models.core import Origin, WriterTerm
+from control_plane.state.models.core import Origin
 from control_plane.state.state import State
 from control_plane.volumes.deletion_rules import prune_records
 from db_instance.engines.postgres.files.copies import take_timelines

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from operations.deployment.access import connect
+from clients.deployment.access import connect
 from proto.clusters_pb2 import ChangeClusterRequest
 from proto.control_pb2 import GetEndpointsReply, GetEndpointsRequest
 from tests.aws.aws_tools import client_of, refused, wait

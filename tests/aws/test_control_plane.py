@@ -5,8 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from launcher import pids
 from proto import clusters_pb2 as pb
+from runtime import pids
 from tests.aws.control_port import ControlPort
 from tests.harness.ports import free_ports
 from volume.errors import InvalidRequest, RecordChanged

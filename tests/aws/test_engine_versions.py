@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from operations.deployment.access import connect
+from clients.deployment.access import connect
 from proto.clusters_pb2 import ChangeClusterRequest
 from tests.aws.aws_tools import refused, wait
 

@@ -3,8 +3,8 @@
 import psycopg
 import pytest
 
-from operations.deployment.access import connect
-from operations.errors import CommandFailed
+from clients.deployment.access import connect
+from cluster.errors import CommandFailed
 from proto.clusters_pb2 import ChangeClusterRequest
 from sixfold.clusters.settings import change_settings, parameters_of, restart_cluster, settings_of
 from tests.aws.own_cluster import ADMIN, PASSWORD, own_cluster

@@ -20,11 +20,11 @@ from pathlib import Path
 from typing import Final
 
 from clients.capacity import scaling_message
+from clients.deployment.access import control_address
+from clients.deployment.control_client import ControlClient
 from cluster.capacity import Load, Scaling
 from cluster.engine import EngineName
 from cluster.processes import DesiredState
-from operations.deployment.access import control_address
-from operations.deployment.control_client import ControlClient
 from proto import capacity_pb2, clusters_pb2
 from runtime.network.addresses import host_and_port
 from tests.capacity.loop_clients import FAULTS, KILL, Ledger, LoopClient

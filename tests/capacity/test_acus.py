@@ -7,7 +7,7 @@ import pytest
 
 from db_instance.capacity.own_processes import is_ours
 from db_instance.capacity.parent_cgroup import find_parent
-from launcher.data_directory import DataDirectory
+from runtime.data_directory import DataDirectory
 from sixfold.testing import temporary_cluster
 from sixfold.testing.drivers import rows
 from tests.capacity.cpu_load import load_on

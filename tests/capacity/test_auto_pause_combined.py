@@ -11,13 +11,13 @@ from urllib.request import urlopen
 import psycopg
 import pytest
 
-from launcher.data_directory import DataDirectory
-from operations.deployment.access import control_address
-from operations.deployment.control_client import ControlClient
-from operations.deployment.sql_target import status_and_address
-from operations.errors import CommandFailed
+from clients.deployment.access import control_address
+from clients.deployment.control_client import ControlClient
+from clients.deployment.sql_target import status_and_address
+from cluster.errors import CommandFailed
 from proto.capacity_pb2 import WakeRequest
 from proto.clusters_pb2 import ChangeInstanceRequest, DropInstanceRequest
+from runtime.data_directory import DataDirectory
 from sixfold.commands.extensions.extensions import open_writer
 from sixfold.commands.extensions.reindex import rebuild_stale_indexes
 from sixfold.commands.upgrade.upgrade_report import upgrade_cluster

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from sixfold.testing import temporary_cluster
 from sixfold.testing.drivers import DRIVERS, rows
 from tests.capacity.cpu_load import load_on

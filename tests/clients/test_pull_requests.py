@@ -14,8 +14,8 @@ import boto3
 import pytest
 from botocore.exceptions import ClientError
 
+from clients.deployment.access import connect
 from cluster.security.roles import aws_secret_of, key_id_of
-from operations.deployment.access import connect
 from proto.clusters_pb2 import ChangeClusterRequest
 from sixfold.testing.drivers import DRIVERS, rows
 from tests.clients.action_runner import ACTION, run_action

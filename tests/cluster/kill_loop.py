@@ -19,7 +19,7 @@ from contextlib import nullcontext
 from typing import Final
 
 from cluster.engine import EngineName
-from launcher import pids
+from runtime import pids
 from tests.harness import postgres_churn
 from tests.harness.dialects import DIALECTS
 from tests.harness.large_table import LargeTable

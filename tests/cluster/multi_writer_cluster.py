@@ -9,8 +9,8 @@ from itertools import cycle
 
 import pymysql
 
+from clients.deployment.control_client import ControlClient
 from cluster.engine import EngineName
-from operations.deployment.control_client import ControlClient
 from runtime.network.addresses import host_and_port
 from tests.harness.dialects import contents, damage, differences
 from tests.harness.engine_processes import mysqld

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from sixfold.temporary.commands import SIXFOLD
 from sixfold.temporary.folders import reserved_ports, temporary_folder
 from sixfold.testing import temporary_cluster

@@ -10,8 +10,8 @@ from subprocess import PIPE
 import psycopg
 import pytest
 
+from clients.deployment.control_client import ControlClient
 from control_plane.config import instance_of
-from operations.deployment.control_client import ControlClient
 from operations.times import parse_time_us
 from proto.control_pb2 import AddInstanceRequest, BacktrackRequest
 from sixfold.temporary.commands import SIXFOLD

@@ -10,7 +10,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from launcher.data_directory import DataDirectory
+from runtime.data_directory import DataDirectory
 from tests.harness.old_releases import build_c_modules, is_in_history, source_of
 from tests.harness.own_network import own_network_or_skip
 from tests.harness.real_cluster import Cluster

@@ -15,7 +15,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from cluster.routing.ports import GATEWAY_METRICS_PORT
 from db_instance.capacity.parent_cgroup import NoCgroup, find_parent
-from launcher.pids import find
+from runtime.pids import find
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until
 from volume.limits import MIB

@@ -6,7 +6,7 @@ import dns.message
 import dns.query
 import pytest
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from sixfold.testing import temporary_cluster
 from tests.harness.ports import free_ports
 from tests.harness.waiting import wait_until

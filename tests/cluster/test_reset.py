@@ -7,10 +7,10 @@ from datetime import UTC, datetime
 
 import pytest
 
+from clients.deployment.access import connect
 from cluster.engine import EngineName
 from db_instance.engines.mysql.binaries import find_binaries as mysql_binaries
 from db_instance.engines.postgres.binaries import find_binaries as postgres_binaries
-from operations.deployment.access import connect
 from proto.operations_pb2 import ScheduleRefreshRequest
 from sixfold.testing.drivers import DRIVERS, rows
 from tests.harness.real_cluster import Cluster

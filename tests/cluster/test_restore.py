@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from operations.deployment.cluster_status import status_of
+from clients.deployment.cluster_status import status_of
 from tests.cluster.restore_loop import TimedLedger, lose_everything, remove, restore
 from tests.harness.real_cluster import Cluster
 from tests.harness.s3 import BUCKET, SECRET, s3_server

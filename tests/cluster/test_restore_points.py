@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from cluster.engine import EngineName
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from sixfold.temporary.folders import reserved_ports, temporary_folder
 from sixfold.testing import temporary_cluster
 from tests.harness.real_regions import RealRegion, cut, global_database

@@ -8,8 +8,8 @@ from contextlib import closing
 
 import pytest
 
-from launcher import pids
-from launcher.data_directory import DataDirectory
+from runtime import pids
+from runtime.data_directory import DataDirectory
 from sixfold.testing.drivers import DRIVERS, rows
 from tests.harness.postgres_database import Database
 from tests.harness.real_cluster import Cluster

@@ -2,8 +2,8 @@
 
 import pytest
 
-from launcher import pids
-from launcher.data_directory import LOOPBACK_AGENT
+from cluster.deployment_spec import LOOPBACK_AGENT
+from runtime import pids
 
 
 def pid_of(cluster, id):

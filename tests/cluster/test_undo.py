@@ -14,8 +14,8 @@ from datetime import UTC, datetime
 
 import pytest
 
+from clients.deployment.control_client import ControlClient
 from cluster.engine import EngineName
-from operations.deployment.control_client import ControlClient
 from sixfold.temporary.commands import SIXFOLD
 from sixfold.testing.drivers import DRIVERS, rows
 from tests.harness.busy_histories import Ending, Work, begin, check_undo, execute, plain_session

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 
 import pytest
 
+from clients.deployment.access import connect
 from cluster.engine import EngineName
-from operations.deployment.access import connect
 from proto.upgrades_pb2 import StartUpgradeRequest
 from tests.cluster.upgrade_loop import run_round
 from tests.harness.ledger import Ledger, run_clients, until_acknowledged

@@ -18,10 +18,10 @@ from contextlib import suppress
 from itertools import product
 from typing import Final
 
+from clients.deployment.access import connect
 from cluster.engines.software import DEFAULT_SERIES, OFFERED, series_of
-from launcher import pids
-from operations.deployment.access import connect
 from proto.upgrades_pb2 import GetUpgradeRequest, StartUpgradeRequest, Upgrade
+from runtime import pids
 from sixfold.display.upgrade_status import is_running
 from tests.harness.engine_processes import engine_programs
 from tests.harness.ledger import Ledger, Load, until_acknowledged

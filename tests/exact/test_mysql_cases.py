@@ -7,9 +7,9 @@ import pytest
 import pytz
 
 from cluster.engine import Login
+from cluster.errors import CommandFailed
 from cluster.imports import Import
 from operations.comparison.compare import compare
-from operations.errors import CommandFailed
 from operations.importing.findings import Handling
 from operations.mysql import history
 from tests.exact import mysql_judge as judge

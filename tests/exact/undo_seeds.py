@@ -16,7 +16,7 @@ import psycopg
 import pymysql
 
 from cluster.engine import EngineName, Login
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.history.engine import Server
 from operations.history.past import history_engine
 from operations.history.undo.facts import UndoOptions

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from backup import envelope
+from cluster import deployment_spec
 from cluster.regions import SECONDARY_REGIONS_MAX
 from cluster.routing import ports
 from cluster.routing.ports import CUSTOM_PORTS, GATEWAY_METRICS_PORT, GATEWAY_PORT
@@ -24,7 +25,7 @@ from db_instance.files import superblock
 from db_instance.load import files as load_files
 from db_instance.roles import reader, rebasing
 from db_instance.roles.reader_positions import SILENCE_S_MAX
-from launcher import data_directory, etcd_files
+from launcher import etcd_files
 from launcher.local_instances import CLONES_MAX, INSTANCES_MAX
 from runtime.encryption import encrypted_disk, master_key
 from runtime.log_events import MESSAGES
@@ -167,7 +168,7 @@ def limit_rows() -> Rows:
 def format_rows() -> Rows:
     yield "Data", "Location", "Format", "Defined in"
     for what, where, module, constant in (
-        ("processes and settings", "`cluster.json`", data_directory, "FORMAT"),
+        ("processes and settings", "`cluster.json`", deployment_spec, "FORMAT"),
         ("metadata (SQLite)", "`control/metadata.db`", sqlite_store, "FORMAT"),
         ("[etcd membership](../operate/control-planes.md)", "`etcd/seat.json`", etcd_files, "FORMAT"),
         ("hot log", "`s1/hot/*.log`", hot_log, "HOT_LOG_FORMAT"),

@@ -6,7 +6,7 @@ from contextlib import ExitStack, closing, contextmanager
 from urllib.parse import urlsplit
 
 from cluster.engine import EngineName, Login
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.history.engine import Server
 from operations.history.past import history_engine
 from operations.history.undo.facts import UndoOptions

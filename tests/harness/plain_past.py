@@ -20,12 +20,12 @@ from urllib.parse import urlsplit
 import typer
 from typer.testing import CliRunner
 
+from clients import reporting
 from cluster.engine import EngineName, Login
+from cluster.errors import CommandFailed
 from db_instance.engines.mysql.files.data import MysqlData
 from db_instance.engines.postgres.files.data import DataDirectory
 from db_instance.engines.postgres.startup.wal_cut import cut_wal
-from operations import reporting
-from operations.errors import CommandFailed
 from operations.history.bisection import Commit
 from operations.history.engine import Server
 from operations.history.past import Cut, Past, State, history_engine

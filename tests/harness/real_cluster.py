@@ -11,12 +11,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from clients.deployment.cluster_status import status_of
+from cluster.deployment_spec import DeploymentSpec
 from cluster.engine import EngineName
 from cluster.routing.ports import FIRST_FREE_PORT
-from launcher.data_directory import DataDirectory, DeploymentSpec
-from launcher.pids import find, has_exited
-from operations.deployment.cluster_status import status_of
+from runtime.data_directory import DataDirectory
 from runtime.network.addresses import host_and_port
+from runtime.pids import find, has_exited
 from sixfold.display.status import status_object
 from sixfold.local.layout import cluster_spec
 from sixfold.testing.command_server import CommandServer

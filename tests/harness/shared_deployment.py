@@ -11,7 +11,7 @@ from collections.abc import Iterator
 import pytest
 from psycopg import sql
 
-from operations.deployment.control_client import ControlClient
+from clients.deployment.control_client import ControlClient
 from tests.harness.real_cluster import Cluster
 from volume.ids import MAIN_VOLUME
 

@@ -5,7 +5,7 @@ import signal
 from contextlib import suppress
 from pathlib import Path
 
-from operations.deployment.access import connect
+from clients.deployment.access import connect
 from proto.operations_pb2 import Operation
 from sixfold.connections.operations import listed
 from tests.harness.real_cluster import Cluster

@@ -3,9 +3,9 @@
 import pytest
 
 from cluster.engines.table_name import TableName
+from cluster.errors import CommandFailed
 from operations.comparison.compare import compare
 from operations.comparison.coverage import Compared
-from operations.errors import CommandFailed
 from operations.history.selection import select_tables
 
 

@@ -11,7 +11,7 @@ from api.data import postgres as data_api
 from api.data.session import Account
 from api.errors import ApiError
 from cluster.engines.table_name import TableName
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.postgres.imports.settings import settings_of
 from runtime.sql.postgres import AT_SOURCE, connect
 from tests.harness.engine_limits import unclassified_of_mysql, unclassified_of_postgres

@@ -9,8 +9,8 @@ import psycopg
 import pytest
 
 from cluster.engines.table_name import TableName
+from cluster.errors import CommandFailed
 from operations.comparison.compare import other_differences
-from operations.errors import CommandFailed
 from operations.history.undo.facts import UndoOptions
 from operations.history.undo.script import UndoScript
 

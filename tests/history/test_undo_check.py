@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.history.undo import check
 from operations.history.undo.script import UndoScript
 

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from cluster.engine import EngineName
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.history.undo.run import ChangedAgain
 from tests.harness.waiting import wait_until
 

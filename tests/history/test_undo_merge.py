@@ -3,7 +3,7 @@
 import pytest
 
 from cluster.engine import EngineName
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 
 _USERS = (
     "CREATE TABLE users (id int PRIMARY KEY, email varchar(20) UNIQUE, name text, logins int)",

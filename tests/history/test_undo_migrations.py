@@ -5,7 +5,7 @@ import re
 import pytest
 
 from cluster.engine import EngineName
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 
 _SHOP = """
 CREATE TABLE plans (id int PRIMARY KEY);

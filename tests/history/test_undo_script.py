@@ -2,7 +2,7 @@
 
 import pytest
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 
 _SHOP = (
     "CREATE TABLE customers (id int PRIMARY KEY, email varchar(20) UNIQUE, name text)",

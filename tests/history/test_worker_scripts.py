@@ -6,10 +6,10 @@ from functools import partial
 import pytest
 
 from cluster.engine import EngineName
+from cluster.errors import CommandFailed, Declined
 from operations.clusters.prepared_clones import prepare
 from operations.clusters.script_databases import split_database, with_database
 from operations.clusters.scripts import check_needs_no_client, run_as_sql
-from operations.errors import CommandFailed, Declined
 from operations.postgres.connections import connect, in_database, program_words
 
 _COMPOUND = {

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
+from clients.deployment.engines import fetch
 from cluster.engine import EngineName
 from cluster.engines.software import Software
-from operations.deployment.engines import fetch
 from tests.harness.hosts import connect, hosts, needs_root
 from tests.harness.joining import grow
 from tests.harness.plaintext import MARK, places_with_mark

@@ -10,11 +10,11 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
+from clients.deployment.access import control_address
+from clients.deployment.control_client import ControlClient
+from clients.deployment.log_reading import log_decrypter
 from cluster.engine import EngineName
-from launcher.data_directory import DataDirectory
-from operations.deployment.access import control_address
-from operations.deployment.control_client import ControlClient
-from operations.deployment.log_reading import log_decrypter
+from runtime.data_directory import DataDirectory
 from runtime.network.addresses import host_and_port
 from tests.harness import joining
 from tests.harness.chaos.base_cluster import BaseCluster, health_problems

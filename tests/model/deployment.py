@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from cluster.engine import EngineName
+from cluster.errors import REPORTED_ERRORS
 from cluster.operations import UNFINISHED
-from launcher import pids
-from launcher.data_directory import DataDirectory
-from operations.errors import REPORTED_ERRORS
 from proto.operations_pb2 import Operation
+from runtime import pids
+from runtime.data_directory import DataDirectory
 from tests.harness.dialects import ERRORS, Connect
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import WaitTimeout, wait_until

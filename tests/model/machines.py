@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from cluster.engine import EngineName
-from launcher.data_directory import DataDirectory
+from runtime.data_directory import DataDirectory
 from runtime.network.addresses import host_and_port
 from tests.harness.dialects import Connect
 from tests.harness.hosts import hosts

@@ -15,8 +15,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, Final, Protocol
 
+from clients.deployment.control_client import ControlClient
 from cluster.engine import EngineName
-from operations.deployment.control_client import ControlClient
 from proto.regions_pb2 import CatchUpRequest
 from tests.harness.dialects import ERRORS, Connection
 from tests.harness.real_cluster import Cluster

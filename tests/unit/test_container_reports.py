@@ -2,8 +2,8 @@
 
 from deploy.container.readiness import is_spread, obstacles
 from deploy.container.reporting import LogFollower, password_notice
-from launcher.data_directory import DataDirectory
 from proto import status_pb2 as pb
+from runtime.data_directory import DataDirectory
 
 
 def _status(machines="112233"):

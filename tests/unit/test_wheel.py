@@ -31,7 +31,7 @@ request = FailoverRequest(to="db2").SerializeToString()
 assert describe_request("/sixfold.control.Control/Failover", request) == "Control/Failover to=db2"
 
 from sixfold._parts.launcher.command_lines import command_line
-from sixfold._parts.launcher.data_directory import DataDirectory
+from sixfold._parts.runtime.data_directory import DataDirectory
 from sixfold._parts.runtime.installation import IMPORT_ROOT
 spec = sixfold.local.layout.cluster_spec(5440, 65536)
 for process in spec.processes:

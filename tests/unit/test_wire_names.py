@@ -17,10 +17,10 @@ from backup.chunks import ChunkHeader
 from backup.contents import BackupIndex, BaseBackup
 from backup.restore_plan import GroupRestorePlan
 from clients.as_json import json_object
+from cluster.deployment_spec import DeploymentSpec
 from control_plane.state.clock_history import ClockHistory
 from control_plane.state.state import State
 from db_instance.engines.engine import DisabledLink
-from launcher.data_directory import DeploymentSpec
 from launcher.etcd_files import LocalEtcdMember
 from proto.regions_pb2 import GlobalStatus
 from runtime.encryption.master_key import Encryption, WrappedKey

@@ -16,8 +16,8 @@ from cluster.engines.software import DEFAULT_SERIES, OFFERED, WITHOUT_ICU_AND_LD
 from cluster.settings.aurora_parameters import translate
 from cluster.settings.formulas import size_on_machine
 from cluster.settings.parameters import validate_settings
-from launcher.data_directory import DataDirectory
 from proto.clusters_pb2 import Cluster
+from runtime.data_directory import DataDirectory
 from runtime.installation import module_name
 from runtime.logs import get_logger
 from runtime.programs import DEBIAN_EXTENSIONS, Package, package_of, postgres_library

@@ -8,6 +8,7 @@ from collections import defaultdict
 from typing import Any
 
 from cluster.routing.endpoint import Endpoint
+from cluster.writer_term import WriterTerm
 from control_plane.state.models import core as model
 from control_plane.state.state import State, VolumeRecord
 from control_plane.state.volumes.retention import VdlSample
@@ -56,7 +57,7 @@ def _record(volume: _Row, rows: dict[str, list[_Row]]) -> VolumeRecord:
         deleted=volume.pop("deleted", False),
         volume=model.PlacedVolume(**volume, groups=groups),
         vdl_samples=tuple(VdlSample(**row) for row in sorted(rows["moment"], key=lambda row: row["lsn"])),
-        writer_terms=tuple(model.WriterTerm(*row.values()) for row in reversed(rows["appointment"])),
+        writer_terms=tuple(WriterTerm(*row.values()) for row in reversed(rows["appointment"])),
         left=next(((row["cluster"], row["until_s"]) for row in rows["past"]), None),
         **(rows["database"][0] if rows["database"] else {}),
     )

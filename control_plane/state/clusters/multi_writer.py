@@ -11,8 +11,9 @@ from typing import Any
 from cluster import volume_names
 from cluster.regions import RegionState
 from cluster.writer_group import GroupBootstrap
+from cluster.writer_term import WriterTerm
 from control_plane.state import rules
-from control_plane.state.models.core import GroupMember, WriterGroup, WriterTerm
+from control_plane.state.models.core import GroupMember, WriterGroup
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME

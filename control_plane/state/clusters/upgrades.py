@@ -12,11 +12,11 @@ from cluster.engine import EngineName
 from cluster.engines.software import OFFERED, parse_version, series_of, version_key
 from cluster.phase import PAUSED_PHASES, Phase
 from cluster.states import Step
+from cluster.writer_term import WriterTerm
 from control_plane.state import rules
 from control_plane.state.clusters.cluster_specs import check_cluster, check_not_idle
 from control_plane.state.clusters.imports import check_no_import
 from control_plane.state.clusters.software import request_software
-from control_plane.state.models.core import WriterTerm
 from control_plane.state.models.upgrades import Upgrade
 from control_plane.state.state import State
 from volume.errors import InvalidRequest, StaleEpoch, VolumeBusy

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from typing import Any, NamedTuple, Protocol
 
 from cluster.engines.table_name import TableName
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.history.undo.facts import ColumnName, Facts, Total, UndoOptions
 from operations.history.undo.stage import CONFLICT, COPY, NEW, NOW, NUMBER, OLD, Stage, all_of, any_of
 

@@ -7,11 +7,11 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
+from clients.deployment.control_client import SLOW_S_MAX
+from cluster.errors import CommandFailed
 from operations.comparison.compare import Progress, TableDifference, other_differences
 from operations.comparison.coverage import Compared
 from operations.comparison.text import difference_json
-from operations.deployment.control_client import SLOW_S_MAX
-from operations.errors import CommandFailed
 from operations.history.engine import Transactions
 from operations.history.past import Past, State
 from operations.history.selection import select_tables

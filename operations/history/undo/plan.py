@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from cluster.engines.table_name import TableName
+from cluster.errors import CommandFailed
 from operations.comparison.tables import Column, Table
-from operations.errors import CommandFailed
 from operations.history.undo.facts import Change, Facts, UndoOptions
 
 _OTHER_TABLES: Final = "choose other tables with --table"

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
+from cluster.errors import CommandFailed
 from operations.comparison.text import printable
-from operations.errors import CommandFailed
 from operations.history.engine import HistoryEngine, Server
 from operations.history.undo.facts import RowList
 from operations.history.undo.script import UndoScript

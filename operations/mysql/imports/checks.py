@@ -11,8 +11,8 @@ import pymysql
 from cluster.engine import EngineName
 from cluster.engines.mysql_functions import removed_functions
 from cluster.engines.software import OFFERED, version_key
+from cluster.errors import CommandFailed
 from cluster.imports import ImportSource
-from operations.errors import CommandFailed
 from operations.importing.importer import SourceReport
 from operations.mysql.connections import rows_of
 from operations.mysql.definitions import Definitions, definitions

@@ -6,16 +6,16 @@ from contextlib import contextmanager, suppress
 from tempfile import TemporaryFile
 from typing import IO, Final, NamedTuple
 
+from clients.deployment.engines import fetch
+from clients.reporting import notice
 from cluster.engine import EngineName
 from cluster.imports import ImportSource
 from cluster.settings.mysql_sessions import own_session
 from operations.client_programs import NO_LOGIN_FILE, client_program
-from operations.deployment.engines import fetch
 from operations.history.engine import Server
 from operations.importing.pipelines import Program, authority_file, outputs_of, started
 from operations.mysql.dumps import adapted
 from operations.mysql.imports.events import with_disabled_events
-from operations.reporting import notice
 from runtime.files.user_files import chunks_of
 from runtime.network.addresses import host_and_port
 from runtime.programs import MYSQL

@@ -14,13 +14,14 @@ from typing import Any, Final
 
 import pymysql
 
+from clients.reporting import notice
 from cluster.engine import Login
 from cluster.engines.mysql_definers import create_placeholder
 from cluster.engines.mysql_names import quote_name
+from cluster.errors import CommandFailed
 from cluster.imports import Import, ImportSource
 from operations.comparison.compare import FULL_TEXT, compare
 from operations.comparison.coverage import Compared, all_tables
-from operations.errors import CommandFailed
 from operations.history.engine import Server
 from operations.importing.findings import Difference, difference_lines
 from operations.importing.importer import LoginRefused, SourceChanging, SourceReport
@@ -36,7 +37,6 @@ from operations.mysql.imports.events import copy_event_statuses, definer_differe
 from operations.mysql.imports.settings import setting_differences
 from operations.mysql.imports.tables import TableCopy, connect_to_target
 from operations.mysql.table_reader import MysqlReader, lists_json_types, stored_database
-from operations.reporting import notice
 from operations.text import some_of
 from runtime.sql import mysql
 

@@ -8,19 +8,19 @@ from typing import Any, Final
 
 import pymysql
 
+from clients.reporting import activity, notice
 from cluster.engines.mysql_names import quote_name
 from cluster.engines.table_name import TableName
+from cluster.errors import CommandFailed, Interrupted
 from cluster.imports import Import
 from operations.comparison.coverage import Compared
 from operations.comparison.tables import Table
-from operations.errors import CommandFailed, Interrupted
 from operations.history.engine import Server
 from operations.importing.resuming import CopyTarget, report_continuation
 from operations.mysql.connections import connect, is_disconnect, rows_of
 from operations.mysql.full_text import OTHER_STOPWORDS, searches_differ
 from operations.mysql.row_copy import copy_rows, float_defaults, prepare_to_load, set_default, verify_rows
 from operations.mysql.table_reader import MysqlReader
-from operations.reporting import activity, notice
 from runtime.network.keepalive import enable_socket_keepalive
 
 _COUNTER: Final = (

@@ -6,8 +6,8 @@ from typing import Any, Final, NamedTuple
 import psycopg
 from psycopg.rows import class_row, namedtuple_row
 
+from cluster.errors import CommandFailed
 from cluster.imports import ID_PREFIX, ImportSource
-from operations.errors import CommandFailed
 from operations.importing.importer import SourceReport
 from operations.postgres.imports import following as import_following
 from operations.postgres.imports.database import unfit_versions

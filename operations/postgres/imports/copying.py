@@ -13,10 +13,11 @@ import psycopg
 from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 
+from clients.reporting import activity, notice
 from cluster.engine import Login
+from cluster.errors import CommandFailed
 from cluster.imports import AUTHORITY_FILE, PASSFILE, UNDO_OVERRIDES, Import
 from operations.comparison.coverage import Compared
-from operations.errors import CommandFailed
 from operations.history.engine import Server
 from operations.importing.findings import Difference, Handling, Item
 from operations.importing.pipelines import outputs_of
@@ -35,7 +36,6 @@ from operations.postgres.imports.schemas import Definitions
 from operations.postgres.imports.sessions import wal_sender_options
 from operations.postgres.imports.settings import copy_settings
 from operations.postgres.imports.sides import Sides, release_target, source_conninfo, target_session
-from operations.reporting import activity, notice
 
 _TRANSACTION_S_MAX: Final = 300
 

@@ -9,7 +9,7 @@ import psycopg
 from psycopg.sql import SQL, Composable, Identifier
 
 from cluster.engines.software import WITHOUT_ICU_AND_LDAP
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.importing.findings import Handling, Item
 from operations.postgres.extensions import Session
 from operations.postgres.imports.roles import grant

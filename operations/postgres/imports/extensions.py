@@ -6,14 +6,14 @@ from contextlib import suppress
 import psycopg
 from psycopg.sql import SQL, Identifier
 
-from operations.deployment.engines import running_version
-from operations.deployment.readiness import status_with_retry
+from clients.deployment.engines import running_version
+from clients.deployment.readiness import status_with_retry
+from clients.reporting import say
 from operations.importing.cluster import ImportingCluster
 from operations.importing.findings import Handling, Item
 from operations.postgres import extensions
 from operations.postgres.adding_extensions import ExtensionInstaller
 from operations.postgres.extensions import Session
-from operations.reporting import say
 
 
 def extensions_of(session: Session) -> dict[str, str]:

@@ -7,11 +7,11 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
 
+from clients.reporting import activity
+from cluster.errors import CommandFailed
 from cluster.imports import ID_PREFIX
-from operations.errors import CommandFailed
 from operations.importing.pipelines import Program, outputs_of, run, run_pipelines
 from operations.postgres.imports.checks import SourceTable
-from operations.reporting import activity
 from volume.limits import MIB
 
 _JOBS: Final = min(4, os.cpu_count() or 1)

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from operations.errors import Interrupted
+from cluster.errors import Interrupted
 from operations.importing.resuming import report_continuation
 from operations.postgres.extensions import Session
 from operations.postgres.imports.checks import tables_of

@@ -9,8 +9,8 @@ from typing import Final
 import psycopg
 from psycopg.sql import SQL
 
+from cluster.errors import CommandFailed
 from operations.comparison.coverage import Compared
-from operations.errors import CommandFailed
 from operations.importing.findings import Difference
 from operations.postgres.extensions import Session
 from operations.postgres.imports.relations import (

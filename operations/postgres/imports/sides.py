@@ -9,9 +9,9 @@ import psycopg
 from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 
+from cluster.errors import CommandFailed
 from cluster.imports import RESUMING_EVENT_TRIGGERS, UNDO_OVERRIDES, Import, ImportSource
 from operations.client_programs import client_program
-from operations.errors import CommandFailed
 from operations.history.engine import Server
 from operations.importing.findings import Difference
 from operations.importing.importer import LoginRefused

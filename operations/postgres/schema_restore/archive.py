@@ -6,8 +6,8 @@ from collections.abc import Collection
 from tempfile import NamedTemporaryFile
 from typing import Final, NamedTuple
 
+from cluster.errors import CommandFailed
 from operations.client_programs import client_program
-from operations.errors import CommandFailed
 from operations.history.engine import Server
 from operations.postgres.connections import program_words
 from operations.postgres.schema_restore.objects import Object

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
 from typing import Final, NamedTuple
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.postgres.table_reader import PostgresReader
 
 PG_CLASS: Final = 1259

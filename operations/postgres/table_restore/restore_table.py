@@ -14,9 +14,9 @@ from typing import Any, Final
 import psycopg
 
 from cluster.engines.table_name import TableName
+from cluster.errors import CommandFailed
 from operations.comparison.coverage import Compared, require_coverage
 from operations.comparison.tables import Table
-from operations.errors import CommandFailed
 from operations.history.engine import Server
 from operations.postgres import large_objects, sequences, unvalidated
 from operations.postgres.connections import connect, error_text, program_words

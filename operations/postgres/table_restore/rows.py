@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from cluster.engines.table_name import TableName
+from cluster.errors import CommandFailed
 from operations.comparison.coverage import Compared
 from operations.comparison.tables import Column, Table
-from operations.errors import CommandFailed
 from operations.postgres import large_objects
 from operations.postgres.literals import quote_text
 from operations.postgres.table_reader import PostgresReader, hash_of, quote_name, relation

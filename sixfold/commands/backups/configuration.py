@@ -6,11 +6,11 @@ from typing import Annotated, Final
 
 import typer
 
+from clients.deployment.control_client import SLOW_S_MAX, ControlClient
+from cluster.errors import CommandFailed
 from cluster.regions import cluster_option
 from control_plane.state.volumes.fork_points import ANY_LSN
 from operations.clusters.catch_up import catch_up
-from operations.deployment.control_client import SLOW_S_MAX, ControlClient
-from operations.errors import CommandFailed
 from operations.times import parse_duration
 from proto import archive_pb2 as pb
 from proto.control_pb2 import FindPointReply, FindPointRequest, Moment

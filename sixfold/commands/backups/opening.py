@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from backup.encryption import stored_key
 from backup.store import BackupStore
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from proto import archive_pb2 as pb
 from runtime.encryption.master_key import KeySource
 from runtime.objects.access import ARCHIVE_KEY, access_from_environment

@@ -15,18 +15,18 @@ import typer
 from backup.restore_plan import RestorePlan, plan_restore
 from backup.store import BackupStore
 from backup.verification import BackupVerifier, VerificationResult
+from clients.deployment.access import connect
+from clients.deployment.control_client import ControlClient
+from clients.deployment.engines import bindir_of
+from clients.deployment.readiness import status_with_retry
 from cluster.engine import EngineName
+from cluster.errors import CommandFailed
 from cluster.states import RestorePhase
-from launcher.data_directory import DataDirectory
-from operations.deployment.access import connect
-from operations.deployment.control_client import ControlClient
-from operations.deployment.engines import bindir_of
-from operations.deployment.readiness import status_with_retry
-from operations.errors import CommandFailed
 from operations.text import counted
 from operations.times import format_time_us
 from proto.archive_pb2 import BackupStatus
 from proto.status_pb2 import ClusterStatus
+from runtime.data_directory import DataDirectory
 from runtime.encryption.master_key import KeySource
 from runtime.loops import poll_until_blocking
 from sixfold.display.output import console, size_text

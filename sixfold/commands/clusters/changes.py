@@ -6,8 +6,8 @@ from typing import Any
 import typer
 
 from clients.capacity import scaling_message
+from clients.deployment.control_client import ControlClient
 from operations.clusters.software import described
-from operations.deployment.control_client import ControlClient
 from operations.times import format_duration
 from proto import clusters_pb2 as pb
 from proto.capacity_pb2 import SetScalingRequest

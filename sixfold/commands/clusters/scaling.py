@@ -9,7 +9,7 @@ import typer
 
 from clients.capacity import scaling_from
 from cluster.capacity import COOLDOWN_S_MAX, READERS_MAX, Load, Scaling
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.times import parse_duration
 from proto import clusters_pb2
 

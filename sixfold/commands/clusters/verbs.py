@@ -13,10 +13,10 @@ from typing import Annotated, Final
 
 import typer
 
+from clients.deployment.names import snapshot_names
 from cluster.engine import EngineName, parse_engine_name
+from cluster.errors import CommandFailed
 from operations.clusters.software import described
-from operations.deployment.names import snapshot_names
-from operations.errors import CommandFailed
 from operations.times import format_time, parse_duration
 from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
 from sixfold.clusters.capacity import (

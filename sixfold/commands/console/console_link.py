@@ -17,15 +17,15 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Final
 
+from clients.deployment.access import control_address, token_in_environment
+from clients.deployment.control_client import ControlClient
+from clients.deployment.sql_target import is_taken
+from clients.reporting import command
+from cluster.errors import CommandFailed
 from cluster.security.roles import KEY_PREFIX, aws_secret_of, key_id_of
-from launcher import pids
-from launcher.data_directory import DataDirectory
-from operations.deployment.access import control_address, token_in_environment
-from operations.deployment.control_client import ControlClient
-from operations.deployment.sql_target import is_taken
-from operations.errors import CommandFailed
-from operations.reporting import command
+from runtime import pids
 from runtime.aws.signature import KEY_FILE, REGION, AccessKey, read_access_key
+from runtime.data_directory import DataDirectory
 from runtime.deployment import wrong_deployment
 from runtime.network.addresses import address_at, host_and_port, is_loopback
 from runtime.objects.opening import write_privately

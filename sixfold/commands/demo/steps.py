@@ -6,10 +6,10 @@ import time
 from dataclasses import dataclass
 from typing import Final
 
+from clients.deployment.engines import fetch
 from cluster.engine import EngineName
+from cluster.errors import CommandFailed
 from cluster.instance_state import InstanceState
-from operations.deployment.engines import fetch
-from operations.errors import CommandFailed
 from sixfold.commands.demo.client import Client
 from sixfold.display.output import console
 from sixfold.testing import Cluster, temporary_cluster

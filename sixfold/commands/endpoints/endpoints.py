@@ -4,6 +4,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from clients.deployment.control_client import ControlClient
+from clients.deployment.readiness import is_secondary
+from cluster.errors import CommandFailed
 from cluster.routing.endpoint import (
     GATEWAY_ENDPOINT,
     READER_ENDPOINT,
@@ -15,9 +18,6 @@ from cluster.routing.endpoint import (
 from cluster.routing.networks import parse_networks
 from cluster.routing.ports import CUSTOM_PORTS, READER_PORT
 from endpoints.balancing import rank_targets, readers_or_writer
-from operations.deployment.control_client import ControlClient
-from operations.deployment.readiness import is_secondary
-from operations.errors import CommandFailed
 from proto.clusters_pb2 import (
     ChangeClusterRequest,
     ChangeReply,

@@ -14,8 +14,8 @@ from typing import Annotated, Final
 
 import typer
 
+from cluster.errors import CommandFailed
 from cluster.routing.endpoint import READER_ENDPOINT, Endpoint
-from operations.errors import CommandFailed
 from proto.clusters_pb2 import DropEndpointRequest
 from sixfold.commands.endpoints.endpoints import allow_networks, put_endpoint, routes_of
 from sixfold.display.output import console, json_result, print_json, text_table

@@ -6,11 +6,11 @@ from typing import Final
 
 import psycopg
 
+from clients.deployment.control_client import ControlClient
+from clients.deployment.engines import use_password
+from clients.deployment.readiness import is_paused_or_resuming, resume_and_wait
 from cluster.engine import EngineName
-from operations.deployment.control_client import ControlClient
-from operations.deployment.engines import use_password
-from operations.deployment.readiness import is_paused_or_resuming, resume_and_wait
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.postgres.adding_extensions import ExtensionInstaller
 from proto.instance_pb2 import StatusReply
 from proto.status_pb2 import ClusterStatus

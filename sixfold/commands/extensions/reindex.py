@@ -5,11 +5,11 @@ import time
 import psycopg
 from psycopg import sql
 
+from clients.deployment.engines import use_password
+from clients.deployment.readiness import is_paused_or_resuming, resume_and_wait
 from cluster.engine import EngineName, StaleIndex
+from cluster.errors import CommandFailed
 from cluster.instance_state import InstanceState, state_of
-from operations.deployment.engines import use_password
-from operations.deployment.readiness import is_paused_or_resuming, resume_and_wait
-from operations.errors import CommandFailed
 from operations.postgres.extensions import open_session
 from sixfold.display.output import console
 from sixfold.options import Deployment

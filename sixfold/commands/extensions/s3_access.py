@@ -3,11 +3,11 @@
 import os
 from collections.abc import Sequence
 
+from clients.deployment.control_client import ControlClient
 from clients.instance import s3_from, s3_message
+from cluster.errors import CommandFailed
 from cluster.security.s3_access import S3Access
 from operations.clusters.software import described
-from operations.deployment.control_client import ControlClient
-from operations.errors import CommandFailed
 from proto.clusters_pb2 import ChangeClusterRequest
 from runtime.objects.access import CA_BUNDLE, access_from_environment
 from sixfold.clusters.settings import once_applied

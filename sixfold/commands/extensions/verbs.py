@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 from rich.text import Text
 
-from operations.deployment.readiness import status_with_retry
+from clients.deployment.readiness import status_with_retry
 from operations.postgres.extensions import list_all
 from sixfold.clusters.events import reporting_warnings
 from sixfold.commands.extensions.extensions import add_extensions, open_writer

@@ -5,8 +5,8 @@ from itertools import zip_longest
 
 from clients.as_json import json_object
 from clients.faults import INJECT_S, fault_message, known_faults
+from cluster.errors import CommandFailed
 from cluster.faults import Fault
-from operations.errors import CommandFailed
 from operations.times import parse_duration
 from proto.faults_pb2 import ClearFaultsRequest, FaultsReply, InjectFaultRequest
 from sixfold.display.output import json_result, print_lines

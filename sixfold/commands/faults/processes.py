@@ -10,12 +10,13 @@ from typing import Final
 
 import typer
 
+from clients.deployment.access import connect
+from cluster.deployment_spec import ProcessSpec
+from cluster.errors import CommandFailed
 from cluster.processes import Action, DesiredState, ProcessStatus, plan_processes
-from launcher import pids
 from launcher.command_lines import command_line
-from launcher.data_directory import DataDirectory, ProcessSpec
-from operations.deployment.access import connect
-from operations.errors import CommandFailed
+from runtime import pids
+from runtime.data_directory import DataDirectory
 from runtime.loops import poll_until_blocking
 from sixfold.options import Deployment
 from volume.errors import NotTrusted, PeerUnavailable

@@ -3,9 +3,9 @@
 from contextlib import suppress
 from typing import Final
 
-from operations.deployment.control_client import ControlClient
-from operations.deployment.readiness import POLL_S, SILENCE_S_MAX, wait_for_writer, wait_until_ready
-from operations.errors import CommandFailed
+from clients.deployment.control_client import ControlClient
+from clients.deployment.readiness import POLL_S, SILENCE_S_MAX, wait_for_writer, wait_until_ready
+from cluster.errors import CommandFailed
 from proto.faults_pb2 import CrashInstanceReply, CrashInstanceRequest
 from proto.status_pb2 import ClusterStatus
 from runtime.loops import poll_until_blocking

@@ -3,14 +3,14 @@
 from collections.abc import Mapping
 from dataclasses import asdict
 
+from clients.reporting import notice
 from cluster.engines.table_name import TableName
+from cluster.errors import CommandFailed
 from operations.comparison.coverage import all_tables
 from operations.comparison.tables import Table
 from operations.comparison.text import printable
-from operations.errors import CommandFailed
 from operations.history.past import Past, State
 from operations.history.selection import find_table, with_children
-from operations.reporting import notice
 from operations.text import some_of
 from operations.times import format_time_us
 from sixfold.display.output import console

@@ -6,14 +6,14 @@ import sys
 from collections.abc import Iterator
 from typing import Any
 
+from clients.reporting import command, notice
+from cluster.errors import CommandFailed
 from operations.comparison.text import printable, summary_lines
-from operations.errors import CommandFailed
 from operations.history.past import Past
 from operations.history.sides import Chosen
 from operations.history.undo.facts import UndoOptions
 from operations.history.undo.operation import UndoReport, prepared_undo
 from operations.history.undo.run import ChangedAgain, Conflicts
-from operations.reporting import command, notice
 from operations.text import counted
 from sixfold.display.output import console, print_lines, text_output
 from sixfold.display.progress import ProgressLine

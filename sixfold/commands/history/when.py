@@ -2,11 +2,11 @@
 
 from collections.abc import Callable
 
+from clients.reporting import notice
 from operations.comparison.text import printable
 from operations.history.causes import Cause
 from operations.history.search import Found, answer_text, commit_time
 from operations.history.transactions import id_of
-from operations.reporting import notice
 from sixfold.display.output import console
 
 

@@ -12,9 +12,9 @@ from functools import cache
 from operator import attrgetter
 from typing import Any, BinaryIO, Final, NamedTuple
 
-from launcher.data_directory import DataDirectory
-from operations.deployment.log_reading import log_decrypter
+from clients.deployment.log_reading import log_decrypter
 from operations.time_zones import zones_named
+from runtime.data_directory import DataDirectory
 from sixfold.display.output import print_progress
 
 _POLL_S: Final = 0.25

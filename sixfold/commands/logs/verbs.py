@@ -7,10 +7,10 @@ from typing import Annotated
 
 import typer
 
-from launcher.data_directory import DataDirectory
+from cluster.errors import CommandFailed
 from operations.comparison.text import printable
-from operations.errors import CommandFailed
 from operations.times import format_time_us, parse_past_s
+from runtime.data_directory import DataDirectory
 from sixfold.commands.logs.logs import LogLine, logged_processes, read_logs
 from sixfold.display.output import print_progress
 from sixfold.options import DEFAULT_DIR, AsJson, Dir

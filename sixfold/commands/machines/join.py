@@ -4,15 +4,16 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
+from clients.deployment.access import TypedAddress
+from clients.deployment.control_client import SLOW_S_MAX, ControlClient, ControlTarget
+from cluster.deployment_spec import DeploymentSpec, MachineSpec
+from cluster.errors import CommandFailed
 from cluster.routing.ports import BASE_PORTS, CONTROL_PORT
 from cluster.versions import VERSION
 from launcher.assignment import with_settings
-from launcher.data_directory import DataDirectory, DeploymentSpec, MachineSpec
-from operations.deployment.access import TypedAddress
-from operations.deployment.control_client import SLOW_S_MAX, ControlClient, ControlTarget
-from operations.errors import CommandFailed
 from proto import machines_pb2 as pb
 from runtime.aws.signature import KEY_FILE
+from runtime.data_directory import DataDirectory
 from runtime.encryption.master_key import KeySource
 from runtime.network.addresses import PORT_MAX, address_at, host_and_port, is_loopback
 from runtime.objects.opening import write_privately

@@ -8,8 +8,8 @@ from typing import Final
 
 import typer
 
-from operations.deployment.access import token_in_environment
-from operations.errors import CommandFailed
+from clients.deployment.access import token_in_environment
+from cluster.errors import CommandFailed
 from runtime.files.user_files import UserFile
 from runtime.password_file import read_secret
 

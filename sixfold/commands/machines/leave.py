@@ -3,13 +3,14 @@
 import time
 from typing import Final
 
+from clients.deployment.control_client import SLOW_S_MAX, ControlClient
+from cluster.deployment_spec import MachineSpec, Stage
+from cluster.errors import CommandFailed
 from cluster.states import MachineState
-from launcher.data_directory import DataDirectory, MachineSpec, Stage
-from operations.deployment.control_client import SLOW_S_MAX, ControlClient
-from operations.errors import CommandFailed
 from operations.text import counted
 from proto import machines_pb2 as pb
 from proto.status_pb2 import ClusterStatus
+from runtime.data_directory import DataDirectory
 from sixfold.display.machine_status import replacement_advice
 from sixfold.display.output import console, on_interrupt, print_lines, print_progress
 from sixfold.local.stop import stop

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import typer
 
-from launcher.data_directory import DataDirectory
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
+from runtime.data_directory import DataDirectory
 from sixfold.display.output import console
 from sixfold.local.starting import check_exists
 from sixfold.local.stop import running

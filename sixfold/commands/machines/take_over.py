@@ -8,13 +8,14 @@ from typing import Final
 
 import typer
 
-from launcher import pids
-from launcher.data_directory import AGENT, DataDirectory
+from clients.deployment.access import connect
+from clients.deployment.control_client import ControlClient
+from cluster.deployment_spec import AGENT
+from cluster.errors import CommandFailed
 from launcher.etcd_files import ETCD_ID, EtcdFiles
-from operations.deployment.access import connect
-from operations.deployment.control_client import ControlClient
-from operations.errors import CommandFailed
 from proto.machines_pb2 import LeaveRequest
+from runtime import pids
+from runtime.data_directory import DataDirectory
 from sixfold.display.output import console
 from volume.errors import VolumeError
 

@@ -14,11 +14,12 @@ from typing import Annotated
 import typer
 
 from clients.as_json import json_object
+from clients.deployment.cluster_status import status_of
 from clients.rolling_upgrade import mark_safe_to_stop
-from launcher.data_directory import DataDirectory, MachineSpec
-from operations.deployment.cluster_status import status_of
-from operations.errors import CommandFailed
+from cluster.deployment_spec import MachineSpec
+from cluster.errors import CommandFailed
 from proto import machines_pb2 as pb
+from runtime.data_directory import DataDirectory
 from sixfold.commands.machines.join import ensure_joined
 from sixfold.commands.machines.leave import machine_named, remove_machine
 from sixfold.commands.machines.service import (

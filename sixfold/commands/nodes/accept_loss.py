@@ -4,8 +4,8 @@ import re
 
 import typer
 
-from operations.deployment.control_client import ControlClient
-from operations.errors import CommandFailed
+from clients.deployment.control_client import ControlClient
+from cluster.errors import CommandFailed
 from proto.control_pb2 import AcceptLossReply, AcceptLossRequest
 from sixfold.display.output import console, print_lines
 from sixfold.display.status_warnings import restore_advice, without_read_quorum

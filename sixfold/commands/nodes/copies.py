@@ -2,10 +2,10 @@
 
 import time
 
+from clients.deployment.control_client import ControlClient
+from clients.deployment.readiness import status_with_retry
+from cluster.errors import CommandFailed
 from control_plane.probes.health import Health
-from operations.deployment.control_client import ControlClient
-from operations.deployment.readiness import status_with_retry
-from operations.errors import CommandFailed
 from operations.text import counted
 from proto.control_pb2 import SetCopiesReply, SetCopiesRequest
 from proto.status_pb2 import ClusterStatus

@@ -6,9 +6,9 @@ from typing import Final
 import typer
 from rich.status import Status
 
-from operations.deployment.control_client import ControlClient
-from operations.deployment.readiness import status_with_retry, wait_until_ready
-from operations.errors import CommandFailed
+from clients.deployment.control_client import ControlClient
+from clients.deployment.readiness import status_with_retry, wait_until_ready
+from cluster.errors import CommandFailed
 from operations.text import counted
 from proto import status_pb2 as pb
 from proto.control_pb2 import AddNodeReply, AddNodeRequest, DrainReply, DrainRequest

@@ -6,8 +6,8 @@ from typing import Final
 
 from rich.progress import BarColumn, Progress, TaskID, TextColumn
 
-from operations.deployment.control_client import ControlClient
-from operations.errors import CommandFailed
+from clients.deployment.control_client import ControlClient
+from cluster.errors import CommandFailed
 from operations.text import counted
 from proto.control_pb2 import NodeScrub, ScrubReply, ScrubRequest
 from sixfold.display.output import console, on_interrupt, size_text

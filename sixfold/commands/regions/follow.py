@@ -9,16 +9,17 @@ from typing import Final, NamedTuple
 
 from backup.restore_plan import RestorePlan, plan_restore
 from backup.store import BackupStore
+from clients.deployment.access import connect
+from clients.deployment.control_client import ControlClient
 from clients.regions import FIRST_REGION_STATE, region_state_message
+from clients.reporting import command
+from cluster.deployment_spec import DeploymentSpec
+from cluster.errors import CommandFailed
 from cluster.operations import Kind
 from cluster.regions import Region, RegionState
-from launcher.data_directory import DataDirectory, DeploymentSpec
-from operations.deployment.access import connect
-from operations.deployment.control_client import ControlClient
-from operations.errors import CommandFailed
-from operations.reporting import command
 from proto import regions_pb2 as pb
 from proto.status_pb2 import ClusterStatus
+from runtime.data_directory import DataDirectory
 from runtime.encryption.master_key import KeySource
 from runtime.network.addresses import address_at, host_and_port
 from runtime.objects.access import ObjectStoreAccess

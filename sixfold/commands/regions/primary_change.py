@@ -4,9 +4,9 @@ import time
 
 import typer
 
+from clients.deployment.control_client import ControlClient
+from clients.deployment.readiness import status_with_retry
 from cluster.regions import PrimaryTerm, RegionState
-from operations.deployment.control_client import ControlClient
-from operations.deployment.readiness import status_with_retry
 from operations.regions import wait_for_regions
 from proto import regions_pb2 as pb
 from proto.status_pb2 import ClusterStatus

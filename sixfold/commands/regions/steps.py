@@ -2,9 +2,9 @@
 
 import typer
 
-from operations.deployment.control_client import ControlClient
-from operations.deployment.readiness import status_with_retry
-from operations.errors import CommandFailed
+from clients.deployment.control_client import ControlClient
+from clients.deployment.readiness import status_with_retry
+from cluster.errors import CommandFailed
 from proto import regions_pb2 as pb
 from sixfold.display.disabled import print_disabled
 from sixfold.display.output import console

@@ -13,7 +13,7 @@ from typing import Annotated
 import typer
 
 from clients.as_json import json_object
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.times import parse_lag_limit
 from proto import regions_pb2 as pb
 from proto.trust_pb2 import SetRegionTokenReply, SetRegionTokenRequest

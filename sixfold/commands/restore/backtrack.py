@@ -2,9 +2,9 @@
 
 from datetime import UTC, datetime
 
+from clients.deployment.control_client import SLOW_S_MAX, ControlClient
+from clients.deployment.readiness import wait_for_writer
 from operations.clusters.creation import explaining_early_times
-from operations.deployment.control_client import SLOW_S_MAX, ControlClient
-from operations.deployment.readiness import wait_for_writer
 from proto import control_pb2 as pb
 
 

@@ -5,15 +5,15 @@ import time
 from pathlib import Path
 from typing import Final
 
+from clients.deployment.engines import login_of
+from cluster.errors import CommandFailed
 from cluster.states import RestorePhase
-from launcher.data_directory import DataDirectory
 from operations.clusters.software import described
-from operations.deployment.engines import login_of
-from operations.errors import CommandFailed
 from operations.times import format_duration, format_time_us, parse_time_us
 from proto.archive_pb2 import ObjectAccess, SetBackupRequest
 from proto.clusters_pb2 import ChangeClusterRequest
 from proto.status_pb2 import ClusterStatus
+from runtime.data_directory import DataDirectory
 from runtime.encryption.master_key import KeySource
 from runtime.objects.access import access_from_environment
 from sixfold.backups.restore import inspect_backup, restore_from

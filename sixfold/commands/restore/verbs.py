@@ -8,8 +8,8 @@ from typing import Annotated
 
 import typer
 
-from operations.deployment.readiness import status_with_retry
-from operations.errors import CommandFailed
+from clients.deployment.readiness import status_with_retry
+from cluster.errors import CommandFailed
 from operations.times import format_time_us, parse_duration, parse_time_us
 from sixfold.backups.takeover import TakeOver
 from sixfold.clusters.capacity import (

@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
+from clients.deployment.control_client import ControlClient
 from clients.pki import policy_from
-from operations.deployment.control_client import ControlClient
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from proto import trust_pb2 as pb
 from runtime.tls.directory import AUTHORITY_FILE, KEY_FILE, cas_in, write_identity, write_policy
 

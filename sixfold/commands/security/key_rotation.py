@@ -11,10 +11,10 @@ from typing import Final
 import typer
 
 from backup.encryption import store_key, stored_key
-from launcher.data_directory import DataDirectory
-from operations.deployment.access import connect
-from operations.deployment.control_client import ControlClient
-from operations.errors import CommandFailed
+from clients.deployment.access import connect
+from clients.deployment.control_client import ControlClient
+from cluster.errors import CommandFailed
+from runtime.data_directory import DataDirectory
 from runtime.encryption.master_key import Encryption, KeySource
 from runtime.objects.access import access_from_environment
 from runtime.objects.opening import open_objects

@@ -4,13 +4,13 @@ import time
 from pathlib import Path
 from typing import Final
 
+from clients.deployment.access import connect
+from clients.deployment.control_client import ControlClient
+from cluster.errors import CommandFailed
 from cluster.security.passwords import check_chosen
-from launcher.data_directory import DataDirectory
-from operations.deployment.access import connect
-from operations.deployment.control_client import ControlClient
-from operations.errors import CommandFailed
 from proto.machines_pb2 import RotateReply, RotateRequest
 from proto.status_pb2 import RotationStatus
+from runtime.data_directory import DataDirectory
 from runtime.password_file import read_password
 from sixfold.display.output import print_progress
 from sixfold.display.status_warnings import rotation_line

@@ -12,16 +12,16 @@ from typing import Annotated
 import typer
 
 from clients.as_json import json_object
+from clients.deployment.access import control_address
+from clients.deployment.control_client import ControlClient
 from clients.pki import CONTROL_FILE
-from launcher.data_directory import DataDirectory
-from operations.deployment.access import control_address
-from operations.deployment.control_client import ControlClient
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.times import format_time, parse_past_s
 from proto import rights_pb2
 from proto import trust_pb2 as pb
 from proto.machines_pb2 import RotateRequest
 from runtime.aws.signature import KEY_FILE
+from runtime.data_directory import DataDirectory
 from runtime.tls.directory import AUTHORITY_FILE, ca_hash, cas_in, write_atomically
 from sixfold.commands.security.certificates import certify
 from sixfold.commands.security.key_rotation import (

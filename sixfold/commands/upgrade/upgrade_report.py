@@ -2,20 +2,20 @@
 
 from pathlib import Path
 
-from cluster.engine import parse_engine_name
-from cluster.engines.software import parse_version
-from cluster.states import Step
-from launcher.data_directory import DataDirectory
-from operations.deployment.control_client import SLOW_S_MAX, ControlClient
-from operations.deployment.readiness import (
+from clients.deployment.control_client import SLOW_S_MAX, ControlClient
+from clients.deployment.readiness import (
     is_paused_or_resuming,
     resume_and_wait,
     status_with_retry,
     wait_until_ready,
 )
+from cluster.engine import parse_engine_name
+from cluster.engines.software import parse_version
+from cluster.states import Step
 from operations.times import format_duration
 from proto.status_pb2 import ClusterStatus
 from proto.upgrades_pb2 import StartUpgradeRequest, Upgrade
+from runtime.data_directory import DataDirectory
 from sixfold.clusters.upgrades import follow, has_failed, is_current, running_release, target_version
 from sixfold.display.output import console
 from sixfold.display.upgrade_status import is_running

@@ -5,7 +5,7 @@ from typing import Annotated, Any
 import typer
 
 from clients.as_json import json_object
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from proto.upgrades_pb2 import CancelUpgradeRequest, Upgrade
 from sixfold.clusters.events import reporting_warnings
 from sixfold.clusters.upgrades import has_failed

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from clients.as_json import json_object
+from clients.deployment.control_client import ControlClient
 from cluster.engine import EngineName
-from operations.deployment.control_client import ControlClient
 from proto.control_pb2 import ScrubReply, ScrubRequest, SetCopiesReply, SetCopiesRequest
 from tests.harness.chaos.machine import Exit
 from tests.harness.dialects import DIALECTS, ERRORS, Connection, NoSuchServer

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Final
 
 from bench.harness.page_cache import evicting
+from clients.deployment.control_client import ControlClient
 from cluster.engine import EngineName
 from control_plane.state.models.core import Instance
-from operations.deployment.control_client import ControlClient
 from proto import control_pb2
 from tests.harness.chaos.network import command, undo_later
 from tests.harness.chaos.processes import (

@@ -9,8 +9,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
+from clients.deployment.control_client import ControlClient
 from cluster.engine import EngineName
-from operations.deployment.control_client import ControlClient
 from tests.harness.chaos.base_cluster import BaseCluster
 from tests.harness.chaos.machine import Exit, Machine
 from tests.harness.chaos.network import Network

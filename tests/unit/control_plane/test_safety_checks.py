@@ -19,7 +19,7 @@ from control_plane.state.clusters import cluster_specs
 from control_plane.state.models.core import ApiRecord, Node
 from control_plane.state.models.pki import Pki
 from control_plane.state.state import State
-from launcher import pids
+from runtime import pids
 from runtime.encryption.master_key import DataKey
 from runtime.rpc.callers import Caller
 from volume.errors import InvalidRequest, Protected

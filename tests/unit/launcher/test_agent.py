@@ -11,9 +11,9 @@ from control_plane.machines.rpc import MachineHandlers
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from launcher.agent import Agent
-from launcher.data_directory import DataDirectory
 from launcher.local_processes import ProcessSupervisor
 from runtime.clock import RealClock
+from runtime.data_directory import DataDirectory
 from runtime.rpc.socket_transport import SocketTransport
 from sixfold.local.layout import cluster_spec
 from tests.harness.ports import free_ports

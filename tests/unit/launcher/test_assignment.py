@@ -3,11 +3,12 @@
 import json
 from dataclasses import replace
 
+from cluster.deployment_spec import DeploymentSpec, MachineSpec, Stage
 from cluster.processes import DesiredState
 from launcher.assignment import processes_to_stop, with_assignment
 from launcher.command_lines import command_line
-from launcher.data_directory import DataDirectory, DeploymentSpec, MachineSpec, Stage
 from proto import machines_pb2 as pb
+from runtime.data_directory import DataDirectory
 from sixfold.local.layout import cluster_spec
 
 FOUNDING = replace(cluster_spec(), machine=MachineSpec("m1", "az1", "10.0.0.1", Stage.FOUNDING, True))

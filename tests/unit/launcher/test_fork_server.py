@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from launcher import pids
 from launcher.fork_server import ForkedProcess, ForkServer
+from runtime import pids
 from tests.harness.waiting import wait_until
 
 _ENDPOINTS = [sys.executable, "-P", "-m", "endpoints"]

@@ -12,11 +12,13 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
+from cluster.deployment_spec import DeploymentSpec, ProcessSpec
 from cluster.processes import DesiredState, ProcessStatus, plan_processes
-from launcher import local_processes, pids
+from launcher import local_processes
 from launcher.assignment import running_of
-from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
 from launcher.local_processes import ProcessSupervisor
+from runtime import pids
+from runtime.data_directory import DataDirectory
 from runtime.files.shutdown_files import ShutdownFiles
 from tests.harness.waiting import wait_until_async
 from volume.errors import VolumeBusy

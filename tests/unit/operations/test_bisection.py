@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.history.bisection import Bisection, Change, Commit
 from operations.history.engine import Answer
 from operations.history.search import searchable_from

@@ -3,8 +3,8 @@
 import pytest
 
 from cluster.engine import EngineName
+from cluster.errors import CommandFailed
 from cluster.imports import ImportSource
-from operations.errors import CommandFailed
 from operations.importing.first_copy import version_for
 from operations.importing.pipelines import Program, run_pipelines
 from operations.mysql.imports.checks import missing_privileges

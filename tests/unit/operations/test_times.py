@@ -9,7 +9,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.times import format_duration, parse_duration, parse_time
 
 _HERE = timezone(timedelta(hours=1))

@@ -4,9 +4,9 @@ import pytest
 from psycopg import pq
 
 from cluster.engine import EngineName
+from cluster.errors import CommandFailed
 from cluster.security.passwords import SALT_BYTES, is_scram_of
 from cluster.settings.parameters import new_admin
-from operations.errors import CommandFailed
 from runtime.password_file import password_in_environment, read_password, write_password
 from sixfold.parsing.region_urls import parse_region
 from volume.errors import InvalidRequest

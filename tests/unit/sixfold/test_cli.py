@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from cluster.processes import DesiredState
-from launcher.data_directory import DataDirectory
+from runtime.data_directory import DataDirectory
 from sixfold.cli import main
 from sixfold.cli.help import Command
 from sixfold.cli.tree import ENTRIES

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from launcher import pids
+from runtime import pids
 from sixfold import __version__
 from sixfold.testing.command_server import CommandServer
 from tests.harness.waiting import wait_until

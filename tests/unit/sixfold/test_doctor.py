@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from proto.status_pb2 import ClusterStatus, Machine, Node
 from runtime.tls.certificates import bootstrap_ca
 from sixfold.local.health_checks import certificate_findings, copies_findings

@@ -6,10 +6,10 @@ import pytest
 import typer
 
 from cluster.engine import EngineName, Login
+from cluster.errors import CommandFailed
 from deploy.container.settings import engine_of
-from launcher.data_directory import DataDirectory
-from operations.errors import CommandFailed
 from proto.status_pb2 import ClusterStatus
+from runtime.data_directory import DataDirectory
 from sixfold.display.output import console
 from sixfold.display.status import print_status
 from sixfold.engines import parse_engine

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
+from cluster.deployment_spec import MachineSpec
 from cluster.engine import EngineName
-from launcher.data_directory import MachineSpec
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from sixfold.local.layout import cluster_spec, listeners, with_readers
 from sixfold.multi_writer import check_writers, check_writers_on_machines
 

@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from cluster.deployment_spec import DataDirectoryError, DeploymentSpec
 from cluster.engine import EngineName
+from cluster.errors import CommandFailed
 from control_plane.bootstrap import adopt
 from control_plane.machines.join_rules import found
 from control_plane.metadata.encoding import decode, encode_changes
@@ -15,9 +17,8 @@ from control_plane.state.models.core import NodeId
 from control_plane.state.models.machines import Machine
 from control_plane.state.state import State
 from control_plane.volumes.placement_rules import place
-from launcher.data_directory import DataDirectory, DataDirectoryError, DeploymentSpec
-from operations.errors import CommandFailed
 from proto.status_pb2 import ClusterStatus, LostGroup
+from runtime.data_directory import DataDirectory
 from sixfold.display.status_warnings import warnings
 from sixfold.local.settings import Settings, check_copies, new_spec, prepare
 from volume.errors import InvalidRequest, QuorumLost

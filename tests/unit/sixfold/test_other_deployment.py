@@ -8,13 +8,13 @@ from contextlib import asynccontextmanager
 import pytest
 
 from clients.control import CONTROL
-from launcher import pids
+from clients.deployment.access import control_address
+from clients.deployment.control_client import ControlClient
+from cluster.errors import CommandFailed
 from launcher.command_lines import command_line
-from launcher.data_directory import DataDirectory
-from operations.deployment.access import control_address
-from operations.deployment.control_client import ControlClient
-from operations.errors import CommandFailed
 from proto.control_pb2 import DeleteClusterRequest
+from runtime import pids
+from runtime.data_directory import DataDirectory
 from runtime.rpc.calls import calls_handler
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.stream_server import StreamServer

@@ -7,9 +7,9 @@ from contextlib import nullcontext
 
 import pytest
 
+from clients.deployment.access import token_in_environment
+from cluster.errors import CommandFailed
 from deploy.container.settings import CannotStart, account_of
-from operations.deployment.access import token_in_environment
-from operations.errors import CommandFailed
 from runtime.password_file import read_password
 from runtime.tls.certificates import make_ca
 from runtime.tls.directory import Tls, write_identity

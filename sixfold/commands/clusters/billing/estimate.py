@@ -4,9 +4,9 @@ import re
 from decimal import Decimal
 from typing import Any, Final
 
+from clients.deployment.control_client import SLOW_S_MAX
+from cluster.errors import CommandFailed
 from cluster.usage import SCALED
-from operations.deployment.control_client import SLOW_S_MAX
-from operations.errors import CommandFailed
 from proto.meter_pb2 import GetUsageReply, GetUsageRequest, Usage
 from sixfold.commands.clusters.billing.charges import SERVERLESS, Quantities, charges, quantities, totals
 from sixfold.commands.clusters.billing.prices import Prices

@@ -8,7 +8,7 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any, Final
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from runtime.files.user_files import read_text
 from volume.errors import InvalidRequest
 

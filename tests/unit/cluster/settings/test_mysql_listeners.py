@@ -3,12 +3,12 @@
 import pytest
 
 from cluster.engine import EngineName
+from cluster.errors import CommandFailed
 from cluster.settings.aurora_parameters import translate
 from cluster.settings.formulas import InstanceSize
 from cluster.settings.mysql_settings import without_ignored
 from cluster.settings.parameters import validate_settings
-from launcher.data_directory import DataDirectory
-from operations.errors import CommandFailed
+from runtime.data_directory import DataDirectory
 from sixfold.local.settings import Settings, check_engines
 
 

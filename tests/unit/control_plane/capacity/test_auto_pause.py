@@ -6,6 +6,8 @@ from dataclasses import replace
 import pytest
 
 from cluster.capacity import Capacity, GatewayCounts
+from cluster.errors import CommandFailed
+from cluster.writer_term import WriterTerm
 from control_plane.clusters import capacity_rules
 from control_plane.failover.switchover_hold import SwitchoverHold
 from control_plane.machines.loopback import endpoints_at
@@ -14,9 +16,8 @@ from control_plane.state import rules
 from control_plane.state.clusters import cluster_specs
 from control_plane.state.clusters.multi_writer import put_members
 from control_plane.state.event_log import with_events
-from control_plane.state.models.core import Instance, InstanceReport, WriterTerm
+from control_plane.state.models.core import Instance, InstanceReport
 from control_plane.state.state import State
-from operations.errors import CommandFailed
 from runtime.clock import RealClock
 from sixfold.clusters.capacity import CapacityOptions, capacity_request, check_new_capacity
 from volume.errors import InvalidRequest

@@ -5,7 +5,9 @@ from dataclasses import replace
 import pytest
 
 from cluster.capacity import Load, Scaling
+from cluster.errors import CommandFailed
 from cluster.routing.endpoint import Endpoint, Target
+from cluster.writer_term import WriterTerm
 from control_plane.capacity.scaling_rules import (
     Add,
     Drain,
@@ -19,10 +21,9 @@ from control_plane.clusters.capacity_rules import set_scaling
 from control_plane.state import rules
 from control_plane.state.clusters import cluster_specs
 from control_plane.state.event_log import with_events
-from control_plane.state.models.core import Instance, WriterTerm
+from control_plane.state.models.core import Instance
 from control_plane.state.state import State
 from endpoints.balancing import rank_targets, readers_or_writer
-from operations.errors import CommandFailed
 from sixfold.commands.clusters.scaling import parse_target
 from volume.errors import InvalidRequest
 

@@ -6,9 +6,10 @@ import pytest
 
 from cluster.routing.endpoint import WRITER_ENDPOINT, Endpoint
 from cluster.settings.parameters import ClusterParameters
+from cluster.writer_term import WriterTerm
 from control_plane.state import rules
 from control_plane.state.clusters import cluster_specs
-from control_plane.state.models.core import Instance, WriterTerm
+from control_plane.state.models.core import Instance
 from proto import clusters_pb2
 from proto import control_pb2 as pb
 from tests.unit.volume_client.volume_world import in_world

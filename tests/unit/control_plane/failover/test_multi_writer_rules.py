@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from cluster.writer_group import GroupBootstrap, MemberState
+from cluster.writer_term import WriterTerm
 from control_plane.failover.multi_writer_rules import (
     COPY_PAUSE_S,
     Admit,
@@ -20,7 +21,7 @@ from control_plane.failover.multi_writer_rules import (
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.state import rules
 from control_plane.state.clusters import multi_writer
-from control_plane.state.models.core import GroupMember, WriterGroup, WriterTerm
+from control_plane.state.models.core import GroupMember, WriterGroup
 from control_plane.state.state import State
 
 _NOW_S = 10 * COPY_PAUSE_S

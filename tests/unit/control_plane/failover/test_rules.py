@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from cluster.writer_term import WriterTerm
 from control_plane.failover.rules import (
     PAUSE_S_MAX,
     AddInstance,
@@ -16,7 +17,6 @@ from control_plane.failover.rules import (
     pause_s,
     promotion_order,
 )
-from control_plane.state.models.core import WriterTerm
 
 _LOST, _UNKNOWN = Liveness.LOST, Liveness.UNKNOWN
 _NOW_S = 1000.0

@@ -17,9 +17,9 @@ from control_plane.machines.rpc import MachineHandlers
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state.models.machines import Machine
-from launcher.conflict_files import ConflictFiles
-from launcher.data_directory import DataDirectory
 from runtime.clock import RealClock
+from runtime.conflict_files import ConflictFiles
+from runtime.data_directory import DataDirectory
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.tls.certificates import bootstrap_ca
 from runtime.tls.directory import Tls

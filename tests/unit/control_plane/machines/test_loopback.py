@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from cluster.deployment_spec import ProcessSpec
 from cluster.processes import LOOPBACK, DesiredState
 from cluster.routing.ports import FIRST_FREE_PORT
 from cluster.versions import VERSION
@@ -22,7 +23,6 @@ from control_plane.state.models.core import Instance, Node, NodeId
 from control_plane.state.rules import put_nodes, remove_instance
 from control_plane.state.state import State
 from launcher.assignment import with_assignment
-from launcher.data_directory import ProcessSpec
 from launcher.local_instances import next_instance
 from proto.control_pb2 import ShutdownRequest
 from proto.machines_pb2 import ReportRequest, Running

@@ -10,11 +10,12 @@ import pytest
 from backup.contents import BaseBackup, ClusterProperties, LogPosition
 from backup.restore_plan import RestorePlan
 from cluster.engine import EngineName
+from cluster.writer_term import WriterTerm
 from control_plane.clusters.volume_rpc import VolumeHandlers
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state import rules
-from control_plane.state.models.core import Instance, RestoreSpec, WriterTerm
+from control_plane.state.models.core import Instance, RestoreSpec
 from control_plane.state.volumes.backups import properties_of
 from control_plane.volumes.restore_rules import begin_restore
 from proto.clusters_pb2 import MakeClusterRequest

@@ -9,13 +9,14 @@ from typing import Any
 
 import pytest
 
+from cluster.writer_term import WriterTerm
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.clusters.volume_rpc import volume_summary
 from control_plane.failover.controller import FailoverController
 from control_plane.probes.health import RepairTimeouts
 from control_plane.probes.reports import without_ages
 from control_plane.state import rules
-from control_plane.state.models.core import Instance, NodeId, WriterTerm
+from control_plane.state.models.core import Instance, NodeId
 from control_plane.state.volumes.fork_points import ANY_LSN, ANY_TIME, Bound
 from control_plane.volumes.repair_controller import RepairController
 from storage_node.layers import coverage

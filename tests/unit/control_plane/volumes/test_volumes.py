@@ -9,12 +9,13 @@ from prometheus_client import CollectorRegistry
 
 from clients.instance import INSTANCE
 from clients.storage import STORAGE
+from cluster.writer_term import WriterTerm
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state import rules
-from control_plane.state.models.core import Node, NodeId, Reason, SlotHolder, WriterTerm
+from control_plane.state.models.core import Node, NodeId, Reason, SlotHolder
 from control_plane.status.gauges import Gauges
 from control_plane.volumes.controller import FIRST_NODES_S, Volumes
 from proto import instance_pb2, storage_pb2

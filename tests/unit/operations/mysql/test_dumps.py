@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from operations.mysql.dumps import adapted
 from sixfold.connections.client_input import decoded_script
 

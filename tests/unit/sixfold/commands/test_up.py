@@ -7,14 +7,15 @@ from typing import Any
 
 import pytest
 
+from clients.deployment.readiness import last_lines, readiness_problem
+from cluster.deployment_spec import AGENT, Stage
 from cluster.engine import EngineName, Login
+from cluster.errors import CommandFailed
 from cluster.processes import DesiredState
-from launcher import pids
 from launcher.command_lines import agent_command_line
-from launcher.data_directory import AGENT, DataDirectory, Stage
-from operations.deployment.readiness import last_lines, readiness_problem
-from operations.errors import CommandFailed
 from proto.status_pb2 import ClusterStatus, Process
+from runtime import pids
+from runtime.data_directory import DataDirectory
 from sixfold.local import machine_up, startup_wait
 from sixfold.local.launch import memory_warnings, next_steps, run
 from sixfold.local.layout import cluster_spec, next_storage

@@ -46,7 +46,7 @@ def test_clusters_show_has_the_actual_window(capsys):
 
 
 def test_the_budget_is_a_percentage_a_size_or_off(monkeypatch):
-    monkeypatch.setattr("operations.deployment.access.ControlClient", control := FakeControl())
+    monkeypatch.setattr("clients.deployment.access.ControlClient", control := FakeControl())
     for text in ("50%", "2GiB", "off"):
         nodes.set_(Deployment(control="h:1"), text)
     for text in ("25", "0%", "101%", "-5%", "", "2.5%", "1e3", "99999999TiB"):

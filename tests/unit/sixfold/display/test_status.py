@@ -135,7 +135,7 @@ def test_sizes_are_human_readable(size: int, expected: str) -> None:
 
 def test_elsewhere_the_status_is_that_of_the_chosen_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     control = FakeControl(statuses=[{}])
-    monkeypatch.setattr("operations.deployment.access.ControlClient", control)
+    monkeypatch.setattr("clients.deployment.access.ControlClient", control)
     status.status(Deployment(control="h:1"), cluster="copy", as_json=True)
     assert control.cluster == "copy"
 

@@ -6,8 +6,8 @@ import socket
 import pytest
 import typer
 
-from launcher.data_directory import DataDirectory
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
+from runtime.data_directory import DataDirectory
 from sixfold.local.api_access import parse_api, url_of
 from sixfold.local.layout import cluster_spec
 from sixfold.local.settings import Settings, check_api, check_ports, prepare

@@ -6,9 +6,9 @@ from contextlib import nullcontext
 import pytest
 import typer
 
-from launcher.data_directory import DataDirectory
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from runtime.aws.signature import AccessKey
+from runtime.data_directory import DataDirectory
 from sixfold.local.api_access import parse_access_key, parse_aws_fallback
 from sixfold.local.api_files import ApiFiles, check_access_key, saved_api_files
 from sixfold.local.rollback import OptionRollback

@@ -1,8 +1,8 @@
 import pytest
 
+from cluster.deployment_spec import ProcessSpec
+from cluster.errors import CommandFailed
 from cluster.routing.ports import BASE_PORT, BASE_PORT_MAX
-from launcher.data_directory import ProcessSpec
-from operations.errors import CommandFailed
 from sixfold.local.layout import cluster_spec, listeners, moved, next_storage, parse_size, with_readers
 from volume.errors import InvalidRequest
 

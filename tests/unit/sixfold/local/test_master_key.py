@@ -6,13 +6,13 @@ import gzip
 import pytest
 
 from backup.encryption import stored_key
+from cluster.errors import CommandFailed
 from control_plane.backup.encryption import BackupEncryption
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state import rules
 from control_plane.state.models.core import Node, NodeId
-from launcher.data_directory import DataDirectory
-from operations.errors import CommandFailed
+from runtime.data_directory import DataDirectory
 from runtime.encryption.ciphers import Key
 from runtime.encryption.master_key import KeySource, WrappedKey, load_data_key
 from runtime.objects.opening import DirectoryObjectStore

@@ -5,13 +5,14 @@ from dataclasses import replace
 
 import pytest
 
+from clients.deployment.readiness import StartDeadline
+from cluster.deployment_spec import MachineSpec
 from cluster.engine import EngineName
+from cluster.errors import CommandFailed
 from db_instance.config import parse_arguments
 from launcher.command_lines import command_line
-from launcher.data_directory import DataDirectory, MachineSpec
-from operations.deployment.readiness import StartDeadline
-from operations.errors import CommandFailed
 from proto import status_pb2 as pb
+from runtime.data_directory import DataDirectory
 from sixfold.local.rollback import OptionRollback
 from sixfold.local.settings import Settings, newer_mysql, prepare
 from sixfold.local.starting import start

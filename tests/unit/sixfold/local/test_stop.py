@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from launcher import pids
-from launcher.data_directory import DataDirectory
+from runtime import pids
+from runtime.data_directory import DataDirectory
 from sixfold.local.layout import cluster_spec
 from sixfold.local.stop import kill_moved, stop
 from tests.harness.ports import free_ports

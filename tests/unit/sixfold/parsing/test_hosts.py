@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 import typer
 
-from launcher.data_directory import MachineSpec, Stage
-from operations.errors import CommandFailed
+from cluster.deployment_spec import MachineSpec, Stage
+from cluster.errors import CommandFailed
 from sixfold.local.layout import cluster_spec
 from sixfold.local.machine_up import check_machine
 from sixfold.local.settings import Settings

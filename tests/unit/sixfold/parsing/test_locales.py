@@ -2,7 +2,7 @@
 
 import pytest
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from sixfold.parsing.locales import parse_locale
 
 

@@ -8,6 +8,7 @@ from clients.instance import assignment_from, assignment_message
 from clients.service import service_of
 from cluster.imports import Import, ImportSource
 from cluster.security.roles import Action
+from cluster.writer_term import WriterTerm
 from control_plane.auth.actions import action_of
 from control_plane.clusters.deletion_rules import begin_deletion
 from control_plane.clusters.rename_rules import rename_cluster
@@ -15,7 +16,7 @@ from control_plane.state import rules
 from control_plane.state.clusters import clones
 from control_plane.state.clusters.cluster_specs import assignment_of
 from control_plane.state.clusters.imports import set_import
-from control_plane.state.models.core import Instance, Origin, WriterTerm
+from control_plane.state.models.core import Instance, Origin
 from control_plane.state.state import State
 from control_plane.state.volumes.history_starts import check_readable, inherit_history_start
 from proto import clusters_pb2 as pb

@@ -10,6 +10,7 @@ from backup.envelope import unwrap, wrap
 from backup.restore_plan import RestorePlan
 from cluster.regions import GlobalTopology, PrimaryTerm, RegionState
 from cluster.settings.parameters import Admin, ClusterParameters
+from cluster.writer_term import WriterTerm
 from control_plane.clusters.deletion_rules import begin_deletion, is_due
 from control_plane.clusters.settings import change_settings
 from control_plane.failover.rules import Candidate, Liveness, decide
@@ -20,7 +21,7 @@ from control_plane.state.api_records import JSON_LENGTH_MAX, put_api_records
 from control_plane.state.clusters import cluster_specs
 from control_plane.state.clusters.networks import inherit_networks
 from control_plane.state.event_log import EVENTS_KEPT, with_events
-from control_plane.state.models.core import ApiRecord, Instance, Origin, RestoreSpec, WriterTerm
+from control_plane.state.models.core import ApiRecord, Instance, Origin, RestoreSpec
 from control_plane.state.state import State
 from control_plane.state.volumes.backups import properties_of
 from control_plane.volumes.restore_rules import assign_name, begin_restore

@@ -11,11 +11,12 @@ from cluster.capacity import Capacity
 from cluster.faults import NOT_STALE, Fault, FaultKind, StaleEndpoint
 from cluster.routing.endpoint import Target
 from cluster.security.roles import METHODS, Action
+from cluster.writer_term import WriterTerm
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.state import rules
 from control_plane.state.clusters import faults
 from control_plane.state.event_log import with_events
-from control_plane.state.models.core import Instance, Origin, WriterTerm
+from control_plane.state.models.core import Instance, Origin
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
 from volume.timeline import EMPTY_TIMELINE

@@ -6,11 +6,11 @@ from contextlib import suppress
 import pytest
 
 from clients.regions import region_state_from, region_state_message
+from cluster.errors import CommandFailed
 from cluster.regions import Progress, Region, RegionState
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.state.clusters import regions as rules
 from control_plane.state.state import State
-from operations.errors import CommandFailed
 from operations.times import parse_lag_limit
 from sixfold.parsing.region_urls import parse_region
 from volume.errors import InvalidRequest

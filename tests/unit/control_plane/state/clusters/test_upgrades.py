@@ -8,11 +8,12 @@ from cluster import volume_names
 from cluster.engine import EngineName
 from cluster.regions import GlobalTopology, PrimaryTerm, RegionState
 from cluster.states import Step
+from cluster.writer_term import WriterTerm
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.state import rules
 from control_plane.state.clusters import cluster_specs, upgrades
 from control_plane.state.event_log import with_events
-from control_plane.state.models.core import Instance, Origin, WriterGroup, WriterTerm
+from control_plane.state.models.core import Instance, Origin, WriterGroup
 from control_plane.state.state import State
 from control_plane.state.volumes.fork_points import volume_at
 from volume.errors import InvalidRequest, StaleEpoch, VolumeBusy

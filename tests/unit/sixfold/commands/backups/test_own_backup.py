@@ -6,7 +6,7 @@ import pytest
 
 from backup.encryption import store_key
 from backup.store import BackupStore
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from runtime.encryption.ciphers import Key
 from runtime.encryption.master_key import WrappedKey
 from runtime.objects.access import access_from_environment

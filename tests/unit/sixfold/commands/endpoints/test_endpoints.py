@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
+from cluster.errors import CommandFailed
 from cluster.routing.endpoint import Endpoint
 from cluster.routing.ports import CUSTOM_PORTS
-from launcher.data_directory import DataDirectory
-from operations.errors import CommandFailed
+from runtime.data_directory import DataDirectory
 from sixfold.commands.endpoints import verbs as endpoints
 from sixfold.local.layout import HOST, cluster_spec
 from sixfold.options import Deployment
@@ -19,7 +19,7 @@ def test_a_known_endpoint_can_be_changed_when_no_address_is_free(
 ) -> None:
     folder, control = DataDirectory(tmp_path), FakeControl()
     folder.save(cluster_spec(60_000))
-    monkeypatch.setattr("operations.deployment.access.ControlClient", control)
+    monkeypatch.setattr("clients.deployment.access.ControlClient", control)
     control.known_endpoints = [
         Endpoint(f"e{offset}", f"{HOST}:{60_000 + offset}") for offset in CUSTOM_PORTS
     ] + [Endpoint("reader", f"{HOST}:60001")]

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from launcher.data_directory import DataDirectory
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
+from runtime.data_directory import DataDirectory
 from sixfold.commands.logs.logs import read_logs
 from sixfold.commands.logs.verbs import logs
 from sixfold.local.layout import cluster_spec

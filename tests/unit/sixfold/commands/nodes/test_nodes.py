@@ -5,15 +5,15 @@ from typing import Any
 
 import pytest
 
+from clients.deployment import readiness
+from cluster.errors import CommandFailed
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state import rules
 from control_plane.state.models.core import Node, NodeId
-from launcher.data_directory import DataDirectory
-from operations.deployment import readiness
-from operations.errors import CommandFailed
 from proto import control_pb2
 from proto.status_pb2 import ClusterStatus
+from runtime.data_directory import DataDirectory
 from sixfold.commands.nodes import nodes as drain
 from sixfold.commands.nodes import verbs as nodes
 from sixfold.commands.nodes.accept_loss import parse_group
@@ -34,7 +34,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def control(monkeypatch: pytest.MonkeyPatch) -> FakeControl:
     fake = FakeControl()
-    monkeypatch.setattr("operations.deployment.access.ControlClient", fake)
+    monkeypatch.setattr("clients.deployment.access.ControlClient", fake)
     return fake
 
 

@@ -4,7 +4,7 @@ import pytest
 import typer
 from rich.console import Console
 
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from proto.control_pb2 import NodeScrub, ScrubRequest
 from sixfold.commands.nodes import scrub as module
 from sixfold.commands.nodes.scrub import finding_lines, is_intact, summary_line
@@ -29,7 +29,7 @@ def run(monkeypatch: pytest.MonkeyPatch) -> Any:
 
     def run(*scrubs: Any, terminal: bool = False) -> tuple[bool, str, FakeControl]:
         control = FakeControl(statuses=[{}], scrubs=scrubs)
-        monkeypatch.setattr("operations.deployment.access.ControlClient", control)
+        monkeypatch.setattr("clients.deployment.access.ControlClient", control)
         monkeypatch.setattr(module, "console", Console(width=160, force_terminal=terminal))
         monkeypatch.setattr("sixfold.display.output.console", module.console)
         sound = True

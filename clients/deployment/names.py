@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from difflib import get_close_matches
 
-from operations.deployment.control_client import ControlClient
-from operations.errors import CommandFailed
+from clients.deployment.control_client import ControlClient
+from cluster.errors import CommandFailed
 from volume.errors import no_such_cluster
 
 

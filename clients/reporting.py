@@ -1,4 +1,4 @@
-"""How this package tells its user what happens. A command shows the reports, and a worker stores them."""
+"""How a client tells its user what happens. A command shows the reports, and a worker stores them."""
 
 import shlex
 from collections.abc import Callable

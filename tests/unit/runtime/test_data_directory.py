@@ -5,11 +5,12 @@ from pathlib import Path
 
 import pytest
 
+from cluster.deployment_spec import DataDirectoryError, DeploymentSpec
 from cluster.engine import EngineName
 from cluster.processes import DesiredState
 from launcher.command_lines import command_line
-from launcher.data_directory import DataDirectory, DataDirectoryError, DeploymentSpec
 from launcher.local_instances import next_instance
+from runtime.data_directory import DataDirectory
 from sixfold.local.layout import cluster_spec
 
 SPEC = cluster_spec(7000, 1 << 20)

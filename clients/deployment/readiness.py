@@ -5,17 +5,17 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
+from clients.deployment.control_client import ControlClient
+from clients.deployment.log_reading import log_decrypter
+from clients.reporting import activity, command, remark, say
+from cluster.errors import CommandFailed, Interrupted
 from cluster.instance_state import DOWNLOADING_TEXT, InstanceState, state_of
 from cluster.processes import DesiredState
 from cluster.states import ProcessState
-from launcher.data_directory import DataDirectory
-from operations.deployment.control_client import ControlClient
-from operations.deployment.log_reading import log_decrypter
-from operations.errors import CommandFailed, Interrupted
-from operations.reporting import activity, command, remark, say
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import WakeRequest
 from proto.status_pb2 import ClusterStatus
+from runtime.data_directory import DataDirectory
 from volume.errors import NotAllowed, NotTrusted, VolumeError
 from volume.ids import MAIN_VOLUME
 

@@ -2,18 +2,19 @@
 
 from typing import Final
 
+from clients.deployment.access import connect
+from clients.deployment.names import suggestion
 from clients.rolling_upgrade import mark_safe_to_stop
+from cluster.deployment_spec import ProcessSpec
+from cluster.errors import CommandFailed
 from cluster.processes import DesiredState
 from cluster.states import ProcessState
-from launcher import pids
-from launcher.conflict_files import ConflictFiles
-from launcher.data_directory import DataDirectory, ProcessSpec
-from operations.deployment.access import connect
-from operations.deployment.names import suggestion
-from operations.errors import CommandFailed
 from proto import status_pb2 as pb
 from proto.instance_pb2 import ImportStatus
 from proto.status_pb2 import ClusterStatus
+from runtime import pids
+from runtime.conflict_files import ConflictFiles
+from runtime.data_directory import DataDirectory
 from volume.errors import NotAllowed, NotTrusted, VolumeError
 from volume.ids import MAIN_VOLUME
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from functools import cache
 
-from launcher.data_directory import DataDirectory
+from runtime.data_directory import DataDirectory
 from runtime.encryption.log_text import ENCRYPTED, LogCipher
 from runtime.encryption.master_key import load_data_key
 from volume.errors import VolumeError

@@ -5,12 +5,13 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
+from clients.deployment.control_client import ControlClient, ControlTarget
+from cluster.deployment_spec import DeploymentSpec, Stage
+from cluster.errors import CommandFailed
 from cluster.routing.ports import BASE_PORT, CONTROL_PORT
-from launcher import pids
-from launcher.conflict_files import ConflictFiles
-from launcher.data_directory import DataDirectory, DeploymentSpec, Stage
-from operations.deployment.control_client import ControlClient, ControlTarget
-from operations.errors import CommandFailed
+from runtime import pids
+from runtime.conflict_files import ConflictFiles
+from runtime.data_directory import DataDirectory
 from runtime.network.addresses import PORT_MAX, address_at
 
 

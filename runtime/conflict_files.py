@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from launcher.data_directory import DataDirectory
+from runtime.data_directory import DataDirectory
 from runtime.objects.opening import write_privately
 
 

@@ -9,10 +9,10 @@ from itertools import product
 from clients.instance import login_from
 from cluster.engine import EngineName, Login, parse_engine_name
 from cluster.engines.software import DEFAULT_SERIES, DEFAULT_SOFTWARE, OFFERED, Software, series_of
-from launcher.data_directory import DataDirectory
-from operations.errors import CommandFailed
+from cluster.errors import CommandFailed
 from proto import status_pb2 as pb
 from runtime import programs
+from runtime.data_directory import DataDirectory
 from runtime.password_file import read_password
 
 

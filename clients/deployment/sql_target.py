@@ -3,18 +3,18 @@
 import errno
 import socket
 
+from clients.deployment.access import connect
+from clients.deployment.cluster_status import ask_instances, status_of
+from clients.deployment.engines import login_of
+from clients.deployment.readiness import is_paused_or_resuming, is_secondary, resume_and_wait
 from cluster.engine import EngineName, Login, parse_engine_name
+from cluster.errors import CommandFailed
 from cluster.instance_state import InstanceState, state_of
 from cluster.regions import cluster_option
 from cluster.states import MachineState, ProcessState
-from launcher import pids
-from launcher.data_directory import DataDirectory
-from operations.deployment.access import connect
-from operations.deployment.cluster_status import ask_instances, status_of
-from operations.deployment.engines import login_of
-from operations.deployment.readiness import is_paused_or_resuming, is_secondary, resume_and_wait
-from operations.errors import CommandFailed
 from proto.status_pb2 import ClusterStatus
+from runtime import pids
+from runtime.data_directory import DataDirectory
 from runtime.network.addresses import host_and_port
 from volume.ids import MAIN_VOLUME
 

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from operations.deployment import readiness
+from clients.deployment import readiness
 from proto.instance_pb2 import StatusReply
 from proto.status_pb2 import Instance
 

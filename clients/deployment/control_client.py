@@ -13,11 +13,11 @@ from google.protobuf.message import Message
 from clients.control import Routes, endpoints_after
 from clients.instance import INSTANCE
 from clients.regions import region_state_from
+from clients.reporting import progress
 from clients.service import Reply, service_of
 from cluster.processes import DesiredState
 from cluster.regions import RegionState
-from control_plane.state.models.core import InstanceReport, WriterTerm
-from operations.reporting import progress
+from cluster.writer_term import WriterTerm
 from proto import control_pb2 as pb
 from proto import instance_pb2, regions_pb2
 from proto.clusters_pb2 import Cluster, DescribeReply, DescribeRequest, GetEventsReply, GetEventsRequest
@@ -197,12 +197,14 @@ class ControlClient:
         """Send a request of proto/regions.proto, and return the region state."""
         return region_state_from(self.ask_with_shutdown(request, regions_pb2.RegionState, 2 * SLOW_S_MAX))
 
-    def instance_status(self, address: str, timeout_s: float) -> InstanceReport | None:
+    def instance_status(self, address: str, timeout_s: float) -> instance_pb2.StatusReply | None:
         """The status of an instance; None if it does not answer."""
         request = instance_pb2.StatusRequest()
         try:
             return self._run_with_transport(
-                lambda transport: INSTANCE.ask(transport, address, request, InstanceReport, timeout_s)
+                lambda transport: INSTANCE.ask(
+                    transport, address, request, instance_pb2.StatusReply, timeout_s
+                )
             )
         except VolumeError:
             return None

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from launcher.data_directory import DataDirectoryError
+from cluster.deployment_spec import DataDirectoryError
 from volume.errors import VolumeError
 
 

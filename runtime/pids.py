@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from cluster.processes import Action
-from launcher.data_directory import DataDirectory
+from runtime.data_directory import DataDirectory
 from runtime.files.directories import make_private
 from runtime.files.shutdown_files import AFTER_CRASH, ShutdownFiles
 from runtime.installation import IMPORT_ROOT
