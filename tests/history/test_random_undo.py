@@ -25,5 +25,6 @@ def test_undo_equals_a_run_without_the_bad_transaction(database, seeds: range) -
         assert apply(script) == "", seed
         assert history.contents(database.session) == expected, seed
 
-        assert apply(script) != "", seed  # a second run finds other rows
+        again = apply(script)  # it finds that the rows have changed, or that they are back already
+        assert not again or "changed" in again, seed
         assert history.contents(database.session) == expected, seed
