@@ -4,7 +4,7 @@ from contextlib import suppress
 from typing import Final
 
 from clients.deployment.control_client import ControlClient
-from clients.deployment.readiness import POLL_S, SILENCE_S_MAX, wait_for_writer, wait_until_ready
+from clients.deployment.readiness import POLL_S, READY_S_MAX, SILENCE_S_MAX, wait_for_writer, wait_until_ready
 from cluster.errors import CommandFailed
 from proto.faults_pb2 import CrashInstanceReply, CrashInstanceRequest
 from proto.status_pb2 import ClusterStatus
@@ -39,7 +39,10 @@ def crash(role: str, cluster: str, deployment: Deployment, *, wait: bool, as_jso
         result["processes"] = [id]
         console.out(f"Killed {id}, a {role} of {cluster}. It restarts by itself.")
         if wait and fails_over:
-            result["writer"] = writer = wait_for_writer(client, term + 1, cluster)
+            writer = (
+                id if _keeps_term(client, status, id, term) else wait_for_writer(client, term + 1, cluster)
+            )
+            result["writer"] = writer
             console.out(f"{writer} is the writer now.")
         elif wait:
             wait_until_ready(deployment.data_dir, id, client, cluster)
@@ -53,12 +56,29 @@ def _instance_with(role: str, status: ClusterStatus) -> str:
     raise CommandFailed(f"{status.cluster} has no running {role}; `sixfold instances` lists its instances")
 
 
-def _wait_for_exit(client: ControlClient, before: ClusterStatus, id: str) -> None:
-    def pid_in(status: ClusterStatus) -> int:
-        return next((each.pid for each in status.processes if each.id == id), 0)
+def _pid_in(status: ClusterStatus, id: str) -> int:
+    return next((each.pid for each in status.processes if each.id == id), 0)
 
-    pid = pid_in(before)  # that of a process which the user has started is unknown
+
+def _keeps_term(client: ControlClient, before: ClusterStatus, id: str, term: int) -> bool:
+    """Return whether the writer serves again without a failover. A busy control plane can miss so short an outage."""
+
+    def has_failed_over() -> bool:
+        return client.writers(before.cluster)[0].term > term
+
+    def is_back() -> bool:
+        status = client.status(before.cluster)
+        reports = (each.report for each in status.instances if each.id == id)
+        is_new = _pid_in(status, id) not in (0, _pid_in(before, id))
+        return is_new and any(each.role == "writer" and each.serves for each in reports)
+
+    is_decided = poll_until_blocking(lambda: has_failed_over() or is_back(), POLL_S, READY_S_MAX)
+    return is_decided and not has_failed_over()
+
+
+def _wait_for_exit(client: ControlClient, before: ClusterStatus, id: str) -> None:
+    pid = _pid_in(before, id)  # that of a process which the user has started is unknown
     if pid and not poll_until_blocking(
-        lambda: pid_in(client.status(before.cluster)) != pid, POLL_S / 5, SILENCE_S_MAX
+        lambda: _pid_in(client.status(before.cluster), id) != pid, POLL_S / 5, SILENCE_S_MAX
     ):
         raise CommandFailed(f"{id} has not exited: see `sixfold status`")
