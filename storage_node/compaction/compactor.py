@@ -313,7 +313,8 @@ class Compactor:
         for count, _ in enumerate(write_image(writer, segment.layers, wanted, segment.chain.timeline, scan)):
             loaded += await self._transfer(scan.load())
             await (self._pace() if count else self._sleep())
-            await self._collect_if_due()
+            if self._is_collection_due():
+                await self._collect_garbage()
             if writer.file.size - synced >= constants.SYNC_BYTES:
                 synced, worked_s = writer.file.size, self._worked_s
                 self._reserve.on_image_written(self._clock.monotonic())
@@ -336,11 +337,13 @@ class Compactor:
 
     async def _pace_and_collect(self) -> None:
         await self._pace()
-        await self._collect_if_due()
-
-    async def _collect_if_due(self) -> None:
-        if self._clock.monotonic() >= self._collected_s + constants.COLLECT_S:
+        if self._is_collection_due():  # it visits every layer, so it gets a step of the event loop to itself
+            await asyncio.sleep(0)
             await self._collect_garbage()
+            await asyncio.sleep(0)
+
+    def _is_collection_due(self) -> bool:
+        return self._clock.monotonic() >= self._collected_s + constants.COLLECT_S
 
     async def _collect_garbage(self) -> None:
         """Drop the unneeded layers of all segments, and note if a step is overdue.

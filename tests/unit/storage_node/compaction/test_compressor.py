@@ -81,7 +81,7 @@ def test_history_that_an_instance_may_be_reading_stays_as_it_is(reader: str) -> 
 
 @pytest.mark.parametrize("crash_ms", range(0, 40, 4))
 def test_forks_share_all_files_again_after_a_crash_at_any_time(crash_ms: int, monkeypatch) -> None:
-    monkeypatch.setattr(Compactor, "_collect_if_due", lambda _: asyncio.sleep(0))  # the forks keep the deltas
+    monkeypatch.setattr(Compactor, "_is_collection_due", lambda _: False)  # the forks keep the deltas
 
     async def work(disk: SimDisk, source: Branch) -> None:
         await source.write(4)
