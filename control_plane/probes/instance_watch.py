@@ -42,6 +42,8 @@ class PollResult:
     failure: str = ""
     """Why the last poll failed; empty if it succeeded."""
     is_idle: bool = False
+    has_crashed: bool = False
+    """Another process was the writer of this term, and this one does not serve yet."""
 
 
 class InstanceWatch:
@@ -105,12 +107,21 @@ class InstanceWatch:
                 is_idle = report.serves and not report.connections and _is_same_report(report, seen.report)
                 wait_s = IDLE_WAIT_S if is_idle else WAIT_S
                 self._node_poller.note_instance(instance.id, report)
-                self._record(instance.id, PollResult(report, self._clock.monotonic(), is_idle=is_idle))
+                now_s = self._clock.monotonic()
+                self._record(instance.id, PollResult(report, now_s, "", is_idle, _has_crashed(report, seen)))
 
     def _record(self, id: str, now: PollResult) -> None:
         before, self.seen[id] = self.seen[id], now
         if _change_key(before) != _change_key(now):
             self._on_change()
+
+
+def _has_crashed(report: InstanceReport, seen: PollResult) -> bool:
+    """A process can be back before the controller has looked at the failed poll, so the crash is remembered."""
+    if (before := seen.report) is None or report.serves or report.term != before.term:
+        return False
+    was_writing = before.serves and before.role == "writer"
+    return seen.has_crashed or (was_writing and report.started_s != before.started_s)
 
 
 def _is_same_report(report: InstanceReport, before: InstanceReport | None) -> bool:

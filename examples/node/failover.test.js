@@ -11,7 +11,7 @@ async function drill(shop) {
   await shop.placeOrder("before");
 
   sixfold("faults", "stale-endpoint", "5m");
-  sixfold("failover");
+  sixfold("faults", "kill", "writer", "--wait");
   for (let attempt = 0; attempt < 3; attempt++) {
     await shop.placeOrder("during").catch(() => {}); // orders may fail while the endpoint is stale
   }

@@ -61,7 +61,7 @@ def _pid_in(status: ClusterStatus, id: str) -> int:
 
 
 def _keeps_term(client: ControlClient, before: ClusterStatus, id: str, term: int) -> bool:
-    """Return whether the writer serves again without a failover. A busy control plane can miss so short an outage."""
+    """Return whether the writer serves again without a failover, as it may while no reader can take over."""
 
     def has_failed_over() -> bool:
         return client.writers(before.cluster)[0].term > term

@@ -48,6 +48,7 @@ class FakeInstance:
     alone: bool = False
     obeys: bool = True
     hangs: bool = False
+    started_s: float = 1.0
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def attend(self, request: instance_pb2.AttendRequest) -> instance_pb2.StatusReply:
@@ -70,6 +71,7 @@ class FakeInstance:
             serves=self.can_serve,
             term=self.term,
             version=1,
+            started_s=self.started_s,
         )
 
     def die(self) -> None:
@@ -211,6 +213,24 @@ async def test_a_reader_takes_over_and_the_old_writer_comes_back_as_a_reader(clu
     await cluster.until(lambda: old.role == "reader" and cluster.network.instances["db2"].alone)
     newest, first = (await cluster.metadata.state()).writer_terms(MAIN_VOLUME)
     assert (first.writer, newest.writer, newest.reason) == ("db1", "db2", "db1: it cannot be reached")
+
+
+async def test_a_crash_leads_to_a_failover_even_if_no_poll_has_failed(cluster: Cluster) -> None:
+    old = cluster.network.instances["db1"]
+    old.started_s, old.can_serve = 2.0, False
+    await cluster.until_writes("db2")
+    newest, _ = (await cluster.metadata.state()).writer_terms(MAIN_VOLUME)
+    assert newest.reason == "db1: its process has restarted"
+    old.can_serve = True
+    await cluster.until(lambda: old.role == "reader")
+    assert (await cluster.failover.switch_over("db1")).writer == "db1"
+
+
+async def test_a_writer_that_restarts_only_its_engine_keeps_its_term(cluster: Cluster) -> None:
+    for serves in (False, True):
+        cluster.network.instances["db1"].can_serve = serves
+        await cluster.until(lambda serves=serves: cluster.directory.targets()[0].serves == serves)
+    assert len((await cluster.metadata.state()).writer_terms(MAIN_VOLUME)) == 1
 
 
 async def test_the_next_writer_gets_no_clients_while_it_still_serves_as_a_reader(cluster: Cluster) -> None:
