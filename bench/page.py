@@ -51,12 +51,10 @@ _CLOUD_COLUMNS: Final = (
     *("Disk reads", "Between zones, KiB", "After the load, GB", "History to WAL", "Cores busy"),
 )
 _COSTS: Final = {
-    "Ratio": "Throughput",
-    "Between zones, KiB": "KiB between zones for a transaction",
-    "After the load, GB": "GB on three disks after the load",
-    "At the end, GB": "GB after the run",
+    "tps (range)": "Throughput",
+    "Between zones, KiB": "Traffic between zones for a transaction",
+    "At the end, GB": "Disk space after the run",
 }
-_THREE_COPIES: Final = "-three-copies"
 _NOTE: Final = re.compile(r"^- (?!Command:|Measured:|Machine:)(?:Deviation: )?(.+)$", re.MULTILINE)
 _NAMES_MAX: Final = 4
 
@@ -84,14 +82,12 @@ def _sides(result: str) -> list[dict[str, str]]:
 
 
 def costs(results: Results) -> str:
-    """Compare the peer, six copies and three copies, from the runs of TPC-B without readers."""
-    three = min((name for name in results if name.endswith(_THREE_COPIES)), key=len, default="")
-    six = _sides(results.get(three.removesuffix(_THREE_COPIES) or "cloud-postgres", ""))
-    names = "PostgreSQL with two standbys", "Sixfold with six copies", "Sixfold with three copies"
-    table = TextTable(("TPC-B on three machines", *_COSTS.values()))
-    for name, side in zip(names, [*six[:1], *six[-1:], *_sides(results.get(three, ""))[-1:]], strict=False):
-        table.add(name, *(side.get(column, "") for column in _COSTS))
-    return table.compact() if six else ""
+    """Relate six copies and three to the peer of their run of TPC-B without readers."""
+    table = TextTable(("Ratio to PostgreSQL with two standbys", *_COSTS.values()))
+    for name, result in (("Six copies", "cloud-postgres"), ("Three copies", "cloud-postgres-three-copies")):
+        if sides := _sides(results.get(result, "")):
+            table.add(name, *(f"{_number(sides[-1][it]) / _number(sides[0][it]):.1f}" for it in _COSTS))
+    return table.compact() if table.rows else ""
 
 
 def three_machines(results: Results) -> tuple[str, list[Bar]]:
@@ -149,7 +145,7 @@ def generated(results: Results) -> dict[Path, str]:
     panels = (
         Panel(
             "Three machines, limited by their disks",
-            "The machines and disks are simulated. The tables are aged, and exceed the memory. One run each.",
+            "The machines and disks are simulated. The tables exceed the memory. One run each.",
             cloud_bars,
         ),
         Panel(

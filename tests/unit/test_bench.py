@@ -503,11 +503,15 @@ def test_the_page_has_each_run_on_three_machines():
 
 
 def test_the_readme_has_six_copies_and_three_beside_the_peer():
-    rows = rows_of(page.costs(_cloud_result() | _cloud_result("--copies=3")), "TPC-B on three machines")
-    assert [tuple(row.values())[:3] for row in rows] == [
-        ("PostgreSQL with two standbys", "1.00", "3.0"),
-        ("Sixfold with six copies", "3.00", "1.0"),
-        ("Sixfold with three copies", "3.00", "1.0"),
+    head = "| Database | tps (range) | Between zones, KiB | At the end, GB |\n|-|-|-|-|\n"
+    results = {
+        "cloud-postgres": f"{head}| peer | 500 (1 to 600) | 4 | 10 |\n| ours | 1,500 (1 to 2,000) | 6 | 25 |\n",
+        "cloud-postgres-three-copies": f"{head}| peer | 100 (1 to 200) | 8 | 5 |\n| ours | 400 (1 to 500) | 4 | 6 |\n",
+    }
+    rows = rows_of(page.costs(results), "Ratio to PostgreSQL with two standbys")
+    assert [tuple(row.values()) for row in rows] == [
+        ("Six copies", "3.0", "1.5", "2.5"),
+        ("Three copies", "4.0", "0.5", "1.2"),
     ]
 
 
