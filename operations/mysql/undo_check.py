@@ -6,7 +6,7 @@ from typing import Final
 
 from cluster.engines.table_name import TableName
 from operations.history.undo.check import Definition, ForeignKey, KeyEnd
-from operations.history.undo.stage import Stage
+from operations.history.undo.stage import NUMBER, Stage
 from operations.mysql.quoting import quote_text
 from operations.mysql.table_definitions import foreign_keys
 from operations.mysql.table_reader import SYSTEM_SCHEMAS, MysqlReader
@@ -161,6 +161,14 @@ class MysqlInspector:
         restored = [each for each in foreign_keys(old.query) if returns(each.child) or returns(each.parent)]
         keys = dict.fromkeys([*foreign_keys(live.query), *restored])
         return [each for each in keys if exists(each.child) and exists(each.parent)]
+
+    def searching(self, stage: Stage, checksums: str, message: str) -> list[str]:
+        """Only a SELECT reads without locks. Its join skips the scan if there is no checksum."""
+        found = (
+            f"SELECT {message} FROM ({checksums}) wanted STRAIGHT_JOIN {stage.names['t']} t"
+            f" ON {stage.checksum(stage.key)} = wanted.{NUMBER} LIMIT 1"
+        )
+        return [f"SELECT ({found}) INTO @sixfold_problem", stage.sql.refuse("SELECT @sixfold_problem")]
 
     def problems(self, stage: Stage) -> list[str]:
         return []  # MySQL enforces all other constraints, and keeps a counter above its keys

@@ -190,6 +190,14 @@ class PostgresInspector:
         )
         return f"({hash} = ANY ('{hashes}'::bigint[]))"
 
+    def searching(self, stage: Stage, checksums: str, message: str) -> list[str]:
+        """EXISTS skips the scan if there is no checksum. IS TRUE rules out a join, which might repeat the scan."""
+        found = (
+            f"WITH wanted AS ({checksums}) SELECT {message} FROM {stage.names['t']} WHERE EXISTS (TABLE wanted)"
+            f" AND ({stage.checksum(stage.key)} IN (TABLE wanted)) IS TRUE"
+        )
+        return [stage.sql.refuse(found)]
+
     def problems(self, stage: Stage) -> Iterator[str]:
         change = stage.change
         yield from self._counters(stage)

@@ -9,8 +9,10 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from datetime import UTC, datetime
+from functools import partial
+from itertools import count, takewhile
 
 import pytest
 
@@ -19,6 +21,7 @@ from cluster.engine import EngineName
 from sixfold.temporary.commands import SIXFOLD
 from sixfold.testing.drivers import DRIVERS, rows
 from tests.harness.busy_histories import Ending, Work, begin, check_undo, execute, plain_session
+from tests.harness.console_http import link_of, send, sign_in
 from tests.harness.random_histories import RandomHistory, run_transactions
 from tests.harness.real_cluster import Cluster
 
@@ -31,6 +34,11 @@ _APPLY = ("--apply", "--all-transactions")
 _SETTINGS = {
     EngineName.POSTGRES: ("--set", "max_prepared_transactions=10"),
     EngineName.MYSQL: ("--set", "binlog_group_commit_sync_delay=50000"),  # so that commits share a flush
+}
+
+_WAITING = {
+    EngineName.POSTGRES: "SELECT 1 FROM pg_locks WHERE NOT granted",
+    EngineName.MYSQL: "SELECT 1 FROM information_schema.processlist WHERE info LIKE 'INSERT%sixfold_undo%FOR UPDATE'",
 }
 
 _SHOP = [
@@ -207,6 +215,48 @@ def test_undo_keeps_another_clients_commit_until_the_user_accepts_the_span(
     assert rows(session, "SELECT id FROM orders") == [(4,)]
     deployment.must(*undo, "--all-transactions")
     assert rows(session, "SELECT id FROM orders ORDER BY id") == [(1,), (2,), (3,)]
+
+
+def test_the_consoles_undo_can_be_repeated_after_the_writer_is_killed(deployment: Cluster, session) -> None:
+    """A client inserts into the same table all the time."""
+    headers, since_s = sign_in(deployment, link_of(deployment)), time.time()
+    execute(session, "UPDATE customers SET name = 'wrong'")
+    error, stop, acknowledged = DRIVERS[deployment.engine].error, threading.Event(), set()
+
+    def do(action: str, **fields):
+        return send(deployment, f"/console/do/{action}", {"cluster": "main", **fields}, headers)[:2]
+
+    def ask(statement: str) -> list:
+        with closing(_connect(deployment)) as other:
+            return [tuple(each) for each in rows(other, statement)]
+
+    def write() -> None:
+        for id in takewhile(lambda _: not stop.wait(0.1), count(3)):
+            with suppress(error), closing(_connect(deployment)) as client:
+                execute(client, f"INSERT INTO customers VALUES ({id}, 'later')")
+                acknowledged.add((id, "later"))
+
+    old_rows = "SELECT name FROM customers WHERE id <= 2 ORDER BY id"
+    found = do("when", sql="SELECT name FROM customers WHERE id = 1", time_s=since_s)[1]
+    undo = partial(
+        do, "undo", transaction=found["transaction"]["id"], number=do("state")[1]["cluster"]["number"]
+    )
+    with ThreadPoolExecutor() as pool, ExitStack() as stack:
+        stack.callback(stop.set)
+        writing = pool.submit(write)
+        execute(session, "BEGIN")
+        execute(session, "SELECT * FROM customers WHERE id = 2 FOR UPDATE")
+        undoing = pool.submit(undo)
+        deployment.until(lambda: bool(ask(_WAITING[deployment.engine])))
+        deployment.must("faults", "kill", "writer", "--wait")
+        assert undoing.result()[0] != 200
+        assert ask(old_rows) == [("wrong",), ("wrong",)]
+        assert undo()[1]["rows"] == 2
+    writing.result()
+    assert ask(old_rows) == [("Ann",), ("Bob",)]
+    assert acknowledged and acknowledged <= set(ask("SELECT * FROM customers"))
+    for each in _names(deployment, "before-undo"):
+        deployment.must("snapshots", "delete", each)
 
 
 def test_unlogged_tables_return_empty_only_on_request(deployment: Cluster, session) -> None:

@@ -115,6 +115,18 @@ def test_a_later_partition_must_get_the_whole_column(postgres_timeline, edit, er
     _assert_refused(postgres_timeline, "ALTER TABLE parts DROP n", later, edit, error, setup)
 
 
+def test_a_row_that_the_lookup_misses_is_not_taken_for_a_deleted_one(timeline) -> None:
+    timeline.begin(_SHOP, _RENAME, "DELETE FROM users WHERE id = 3")
+    before, script = _state(timeline), timeline.script(merge=True)
+    stage = script.tables[0].stage
+    stage._match = lambda alias, match=stage._match: f"{match(alias)} AND t.id <> 2"
+    with pytest.raises(
+        CommandFailed, match=r"nothing was undone: .*s\.users cannot be found through its key"
+    ):
+        timeline.apply(script)
+    assert _state(timeline) == before
+
+
 def test_a_counter_behind_its_keys_is_refused(postgres_timeline) -> None:
     setup = f"{_SHOP}; ALTER TABLE log ADD id serial"
     mistake = "TRUNCATE log RESTART IDENTITY"

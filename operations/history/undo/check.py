@@ -58,6 +58,9 @@ class Inspector(Protocol):
     def foreign_keys(self, stages: Collection[Stage]) -> list[ForeignKey]:
         """Return the keys that will exist after the undo, unless the engine validates them when it adds them."""
 
+    def searching(self, stage: Stage, checksums: str, message: str) -> list[str]:
+        """Return statements that fail if a key of the table has one of these checksums. They lock no row."""
+
     def problems(self, stage: Stage) -> Iterable[str]:
         """Return queries for what else the engine does not enforce in the script. Each row has a message."""
 
@@ -119,6 +122,20 @@ class Check:
             else f"values of {change.name} cannot be written exactly"
         )
         return _unless_total(sql.text(problem), stage.names[stage.loaded(side)], sql.checksum(table), total)
+
+    def of_lookup(self, stage: Stage) -> list[str]:
+        """Return statements that scan the table for the rows that their keys do not find.
+
+        The plan and the rest of the check would both take such a row for a deleted one.
+        """
+        change, sql = stage.change, stage.sql
+        if not (change.live and stage.key and change.new_total.count):
+            return []
+        keys = ", ".join(f"n.{sql.name(each)}" for each in stage.key)
+        absent = stage.select(keys, "nt?", stage.is_null(stage.key[0], "t")).removesuffix(sql.exclusive_lock)
+        checksums = f"SELECT DISTINCT {stage.checksum(stage.key)} AS {NUMBER} FROM ({absent}) absent"
+        message = sql.text(f"a row of {change.name} cannot be found through its key")
+        return self._inspector.searching(stage, checksums, message)
 
     def of_rows(self) -> Iterator[str]:
         """Yield the statements that follow the last write."""

@@ -105,7 +105,7 @@ class UndoScript:
                 yield from sql.own_settings
                 yield sql.refuse(self.check.of_stage(stage, side))
                 yield from sql.analyze(*(stage.names[it] for it in ("ro", "n")[side]))
-            yield from each.preparing()
+            yield from (*self.check.of_lookup(stage), *each.preparing())
         yield from sql.locking(changes, additions.locked)
         yield from (*sql.application_settings, *additions.before_rows, *sql.own_settings)
         for each in self.tables:
