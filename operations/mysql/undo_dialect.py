@@ -83,6 +83,9 @@ class MysqlUndo:
         then, afterwards = ({name: at for at, name in enumerate(each.names)} for each in (before, after))
         return then, afterwards
 
+    def dropped_schemas(self) -> Collection[int]:
+        return ()  # only its tables bring a database back
+
     def schema_restore(self, dropped: Dropped, source: Server, id: str) -> MysqlSchemaRestore:
         return MysqlSchemaRestore(dropped, self._old, self._new, self._live, id)
 

@@ -122,6 +122,10 @@ class PostgresUndo:
         query = f"SELECT attname, attnum {_COLUMN_NUMBERS.format(regclass(before.name))}"
         return dict(self._old.query(query)), dict(self._new.query(query))
 
+    def dropped_schemas(self) -> Collection[int]:
+        then, afterwards = (set(it.query("SELECT oid FROM pg_namespace")) for it in (self._old, self._new))
+        return sorted(oid for (oid,) in then - afterwards)
+
     def schema_restore(self, dropped: Dropped, source: Server, id: str) -> PostgresSchemaRestore:
         return PostgresSchemaRestore(dropped, source, self._old, self._new, self._live)
 

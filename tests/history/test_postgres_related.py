@@ -284,6 +284,13 @@ def test_rows_that_a_schema_change_moved_are_not_undone(live, mistake: str, erro
         live.script(*live.mistake(mistake), only=_ONLY_T)
 
 
+def test_a_dropped_schema_without_tables_returns(postgres, live) -> None:
+    live.run("CREATE SCHEMA tools; CREATE FUNCTION tools.one() RETURNS int LANGUAGE sql AS 'SELECT 1'")
+    before = postgres.engine.schema_text(live.server)
+    live.run("".join(live.script(*live.mistake("DROP SCHEMA tools CASCADE")).text()))
+    assert postgres.engine.schema_text(live.server) == before
+
+
 def test_only_partitions_with_changed_rows_must_still_exist(live) -> None:
     live.run(_PARTITIONED)
     span = live.mistake("DELETE FROM one; CREATE TABLE four PARTITION OF t FOR VALUES IN (4)")

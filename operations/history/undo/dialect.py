@@ -102,6 +102,8 @@ class UndoDialect(Protocol):
 
     def column_numbers(self, before: Table, after: Table) -> tuple[Mapping[str, int], Mapping[str, int]]: ...
 
+    def dropped_schemas(self) -> Collection[int]: ...
+
     def schema_restore(self, dropped: "Dropped", source: "Server", id: str) -> SchemaRestore:
         """`source` has the state before the span, and `id` identifies the undo. Raises CommandFailed."""
 

@@ -119,6 +119,8 @@ class Facts:
     live: Mapping[TableName, Table]
     differences: list[TableDifference] = field(default_factory=list)
     changes: dict[TableName, Change] = field(default_factory=dict)
+    dropped_schemas: Collection[int] = ()
+    """The IDs of those that can return even without a table."""
     moved: list[tuple[TableName, TableName]] = field(default_factory=list)
     """The pairs of tables between which rows moved with their storage."""
     renamed: dict[ColumnName, str] = field(default_factory=dict)

@@ -4,7 +4,7 @@ The plan names tables and columns. Which rows conflict is known only under the s
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 
 from cluster.engines.table_name import TableName
@@ -29,6 +29,7 @@ class Dropped(NamedTuple):
     tables: dict[TableName, Table]
     columns: dict[TableName, list[Column]]
     """Those of the tables that stayed."""
+    schemas: Collection[int]
 
 
 class TablePlan(NamedTuple):
@@ -61,7 +62,7 @@ def make_plan(facts: Facts, options: UndoOptions) -> Plan:
     """Raises CommandFailed if the span, or a later schema change, rules out an undo."""
     _check_ignored(facts, options)
     _check_tables(facts)
-    plan = Plan([], Dropped({}, {}), [])
+    plan = Plan([], Dropped({}, {}, () if options.tables else facts.dropped_schemas), [])
     for each in facts.differences:
         if each.only_in == "old" and each.name in dict(facts.moved):
             plan.notices.append(

@@ -56,6 +56,7 @@ class Reading:
                 self._add(rows)
 
         facts.differences = compare(old, new, only, progress, add, self.compared)
+        facts.dropped_schemas = self._dialect.dropped_schemas()
         if facts.differences:
             then, afterwards = old.storage(), new.storage()
             pairs = {(then[id], afterwards[id]) for id in then.keys() & afterwards.keys()}

@@ -104,6 +104,7 @@ def select_objects(
     tables: Collection[int],
     columns: Collection[Object],
     expired: Collection[int],
+    dropped_schemas: Collection[int],
 ) -> Selection:
     """`expired` are the partitions that were removed later. Raises CommandFailed if a table's own object cannot return."""
     graph, names = _Graph(old), _names(old)
@@ -124,6 +125,7 @@ def select_objects(
     own = _closure(seeds, lambda it: usable(graph.parts[it]))
     # No catalog says what the body of a function uses, so a dropped schema returns with all that it had.
     schemas = {it for each in seeds for it in graph.needs[each] if it.catalog == PG_NAMESPACE} - at_end.keys()
+    schemas |= {Object(PG_NAMESPACE, each) for each in dropped_schemas} & names.keys()
     removed = _closure(seeds | schemas, lambda it: usable(graph.users[it]))
     notices, wanted = [], set()
     resumes = any(names[each] in present for each in seeds)

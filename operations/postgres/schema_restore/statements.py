@@ -150,6 +150,7 @@ class PostgresSchemaRestore:
             tables,
             columns,
             [old.query(f"SELECT {regclass(it)}::oid")[0][0] for it in expired],
+            dropped.schemas,
         )
         self._archive = Archive(source)
         self._sequences = sequences.past_keys(old, {*dropped.tables, *dropped.columns})
