@@ -12,8 +12,12 @@ from cluster.engine import EngineName
 from cluster.errors import CommandFailed
 from sixfold.testing.cluster import Cluster
 from sixfold.testing.drivers import DRIVERS
+from volume.limits import MIB
 
 _OWNER: Final = "SELECT pg_get_userbyid(datdba) FROM pg_database WHERE datname = current_database()"
+
+_FILE_COPY_BYTES_MIN: Final = 64 * MIB
+"""FILE_COPY writes the data once instead of twice, but syncs each file. Its replay is safe, as a template never changes."""
 
 
 class Database:
@@ -56,13 +60,15 @@ class Template:
                     f"sixfold_database needs a role that owns {cluster.database} and has CREATEDB:"
                     f" grant that to {cluster.user}, or use sixfold_clone"
                 ) from None
+            (size,) = session.execute("SELECT pg_database_size(%s)", [self.name]).fetchone()
+        self._strategy = "STRATEGY FILE_COPY" if size >= _FILE_COPY_BYTES_MIN else ""
 
     @contextmanager
     def database(self) -> Iterator[Database]:
         """Yield a new copy, and drop it at the end of the block, even if it has connections."""
         name = f"test_{secrets.token_hex(4)}"
         with self._cluster.connect() as session:
-            self._create(session, name, self.name, "")
+            self._create(session, name, self.name, self._strategy)
         try:
             yield Database(self._cluster, name)
         finally:
