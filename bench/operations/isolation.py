@@ -13,6 +13,7 @@ from typing import Final
 
 from bench.databases.postgres import USER, postgres_side
 from bench.databases.side import HOST, PROGRAMS
+from bench.databases.sixfold_side import SixfoldSide
 from bench.harness.commands import run
 from bench.harness.processes import CpuMeter, ProcessClass, until_idle
 from bench.harness.script import parser_of, positive, report, say
@@ -68,7 +69,7 @@ def _measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> No
     ):
         ours, filled_mb = suite.cluster, 0
         plain = Cluster(Commands(folder, -1), "", f"postgresql://{USER}@{HOST}:{settings.base_port}/postgres")
-        pids = [each["pid"] for each in ours.status()["processes"]]
+        pids = SixfoldSide(ours.folder, 0, "").pids()  # the agent starts the clones
         for each in (ours, plain):
             table_sql = "CREATE TABLE public.filler (id int, body text)"
             run([PROGRAMS / "psql", "-Xqv", "ON_ERROR_STOP=1", "-f", schema, "-c", table_sql, each.url])
