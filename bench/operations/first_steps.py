@@ -100,7 +100,7 @@ def _sql(url: str, database: str, script: str | Path) -> None:
         given = (
             {"input": script} if isinstance(script, str) else {"stdin": stack.enter_context(script.open())}
         )
-        done = subprocess.run(words, capture_output=True, text=True, **given)  # type: ignore[call-overload]
+        done = subprocess.run(words, capture_output=True, text=True, **given)
     if done.returncode:
         raise BenchFailed(failure_line(done.stderr))
 

@@ -21,15 +21,40 @@ from tests.harness.waiting import wait_until
 _USER: Final = "nobody" if os.geteuid() == 0 else None
 
 
-def _postgres(port: int) -> tuple[list, list, str]:
+def _postgres(port: int) -> tuple[Sequence[str | Path], Sequence[str | Path], str]:
     programs = POSTGRES.installed.resolve() / "bin"
-    create = [programs / "initdb", "-D", "data", "-U", "sixfold", "-E", "UTF8", "--locale=C", "--no-sync"]
-    serve = [programs / "postgres", "-D", "data", "-p", str(port), "-h", "127.0.0.1", "-k", "", "-F"]
+    create: list[str | Path] = [
+        programs / "initdb",
+        "-D",
+        "data",
+        "-U",
+        "sixfold",
+        "-E",
+        "UTF8",
+        "--locale=C",
+        "--no-sync",
+    ]
+    serve: list[str | Path] = [
+        programs / "postgres",
+        "-D",
+        "data",
+        "-p",
+        str(port),
+        "-h",
+        "127.0.0.1",
+        "-k",
+        "",
+        "-F",
+    ]
     return create, serve, f"postgresql://sixfold@127.0.0.1:{port}/postgres"
 
 
-def _mysql(port: int, folder: Path) -> tuple[list, list, str]:
-    common = [MYSQL.installed / "bin/mysqld", "--no-defaults", f"--datadir={folder / 'data'}"]
+def _mysql(port: int, folder: Path) -> tuple[Sequence[str | Path], Sequence[str | Path], str]:
+    common: list[str | Path] = [
+        MYSQL.installed / "bin/mysqld",
+        "--no-defaults",
+        f"--datadir={folder / 'data'}",
+    ]
     common += ["--innodb-flush-log-at-trx-commit=0", "--innodb-flush-method=nosync", "--skip-log-bin"]
     common += [
         "--character-set-server=utf8mb4",
@@ -58,7 +83,7 @@ def server_folder() -> Iterator[Path]:
 @contextmanager
 def serving(
     engine: EngineName, folder: Path, *options: str, creation: Sequence[str] = ()
-) -> Iterator[tuple[str, subprocess.Popen]]:
+) -> Iterator[tuple[str, "subprocess.Popen[bytes]"]]:
     """Run a server on the directory `data` of the folder, which is created if it is missing."""
     is_postgres, port = engine is EngineName.POSTGRES, free_ports(1)
     create, serve, url = _postgres(port) if is_postgres else _mysql(port, folder)
