@@ -143,7 +143,10 @@ def prepared_undo(
             only, left_out = select_tables(engine, sides, (before, after), options.tables)
             script.build(only, sides[0], progress)
             reading, notices = script.reading, script.additions.notices
-            if any(each.only_in or each.columns_differ for each in reading.facts.differences):
+            facts = reading.facts
+            if facts.dropped_schemas or any(
+                each.only_in or each.columns_differ for each in facts.differences
+            ):
                 notices.append(
                     "if that span changed the schema in other ways too, those stay; see `sixfold diff`"
                 )
@@ -158,7 +161,7 @@ def prepared_undo(
                 )
         report = UndoReport(
             chosen.cluster,
-            reading.facts.differences,
+            facts.differences,
             reading.sample,
             reading.compared,
             transactions,
