@@ -314,6 +314,11 @@ def _run(options: argparse.Namespace, sections: dict[str, list[TextTable]], fold
         for turn in [[each] for each in factories] if options.in_turn else [factories]:
             with machines_in(folder, options.engine), machines(options, turn) as sides:
                 prepare(sides, options.scale)
+                for side in sides:
+                    if options.history_budget and isinstance(side, SixfoldOnMachines):
+                        side.hosts[0].must(
+                            "nodes", "set", "--history-budget", options.history_budget, "--yes"
+                        )
                 if options.age:
                     age(sides, next(iter(runs.values())))
                 for name, run in runs.items():
@@ -355,6 +360,7 @@ def parse_options(words: Sequence[str] | None = None) -> argparse.Namespace:
     add("--memory", type=positive, help=f"MiB of each of Sixfold's machines (default {SIXFOLD_MIB}; {more})")
     add("--peer-memory", type=numbers, help=f"one peer for each number of MiB (default {PEER_MIB}; {more})")
     add("--up", type=shlex.split, default="", help="options of `sixfold up`: --up='--local-cache off'")
+    add("--history-budget", metavar="SIZE", help="of each disk; a small one reaches its steady state sooner")
     add("--code", type=Path, default=REPOSITORY, metavar="FOLDER", help="run this built checkout of Sixfold")
     add(
         "--delay-ms", type=float, default=DELAY_MS, help="of a round trip between zones (default %(default)g)"
