@@ -9,8 +9,8 @@
     make bench NAME=cloud ARGS="--age 0 --scale 1 --minutes 0.2 --interval 3 --readers 0"    a smoke test
 
 It first ages the tables until the compaction backlog and the history have levelled off, which takes about half an hour,
-and keeps them for all runs. --loads, --readers, --copies and --minutes take one value for each run, or one for all.
---write refuses a run whose backlog grew.
+and keeps them for all runs. --loads, --readers, --copies, --read-zones and --minutes take one value for each run, or one
+for all. --write refuses a run whose backlog grew.
 
 The machines are network namespaces with a memory limit, a simulated disk, and a round trip of 1 ms between them. It
 needs root, and about 45 GB for Sixfold and 25 GB for the peer. A disk's reads (r) and writes (w), and the bytes between
@@ -211,6 +211,7 @@ def measure(sides: Sequence[CloudSide], options: argparse.Namespace, results: li
     for side in sides:
         if isinstance(side, SixfoldOnMachines):
             side.set_copies(options.copies)
+            side.set_read_zones(options.read_zones)
             side.set_readers(options.readers)
     try:
         _on_each(sides, follow)
@@ -247,6 +248,7 @@ def _variations(options: argparse.Namespace) -> list[str]:
     described = {
         "range scans": options.load == "scans",
         f"scale {options.scale}": options.scale != SCALE,
+        f"read zones {options.read_zones}": options.read_zones != "auto",
         "one machine lost": options.lose_machine,
         "fixed rate": options.rate,
         "slow disk": options.slow_disk,
@@ -292,6 +294,7 @@ def runs_of(options: argparse.Namespace) -> dict[str, argparse.Namespace]:
         "load": options.loads,
         "readers": options.readers,
         "copies": options.copies,
+        "read_zones": options.read_zones,
         "minutes": options.minutes,
     }
     count = max(map(len, lists.values()))
@@ -303,8 +306,8 @@ def runs_of(options: argparse.Namespace) -> dict[str, argparse.Namespace]:
 
 
 def check_steady(results: Iterable[Series]) -> None:
-    if names := [each.name for each in results if each.has_growing_backlog]:
-        raise BenchFailed(f"not recorded, because the compaction backlog grew ({'; '.join(names)})")
+    if sides := [each.name for each in results if each.has_growing_backlog]:
+        raise BenchFailed(f"not recorded, because the compaction backlog grew ({'; '.join(sides)})")
 
 
 def _run(options: argparse.Namespace, sections: dict[str, list[TextTable]], folder: Path) -> None:
@@ -329,6 +332,10 @@ def _run(options: argparse.Namespace, sections: dict[str, list[TextTable]], fold
         check_steady(chain(*results.values()))
 
 
+def names(text: str) -> list[str]:
+    return text.split(",")
+
+
 def numbers(text: str) -> list[int]:
     return [int(each) for each in text.split(",")]
 
@@ -348,12 +355,13 @@ def parse_options(words: Sequence[str] | None = None) -> argparse.Namespace:
         default=120,
         help="at most this many minutes first; 0: none (default %(default)s)",
     )
-    add("--loads", type=lambda it: it.split(","), default="usual", help="of each run: usual or scans")
+    add("--loads", type=names, default="usual", help="of each run: usual or scans")
     add("--interval", type=positive, default=60, help="seconds between progress lines (default %(default)s)")
     add("--scale", type=positive, default=SCALE, help="of the tables; the default of %(default)s is 1.6 GB")
     add("--requests", type=positive, default=500, help="per second of each disk (default %(default)s)")
     add("--readers", type=numbers, default="0,2", help="of Sixfold in each run (default %(default)s)")
     add("--copies", type=numbers, default=str(COPIES), help="of each run: 3 or 6 (default %(default)s)")
+    add("--read-zones", type=names, default="auto", help="of each run: auto, own or all")
     add("--only", choices=("peer", "sixfold"), help="run only these sides")
     add("--in-turn", action="store_true", help="run one side after the other, instead of all at once")
     more = f"{MYSQLD_MIB} more for MySQL"
@@ -379,14 +387,14 @@ def parse_options(words: Sequence[str] | None = None) -> argparse.Namespace:
         parser.error("--readers takes numbers from 0 to 2")
     if not set(options.copies) <= COPIES_NAMES.keys():
         parser.error("--copies takes 3 and 6")
+    if not set(options.read_zones) <= {"auto", "own", "all"}:
+        parser.error("--read-zones takes auto, own and all")
     if not set(options.loads) <= ({"usual"} if options.engine is EngineName.MYSQL else {"usual", "scans"}):
         parser.error("--loads takes usual and scans. MySQL's usual load already has range scans")
     try:
         runs = runs_of(options)
     except ValueError:
-        parser.error(
-            "--loads, --readers, --copies and --minutes take one value for each distinct run, or one for all"
-        )
+        parser.error("an option of the runs takes one value for each distinct run, or one for all")
     if options.lose_machine and len(runs) > 1:
         parser.error("--lose-machine takes only one run: pass one number to --readers")
     if options.age < 0 or (options.write and not options.age):

@@ -174,7 +174,7 @@ class SixfoldOnMachines(CloudSide):
         options = ("--set", _BUFFERS[engine], "--copies", str(copies), *up)
         self.cluster = ThreeMachines(undoing, engine, options, disk=FAST_DISK, memory_bytes=memory_mib * MIB)
         super().__init__("Sixfold", self.cluster.hosts, memory_mib)
-        self._readers, self._copies = readers, copies
+        self._readers, self._copies, self._read_zones = readers, copies, "auto"
         self._wal_positions: list[tuple[float, int]] = []
         self.use_code(code)
 
@@ -208,6 +208,13 @@ class SixfoldOnMachines(CloudSide):
             self.hosts[0].must("nodes", "set", "--copies", str(count), "--yes")
             wait_until(lambda: is_complete(self.cluster), "the copies", _CATCH_UP_S_MAX, interval_s=1.0)
             self._copies, self.loaded_bytes, self._wal_positions = count, 0, []
+
+    def set_read_zones(self, zones: str) -> None:
+        """Restart the deployment, if it has another setting."""
+        if zones != self._read_zones:
+            self.stop()
+            self.start("--read-zones", zones)
+            self._read_zones = zones
 
     def start(self, *options: str) -> None:
         in_parallel(lambda host: host.must("up", "--detach", *options), self.hosts)

@@ -470,6 +470,7 @@ def test_tables_are_aged_until_backlog_and_history_are_level(minutes, storage_at
         "--minutes=1,2,3",
         "--readers=0,0",
         "--copies=1",
+        "--read-zones=near",
         "--lose-machine",
     ],
 )
