@@ -47,9 +47,13 @@ def backlog_grew(samples: Sequence[Storage]) -> bool:
 
 
 def has_levelled_off(samples: Sequence[Storage], interval_s: float) -> bool:
-    """Return whether neither backlog nor layers grew from the last period but one to the last."""
+    """Return whether neither backlog nor layers grew from the last period but one to the last.
+
+    A step must also have ended in the last period, because both grow only slowly during the long one after a load.
+    """
     count = 2 * max(1, round(PERIOD_S / interval_s))
-    if len(samples) < count:
+    backlogs = [each.backlog for each in samples[-count // 2 - 1 :]]
+    if len(samples) < count or (backlogs[-1] and backlogs == sorted(backlogs)):
         return False
     first, second = _peaks([each.layer_bytes for each in samples[-count:]])
     return second <= _LAYERS_GROWTH * first and not backlog_grew(samples[-count:])

@@ -453,6 +453,7 @@ def test_a_run_whose_backlog_grew_is_not_recorded():
         (10, lambda _: Storage(), True),
         (60, lambda minute: Storage(40, layer_bytes=minute), False),
         (10, lambda minute: Storage(50 + minute, history_bytes=0, layer_bytes=20 + minute), False),
+        (10, lambda minute: Storage(80 + minute, layer_bytes=9), False),
         (15, lambda minute: Storage(4 * minute, layer_bytes=9), False),
         (60, lambda minute: Storage(30 + 5 * (minute % 5), layer_bytes=min(minute, 35 + minute % 4)), True),
     ],
