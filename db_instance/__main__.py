@@ -43,10 +43,11 @@ _UNUSED_S: Final = 32.0
 
 
 def _bypass_rule(config: InstanceConfig) -> BypassRule | None:
-    if not config.may_bypass_local_cache:
+    """Only on several machines, which always have TLS, does a cache give way to the storage nodes on its disk."""
+    if config.tls is None or config.cache_dir is not None:
         return None
     load = load_of(config.dir)
-    return BypassRule(lambda: load.use().state)
+    return BypassRule(lambda: load.use().state, may_bypass=config.may_bypass_local_cache)
 
 
 async def serve(config: InstanceConfig, policy: OwnersOnly, stopping: asyncio.Event) -> int:

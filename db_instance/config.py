@@ -70,9 +70,7 @@ class InstanceConfig:
 
     @property
     def may_bypass_local_cache(self) -> bool:
-        """Only a deployment of several machines, which always has TLS, has other disks to read from."""
-        has_other_disks = self.tls is not None and self.read_zones is not ReadZones.OWN
-        return has_other_disks and self.has_default_local_cache and self.cache_dir is None
+        return self.has_default_local_cache and self.read_zones is not ReadZones.OWN
 
     @property
     def bindir(self) -> Path | None:

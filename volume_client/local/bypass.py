@@ -21,9 +21,11 @@ class BypassRule:
     sample_s = 2.0
     """The interval between calls of `sample`."""
 
-    def __init__(self, disk_state: Callable[[], DiskState]) -> None:
+    def __init__(self, disk_state: Callable[[], DiskState], *, may_bypass: bool = True) -> None:
+        """Without `may_bypass`, only the cache fill gives way."""
         self.is_saturated = False
         self.bypasses = False
+        self._may_bypass = may_bypass
         self._disk_state = disk_state
         self._pages_read = deque[int](maxlen=round(OVERLOAD_S / self.sample_s))
 
@@ -35,4 +37,4 @@ class BypassRule:
         if state is DiskState.CLEAR:
             self.bypasses = False
         elif state is DiskState.OVERLOADED and _PAGES_PER_S_MIN <= pages_per_s <= _PAGES_PER_S_MAX:
-            self.bypasses = True
+            self.bypasses = self._may_bypass

@@ -37,6 +37,13 @@ def test_a_cache_that_saturates_its_disk_returns_ever_more_rarely() -> None:
     assert _changes(lambda _, bypasses: not bypasses, 1000) == [30, 630, 662, 1862, 1894]
 
 
+def test_a_cache_that_may_not_be_bypassed_still_stops_its_fill() -> None:
+    rule = BypassRule(lambda: DiskState.OVERLOADED, may_bypass=False)
+    for pages_read in range(0, 100_000, 2000):
+        rule.sample(pages_read)
+    assert rule.is_saturated and not rule.bypasses
+
+
 def test_a_bypassed_cache_leaves_its_disk_alone_and_returns_without_old_pages() -> None:
     pages = [PageNumber(number) for number in range(1, 41)]
 
