@@ -10,6 +10,7 @@ An image is made of whole layers: every layer lies either inside or outside its 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from math import sqrt
 from typing import Final
 
 from volume.ids import LSN_ZERO, Lsn
@@ -53,9 +54,11 @@ CountedEnd = Callable[[LayerInfo], Lsn]
 """Returns the last valid LSN of a layer. An image has only one LSN, so the result is 0 if that is annulled."""
 
 SPARSE_DELTAS: Final = 320
-_HISTORY_PARTS: Final = 6
-"""The history keeps an image after at most this many deltas, and after at most this part of all its deltas. The first
-bounds the layers of a historical read. The second bounds the step by which the history can be shortened."""
+"""The history keeps an image after at most this many deltas, which bounds the layers of a historical read."""
+
+_PARTS_MIN: Final = 2
+_PARTS_MAX: Final = 6
+"""Images also divide the history into about this many parts, because it can be shortened only by a whole part."""
 
 NEWEST: Final = Lsn(2**63 - 1)
 """A value above every LSN."""
@@ -130,7 +133,7 @@ def unneeded(
     base = seen_at(base_of(images, kept), NEWEST, counted_end)
     base_end = base[0].lsn_to if base else -1
     pinned = {info.name for point in kept.points for info in seen_at(layers, point, counted_end)}
-    surplus = _surplus(images, unbroken_starts(layers)[::-1], max(kept.since, kept.collected))
+    surplus = _surplus(layers, images, max(kept.since, kept.collected))
     for info in reversed(layers):
         if info.lsn_to > vdl:  # above the VDL, annulled log may become valid again
             return
@@ -141,18 +144,19 @@ def unneeded(
             yield info
 
 
-def _surplus(images: list[LayerInfo], starts: list[Lsn], since: Lsn) -> set[str]:
-    """Return the names of the images that historical reads can do without. `starts` are the `unbroken_starts`, reversed.
+def _surplus(layers: Sequence[LayerInfo], images: list[LayerInfo], since: Lsn) -> set[str]:
+    """Return the names of the images that historical reads can do without.
 
     Reads need the image at which the history or its deltas begin. They can replace any later one with deltas.
     """
     widest = {image.lsn_to: image for image in reversed(images)}
-    ends = list(widest)
+    ends, starts = list(widest), unbroken_starts(layers)[::-1]
     begin = max([starts[0], *ends[: bisect_right(ends, since)][-1:]])
     first = bisect_left(ends, begin) + 1 if begin else 0
     needed = set(ends[:first])
     later, after = [widest[end] for end in ends[first:]], ends[first - 1] if 0 < first <= len(ends) else begin
-    for image in _spaced(later, starts, after):
+    delta_bytes = size_of(info for info in layers if info.kind == "delta" and info.lsn_to > after)
+    for image in _spaced(later, starts, after, _parts(delta_bytes, later)):
         while image.lsn_to not in needed:  # with the images below it, so that no read finds deltas there
             needed.add(image.lsn_to)
             if below := bisect_right(ends, image.lsn_from):
@@ -164,14 +168,23 @@ def _surplus(images: list[LayerInfo], starts: list[Lsn], since: Lsn) -> set[str]
     }
 
 
-def _spaced(images: list[LayerInfo], starts: list[Lsn], after: Lsn) -> Iterator[LayerInfo]:
+def _parts(delta_bytes: int, images: list[LayerInfo]) -> float:
+    """Return the number of parts that wastes the least space.
+
+    Each part costs an image, and each cut gives up the deltas of a part. The sum is least at the root of their ratio.
+    """
+    image_bytes = max((image.size_bytes for image in images), default=0)
+    return min(_PARTS_MAX, max(_PARTS_MIN, sqrt(delta_bytes / max(1, image_bytes))))
+
+
+def _spaced(images: list[LayerInfo], starts: list[Lsn], after: Lsn, parts: float) -> Iterator[LayerInfo]:
     """Select few of these ascending images, and the last one, with short gaps from `after` on.
 
     Within a gap, the image that begins lowest is best, because it needs the fewest others below it.
     """
     places = [bisect_left(starts, image.lsn_to) for image in images]
     place, at = bisect_left(starts, after), 0
-    gap = min(SPARSE_DELTAS, (len(starts) - place) // _HISTORY_PARTS)
+    gap = min(SPARSE_DELTAS, int((len(starts) - place) / parts))
     while at < len(images):
         within = range(at, bisect_right(places, place + gap, at + 1))
         at = min(reversed(within), key=lambda each: images[each].lsn_from)

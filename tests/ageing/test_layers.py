@@ -105,11 +105,16 @@ def test_a_small_budget_of_history_is_met(machine):
     assert model.totals.stored_bytes_max <= 2 * GIB / 6 + (3 + 1) * model.live_bytes
 
 
-def test_history_keeps_few_images_and_can_be_shortened_in_small_steps():
-    model = SegmentModel(TPC_B).run(deltas=2000)
-    assert _bytes_of(model, "image") < _bytes_of(model, "delta") / 3
+@pytest.mark.parametrize(
+    ("workload", "deltas", "step_max"),
+    [(TPC_B, 2000, SPARSE_DELTAS), (TPC_B, 400, 400 // 2), (SMALL, 600, 600 // 6)],
+    ids=["a long history", "large images", "small images"],
+)
+def test_history_keeps_few_images_and_can_be_shortened_in_steps(workload, deltas, step_max):
+    model = SegmentModel(workload).run(deltas=deltas)
     ends = sorted(info.lsn_to for info in model.layers.layers if info.kind == "image")
-    assert max(later - earlier for earlier, later in pairwise(ends)) <= SPARSE_DELTAS
+    assert max(later - earlier for earlier, later in pairwise(ends)) <= step_max
+    assert _bytes_of(model, "image") < _bytes_of(model, "delta") * (1 / 3 if deltas > 400 else 1)
     _check_reads(model, every=7)
 
 

@@ -8,8 +8,8 @@ from storage_node.compaction.backlogs import Backlogs
 from storage_node.compaction.compactor import Compactor
 from tests.ageing import disk_model
 from tests.ageing.amplification import DESIGNS, best_tps
-from tests.ageing.disk_model import CLIENTS, PER_DELTA, DiskModel
-from tests.ageing.segment_model import Machine
+from tests.ageing.disk_model import CLIENTS, PER_DELTA, SUSTAINED_BYTES, DiskModel
+from tests.ageing.segment_model import ZSTD_RATIOS, Machine
 from volume.limits import GIB, MIB
 
 MEASURED = {0: (720, 0.9), 8: (634, 1.5), 12: (535, 1.9), 20: (348, 3.1), 28: (334, 3.4)}
@@ -65,6 +65,12 @@ def test_compression_on_a_saturated_disk_lengthens_the_history_without_a_dip(mon
     monkeypatch.setattr(Backlogs, "has_little_history", lambda _: True)
     plain_tps, plain_kept = tps_and_deltas_kept()
     assert tps >= 0.88 * plain_tps and kept >= 1.4 * plain_kept
+
+
+def test_large_images_leave_most_of_the_budget_to_the_deltas():
+    model = DiskModel().set_budget(7 * GIB).run(7200)
+    kept = mean(model.run(300).layers.complete_lsn - model.layers.retained_from for _ in range(20))
+    assert kept * SUSTAINED_BYTES * ZSTD_RATIOS["delta"] >= 0.4 * 7 * GIB
 
 
 def test_appends_do_not_rewrite_the_table():

@@ -135,7 +135,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "DROPPED_MAX": 5,
     },
     storage_node.layers.compressed_file: {"_CHUNK_BYTES": 1_500},
-    storage_node.layers.coverage: {"SPARSE_DELTAS": 7, "_HISTORY_PARTS": 1},
+    storage_node.layers.coverage: {"SPARSE_DELTAS": 7, "_PARTS_MAX": 1},
     storage_node.layers.delta_records: {"_RECORDS_PER_STEP": 16},
     storage_node.store.manifest: {"_LAYERS_PER_STEP": 8},
     storage_node.log.bulk_file: {

@@ -79,6 +79,26 @@ def test_fixtures_that_are_imported_by_name(suite) -> None:
     assert suite.programs.leftovers() == []
 
 
+_LARGE_TEMPLATE = """
+from sixfold.testing.database import Template
+
+def test_the_copy(sixfold_cluster):
+    sql(sixfold_cluster, "CREATE TABLE t AS SELECT n, repeat(md5(n::text), 30) FROM generate_series(1, 70000) n")
+    template = Template(sixfold_cluster)
+    before = sql(sixfold_cluster, "SELECT pg_current_wal_lsn()")
+    with template.database() as copy:
+        assert sql(copy, f"SELECT pg_current_wal_lsn() - '{before}'") < 1_000_000
+        sql(copy, "DELETE FROM t WHERE n = 1")
+        sixfold_cluster.kill_writer()
+        assert sql(copy, "SELECT count(*) FROM t WHERE repeat = repeat(md5(n::text), 30)") == 69999
+"""
+
+
+def test_a_large_template_is_copied_without_wal_and_survives_a_crash(suite) -> None:
+    suite.write(PLUGIN + _PREPARE.replace("TABLE t", "TABLE other"), _LARGE_TEMPLATE)
+    suite.run("1 passed")
+
+
 @pytest.mark.parametrize("option", ["--sixfold-source=postgresql://me:secret@host/db", "--sixfold-ttl=soon"])
 def test_a_bad_option_is_a_usage_error(suite, option: str) -> None:
     suite.write(PLUGIN, "")

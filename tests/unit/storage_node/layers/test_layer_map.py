@@ -181,7 +181,7 @@ def _played(
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(coverage, "SPARSE_DELTAS", sparse_deltas)
-        patch.setattr(coverage, "_HISTORY_PARTS", 1)
+        patch.setattr(coverage, "_PARTS_MAX", 1)
         patch.setattr(delta_writing, "_LONG_CHAIN", 3)
         patch.setattr(delta_writing, "_RECORDS_PER_STEP", 2)
         run(main())
