@@ -103,7 +103,7 @@ def three_machines(results: Results) -> tuple[str, list[Bar]]:
             for side in sides:
                 cells = (side.get(column, "") for column in _CLOUD_COLUMNS)
                 table.add(title if side is sides[0] else "", *cells)
-            label = sides[-1]["Database"].replace("Sixfold", load)
+            label = sides[-1]["Database"].replace("Sixfold", load.replace(" read-write", ""))
             bars.append(
                 Bar(label, _number(sides[-1]["Ratio"]), f"against {sides[0]['Database'].partition(', ')[2]}")
             )
