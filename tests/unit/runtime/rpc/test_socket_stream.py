@@ -2,8 +2,9 @@
 
 import asyncio
 import struct
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 from typing import Any
 
 import pytest
@@ -188,24 +189,24 @@ _HELLO = struct.pack("<8sHH", b"SXSTREAM", 1, 4) + b"echo"
 async def test_hostile_bytes_end_their_own_connection_and_no_other(
     why: str, data: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stream_server, "CONNECT_TIMEOUT_S", 0.1)
     monkeypatch.setattr(socket_stream, "PING_S", 0.05)
-    monkeypatch.setattr(socket_stream, "PEER_TIMEOUT_S", 0.15)
+    monkeypatch.setattr(socket_stream, "PEER_TIMEOUT_S", 0.2)
     loop = asyncio.get_running_loop()
     unhandled: list[dict[str, Any]] = []
     loop.set_exception_handler(lambda _loop, context: unhandled.append(context))
     async with _served() as server:
         other = _open(server)
         await other.send(b"before")
-        reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
-        writer.write(data)
-        try:
-            await reader.read()  # pings, perhaps, and then the end
-        except ConnectionError:
-            pass
+        assert await other.receive() == b"before"
+        with monkeypatch.context() as patch:
+            patch.setattr(stream_server, "CONNECT_TIMEOUT_S", 0.1)
+            reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+            writer.write(data)
+            with suppress(ConnectionError):
+                await reader.read()  # pings, perhaps, and then the end
         writer.close()
         await other.send(b"after")
-        assert [await other.receive(), await other.receive()] == [b"before", b"after"]
+        assert await other.receive() == b"after"
         other.cancel()
         await _works(server)
     assert unhandled == []
@@ -257,6 +258,18 @@ async def test_silence_is_detected_and_an_idle_stream_is_not_silent(monkeypatch:
         assert await idle.receive() == b"x"
         idle.cancel()
     listener.close()
+
+
+async def test_a_stall_of_this_process_is_not_the_peers_silence(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(socket_stream, "PING_S", 0.03)
+    monkeypatch.setattr(socket_stream, "PEER_TIMEOUT_S", 0.12)
+    async with _served() as server:
+        stream = _open(server)
+        for _ in range(3):
+            await stream.send(b"x")
+            assert await stream.receive() == b"x"
+            time.sleep(0.15)  # noqa: ASYNC251 - the stall
+        stream.cancel()
 
 
 async def test_a_peer_that_is_not_read_for_long_does_not_time_out(monkeypatch: pytest.MonkeyPatch) -> None:

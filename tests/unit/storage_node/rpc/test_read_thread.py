@@ -235,8 +235,8 @@ async def test_the_event_loop_serves_if_no_thread_can_start(node: Node, monkeypa
 async def test_a_thread_pings_an_idle_client(node: Node, monkeypatch) -> None:
     monkeypatch.setattr(read_thread, "PING_S", 0.01)
     assert await node.is_served_by_thread()
-    answered_s = node.stream._last_received_s
-    await wait_until_async(lambda: node.stream._last_received_s > answered_s)
+    node.stream._silent_checks = 1
+    await wait_until_async(lambda: node.stream._silent_checks == 0)
     assert await node.is_served_by_thread()
 
 
