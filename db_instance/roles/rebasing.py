@@ -62,6 +62,7 @@ class Rebasing:
         self._overlay = overlay
         self._served = served
         self._memory = MemoryBudget(usable_bytes())
+        self._disk = load_of(overlay.disk)
         self._shared_files = 0
         self._errors = ErrorLog("reader.not_rebased", VolumeError, EngineError, OSError)
 
@@ -69,6 +70,10 @@ class Rebasing:
     def works(self) -> bool:
         """False if the engine's readers cannot move, or if the last attempt has failed."""
         return self._served.files.tree.file_names.is_shared is not None and not self._errors.reason
+
+    @property
+    def disk_is_saturated(self) -> bool:
+        return self._disk.use().state.is_saturated
 
     def needs_restart(self, *, is_in_use: bool) -> bool:
         """Return True if the snapshot has pinned expired history for too long, and no rebase can release it."""
@@ -81,10 +86,9 @@ class Rebasing:
         if not self.works:
             await asyncio.Future()
         clock, least_bytes = self._context.clock, 0
-        disk = load_of(self._overlay.disk)
         while True:
             await clock.sleep(_RETRY_S if self._errors.reason else until_tick(_POLL_S))
-            self._memory.observe(disk.use().state)
+            self._memory.observe(self._disk.use().state)
             self._overlay.limit_memory(self._memory.size_bytes)
             least_bytes = min(least_bytes, size_bytes := self._overlay.size_bytes)
             if self._is_due(size_bytes - least_bytes):

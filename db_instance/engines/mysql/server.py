@@ -51,11 +51,7 @@ from db_instance.engines.mysql.passwords import set_replica_password
 from db_instance.engines.mysql.process import Mysqld, of_machine, of_reader
 from db_instance.engines.mysql.replication.binlog_budget import AUTO_PURGE, EXPIRY, BinlogBudget
 from db_instance.engines.mysql.replication.binlog_keeper import BinlogKeeper
-from db_instance.engines.mysql.replication.conflicts import (
-    READER_DELAY_S_MAX,
-    ApplierWatch,
-    ReaderApplierWatch,
-)
+from db_instance.engines.mysql.replication.conflicts import ApplierWatch, ReaderApplierWatch
 from db_instance.engines.mysql.replication.generated_column_watch import GeneratedColumnWatch
 from db_instance.engines.mysql.replication.group_requirements import incompatible_tables
 from db_instance.engines.mysql.replication.import_applier import DROP_APPLIER
@@ -89,7 +85,7 @@ from db_instance.engines.tokens import TokenCheck
 from runtime.clock import Clock
 from runtime.loops import ErrorLog
 from volume.errors import VolumeError
-from volume.limits import READER_STALL_S
+from volume.limits import READER_DELAY_S_MAX, READER_STALL_S
 
 _IDENTITY: Final = "identity"
 """A marker file with the numbers of the cluster and of its history for which the server's UUID was chosen."""

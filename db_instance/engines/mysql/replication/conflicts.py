@@ -15,15 +15,12 @@ from db_instance.engines.mysql.replication import gtids
 from db_instance.engines.mysql.sessions import IS_CLIENT, Row, SqlError, SqlSession
 from runtime.clock import Clock
 from runtime.logs import get_logger
+from volume.limits import READER_DELAY_S_MAX
 
 events = get_logger("instance")
 
 CONFLICT_S_MAX: Final = 10.0
 """How long clients may delay a received transaction. New queries of a table queue behind its waiting ALTER TABLE."""
-
-READER_DELAY_S_MAX: Final = 60.0
-"""A reader that takes longer to apply a received transaction restarts on a new read snapshot, which contains it. While
-it waits for implicit locks, it disconnects its idle clients instead."""
 
 _APPLIES_SLOWLY: Final = """EXISTS (SELECT 1 FROM performance_schema.replication_applier_status_by_worker
   WHERE applying_transaction <> '' AND applying_transaction_start_apply_timestamp < now(6) - INTERVAL 0.5 SECOND)"""

@@ -1,11 +1,11 @@
-"""When silence counts against a reader, and how values from PostgreSQL and from users are parsed."""
+"""When silence or lag counts against a reader, and how values from PostgreSQL and from users are parsed."""
 
 import pytest
 
 from db_instance.config import setting_of
 from db_instance.engines.engine import Activity
 from db_instance.engines.postgres.files.start import serves_readers
-from db_instance.roles.replication_health import ReplicationWatch
+from db_instance.roles.replication_health import ReplayWatch, ReplicationWatch
 
 
 @pytest.mark.parametrize(
@@ -25,6 +25,32 @@ def test_silence_counts_only_while_one_writer_serves(served, silent_s, follows) 
         for now_s in times:
             following.note_writer_serves(term, now_s)
     assert (not following.problem(Activity(0, 0, silent_s=silent_s), 120)) == follows
+
+
+@pytest.mark.parametrize(
+    ("replayed", "written", "options", "restarts_s"),
+    [
+        (lambda s: 20 * s, lambda s: 100 * s, {}, 86),
+        (lambda s: 20 * s, lambda s: 100 * s, {"forbids_skipping": True}, None),
+        (lambda s: 20 * s, lambda s: 100 * s, {"busy_with": "replication"}, None),
+        (lambda s: min(s, 5), lambda s: 100 * s, {}, None),
+        (lambda s: s // 30, lambda s: 100 * s, {}, None),
+        (lambda s: 100 * s, lambda s: 100 * s + 5000, {}, None),
+        (lambda s: 120 * s, lambda s: 100 * s + 50_000, {}, None),
+    ],
+    ids=["slow", "a delay", "a subscriber", "paused", "waits for queries", "50 s behind", "catches up"],
+)
+def test_a_reader_restarts_only_if_its_disk_keeps_it_behind(replayed, written, options, restarts_s) -> None:
+    def first_restart_s(**disk):
+        watch = ReplayWatch()
+        for now_s in range(1, 600):
+            activity = Activity(0, 0, written(now_s) - replayed(now_s), position=replayed(now_s), **options)
+            if watch.problem(activity, now_s, **disk):
+                return now_s
+        return None
+
+    assert first_restart_s(disk_is_saturated=True) == restarts_s
+    assert first_restart_s(disk_is_saturated=False) is None
 
 
 @pytest.mark.parametrize(
