@@ -103,9 +103,10 @@ def test_one_line_says_what_is_missing(missing: str, advice: bytes) -> None:
 
 
 def _check_mysql_needs_a_password(host: str, port: int) -> None:
+    """MySQL gives an unknown account a random plugin, and refuses it with 1524 if that one is not loaded."""
     for user in ("sixfold", "root"):
         for password in ("", "wrong"):
-            with pytest.raises(pymysql.OperationalError, match="Access denied"):
+            with pytest.raises(pymysql.OperationalError, match=r"Access denied|1524"):
                 pymysql.connect(host=host, port=port, user=user, password=password)
 
 
