@@ -11,6 +11,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from math import sqrt
+from operator import attrgetter
 from typing import Final
 
 from volume.ids import LSN_ZERO, Lsn
@@ -117,7 +118,7 @@ def seen_at(layers: Iterable[LayerInfo], lsn: Lsn, counted_end: CountedEnd) -> l
 
 
 def size_of(layers: Iterable[LayerInfo]) -> int:
-    return sum(info.size_bytes for info in layers)
+    return sum(map(attrgetter("size_bytes"), layers))
 
 
 def base_of(images: Iterable[LayerInfo], kept: RetainedHistory) -> list[LayerInfo]:
