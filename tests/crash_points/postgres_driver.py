@@ -106,9 +106,13 @@ class Driver:
                 await change()
                 before_files = paused.enter_context(self.pausing(Purpose.TABLE, removal))
                 destroying = asyncio.create_task(destroy())
-                await until(
-                    lambda: before_files.done() or destroying.done() or host.sql(_WAITS_FOR_CHECKPOINTER)
+                # A paused unlink locks its directory, so this query may not return before the pause ends.
+                polling = asyncio.create_task(
+                    until(
+                        lambda: before_files.done() or destroying.done() or host.sql(_WAITS_FOR_CHECKPOINTER)
+                    )
                 )
+                await asyncio.wait((before_files, polling), return_when=asyncio.FIRST_COMPLETED)
                 assert not destroying.done(), f"there was no race: {destroying.result()}"
             if truncates and self.is_secondary:
                 paused.close()
@@ -118,7 +122,7 @@ class Driver:
                 if truncates:  # the checkpoint waits for that
                     paused.close()
                 await until(checkpoint.done)
-        await asyncio.gather(checkpoint, destroying)
+        await asyncio.gather(checkpoint, destroying, polling)
         await self.flush()
 
     def pausing(self, purpose: Purpose, operation: Operation):
