@@ -32,14 +32,16 @@ class Driver:
         self.ledger = Ledger()
         self._binaries, self._store = binaries, store
         self._may_refuse: set[int] = set()
+        self._blocks_logins: set[int] = set()
 
     @property
     def is_secondary(self) -> bool:
         return self.recorded is not self.primary
 
     def judge(self, volume, folder):
+        as_secondary = self.is_secondary and volume.vdl not in self._blocks_logins
         return recovered_state(
-            self._binaries, volume, folder, is_secondary=self.is_secondary, may_refuse=self._may_refuse
+            self._binaries, volume, folder, as_secondary=as_secondary, may_refuse=self._may_refuse
         )
 
     async def restart(self) -> None:
@@ -144,6 +146,13 @@ class Driver:
         self._store.overtakes = lambda: True
         yield
         self._store.overtakes = lambda: False
+
+    @contextmanager
+    def blocking_logins(self) -> Iterator[None]:
+        """The block locks a catalog that each login reads. A standby keeps that lock until it gets more WAL or is promoted."""
+        first = len(self._store.commits) + 1
+        yield
+        self._blocks_logins.update(range(first, len(self._store.commits) + 1))
 
     @contextmanager
     def changing_source_of_copy(self) -> Iterator[None]:

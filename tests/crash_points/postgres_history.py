@@ -121,7 +121,8 @@ async def drops(history: Driver) -> None:
         "DROP TABLE t",
     ):
         await history.race(partial(history.run, _fill("t")), partial(history.run, statement))
-    await history.run("VACUUM FULL pg_database")  # its file is named in pg_filenode.map
+    with history.blocking_logins():
+        await history.run("VACUUM FULL pg_database")  # its file is named in pg_filenode.map
 
 
 async def vacuum(history: Driver) -> None:

@@ -88,12 +88,12 @@ async def start_secondary(place: Mounted, binaries: Binaries, port: int) -> None
 
 
 async def recovered_state(
-    binaries: Binaries, volume: MemoryStore, folder: Path, *, is_secondary: bool, may_refuse: set[int]
+    binaries: Binaries, volume: MemoryStore, folder: Path, *, as_secondary: bool, may_refuse: set[int]
 ) -> State | None:
     """Raises AssertionError. None if the start reports an unsafe copy, as it may for the commits of `may_refuse`."""
     number = volume.vdl
     kinds = [list(_STARTS)[number % len(_STARTS)]]
-    if is_secondary and number % 2:
+    if as_secondary and number % 2:
         kinds.insert(0, "secondary")
     try:
         for kind in kinds:
