@@ -244,6 +244,20 @@ async def sequences(history: Driver) -> None:
     await history.run("DROP DATABASE seed")
 
 
+async def locked_sequences(history: Driver) -> None:
+    """A prepared transaction locks the first of two sequences that have returned numbers without a record."""
+    await history.run(_create("t", rows=2), _create("u", rows=2))
+    for statement, end in (
+        ("DROP TABLE t", "ROLLBACK"),
+        (f"ALTER SEQUENCE t_id_seq START 6; {_fill('t')}", "COMMIT"),
+    ):
+        await history.run("ALTER SEQUENCE t_id_seq START 5; ALTER SEQUENCE u_id_seq START 5")
+        await history.run(f"{_fill('t')}; {_fill('u')}")
+        with history.marked():
+            await history.prepare(statement, end, history.run)
+    await history.run("DROP TABLE t, u")
+
+
 async def failed_copy(history: Driver) -> None:
     files = count()
     with history.primary.served.mount.pausing(
@@ -296,6 +310,7 @@ PHASES: Final = {
         drop_during_backup,
         copies,
         sequences,
+        locked_sequences,
         failed_copy,
         recoveries,
         minimal,

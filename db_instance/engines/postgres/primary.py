@@ -209,7 +209,9 @@ class Primary:
         if self._server.env.keeps_password:
             await set_own_password(connection, self._server.env.password)
         await self._complete_takeover(connection)
-        await advance_sequences(self._data, self._server.sessions, self._server.env.progress.warn)
+        await advance_sequences(
+            self._data, self._server.sessions, self._server.env.progress.warn, self._server.run_in_background
+        )
         await rebuild_empty_indexes(self._server, connection)
         await self._maintenance.begin(connection)
         self._is_prepared.set()
