@@ -276,8 +276,10 @@ async def recoveries(history: Driver) -> None:
     await history.run(_create("t", _BRIN))
     await history.checkpoint()
     await history.run(_summarize("t"), f"REINDEX TABLE t; {_create('u', kind='UNLOGGED')}")
-    await history.restart()
-    await history.run(_summarize("t"), "DROP TABLE t, u")
+    with history.marked():  # a secondary region receives the current WAL segment again
+        await history.restart()
+        await history.run(_summarize("t"))
+    await history.run("DROP TABLE t, u")
     await history.checkpoint()
 
 

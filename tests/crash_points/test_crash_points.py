@@ -34,6 +34,12 @@ def test_postgres_recovers_new_unlogged_tables_and_a_dropped_database() -> None:
     assert done.returncode == 0, done.stdout
 
 
+@pytest.mark.timeout(600)
+def test_a_secondary_region_recovers_while_it_switches_timelines() -> None:
+    done = _run("--engine=postgres", "--jobs=1", "--secondary", "--phases", "recoveries")
+    assert done.returncode == 0, done.stdout
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("volume", [(), ("--secondary",)], ids=["primary", "secondary"])
 @pytest.mark.parametrize("version", ["15", "16", "17", "18"])

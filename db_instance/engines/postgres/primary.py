@@ -40,6 +40,7 @@ from db_instance.engines.postgres.startup.replay_prefetch import prefetch_catalo
 from db_instance.engines.postgres.startup.sequences import advance_sequences
 from db_instance.engines.postgres.startup.single_user import run_single_user
 from db_instance.engines.postgres.startup.takeover import Takeover
+from db_instance.engines.postgres.startup.timeline_switch import delete_unfinished_segments
 from db_instance.engines.postgres.startup.unlogged_indexes import rebuild_empty_indexes
 from db_instance.engines.postgres.startup.wal_cut import cut_wal
 from db_instance.engines.postgres.upgrade.upgrading import refuse_if_unfinished
@@ -89,6 +90,7 @@ class Primary:
 
     async def take_over(self, owner: int, histories_used: int, alone: UntilSoleWriter) -> None:
         await self._recovery.refuse_if_failed()
+        await delete_unfinished_segments(self._data, await self._server.control())
         chosen = self._server.settings
         if await self._takeover.plan(owner, histories_used):
             self._server.settings = copies.inherited(chosen)

@@ -36,6 +36,7 @@ from db_instance.engines.postgres.replication.batching import WalBatching
 from db_instance.engines.postgres.replication.database_copies import unsafe_copy
 from db_instance.engines.postgres.replication.shipping import DELETE_SLOTS_OF_USERS, slot_of
 from db_instance.engines.postgres.startup.takeover import Takeover
+from db_instance.engines.postgres.startup.timeline_switch import delete_unfinished_segments
 from runtime.loops import ErrorLog, Signal
 from runtime.network.addresses import host_and_port
 from volume.limits import READER_STALL_S
@@ -72,6 +73,7 @@ class Standby:
         control = await self._server.control()
         if not serves_readers(control):
             raise NotYet("the writer has not written its first checkpoint after its promotion yet")
+        await delete_unfinished_segments(self._data, control)
         if problem := await unsafe_copy(self._data, control):
             raise NotYet(f"waiting for the writer's next restartpoint, because {problem}")
         if await self._server.has_new_icu():
@@ -87,6 +89,7 @@ class Standby:
 
     async def start_secondary(self, primary: Upstream, region: str) -> None:
         control = await self._server.control()
+        await delete_unfinished_segments(self._data, control)
         if problem := await unsafe_copy(self._data, control):
             raise EngineError(
                 f"{problem}: run `sixfold regions follow` with an empty --dir and the same address"

@@ -35,7 +35,7 @@ class ReplayFiles:
         self.blocks_per_file: Final = int(control["Blocks per segment of large relation"])
         self._data = data
         ends = {**timeline_ends(history), timeline: 2**64}
-        self._timelines = list(zip(ends, (0, *ends.values()), ends.values(), strict=False))
+        self.timelines: Final = list(zip(ends, (0, *ends.values()), ends.values(), strict=False))
         """The timelines that recovery follows, with the positions at which each begins and ends."""
         self._version = f"PG_{major}_{control['Catalog version number']}"
 
@@ -44,10 +44,10 @@ class ReplayFiles:
         timeline = await data.last_timeline(control)
         return cls(data, control, await data.major() or 0, timeline, await data.history(timeline))
 
-    async def segment(self, start: int) -> bytes:
+    async def segment(self, start: int, *, older_than: float = math.inf) -> bytes:
         """Return a segment of the newest timeline that has it, with zeros after that timeline's end."""
-        for timeline, begin, end in reversed(self._timelines):
-            if begin < start + self.segment_bytes and start < end:
+        for timeline, begin, end in reversed(self.timelines):
+            if timeline < older_than and begin < start + self.segment_bytes and start < end:
                 name = segment_name(WalPosition(timeline, start), self.segment_bytes)
                 if segment := await self._data.read(f"pg_wal/{name}"):
                     return segment[: end - start].ljust(self.segment_bytes, b"\0")
