@@ -214,6 +214,7 @@ MESSAGES: Final = {
     "segment.not_created": "A segment could not be created on a storage node.",
     "segment.not_dropped": "An unused segment could not be deleted from a storage node.",
     "segment.restored": "A segment was created from a backup.",
+    "sequence.not_advanced": "A sequence that a prepared transaction had locked could not be advanced after a recovery. The next start retries that.",
     "statistics.not_collected": "The planner statistics could not be collected after a major upgrade, and will be retried.",
     "statistics.table_skipped": "A table could not be analyzed after a major upgrade, and was skipped.",
     "subscription.events_lost": "The event log dropped events before an event subscription could publish them.",
