@@ -156,6 +156,7 @@ def test_a_backtrack_fences_an_old_writer_that_the_control_plane_cannot_reach(cl
     full = _now()
     _change(cluster.dsn, "DELETE FROM t")
     old_writer = instance_of(cluster.spec().process("db1"))
+    first_pid = cluster.pids()["db1"]
     with ControlClient(cluster.spec().control.address) as control, cluster.connect() as left_behind:
         control.change(_registration(old_writer, "127.0.0.11:1"))
         control.change(BacktrackRequest(time_us=parse_time_us(full)))
@@ -163,9 +164,18 @@ def test_a_backtrack_fences_an_old_writer_that_the_control_plane_cannot_reach(cl
         assert _ids(cluster.dsn) == [1, 2, 3]
         with pytest.raises(psycopg.OperationalError):
             left_behind.execute("SELECT count(*) FROM t")
+        second_pid = _until_restarted(cluster, first_pid)
         control.change(_registration(old_writer, old_writer.address))
+    _until_restarted(cluster, second_pid)
+    cluster.until(cluster.answers)
     _change(cluster.dsn, "INSERT INTO t VALUES (4)")
     cluster.until(lambda: _reads(cluster.dsn.replace("127.0.0.1 ", "127.0.0.11 "), [1, 2, 3, 4]))
+
+
+def _until_restarted(cluster: Cluster, pid: int) -> int:
+    """The agent restarts db1 a moment after its address has changed. Return its new process id."""
+    cluster.until(lambda: cluster.pids().get("db1", pid) != pid)
+    return cluster.pids()["db1"]
 
 
 def _registration(instance, address):
