@@ -39,8 +39,8 @@ PAGE_BYTES: Final = 2400
 CELL_BYTES: Final = CELL_PAGES * PAGE_BYTES
 DELTA_BYTES: Final = 16 * MIB
 
-ZSTD_RATIOS: Final = {"delta": 0.45, "image": 0.75}
-"""That of deltas is measured with TPC-B, and that of images is an estimate."""
+ZSTD_RATIOS: Final = {"delta": 0.36, "image": 0.57}
+"""Both are measured with TPC-B (bench/README.md)."""
 
 MEMBERSHIP: Final = QuorumSet(1, tuple(Member(at, it, it, f"az{at // 2}") for at, it in enumerate("nbcdef")))
 
