@@ -8,6 +8,7 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from struct import pack
 from typing import Any, Final
 
@@ -18,11 +19,11 @@ from cluster.engines.table_name import TableName
 from cluster.errors import CommandFailed
 from operations.comparison.tables import Column, Table
 from operations.mysql.connections import execute, rows_of
+from operations.mysql.packets import PacketLimit
 from operations.mysql.quoting import quote_text
 from operations.mysql.table_reader import SETTINGS, MysqlReader, checksum_of
 from operations.mysql.values import codec_of
 
-_INSERT_BYTES: Final = 1 << 20
 _LOAD_SETTINGS: Final = (*SETTINGS, "foreign_key_checks = 0")
 _RECOMPUTED: Final = (
     "The stored values differ from what the column's expression returns now, as when they were written in another"
@@ -45,8 +46,8 @@ def copy_rows(
 
     A failure may disconnect the source, unless `keeps_snapshot` then returns True.
     """
-    [(packet_bytes,)] = rows_of(target, "SELECT @@max_allowed_packet")  # a session cannot raise it
-    inserts = _inserts(source, table, into, min(_INSERT_BYTES, packet_bytes // 2))
+    packets = PacketLimit(partial(rows_of, target))
+    inserts = _inserts(source, table, into, packets.rows_bytes)
     with ThreadPoolExecutor(1) as pool, closing(inserts) as statements:
         running: Future[int] | None = None
         for statement in statements:
@@ -54,6 +55,7 @@ def copy_rows(
                 if running.exception() and keeps_snapshot():
                     deque(statements, maxlen=0)  # only disconnecting would end the scan sooner
                 running.result()
+            packets.check(statement)
             running = pool.submit(target.query, statement)
         if running:
             running.result()

@@ -10,6 +10,7 @@ from operations.history.engine import Server
 from operations.history.undo.dialect import Additions, Batch, Join
 from operations.history.undo.facts import Change, TableRules
 from operations.history.undo.plan import Dropped
+from operations.mysql.packets import PacketLimit
 from operations.mysql.quoting import quote_text, refuse
 from operations.mysql.row_copy import float_defaults
 from operations.mysql.schema_restore import MysqlSchemaRestore
@@ -50,6 +51,8 @@ class MysqlUndo:
     def __init__(self, old: MysqlReader, new: MysqlReader, live: MysqlReader) -> None:
         self._old, self._new, self._live = old, new, live
         self._is_zone_fixed = live.query(_IS_ZONE_FIXED) == [(1,)]
+        self._packets = PacketLimit(live.query)
+        self.rows_bytes = self._packets.rows_bytes
         self._types: dict[tuple[TableName, Column], str] = {}
 
     def rules(self, table: Table) -> TableRules:
@@ -167,7 +170,9 @@ class MysqlUndo:
         return []
 
     def insert(self, table: str, columns: Sequence[str], query: str) -> str:
-        return f"INSERT INTO {table} ({', '.join(map(quote_name, columns))}) {query}"
+        statement = f"INSERT INTO {table} ({', '.join(map(quote_name, columns))}) {query}"
+        self._packets.check(statement.encode())
+        return statement
 
     def update(self, alias: str, values: Mapping[str, str], join: Join) -> str:
         assignments = ", ".join(f"{alias}.{quote_name(name)} = {value}" for name, value in values.items())

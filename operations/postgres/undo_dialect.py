@@ -94,6 +94,7 @@ class PostgresUndo:
     shared_lock = " FOR KEY SHARE"
     join = " CROSS JOIN "
     has_transactional_ddl = numbers_are_ids = True
+    rows_bytes = 2 << 20
     own_settings: Sequence[str] = (OWN_SETTINGS,)
     application_settings: Sequence[str] = (APPLICATION_SETTINGS,)
     name = staticmethod(quote_name)

@@ -188,3 +188,31 @@ def test_not_valid_constraints_still_protect_later_changes(postgres, later: str,
     script = postgres.undo_script(*postgres.mistake("DELETE FROM t"))
     postgres.run(later)
     assert error in postgres.apply(script)
+
+
+@pytest.fixture
+def small_packets(mysql):
+    """Limit the statements of new sessions to 64 KiB."""
+    mysql.run("CREATE TABLE t (id int PRIMARY KEY, note text, raw mediumblob)")
+    mysql.run("SET GLOBAL max_allowed_packet = 65536")
+    yield mysql
+    mysql.run("SET GLOBAL max_allowed_packet = DEFAULT")
+
+
+@pytest.mark.long
+def test_rows_return_in_statements_that_mysql_accepts(small_packets) -> None:
+    mysql = small_packets
+    mysql.run(*(f"INSERT INTO t VALUES ({id}, repeat('€', 1000), NULL)" for id in range(50)))
+    mysql.run("INSERT INTO t VALUES (50, '', repeat('x', 32000))")
+    before = mysql.rows("TABLE t ORDER BY id")
+    assert mysql.apply(mysql.undo_script(*mysql.mistake("DELETE FROM t"))) == ""
+    assert mysql.rows("TABLE t ORDER BY id") == before
+
+
+@pytest.mark.long
+def test_a_row_that_no_statement_can_hold_names_the_setting(small_packets) -> None:
+    mysql = small_packets
+    mysql.run("INSERT INTO t VALUES (1, '', ''), (2, '', repeat('x', 40000))")
+    error = mysql.apply(mysql.undo_script(*mysql.mistake("DELETE FROM t")))
+    assert error == "a row is too large to write: raise the server's max_allowed_packet"
+    assert mysql.rows("TABLE t") == []

@@ -91,6 +91,8 @@ class UndoDialect(Protocol):
     has_transactional_ddl: bool
     numbers_are_ids: bool
     """Whether a column keeps its number when others are dropped, and no later column gets it."""
+    rows_bytes: int
+    """Rows are joined into one INSERT up to this size."""
     own_settings: Sequence[str]
     """The statements that must precede a checksum."""
     application_settings: Sequence[str]
@@ -148,7 +150,8 @@ class UndoDialect(Protocol):
 
     def analyze(self, *names: str) -> list[str]: ...
 
-    def insert(self, table: str, columns: Sequence[str], query: str) -> str: ...
+    def insert(self, table: str, columns: Sequence[str], query: str) -> str:
+        """Raises CommandFailed if the server would not accept so long a statement."""
 
     def update(self, alias: str, values: Mapping[str, str], join: Join) -> str: ...
 

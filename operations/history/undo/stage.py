@@ -38,7 +38,7 @@ _SUFFIXES: Final = {
     "x": "old_typed",
     "y": "new_typed",
 }
-_INSERT_CHARACTERS: Final = 2 << 20
+_SEPARATOR: Final = ",\n  "
 
 
 def all_of(conditions: Iterable[str]) -> str:
@@ -133,8 +133,8 @@ class Stage:
         for batch in batches:
             if not side:
                 counts = (f"({number}, {old}, {new})" for number, (old, new), _ in batch)
-                yield self._insert("r", [NUMBER, "sixfold_old", "sixfold_new"], counts)
-            yield from self._inserts(target, table, batch, side)
+                yield from self._inserts("r", [NUMBER, "sixfold_old", "sixfold_new"], counts)
+            yield from self._inserts(target, [NUMBER, COPY, *table.names], self._rows(table, batch, side))
         if target != alias:
             numbers = {each: f"{target}.{each}" for each in (NUMBER, COPY)}
             yield self.copy(alias, numbers | self._converted(table, names, target), target)
@@ -150,21 +150,26 @@ class Stage:
         columns = (self.change.old, self.change.new)[side].columns
         return ("on" if all(self._columns.get(each.name) == each for each in columns) else "xy")[side]
 
-    def _inserts(self, alias: str, table: Table, batch: Batch, side: int) -> Iterator[str]:
-        rows, characters = list[str](), 0
+    def _rows(self, table: Table, batch: Batch, side: int) -> Iterator[str]:
         for number, counts, values in batch:
             literals = list(map(self.sql.literal, table.columns, values[side])) if counts[side] else []
             for copy in range(counts[side]):
-                rows.append(f"({', '.join([str(number), str(copy), *literals])})")
-                characters += len(rows[-1])
-                if characters >= _INSERT_CHARACTERS:
-                    yield self._insert(alias, [NUMBER, COPY, *table.names], rows)
-                    rows, characters = [], 0
-        if rows:
-            yield self._insert(alias, [NUMBER, COPY, *table.names], rows)
+                yield f"({', '.join([str(number), str(copy), *literals])})"
+
+    def _inserts(self, alias: str, columns: Sequence[str], rows: Iterable[str]) -> Iterator[str]:
+        joined, size = list[str](), 0
+        for row in rows:
+            row_bytes = len(row.encode()) + len(_SEPARATOR)
+            if joined and size + row_bytes > self.sql.rows_bytes:
+                yield self._insert(alias, columns, joined)
+                joined, size = [], 0
+            joined.append(row)
+            size += row_bytes
+        if joined:
+            yield self._insert(alias, columns, joined)
 
     def _insert(self, alias: str, columns: Sequence[str], rows: Iterable[str]) -> str:
-        return self.sql.insert(self.names[alias], columns, "VALUES\n  " + ",\n  ".join(rows))
+        return self.sql.insert(self.names[alias], columns, "VALUES\n  " + _SEPARATOR.join(rows))
 
     def reading_live(self) -> Iterator[str]:
         """Yield the statements that lock the rows, and fill `l` and `NOW`."""
