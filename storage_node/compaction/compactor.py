@@ -25,6 +25,7 @@ from storage_node.compaction.layer_scan import LayerScan
 from storage_node.compaction.planning import Exemptions, Plan
 from storage_node.compaction.reserve import Reserve, ReserveState
 from storage_node.compaction.sharing import LayerSharing
+from storage_node.compaction.turns import Turns
 from storage_node.layers.coverage import size_of
 from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, LayerWriter
 from storage_node.store import layer_changes
@@ -65,6 +66,7 @@ class Compactor:
 
     def __init__(self, host: SegmentHost, flusher: Flusher, leases: Leases) -> None:
         self.backlogs: Final = Backlogs(host)
+        self.turns: Final = Turns(host, self.backlogs.paid_max)
         self._reserve = Reserve()
         self._flusher = flusher
         self._leases = leases
@@ -234,7 +236,8 @@ class Compactor:
         if wanted.kind == "drop":
             await layer_changes.finish(segment, wanted, None)
         elif may_write:
-            await self._make_image(segment, wanted)
+            with self.turns.taken():
+                await self._make_image(segment, wanted)
             await self._sharing.offer_images(segment)  # before another segment writes the same image
 
     def _due(self, segment: SegmentStore) -> Plan | None:
@@ -247,7 +250,8 @@ class Compactor:
         if wanted is None or wanted.kind == "drop":
             return wanted
         is_idle = self._is_calm(segment) and not self._saves_requests
-        if not policy.is_due(wanted, self.backlogs.urgency(segment), paid_part(segment), is_idle=is_idle):
+        paid = paid_part(segment) / (constants.OUT_OF_TURN_PAID if self.turns.must_wait else 1)
+        if not policy.is_due(wanted, self.backlogs.urgency(segment), paid, is_idle=is_idle):
             return None
         if self._host.spare_bytes < min(size_of(wanted.inputs), segment.planner.state_size.live_bytes):
             return None  # the remaining space is reserved for the log

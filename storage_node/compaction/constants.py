@@ -97,6 +97,12 @@ PAID_FOR_SHARE: Final = 0.25
 """A step costs the same requests at any pace, and saves none until it ends. So it gets its whole share once reads have
 paid this part. It uses less of the disk, because it also waits for its reads."""
 
+OUT_OF_TURN_PAID: Final = 4.0
+"""An image no longer waits for its turn once reads have paid for it this many times. That takes twice as long as once."""
+
+CLAIM_S: Final = 90.0
+"""A peer's claim to a turn holds for this long. Under load, two nodes gossip about every ten seconds."""
+
 OVERDUE_SHARE: Final = 0.04
 
 SLICE_S: Final = 0.001

@@ -10,6 +10,8 @@ for a digest of the others (digests.py). The next requests name the segments tha
 
 If the peer's log begins above our SCL, the node copies the peer's layers (copy_scheduler.py). If several of the peer's
 deltas begin at our SCL, it copies those files instead of their frames.
+
+Each exchange also tells both nodes which of them should write an image first (compaction/turns.py).
 """
 
 import random
@@ -21,6 +23,7 @@ from runtime.logs import get_logger
 from runtime.loops import Signal
 from runtime.rpc.storage_messages import membership_message, membership_of
 from runtime.rpc.transport import Transport
+from storage_node.compaction.turns import Claim, Turns
 from storage_node.layers.layer_file import LAYER_FORMAT
 from storage_node.log.hot_log import SegmentKey
 from storage_node.repair.copy_scheduler import CopyScheduler, is_corrupt
@@ -65,8 +68,11 @@ _FRUITLESS_MAX: Final = 3
 class Gossip:
     """A node's side of the gossip protocol."""
 
-    def __init__(self, host: SegmentHost, flusher: Flusher, transport: Transport, rng: random.Random) -> None:
+    def __init__(
+        self, host: SegmentHost, flusher: Flusher, turns: Turns, transport: Transport, rng: random.Random
+    ) -> None:
         self._host = host
+        self._turns = turns
         self._transport = transport
         self._rng = rng
         self._wake = Signal()
@@ -185,14 +191,25 @@ class Gossip:
         if not asks and not wants_digest:
             return False, False
         request = pb.GossipRequest(
-            ask=asks, node=self._host.id, layer_format=LAYER_FORMAT, wants_digest=wants_digest
+            ask=asks,
+            node=self._host.id,
+            layer_format=LAYER_FORMAT,
+            wants_digest=wants_digest,
+            claim=self._claim(),
         )
         reply = await self._call(address, request)
+        self._compare_claims(node, request.claim, reply.claim)
         if wants_digest:
             differing = self._digests.differing(node, reply.digest[:], set(segments))
             self._may_differ[node] = [each.key for each in differing if self._takes_log(each)]
             self._rng.shuffle(self._may_differ[node])
         return await self._take_all(address, asks, reply)
+
+    def _claim(self) -> pb.DiskClaim:
+        return pb.DiskClaim(**self._turns.claim()._asdict())
+
+    def _compare_claims(self, node: str, own: pb.DiskClaim, theirs: pb.DiskClaim) -> None:
+        self._turns.on_exchange(node, Claim(own.device, own.paid), Claim(theirs.device, theirs.paid))
 
     async def _take_all(
         self, address: str, asks: "list[pb.GossipAsk]", reply: pb.GossipReply
@@ -241,7 +258,9 @@ class Gossip:
     async def answer(self, request: pb.GossipRequest) -> pb.GossipReply:
         """Answer a peer's request. The first segments get as much log as fits into the reply, and
         the others only our SCLs."""
-        reply = pb.GossipReply(layer_format=LAYER_FORMAT)
+        reply = pb.GossipReply(layer_format=LAYER_FORMAT, claim=self._claim())
+        if request.HasField("claim"):  # a backup has none
+            self._compare_claims(request.node, reply.claim, request.claim)
         room = GOSSIP_REPLY_BYTES_MAX
         for ask in request.ask:
             segment = self._host.segments.get((VolumeId(ask.volume), GroupId(ask.group)))

@@ -208,6 +208,7 @@ DOWNWARD: Final = {
         "store.history",
         "store.flusher",
         "store.forking",
+        "compaction.turns",
         "repair.copying",
         "repair.gossip",
         "repair.scrub",
