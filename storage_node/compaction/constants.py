@@ -197,6 +197,9 @@ WINDOW_BYTES: Final = 252 * KIB
 WINDOWS_MAX: Final = 160
 """Each delta of a step needs one for its blobs, and one for its index."""
 
+WINDOWS_PER_FILE: Final = 4
+"""A step with few files keeps only this many for each, because it skips too many windows to drop all that it has passed."""
+
 WINDOWS_BEHIND: Final = 6
 """A repeated search goes back less far than this in a file that is sorted by page."""
 

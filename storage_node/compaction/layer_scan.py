@@ -29,6 +29,7 @@ class LayerScan:
         self._is_needed = is_needed
         self._windows = OrderedDict[_Window, bytes]()
         self._loads = Counter[_Window]()
+        self._files = set[CachedFile]()
         self._missing: tuple[CachedFile, range] | None = None
 
     def run(self, search: Callable[[], T]) -> Generator[None, None, T]:
@@ -88,5 +89,7 @@ class LayerScan:
         file, number = window
         self._windows[window] = data
         self._windows.pop((file, number - constants.WINDOWS_BEHIND), None)
-        if len(self._windows) > constants.WINDOWS_MAX:
+        self._files.add(file)
+        needed = constants.WINDOWS_BEHIND + constants.WINDOWS_PER_FILE * len(self._files)
+        if len(self._windows) > min(needed, constants.WINDOWS_MAX):
             self._windows.popitem(last=False)

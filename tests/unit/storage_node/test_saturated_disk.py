@@ -156,3 +156,17 @@ def test_the_windows_of_one_read_share_one_wait(monkeypatch):
         assert (loads, found) == ([4000], [file.read(500, 3000)])
 
     with_node(work)
+
+
+def test_a_scan_of_one_file_keeps_few_windows(monkeypatch):
+    monkeypatch.setattr(constants, "WINDOW_BYTES", 10)
+
+    async def work(disk, log, node):
+        await (segment := await append_pages(node, log, range(1, 9))).flush()
+        file = segment.layers.reader(segment.layers.layers[0].name).file
+        scan = layer_scan.LayerScan(segment.layers.folder.cache, lambda: True)
+        for _ in scan.run(lambda: [file.read(at, 1) for at in range(0, 3500, 70)]):
+            await scan.load()
+        assert len(scan._windows) == constants.WINDOWS_BEHIND + constants.WINDOWS_PER_FILE
+
+    with_node(work)
