@@ -89,7 +89,12 @@ def _plan_table(change: Change, options: UndoOptions) -> TablePlan:
     reinserted = [each for each in reinserted if assigned and not options.ignores(change.name, each)]
     key_types = [_family(each.type) for each in change.old.columns_named(change.old.key)]
     is_surrogate = key_types in (["integer"], ["uuid"])
-    plan = TablePlan(change, assigned, watched, reinserted, keys_recur=not is_surrogate)
+    return TablePlan(change, assigned, watched, reinserted, keys_recur=not is_surrogate)
+
+
+def check_obstacles(plan: TablePlan) -> None:
+    """Raise CommandFailed if an object of the live table, such as a trigger, rules out a write of the plan."""
+    change, reinserted = plan.change, plan.reinserted
     events = {
         "DELETE": change.inserted or reinserted,
         "UPDATE": plan.updated,
@@ -101,7 +106,6 @@ def _plan_table(change: Change, options: UndoOptions) -> TablePlan:
                 f"cannot {event} rows of {change.name} safely, because of {obstacle}. Remove it until the undo is"
                 f" done, or {_OTHER_TABLES}"
             )
-    return plan
 
 
 def _family(type: str) -> str:

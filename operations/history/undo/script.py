@@ -10,7 +10,7 @@ from operations.comparison.tables import TableReader
 from operations.history.undo.check import Check
 from operations.history.undo.dialect import Additions, Earlier
 from operations.history.undo.facts import ColumnName, UndoOptions
-from operations.history.undo.plan import Plan, make_plan
+from operations.history.undo.plan import Plan, check_obstacles, make_plan
 from operations.history.undo.reading import Reading
 from operations.history.undo.stage import Stage
 from operations.history.undo.writes import Writes
@@ -57,7 +57,9 @@ class UndoScript:
         plan = make_plan(facts, self.options)
         earlier = self._add_schema(plan, source) if any(plan.dropped) else Earlier.NONE
         self.additions.notices[:0] = plan.notices
-        if earlier is not Earlier.ROWS_COMMITTED:
+        if earlier is not Earlier.ROWS_COMMITTED:  # after its rows, a run also restores triggers
+            for table in plan.tables:
+                check_obstacles(table)
             self.tables = [
                 Writes(each, Stage(sql, number, each.change), self.options)
                 for number, each in enumerate(plan.tables, 1)
