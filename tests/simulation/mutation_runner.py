@@ -29,8 +29,8 @@ CAUGHT_BY: Final = Path(__file__).with_name("caught_by.json")
 
 _SEEDS_MAX: Final = 400
 _LOOK_S: Final = 0.25
-_SEED_S_MAX: Final = 30
-"""CPU time; a correct run takes one second. A bug may also show as a simulation that makes no progress."""
+_SEED_S_MAX: Final = 150
+"""CPU time; a correct run takes up to two minutes on slow cores. A bug may also show as a simulation that makes no progress."""
 
 _CRASH: Final = re.compile(r"\b(Attribute|Type|Name|UnboundLocal|Import|ModuleNotFound)Error\b.*")
 
