@@ -55,6 +55,8 @@ _SHARED_FORMAT: Final = 2
 _BULK: Final = ".bulk.log"
 _HEAD: Final = struct.Struct("<8sHHI")
 _FILE_BYTES: Final = 16 * MIB
+_SMALL_FRAME_BYTES: Final = 16 * 1024
+"""After a larger frame, preallocating more than a block costs more than it saves."""
 _SMOOTHING: Final = 0.1
 _RECENT_S: Final = 10.0
 
@@ -196,7 +198,7 @@ class HotLog:
             log = self._file_for((header.volume, header.group), bulk)
             log.file.append(frame)
             if log.bulk is None:  # without zeros at its end, a killed node would be uncertain
-                log.file.preallocate()
+                log.file.preallocate(one_block=len(frame) > _SMALL_FRAME_BYTES)
         except OSError as error:
             self.failed = error
             raise

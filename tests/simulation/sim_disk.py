@@ -93,9 +93,10 @@ class SimFile:
             raise OSError(errno.ENOSPC, "no space left on the simulated disk", self._path)
         return offset
 
-    def preallocate(self) -> None:
+    def preallocate(self, *, one_block: bool = False) -> None:
         if self.size >= self._inode.zeros_end:
-            self._inode.zeros_end = self.size + 2 * SECTOR_BYTES
+            zeros = SECTOR_BYTES - self.size % SECTOR_BYTES if one_block else 2 * SECTOR_BYTES
+            self._inode.zeros_end = self.size + zeros
 
     def read(self, offset: int, size: int) -> bytes:
         self._disk.check(self._path, reads=True)

@@ -157,6 +157,18 @@ def test_appends_do_not_read_evicted_zeros(tmp_path: Path) -> None:
     assert (tmp_path / "log").read_bytes() == 40 * record
 
 
+def test_one_block_of_preallocation_always_leaves_a_zero(tmp_path: Path) -> None:
+    file, content = RealDisk(tmp_path).open("log", create=True), b""
+    for size in (20_000, 480, 4096, 1, 4094, 1, 100_000):
+        file.append(data := b"x" * size)
+        content += data
+        file.preallocate(one_block=True)
+        stored = (tmp_path / "log").read_bytes()
+        assert 0 < len(stored) - len(content) <= 4096 and stored.rstrip(b"\0") == content
+    file.close()
+    assert (tmp_path / "log").read_bytes() == content
+
+
 def test_zeros_are_preallocated_behind_the_appends_of_a_lent_file(tmp_path: Path) -> None:
     file, rng, content = RealDisk(tmp_path).open("log", create=True), random.Random(1), b""
     file.on_appended(0, [0.0003] * 30)
