@@ -10,7 +10,12 @@ import pytest
 from hypothesis import HealthCheck, settings
 from xdist.scheduler import LoadFileScheduling
 
-pytest_plugins = ["tests.harness.history_seeds", "tests.harness.shared_deployment", "tests.harness.shares"]
+pytest_plugins = [
+    "tests.harness.history_seeds",
+    "tests.harness.shared_deployment",
+    "tests.harness.rotation",
+    "tests.harness.seeds",
+]
 
 _CLIENTS: Final = "tests/clients/"
 _AWS: Final = "tests/aws/"
@@ -70,7 +75,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
     items.sort(key=place)
     for item in items:
-        if item.get_closest_marker("long"):
+        if item.get_closest_marker("long") or item.get_closest_marker("nightly"):
             own = item.get_closest_marker("timeout")
             item.add_marker(pytest.mark.timeout(max(own.args[0] if own else 0, _LONG_S_MAX)), append=False)
 

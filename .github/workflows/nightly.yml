@@ -21,8 +21,12 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - name: long tests
-            target: test-long
+          - name: all tests
+            target: test-all
+          - name: ageing and other platforms
+            target: test-nightly
+          - name: random tests
+            target: sim NAME=tests
           - name: planted bugs
             target: sim NAME=bugs
           - name: simulation seeds

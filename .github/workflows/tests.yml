@@ -26,7 +26,7 @@ jobs:
       - name: Linters and tests
         run: .ci/run
       - name: Install the wheel and start a cluster
-        run: make test-long ARGS=tests/cluster/test_installed.py
+        run: .venv/bin/python -m pytest -m '' tests/cluster/test_installed.py
 
   smoke:
     runs-on: ubuntu-24.04

@@ -48,7 +48,7 @@ async def _age(days: float, chunk_bytes: int) -> _Outcome:
     [
         (0.5, BUSY),
         (0.5, LIGHT),
-        *(pytest.param(35, each, marks=pytest.mark.long) for each in (BUSY, MODERATE, LIGHT)),
+        *(pytest.param(35, each, marks=pytest.mark.nightly) for each in (BUSY, MODERATE, LIGHT)),
     ],
 )
 def test_an_old_backup_costs_no_more_than_its_objects(days: float, chunk_bytes: int) -> None:

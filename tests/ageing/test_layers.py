@@ -147,14 +147,14 @@ def _lines_of_longest_steps(deltas):
     return run(main())
 
 
-@pytest.mark.parametrize("deltas", [1200, pytest.param(8800, marks=pytest.mark.long)])
+@pytest.mark.parametrize("deltas", [1200, pytest.param(8800, marks=pytest.mark.nightly)])
 def test_no_step_of_the_event_loop_grows_faster_than_the_layers(deltas):
     """A step may run 100,000 lines, which take about 10 ms, or some for each layer."""
     lines = _lines_of_longest_steps(deltas)
     assert {name: count for name, count in lines.items() if count > max(100_000, 25 * deltas)} == {}
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.timeout(1800)
 def test_a_busy_segment_is_the_same_after_35_days_as_after_one():
     model = SegmentModel(TPC_B, Window(35 * DAY_S)).run(DAY_S)

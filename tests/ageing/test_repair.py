@@ -17,7 +17,7 @@ from volume.ids import Lsn
 from volume.limits import GIB
 
 _ROUNDS: Final = 14
-_AGES: Final = [_ROUNDS, pytest.param(100, marks=pytest.mark.long)]
+_AGES: Final = [_ROUNDS, pytest.param(100, marks=pytest.mark.nightly)]
 _NO_ROOM_FOR_HISTORY: Final = GIB // 2
 
 
@@ -36,7 +36,7 @@ async def _scrub(group: AgedGroup, name: str) -> None:
 
 
 # Pages grow for 512 rounds, so a compressed history needs more than that to reach ten times the data.
-@pytest.mark.parametrize("rounds", [_ROUNDS, pytest.param(1000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("rounds", [_ROUNDS, pytest.param(1000, marks=pytest.mark.nightly)])
 def test_history_does_not_delay_a_vote(rounds: int) -> None:
     costs = []
 
@@ -128,7 +128,7 @@ def test_members_that_are_replaced_in_turn_leave_the_group_its_history() -> None
 
 
 @pytest.mark.parametrize(
-    "found_by", ["scrub", *(pytest.param(it, marks=pytest.mark.long) for it in ("restart", "read"))]
+    "found_by", ["scrub", *(pytest.param(it, marks=pytest.mark.nightly) for it in ("restart", "read"))]
 )
 @pytest.mark.parametrize("kind", ["delta", "image"])
 def test_a_corrupt_layer_needs_only_its_own_space(kind: str, found_by: str) -> None:
@@ -158,7 +158,7 @@ def test_a_corrupt_layer_needs_only_its_own_space(kind: str, found_by: str) -> N
     with_group(work, 5)
 
 
-@pytest.mark.parametrize("room", [pytest.param(2.0, marks=pytest.mark.long), 0.1])
+@pytest.mark.parametrize("room", [pytest.param(2.0, marks=pytest.mark.nightly), 0.1])
 def test_a_corrupt_base_image_needs_no_second_copy_of_the_history(room: float) -> None:
     async def work(group: AgedGroup) -> None:
         begins = group.end
@@ -222,7 +222,7 @@ def _lines(layers: int) -> dict[str, float]:
     return repair_step_lines(layers)
 
 
-@pytest.mark.parametrize("layers", [4_000, pytest.param(300_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("layers", [4_000, pytest.param(300_000, marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("work", ["list layers", "list layers for a backup", "scrub", "gossip"])
 def test_no_step_grows_with_the_layers(work: str, layers: int) -> None:
     assert _lines(layers)[work] <= 1.2 * _lines(2_000)[work]

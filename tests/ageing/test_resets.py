@@ -60,7 +60,7 @@ class Clone:
 
 @pytest.mark.parametrize(
     ("source", "resets"),
-    [("main", 200), ("snapshot", 200), pytest.param("main", 20_000, marks=pytest.mark.long)],
+    [("main", 200), ("snapshot", 200), pytest.param("main", 20_000, marks=pytest.mark.nightly)],
 )
 def test_resets_need_bounded_files_and_volumes_and_repeat_no_recent_timeline(source, resets):
     clone, files, records, timelines = Clone(source, timeline=500), [], [], []
@@ -85,7 +85,7 @@ def test_a_backtrack_begins_a_timeline_above_that_of_any_earlier_reset():
     assert clone.timeline > before
 
 
-@pytest.mark.parametrize("files", [0, 3, pytest.param(100_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("files", [0, 3, pytest.param(100_000, marks=pytest.mark.nightly)])
 def test_any_number_of_timelines_can_be_taken(tmp_path, files):
     (tmp_path / "pg_wal").mkdir()
     subprocess.run("sh", input=take_timelines(9, 9 + files), text=True, cwd=tmp_path, check=True)

@@ -197,7 +197,7 @@ class _Deployment:
 
 def _spans(days: float, round_s: int):
     return pytest.mark.parametrize(
-        ("days", "round_s"), [(days, round_s), pytest.param(35, round_s, marks=pytest.mark.long)]
+        ("days", "round_s"), [(days, round_s), pytest.param(35, round_s, marks=pytest.mark.nightly)]
     )
 
 

@@ -83,7 +83,7 @@ async def _costs(starts: int, commits_each: int) -> Counter:
 
 
 @pytest.mark.parametrize(
-    "starts", [60, pytest.param(10_000, marks=[pytest.mark.long, pytest.mark.timeout(1800)])]
+    "starts", [60, pytest.param(10_000, marks=[pytest.mark.nightly, pytest.mark.timeout(1800)])]
 )
 def test_start_read_and_clone_cost_no_more_after_many_starts(starts):
     new, old = run(_costs(1, commits_each=starts), None), run(_costs(starts, commits_each=1), None)

@@ -78,7 +78,7 @@ def test_appends_do_not_rewrite_the_table():
     assert totals.image_bytes < totals.delta_bytes
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_throughput_is_the_same_after_a_day():
     model = DiskModel().run(24 * 3600)
     assert model.mean(23 * 3600, model.now_s)[0] >= 0.97 * model.mean(3600, 2 * 3600)[0]

@@ -15,7 +15,7 @@ from tests.harness.ports import free_ports
 from tests.harness.tools import from_conda_forge, lacks
 from tests.harness.wheel import ROOT, build_wheel
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to mount")]
+pytestmark = [pytest.mark.nightly, pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to mount")]
 
 _ON_IMAGE = "truncate -s 32G image; mkfs.{} -q image; mount -o loop image disk"
 _MOUNT = {
@@ -62,7 +62,7 @@ def _tour(file_system: str, engine: str, *, user: int = 0, oldest: bool = False)
 
 
 def test_the_newest_python_on_overlayfs():
-    """`make test-wheel` runs this one."""
+    """.ci/test-wheel runs this one."""
     _tour("overlay", "postgres")
 
 

@@ -13,7 +13,7 @@ from tests.harness.tools import lacks
 from tests.harness.waiting import becomes_true
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.nightly,
     pytest.mark.skipif(
         os.geteuid() != 0 or lacks("systemd-nspawn"), reason="needs root and systemd-container"
     ),

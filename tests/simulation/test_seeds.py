@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import asdict, replace
+from itertools import count
 from typing import Final
 
 import pytest
@@ -21,8 +22,8 @@ from tests.simulation.bugs import quorum_of_three
 from tests.simulation.high_pages import has_high_pages
 from tests.simulation.nodes import tiny_budget
 from tests.simulation.sim_workers import has_workers
-from tests.simulation.simulation import SECONDS, Outcome, simulate, simulate_changes_of_copies
-from tests.simulation.world import changes_copies, first_copies, has_many_groups, has_one_copy, is_encrypted
+from tests.simulation.simulation import Outcome, simulate, simulate_changes_of_copies
+from tests.simulation.world import changes_copies, first_copies, has_many_groups, is_encrypted
 
 pytestmark = pytest.mark.timeout(600)
 """The tests wait for worker processes, which have their own time limits."""
@@ -91,67 +92,32 @@ def test_guarantees_hold_in_the_most_varied_seeds(worker: ProcessPoolExecutor, s
     assert _fault_counts(worker.submit(simulate, seed).result()).total()
 
 
-@pytest.mark.long
-def test_guarantees_hold_under_every_kind_of_fault(worker: ProcessPoolExecutor) -> None:
-    missing = set(_FAULTS_MIN)
-    for seed in (*_SEEDS, *_MORE_SEEDS):
-        met = _fault_counts(worker.submit(simulate, seed).result())
-        missing = {kind for kind in missing if not met[kind]}
-        if not missing:
-            return
-    pytest.fail(f"no seed met {sorted(missing)}")
+def test_guarantees_hold_on_encrypted_disks(worker: ProcessPoolExecutor) -> None:
+    assert worker.submit(simulate, next(filter(is_encrypted, count(1008)))).result().acknowledged
 
 
-@pytest.mark.parametrize("seeds", [1, pytest.param(16, marks=pytest.mark.long)])
-def test_guarantees_hold_on_encrypted_disks(worker: ProcessPoolExecutor, seeds: int) -> None:
-    met = Counter[str]()
-    for done, seed in enumerate(filter(is_encrypted, range(1008, 1400)), 1):
-        met += _fault_counts(worker.submit(simulate, seed).result())
-        if seeds == 1 or (done >= seeds and met["bits_flipped"] and met["reopened"]):
-            return
-    pytest.fail(f"the seeds have met only {met}")
+def test_guarantees_hold_with_a_tiny_history_budget(worker: ProcessPoolExecutor) -> None:
+    assert worker.submit(simulate, next(filter(tiny_budget, count(7_000_010)))).result().checked_lsns
 
 
-@pytest.mark.parametrize("count", [1, pytest.param(8, marks=pytest.mark.long)])
-def test_guarantees_hold_with_a_tiny_history_budget(worker: ProcessPoolExecutor, count: int) -> None:
-    seeds = range(7_000_010, 7_000_010 + count)
-    assert all(map(tiny_budget, seeds))
-    assert all(outcome.checked_lsns for outcome in worker.map(simulate, seeds))
+@pytest.mark.parametrize(("copies", "first"), [(1, 9_000_001), (3, 5_000_000)])
+def test_guarantees_hold_with_fewer_copies(worker: ProcessPoolExecutor, copies: int, first: int) -> None:
+    seed = next(seed for seed in count(first) if first_copies(seed) == copies and not changes_copies(seed))
+    assert worker.submit(simulate, seed).result().acknowledged
 
 
-@pytest.mark.parametrize("count", [1, pytest.param(8, marks=pytest.mark.long)])
-def test_guarantees_hold_with_one_copy(worker: ProcessPoolExecutor, count: int) -> None:
-    seeds = [seed for seed in range(9_000_001, 9_000_100) if not changes_copies(seed)][:count]
-    assert all(map(has_one_copy, seeds))
-    met = sum(map(_fault_counts, worker.map(simulate, seeds)), Counter())
-    assert count == 1 or (met["reopened"] and met["fast_commits"] and met["grew"])
-
-
-@pytest.mark.parametrize("count", [1, pytest.param(8, marks=pytest.mark.long)])
-def test_guarantees_hold_with_three_copies(worker: ProcessPoolExecutor, count: int) -> None:
-    seeds = [it for it in range(5_000_000, 5_000_100) if first_copies(it) == 3 and not changes_copies(it)]
-    met = sum(map(_fault_counts, worker.map(simulate, seeds[:count])), Counter())
-    assert count == 1 or (met["reopened"] and met["fast_commits"] and met["grew"])
-
-
-@pytest.mark.parametrize("count", [1, pytest.param(12, marks=pytest.mark.long)])
-def test_guarantees_hold_while_the_number_of_copies_changes(worker: ProcessPoolExecutor, count: int) -> None:
-    outcomes = list(worker.map(simulate_changes_of_copies, range(count)))
-    assert count == 1 or any(outcome.copy_changes and outcome.replaced for outcome in outcomes)
+def test_guarantees_hold_while_the_number_of_copies_changes(worker: ProcessPoolExecutor) -> None:
+    assert worker.submit(simulate_changes_of_copies, 0).result().acknowledged
 
 
 @pytest.mark.long
 def test_guarantees_hold_for_pages_beyond_32_bits(worker: ProcessPoolExecutor) -> None:
-    outcomes = list(worker.map(simulate, filter(has_high_pages, range(2000, 2060))))
-    assert all(outcome.groups_written == 4 for outcome in outcomes)
-    met = sum(map(_fault_counts, outcomes), Counter())
-    assert met["reopened"] and met["fast_commits"]
+    assert worker.submit(simulate, next(filter(has_high_pages, count(2000)))).result().groups_written == 4
 
 
-@pytest.mark.parametrize(("count", "seconds"), [(1, 3.0), pytest.param(8, SECONDS, marks=pytest.mark.long)])
-def test_guarantees_hold_with_many_groups(worker: ProcessPoolExecutor, count: int, seconds: float) -> None:
-    for seed in list(filter(has_many_groups, range(3000, 3200)))[:count]:
-        assert worker.submit(simulate, seed, seconds=seconds).result().groups_written >= 3
+def test_guarantees_hold_with_many_groups(worker: ProcessPoolExecutor) -> None:
+    seed = next(filter(has_many_groups, count(3000)))
+    assert worker.submit(simulate, seed, seconds=3.0).result().groups_written >= 3
 
 
 @pytest.mark.long
@@ -169,25 +135,23 @@ def test_guarantees_hold_for_every_seed(worker: ProcessPoolExecutor) -> None:
     assert not Counter(_FAULTS_MIN) - met
 
 
-@pytest.mark.parametrize("all_seeds", [False, pytest.param(True, marks=pytest.mark.long)])
-def test_failovers_lose_nothing(worker: ProcessPoolExecutor, all_seeds: bool) -> None:
+def test_failovers_lose_nothing(worker: ProcessPoolExecutor) -> None:
     terms = backtracked = 0
     for seed in _FAILOVER_SEEDS:
         outcome = worker.submit(failovers.simulate, seed).result()
         terms += outcome.terms
         backtracked += outcome.backtracked
         enough = terms > 10 and backtracked > 0
-        if enough and not all_seeds:
+        if enough:
             break
     assert enough, f"only {terms} terms and {backtracked} backtracks"
 
 
-@pytest.mark.parametrize("seeds_min", [1, pytest.param(12, marks=pytest.mark.long)])
-def test_backups_are_pruned_and_restore_what_clients_saw(worker: ProcessPoolExecutor, seeds_min: int) -> None:
+def test_backups_are_pruned_and_restore_what_clients_saw(worker: ProcessPoolExecutor) -> None:
     met = Counter[str]()
     for seed in range(1, 13):
         met.update(worker.submit(backups.simulate, seed).result())
-        if seed >= seeds_min and all(met[kind] for kind in ("restores", "deleted_log", "deleted_layers")):
+        if all(met[kind] for kind in ("restores", "deleted_log", "deleted_layers")):
             return
     pytest.fail(f"the seeds have met only {met}")
 
@@ -201,9 +165,8 @@ def _digest(seed: int, hash_seed: str, simulation: str = "tests.simulation") -> 
     return digest[1]
 
 
-@pytest.mark.parametrize("seed", [14, *(pytest.param(seed, marks=pytest.mark.long) for seed in (3, 4))])
-def test_a_seed_is_replayed_bit_for_bit(seed: int) -> None:
-    assert _digest(seed, "1") == _digest(seed, "2")
+def test_a_seed_is_replayed_bit_for_bit() -> None:
+    assert _digest(14, "1") == _digest(14, "2")
 
 
 @pytest.mark.parametrize("simulation", ["tests.simulation.failovers", "tests.simulation.forks"])

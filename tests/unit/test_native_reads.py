@@ -37,7 +37,6 @@ from volume_client.versions import Versions
 
 pytestmark = pytest.mark.skipif(not (native and native_search.find_pages), reason="no C extensions")
 
-SEEDS = [*range(8), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 60))]
 PAGES = [*range(1, 15), *range(40, 46), 90]
 
 
@@ -171,7 +170,7 @@ def damaged(data: bytes, rng: random.Random) -> bytes:
     return rng.choice([flipped(data, rng), flipped(data, rng), replaced, data[:at]])
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.seeds(8)
 def test_both_searches_and_both_unpackers_give_the_pages_of_the_log(seed: int) -> None:
     segment, asked = Segment(seed), 0
     for read in segment.reads(25):
@@ -198,7 +197,7 @@ def test_a_long_chain_may_be_in_memory_and_in_a_layer(in_memory_from: int, only_
         assert unpacked_by_twin(reply, [page]) == read.expected()
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.seeds(8)
 def test_a_corrupt_reply_is_refused_or_unpacked_as_by_the_twin(seed: int) -> None:
     segment = Segment(seed)
     for read in segment.reads(10):
@@ -215,7 +214,7 @@ def _with_handle(reader: LayerReader, **changed: object) -> SimpleNamespace:
     return SimpleNamespace(search_handle=reader.search_handle._replace(**changed))
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.seeds(8)
 def test_a_flipped_bit_in_a_layer_never_reaches_the_reply(seed: int) -> None:
     segment, refused = Segment(seed), 0
 
@@ -229,7 +228,7 @@ def test_a_flipped_bit_in_a_layer_never_reaches_the_reply(seed: int) -> None:
     assert refused
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.seeds(8)
 def test_the_search_survives_an_invalid_index(seed: int) -> None:
     """The index has checksums, so only a bug could write such an index. The sanitizers check this test."""
     segment = Segment(seed)
@@ -255,7 +254,7 @@ def _image_bytes(segment: Segment, wanted: Plan) -> tuple[bytes, int, int]:
 
 
 @pytest.mark.parametrize("portion", [8, 256])
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.seeds(8)
 def test_both_ways_of_packing_an_image_give_the_same_file(
     seed: int, portion: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -276,7 +275,7 @@ def test_both_ways_of_packing_an_image_give_the_same_file(
     assert results and None not in results
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.seeds(8)
 def test_a_flipped_bit_in_a_layer_never_reaches_an_image(seed: int) -> None:
     segment = Segment(seed)
 

@@ -29,7 +29,6 @@ pytestmark = pytest.mark.skipif(
     not (commit_framing.frame_pages and native_log.native), reason="no C extensions"
 )
 
-SEEDS = [*range(6), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 100))]
 GROUP_PAGES = 1 << 20
 GROUPS = (0, 1, WIDE_FIRST // GROUP_PAGES - 1, WIDE_FIRST // GROUP_PAGES, 1 << 14)
 
@@ -60,7 +59,7 @@ def _content(rng, before):
     return rng.choice([before, ZERO_PAGE, changed, changed, rng.randbytes(4096), rng.randbytes(64) * 64])
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.seeds(6)
 def test_commits_become_the_same_frames(seed, monkeypatch):
     rng, native, twin = random.Random(seed), Writer(), Writer()
     monkeypatch.setattr(frame, "FRAME_BYTES_MAX", [100, 9000, frame.FRAME_BYTES_MAX][seed % 3])
@@ -138,7 +137,7 @@ def _damaged(rng, data):
     return rng.choice([flipped, flipped, data[:at], data[:at] + rng.randbytes(9) + data[at:]])
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.seeds(6)
 def test_a_message_gives_the_same_frames_or_none(seed):
     rng = random.Random(seed)
     frames = _frames(rng)
@@ -159,7 +158,7 @@ def test_a_frame_with_a_valid_checksum_and_impossible_lsns_is_refused(at, value)
     assert native_log.read_log(log_messages.encode_log(7, 1, 0, [bytes(data)])) is None
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.seeds(6)
 def test_a_checksum_extends_over_a_frame(seed):
     rng = random.Random(seed)
     large = Writer().commit({page: rng.randbytes(4096) for page in range(1, 80)})[0].frames
@@ -183,7 +182,7 @@ def _take_all(records):
         pass
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.seeds(6)
 def test_frames_give_the_same_delta_layer_or_none(seed, monkeypatch):
     monkeypatch.setattr(delta_writing, "_BYTES_PER_STEP", [0, 500, 1 << 20][seed % 3])
     rng = random.Random(seed)

@@ -13,7 +13,7 @@ from sixfold import __version__
 from tests.harness.tools import lacks
 from tests.harness.wheel import ROOT, build_wheel
 
-pytestmark = pytest.mark.long  # `make test-wheel` runs them, too
+pytestmark = pytest.mark.nightly  # .ci/test-wheel runs them, too
 
 _USER_PROGRAM = """
 import importlib, pkgutil, sys

@@ -169,11 +169,12 @@ def _check_appended(case: Case, seen: dict[str, Any]) -> None:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("seeds", [800, pytest.param(30_000, marks=pytest.mark.long)])
-def test_only_valid_frames_are_appended_and_acknowledged(seeds: int) -> None:
+@pytest.mark.seeds(1)
+def test_only_valid_frames_are_appended_and_acknowledged(seed: int) -> None:
+    cases = 800
     met = Counter[str]()
-    for seed in range(seeds):
-        case = _case(seed)
+    for number in range(seed * cases, (seed + 1) * cases):
+        case = _case(number)
         seen = _observe(case)
         _check_appended(case, seen)
         leftovers = seen.get("leftovers", ())
@@ -185,7 +186,7 @@ def test_only_valid_frames_are_appended_and_acknowledged(seeds: int) -> None:
             unread=any(unread for unread, _ in leftovers),
             unsent=any(unsent for _, unsent in leftovers),
         )
-    assert min(met.values()) >= seeds // 100, met
+    assert min(met.values()) >= cases // 100, met
 
 
 def _one_frame(**changes: Any) -> Case:

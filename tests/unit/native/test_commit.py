@@ -290,16 +290,17 @@ def _stored(grant: CommitGrant, log: LogReport) -> dict[int, tuple[int, bytes]]:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("seeds", [800, pytest.param(30_000, marks=pytest.mark.long)])
-def test_storage_computes_the_reported_pages(seeds: int) -> None:
+@pytest.mark.seeds(1)
+def test_storage_computes_the_reported_pages(seed: int) -> None:
+    cases = 800
     met = Counter[str]()
-    for seed in range(seeds):
-        case = _case(seed)
+    for number in range(seed * cases, (seed + 1) * cases):
+        case = _case(number)
         seen = _observe(case)
         met["failed"] += "error" in seen
         if log := seen.get("log"):
             assert _stored(case.grant, log) == {page: (lsn, data) for page, lsn, data in log.pages}, (
-                f"seed {seed}"
+                f"case {number}"
             )
             met.update(
                 several_commits=log.commit_times > 1,
@@ -312,7 +313,7 @@ def test_storage_computes_the_reported_pages(seeds: int) -> None:
                 unread=any(unread for unread, _ in seen["leftovers"]),
                 unsent=any(unsent for _, unsent in seen["leftovers"]),
             )
-    assert min(met.values()) >= seeds // 200, met
+    assert min(met.values()) >= cases // 200, met
 
 
 def _one_commit(before: bytes | None, after: bytes, end: LogEnd = _END) -> Case:

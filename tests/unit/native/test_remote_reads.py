@@ -205,15 +205,16 @@ def _observe(seed):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("seeds", [150, pytest.param(5000, marks=pytest.mark.long)])
-def test_each_sent_read_is_reported_once_with_the_pages_of_its_reply(seeds):
+@pytest.mark.seeds(1)
+def test_each_sent_read_is_reported_once_with_the_pages_of_its_reply(seed):
+    cases = 150
     met = Counter()
-    for seed in range(seeds):
-        for report in _observe(seed):
+    for number in range(seed * cases, (seed + 1) * cases):
+        for report in _observe(number):
             met.update(Outcome(outcome).name for _, _, outcome, _ in report.returned)
             met.update(small=bool(report.pages), large=bool(report.large))
             met.update(mixed=any(pages * PAGE < size for _, pages, (_, _, size) in report.answered))
-    assert len(met) == 6 and min(met.values()) >= seeds // 50, met
+    assert len(met) == 6 and min(met.values()) >= cases // 50, met
 
 
 def test_no_memory_leaks():

@@ -228,11 +228,12 @@ def _observe(seed):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("seeds", [400, pytest.param(10_000, marks=pytest.mark.long)])
-def test_reads_return_the_newest_content_and_refused_writes_change_nothing(seeds):
+@pytest.mark.seeds(1)
+def test_reads_return_the_newest_content_and_refused_writes_change_nothing(seed):
+    cases = 400
     met = Counter()
-    for seed in range(seeds):
-        unserved, calls = _observe(seed)
+    for number in range(seed * cases, (seed + 1) * cases):
+        unserved, calls = _observe(number)
         reports = [call[1:] for call in calls if call[0] == "book"]
         met.update(
             served_all=not unserved,
@@ -245,7 +246,7 @@ def test_reads_return_the_newest_content_and_refused_writes_change_nothing(seeds
                 index and not is_ordered for written, *_ in reports for *_, is_ordered, index in written
             ),
         )
-    assert min(met.values()) >= seeds // 200, met
+    assert min(met.values()) >= cases // 200, met
 
 
 def test_no_memory_leaks():

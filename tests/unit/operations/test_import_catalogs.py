@@ -14,7 +14,7 @@ _OTHERS = sorted({*SOURCE_VERSIONS, *OFFERED[EngineName.POSTGRES]} - {POSTGRES.v
 
 
 @pytest.mark.parametrize(
-    "version", [POSTGRES.version, *(pytest.param(it, marks=pytest.mark.long) for it in _OTHERS)]
+    "version", [POSTGRES.version, *(pytest.param(it, marks=pytest.mark.nightly) for it in _OTHERS)]
 )
 def test_every_catalog_is_classified(version):
     (script,) = (binaries(version).parent / "share").glob(

@@ -63,7 +63,7 @@ def _run_tests(library: Path, plugins: str, settings: dict[str, str], tests: Ite
     assert ran.returncode == 0, ran.stdout.rpartition("= FAILURES =")[2][:3000] + ran.stderr[:5000]
 
 
-@pytest.mark.long
+@pytest.mark.nightly  # .ci/test-wheel runs it, too
 @pytest.mark.skipif(lacks("gcc"), reason="needs gcc")
 def test_a_build_from_the_newest_python_loses_no_reference(tmp_path: Path) -> None:
     if sys.version_info >= (3, 12):
@@ -73,7 +73,7 @@ def test_a_build_from_the_newest_python_loses_no_reference(tmp_path: Path) -> No
     _run_tests(library, _COUNTING_REFERENCES, {}, _TESTS)
 
 
-@pytest.mark.long
+@pytest.mark.timeout(900)
 @pytest.mark.skipif(lacks("gcc"), reason="needs gcc")
 def test_sanitizers_find_nothing(tmp_path: Path) -> None:
     flags = ["-O1", "-g", "-fsanitize=address,undefined", "-fno-sanitize-recover=all"]
@@ -84,7 +84,7 @@ def test_sanitizers_find_nothing(tmp_path: Path) -> None:
     _run_tests(library, "plugins = []", settings, dict.fromkeys(_TESTS + _THREAD_TESTS))
 
 
-@pytest.mark.long
+@pytest.mark.timeout(900)
 @pytest.mark.skipif(lacks("gcc"), reason="needs gcc")
 def test_threads_have_no_data_race(tmp_path: Path) -> None:
     libtsan = subprocess.check_output(["gcc", "-print-file-name=libtsan.so"], text=True).strip()

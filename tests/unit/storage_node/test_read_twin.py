@@ -27,8 +27,6 @@ from tests.unit.storage_node.random_segment import RandomSegment, pages_in, vers
 
 pytestmark = pytest.mark.skipif(not has(), reason="no C extensions")
 
-SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 40))]
-
 
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -108,7 +106,7 @@ async def _served(
             yield segment, Both(near, far, always_readable.fileno(), budget)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.seeds(4)
 async def test_both_give_the_pages_of_the_model_while_the_segment_changes(seed: int, tmp_path: Path) -> None:
     async with _served(tmp_path, seed) as (segment, both):
         for _ in range(10):
@@ -226,7 +224,7 @@ async def test_a_damaged_request_is_declined_or_served_as_by_the_twin(tmp_path: 
                     assert versions_in(reply, request) == versions_in(both.in_twin(data), request)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.seeds(4)
 async def test_damage_in_a_layer_never_reaches_a_reply(seed: int, tmp_path: Path) -> None:
     async with _served(tmp_path, seed) as (segment, both):
         for change in segment.compact, segment.flush, segment.flush, segment.compress:

@@ -8,7 +8,6 @@ from itertools import combinations
 
 import pytest
 
-from tests.harness.seeds import seeds
 from tests.unit.volume.quorum_model import members
 from tests.unit.volume.recovery_model import ModelVolume
 from volume.errors import QuorumLost
@@ -162,14 +161,14 @@ def _run_history(seed: int) -> ModelVolume:
     return volume
 
 
-@pytest.mark.parametrize("hundred", seeds(15, by_default=4))
-def test_random_histories_lose_nothing_and_show_no_partial_commit(hundred: int) -> None:
+@pytest.mark.seeds(4)
+def test_random_histories_lose_nothing_and_show_no_partial_commit(seed: int) -> None:
     announced = openings = broken_off = 0
-    for seed in range(100 * hundred, 100 * hundred + 100):
+    for history in range(100 * seed, 100 * seed + 100):
         try:
-            volume = _run_history(seed)
+            volume = _run_history(history)
         except AssertionError as error:
-            raise AssertionError(f"seed {seed}: {error}") from error
+            raise AssertionError(f"history {history}: {error}") from error
         announced += len(volume.announced)
         openings += volume.openings
         broken_off += volume.broken_off

@@ -70,7 +70,7 @@ def _no_page_is_whole_by_chance(monkeypatch):
     monkeypatch.setattr(redo, "_WHOLE_ONE_IN", 1 << 32)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.seeds(4)
 def test_a_difference_gives_the_new_page(seed):
     rng, fingerprints, page = random.Random(seed), Fingerprints(PAGE), _random_page(seed)
     for lsn in range(1, 1500):
@@ -91,7 +91,7 @@ def test_every_bit_counts():
 
 
 @pytest.mark.parametrize("in_c", [True, False])
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 def test_any_order_of_reads_commits_and_evictions_gives_the_true_pages(seed, in_c, monkeypatch):
     monkeypatch.setattr(redo, "_WHOLE_ONE_IN", 16)
     if not in_c:

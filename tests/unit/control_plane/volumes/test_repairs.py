@@ -10,7 +10,6 @@ import pytest
 
 from control_plane.state import rules
 from control_plane.state.models.core import NodeId
-from tests.harness.seeds import seeds
 from tests.simulation.virtual_loop import run
 from tests.unit.control_plane.volumes.cluster_model import TIMEOUTS, Cluster
 from volume.ids import GroupId
@@ -619,7 +618,7 @@ class RandomScenario:
         self._cluster.hidden_from_control = set() if self._rng.random() < 0.5 else {node}
 
 
-@pytest.mark.parametrize("seed", seeds(30, by_default=8))
+@pytest.mark.seeds(8)
 def test_random_scenarios_lose_nothing_and_end_healthy(seed: int) -> None:
     rng = random.Random(seed)
     groups = rng.choice([1, 1, 2])
@@ -762,7 +761,7 @@ def test_three_copies_never_put_a_write_quorum_into_one_zone() -> None:
     _with_cluster(scenario, _SIX, copies=3)
 
 
-@pytest.mark.parametrize("seed", seeds(300, by_default=8))
+@pytest.mark.seeds(8)
 def test_random_changes_of_copies_lose_nothing_and_end_healthy(seed: int) -> None:
     rng = random.Random(seed)
 

@@ -133,7 +133,7 @@ class _Reader(_Server):
             await self._half(name, self._rng.randrange(2 * len(blocks)))  # read-ahead may end within a block
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.seeds(6)
 def test_a_reader_reads_what_it_has_replayed_and_its_overlay_shrinks(tmp_path, seed):
     rng, log, clock = random.Random(seed), [], SimClock()
 

@@ -124,7 +124,7 @@ def test_a_load_is_not_rewritten_until(until: str, monkeypatch: pytest.MonkeyPat
     _with_node(work)
 
 
-@pytest.mark.parametrize("seed", range(24))
+@pytest.mark.seeds(24)
 def test_a_crash_at_any_moment_of_the_flush_loses_nothing(seed: int) -> None:
     async def work(loaded: LoadedNode) -> None:
         for pages in ([1], range(20, 1, -1), [2]):

@@ -25,7 +25,7 @@ from volume.ids import LSN_ZERO, SegmentId
 _FOLDER: Final = f"segments/{VOLUME}-{GROUP}"
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 def test_a_replacement_gets_the_layers_of_a_peer_and_then_its_log(seed: int) -> None:
     async def work(seven: SevenNodes) -> None:
         await seven.begin()

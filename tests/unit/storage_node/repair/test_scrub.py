@@ -15,7 +15,6 @@ from storage_node.repair.scrub import ScrubProgress
 from storage_node.rpc.server import StorageService
 from storage_node.segment.condition import SegmentHealth
 from storage_node.store.segment_store import SegmentStore
-from tests.harness.seeds import seeds
 from tests.harness.waiting import wait_until_async
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
@@ -127,7 +126,7 @@ def test_a_scrub_of_healthy_disks_reads_everything_and_finds_nothing() -> None:
     _with_six(work)
 
 
-@pytest.mark.parametrize("seed", seeds(12, by_default=4))
+@pytest.mark.seeds(4)
 @pytest.mark.parametrize("kind", [".layer", ".log", "manifest", "node"])
 def test_a_flipped_bit_is_detected_reported_and_repaired(kind: str, seed: int) -> None:
     async def work(six: SixNodes) -> None:
@@ -272,7 +271,7 @@ def test_a_segment_that_cannot_be_repaired_is_reported(monkeypatch: pytest.Monke
     _with_six(work)
 
 
-@pytest.mark.parametrize("seed", seeds(5, by_default=2))
+@pytest.mark.seeds(2)
 def test_nothing_that_is_being_written_is_taken_for_corruption(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -11,7 +11,6 @@ from storage_node.store import layer_changes
 from storage_node.store.loading import load_segment
 from storage_node.store.segment_reads import report_tail
 from storage_node.store.segment_store import SegmentStore
-from tests.harness.seeds import seeds
 from tests.simulation.sim_disk import SimDisk
 from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.images import image_of
@@ -105,7 +104,7 @@ class _RandomScenario:
         assert told == [lsn for lsn in counted if lsn > store.chain.known_vdl]
 
 
-@pytest.mark.parametrize("seed", seeds(200, by_default=50))
+@pytest.mark.seeds(50)
 def test_valid_log_is_read_and_reported_whatever_was_annulled_meanwhile(seed: int) -> None:
     async def main() -> None:
         disk, log = SimDisk(random.Random(1)), GroupLog()

@@ -68,7 +68,7 @@ def _history(seed):
     return found, others
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.seeds(20)
 def test_c_and_fallback_agree(seed, monkeypatch):
     found, others = _history(seed)
     monkeypatch.setattr(native_pages, "native", None)

@@ -1,7 +1,6 @@
 """The Helm chart, and the manifest that is rendered from it, against a real API server without nodes.
 
-`make test-kubernetes` runs this file by its name. As a program, it downloads the tools, and with --render it also
-writes the manifest.
+As a program, this file downloads the tools, and with --render it also writes the manifest.
 """
 
 import base64
