@@ -23,7 +23,7 @@ from tests.simulation.high_pages import has_high_pages
 from tests.simulation.nodes import tiny_budget
 from tests.simulation.sim_workers import has_workers
 from tests.simulation.simulation import Outcome, simulate, simulate_changes_of_copies
-from tests.simulation.world import changes_copies, first_copies, has_many_groups, is_encrypted
+from tests.simulation.world import changes_copies, first_copies, has_many_groups, has_one_copy, is_encrypted
 
 pytestmark = pytest.mark.timeout(600)
 """The tests wait for worker processes, which have their own time limits."""
@@ -100,9 +100,13 @@ def test_guarantees_hold_with_a_tiny_history_budget(worker: ProcessPoolExecutor)
     assert worker.submit(simulate, next(filter(tiny_budget, count(7_000_010)))).result().checked_lsns
 
 
-@pytest.mark.parametrize(("copies", "first"), [(1, 9_000_001), (3, 5_000_000)])
-def test_guarantees_hold_with_fewer_copies(worker: ProcessPoolExecutor, copies: int, first: int) -> None:
-    seed = next(seed for seed in count(first) if first_copies(seed) == copies and not changes_copies(seed))
+def test_guarantees_hold_with_one_copy(worker: ProcessPoolExecutor) -> None:
+    seed = next(seed for seed in count(9_000_001) if has_one_copy(seed) and not changes_copies(seed))
+    assert worker.submit(simulate, seed).result().acknowledged
+
+
+def test_guarantees_hold_with_three_copies(worker: ProcessPoolExecutor) -> None:
+    seed = next(seed for seed in count(5_000_000) if first_copies(seed) == 3 and not changes_copies(seed))
     assert worker.submit(simulate, seed).result().acknowledged
 
 
