@@ -48,9 +48,13 @@ async def _run(options: argparse.Namespace, programs: Path, folder: Path) -> int
         try:
             await point.check(folder / str(point.number))
         except Exception as error:
-            point.save(file := folder / f"{point.number}.pickle")
-            file.with_suffix(".txt").write_text(traceback.format_exc())
-            print(f"Replay commit {point.number} with: python -m tests.crash_points --replay {file}")
+            if not options.without:  # a replay would lack the planted bug
+                point.save(file := folder / f"{point.number}.pickle")
+                file.with_suffix(".txt").write_text(traceback.format_exc())
+                print(
+                    f"Replay commit {point.number} with: python -m tests.crash_points --replay {file}",
+                    flush=True,
+                )
             if not isinstance(error, AssertionError):
                 raise
             failures.append(point.number)
