@@ -8,13 +8,15 @@ temporary folder, and yield a function that runs one seed.
 """
 
 import argparse
+import random
+import shutil
 import sys
 import time
 import traceback
 from importlib import import_module
 from itertools import count
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import mkdtemp
 
 
 def _scenarios(engine: str) -> dict:
@@ -26,18 +28,20 @@ def _scenarios(engine: str) -> dict:
 
 def _failures(name: str, scenario, first: int, seconds: float) -> int:
     failures, deadline_s = 0, time.monotonic() + seconds
-    with TemporaryDirectory(prefix="sixfold-exact-") as folder:
-        Path(folder).chmod(0o755)  # root runs the engines as another user
-        with scenario(Path(folder)) as run:
-            for seed in count(first):
-                try:
-                    run(seed)
-                    print(f"{name}, seed {seed}: ok", flush=True)
-                except Exception:
-                    failures += 1
-                    print(f"{name}, seed {seed}: FAILED\n{traceback.format_exc()}", flush=True)
-                if time.monotonic() > deadline_s:
-                    break
+    folder = Path(mkdtemp(prefix="sixfold-exact-"))
+    folder.chmod(0o755)  # root runs the engines as another user
+    with scenario(folder) as run:
+        for seed in count(first):
+            try:
+                run(seed)
+                print(f"{name}, seed {seed}: ok", flush=True)
+            except Exception:
+                failures += 1
+                print(f"{traceback.format_exc()}{name}, seed {seed}: FAILED; see {folder}", flush=True)
+            if time.monotonic() > deadline_s:
+                break
+    if not failures:
+        shutil.rmtree(folder)
     return failures
 
 
@@ -45,7 +49,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.exact", description=__doc__.partition("\n")[0])
     parser.add_argument("--engine", choices=("postgres", "mysql"), default="postgres")
     parser.add_argument("--scenario", action="append", help="only this scenario; may be repeated")
-    parser.add_argument("--seed", type=int, default=0, help="the first seed")
+    parser.add_argument(
+        "--seed", type=int, default=random.randrange(10**6), help="the first seed (default: a random one)"
+    )
     parser.add_argument(
         "--seconds", type=float, default=600, help="the time for all scenarios; 0 runs one seed"
     )

@@ -5,12 +5,10 @@ import gzip
 import psycopg
 import pytest
 
-from tests.exact.postgres_generator import Workload
+from tests.exact.postgres_s3_seeds import KEY, compare_database, compare_export, compare_import, copied
 from tests.harness.s3_engine import export, import_, s3_engine
 
 pytestmark = pytest.mark.timeout(900)
-
-_KEY = "exact/object"
 
 
 @pytest.fixture(scope="module")
@@ -25,68 +23,9 @@ def session(engine):
         yield made
 
 
-def _copied(session, query, options=None):
-    with session.cursor().copy(f"COPY ({query}) TO STDOUT" + (f" ({options})" if options else "")) as copy:
-        return b"".join(copy)
-
-
-def _outcome(session, work):
-    """Return the result, or "error", and roll back."""
-    try:
-        with session.transaction(force_rollback=True):
-            return work()
-    except psycopg.Error as error:
-        print(error)
-        return "error"
-
-
-def _compare_export(engine, session, query, options):
-    def exported():
-        rows, files, size = export(session, query, _KEY, options)
-        data = engine.get(_KEY)
-        assert (files, size) == (1, len(data))
-        return data
-
-    expected = _outcome(session, lambda: _copied(session, query, options))
-    assert _outcome(session, exported) == expected, (query, options)
-    return expected
-
-
-def _compare_import(engine, session, data, options, columns=""):
-    def copied():
-        with session.cursor().copy(f"COPY target {columns and f'({columns})'} FROM STDIN {options}") as copy:
-            copy.write(data)
-        return sorted(_copied(session, "TABLE target", "encoding 'SQL_ASCII'").splitlines())
-
-    def imported():
-        import_(session, "target", _KEY, options, columns)
-        return sorted(_copied(session, "TABLE target", "encoding 'SQL_ASCII'").splitlines())
-
-    engine.put(_KEY, data)
-    expected = _outcome(session, copied)
-    assert _outcome(session, imported) == expected, options
-    return expected
-
-
-@pytest.mark.parametrize("seed", [0, *(pytest.param(it, marks=pytest.mark.long) for it in range(1, 9))])
+@pytest.mark.parametrize("seed", [0, pytest.param(2, marks=pytest.mark.long)], ids=["UTF8", "EUC_JP"])
 def test_a_generated_database(engine, seed):
-    workload, equal = Workload(seed, encoding="" if seed else "UTF8"), 0
-    workload.create(engine.dsn)
-    encoding = f"encoding '{workload.encoding}'"  # some of its characters have no equivalent in UTF-8
-    with engine.connect("sixfold", dbname=workload.database, client_encoding="UTF8") as session:
-        session.execute("CREATE EXTENSION aws_s3 CASCADE")
-        # With the database's values of these settings, COPY cannot read its own output.
-        session.execute(
-            "SET array_nulls = on; SET xmloption = content; SET extra_float_digits = 1; SET DateStyle = ISO"
-        )
-        for table in workload.tables:
-            session.execute(f"CREATE TEMP TABLE target (LIKE {table.sql})")
-            for options in (encoding, f"format csv, header, {encoding}", "format binary"):
-                data = _compare_export(engine, session, f"TABLE {table.sql}", options)
-                equal += data != "error" and _compare_import(engine, session, data, f"({options})") != "error"
-            session.execute("DROP TABLE target")
-    assert equal >= 2 * len(workload.tables)  # COPY itself fails for a type without a binary form
-    workload.drop(engine.dsn)
+    compare_database(engine, seed)
 
 
 @pytest.mark.parametrize(
@@ -110,7 +49,7 @@ def test_a_generated_database(engine, seed):
 )
 def test_queries_and_options_of_an_export(engine, session, query, options):
     session.execute("CREATE TEMP TABLE source AS SELECT generate_series(1, 3)")
-    assert _compare_export(engine, session, query, options) != "error"
+    assert compare_export(engine, session, query, options) != "error"
 
 
 def test_an_export_fails_where_copy_fails(engine, session):
@@ -121,7 +60,7 @@ def test_an_export_fails_where_copy_fails(engine, session):
         "header, header",
         "null",
     ):
-        assert _compare_export(engine, session, "SELECT 1 AS a", options) == "error"
+        assert compare_export(engine, session, "SELECT 1 AS a", options) == "error"
 
 
 @pytest.mark.parametrize(
@@ -152,7 +91,7 @@ def test_columns_and_options_of_an_import(engine, session, data, options, column
         "CREATE TEMP TABLE target (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, a varchar(3) DEFAULT 'd',"
         ' twice int GENERATED ALWAYS AS (2 * id) STORED, "B c" text)'
     )
-    assert (_compare_import(engine, session, data, options, columns) == "error") == fails
+    assert (compare_import(engine, session, data, options, columns) == "error") == fails
 
 
 def test_the_documented_signatures_work_for_the_master_user(engine, session):
@@ -185,13 +124,13 @@ def test_the_documented_signatures_work_for_the_master_user(engine, session):
 
 def test_objects_of_several_parts_and_of_several_gzip_members(engine, session):
     query = "SELECT repeat(md5(it::text), 3000) FROM generate_series(1, 100) AS it"
-    data = _compare_export(engine, session, query, None)
+    data = compare_export(engine, session, query, None)
     session.execute("CREATE TEMP TABLE target (a text)")
-    import_(session, "target", _KEY)
+    import_(session, "target", KEY)
     members = (gzip.compress(each) + bytes(3) for each in (data[:99], data[99:]))
-    engine.put(_KEY, b"".join(members), ContentEncoding="gzip")
-    import_(session, "target", _KEY)
-    assert sorted(_copied(session, "TABLE target").split()) == sorted(2 * data.split())
+    engine.put(KEY, b"".join(members), ContentEncoding="gzip")
+    import_(session, "target", KEY)
+    assert sorted(copied(session, "TABLE target").split()) == sorted(2 * data.split())
 
 
 @pytest.mark.parametrize("width", [250, 251, 1600])
@@ -200,7 +139,7 @@ def test_a_row_that_is_wider_than_a_page(engine, session, width):
     values += ["repeat('x', 23)"] * (width - len(values))
     query = f"SELECT {', '.join(values)} FROM generate_series(3, 1, -1) AS it"
     for options in (None, "format csv, header, force_quote (it)", "format binary"):
-        assert _compare_export(engine, session, query, options) != "error"
+        assert compare_export(engine, session, query, options) != "error"
 
 
 def test_a_bucket_with_a_directory_and_a_missing_object(engine, session):

@@ -24,9 +24,8 @@ from tests.harness.ports import free_ports
 from tests.harness.postgres_sources import SOURCE_VERSIONS, binaries, postgres_source, psql
 from tests.harness.real_cluster import Cluster
 from tests.harness.tools import lacks
+from tests.harness.versions import by_version
 from tests.harness.waiting import wait_until
-
-pytestmark = pytest.mark.long
 
 _POSTGRES_TABLE = r"""
 CREATE TABLE public.orders (id int PRIMARY KEY, at timestamptz DEFAULT '2020-01-02', part float8, tags text[],
@@ -92,8 +91,9 @@ def _repair_a_mistake_and_fail_over(cluster, connect, table):
     until_replicated()
 
 
-@pytest.mark.parametrize(("version", "gateway"), [("15", "--gateway"), ("17", "--no-gateway")])
-def test_commands_on_postgres(tmp_path, monkeypatch, version, gateway):
+@pytest.mark.parametrize("version", by_version("15", "17"))
+def test_commands_on_postgres(tmp_path, monkeypatch, version):
+    gateway = "--gateway" if version == "15" else "--no-gateway"
     _set_variables(monkeypatch)
     of_server = ("--set=idle_session_timeout=1", "--set=wal_sender_timeout=1", "--set=statement_timeout=1")
     with _deployment(tmp_path, EngineName.POSTGRES, version, "--readers=1", gateway, *of_server) as cluster:
@@ -114,6 +114,7 @@ def test_commands_on_postgres(tmp_path, monkeypatch, version, gateway):
             assert rows(session, "SELECT count(public.show_trgm(note)) FROM public.orders_old") == [(3000,)]
 
 
+@pytest.mark.long
 def test_commands_on_mysql(tmp_path):
     settings = {**hostile.MYSQL, "max_allowed_packet": "262144", "replica_max_allowed_packet": "1024"}
     options = (f"--set={name}={value}" for name, value in settings.items())
@@ -157,7 +158,12 @@ def _assert_imported(cluster, old):
 
 
 @pytest.mark.parametrize(
-    ("version", "attributes"), [(12, "REPLICATION"), (17, "REPLICATION"), (17, "SUPERUSER")]
+    ("version", "attributes"),
+    [
+        pytest.param(12, "REPLICATION", marks=pytest.mark.nightly),
+        pytest.param(17, "REPLICATION", marks=pytest.mark.long),
+        pytest.param(17, "SUPERUSER", marks=pytest.mark.long),
+    ],
 )
 def test_import_of_postgres(cluster, monkeypatch, version, attributes):
     with postgres_source(binaries(str(version))) as url, postgres.connect(url, postgres.AT_SOURCE) as old:
@@ -197,6 +203,7 @@ def _pooler(url):
                 pooler.kill()
 
 
+@pytest.mark.long
 @pytest.mark.skipif(lacks("pgbouncer"), reason="needs PgBouncer")
 def test_import_through_a_pooler_that_refuses_options(cluster):
     with postgres_source() as url, postgres.connect(url) as old:
@@ -208,7 +215,7 @@ def test_import_through_a_pooler_that_refuses_options(cluster):
         _assert_imported(cluster, old)
 
 
-@pytest.mark.parametrize("version", ["5.7", "8.4"])
+@pytest.mark.parametrize("version", by_version("5.7", "8.4"))
 def test_import_of_mysql(cluster, monkeypatch, version):
     monkeypatch.setenv("SIXFOLD_SOURCE_PASSWORD", PASSWORD)
     with plain_mysql(version) as source, source.root() as old:
@@ -226,7 +233,7 @@ def test_import_of_mysql(cluster, monkeypatch, version):
                 assert rows(new, query) == rows(old, query)
 
 
-@pytest.mark.parametrize("version", SOURCE_VERSIONS)
+@pytest.mark.parametrize("version", by_version(*SOURCE_VERSIONS))
 def test_limits_of_each_postgres_are_classified(version):
     with (
         postgres_source(binaries(version)) as url,
@@ -235,7 +242,7 @@ def test_limits_of_each_postgres_are_classified(version):
         assert unclassified_of_postgres(session) == []
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("version", by_version(*VERSIONS))
 def test_limits_of_each_mysql_are_classified(version):
     with (
         plain_mysql(version) as server,

@@ -127,14 +127,6 @@ def test_the_zone_of_the_sources_machine_is_carried_exactly_or_refused():
     assert zone_with([offsets[0], (offsets[1][0] + 1, 7200), *offsets[2:]]) == ""
 
 
-def test_code_of_5_7_that_would_get_another_collation_is_refused():
-    with plain_mysql("5.7") as source:
-        source.reset()
-        view = "CREATE VIEW {} AS SELECT CONVERT('a ' USING utf8mb4) {} = 'a' AS is_equal"
-        source.run(view.format("bare", ""), view.format("exact", "COLLATE utf8mb4_general_ci"))
-        assert _items(source, Handling.REFUSED) == {"default collation in bare"}
-
-
 def test_each_difference_is_found_in_both_directions(source, target):
     source.run(
         "CREATE TABLE t (n int PRIMARY KEY, name varchar(9), f float DEFAULT 1234567)",

@@ -11,9 +11,8 @@ from tests.exact import mysql_seeds as seeds
 from tests.exact.mysql_generator import TRIGGER_BODIES
 from tests.exact.mysql_servers import VERSIONS, plain_mysql, run
 from tests.harness.real_cluster import Cluster
+from tests.harness.versions import by_version
 from tests.harness.waiting import wait_until
-
-pytestmark = pytest.mark.long
 
 
 @pytest.fixture(scope="module")
@@ -27,6 +26,7 @@ def _error(cluster, name):
     return writer["importing"]["error"]
 
 
+@pytest.mark.long
 def test_the_advice_works_and_a_refused_cut_over_changes_nothing(cluster):
     with plain_mysql() as source:
         source.reset({"event_scheduler": "OFF"})
@@ -95,7 +95,7 @@ _MIGRATION = (
 )
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("version", by_version(*VERSIONS))
 def test_triggers_and_xa_transactions_are_followed(cluster, version):
     name = f"xa{version.replace('.', '')}"
     with plain_mysql(version) as source:
@@ -117,6 +117,7 @@ def test_triggers_and_xa_transactions_are_followed(cluster, version):
     cluster.must("clusters", "delete", name)
 
 
+@pytest.mark.long
 def test_an_upgrade_names_what_it_would_break(cluster):
     cluster.must(
         "sql",
@@ -135,6 +136,7 @@ def test_an_upgrade_names_what_it_would_break(cluster):
     cluster.must("sql", "DROP TABLE links; DROP FUNCTION digest; DROP VIEW broken")
 
 
+@pytest.mark.nightly
 def test_a_rehearsal_opens_every_view(tmp_path):
     """No obstacle knows this table, which MySQL 8.4 has removed."""
     cluster = Cluster(tmp_path, deadline_s=600, engine=EngineName.MYSQL, version="8.0")
@@ -147,6 +149,7 @@ def test_a_rehearsal_opens_every_view(tmp_path):
         cluster.down()
 
 
+@pytest.mark.long
 def test_names_come_from_a_server_that_ignores_their_case(cluster):
     def result(*words):
         return json.loads(cluster.must(*words, "--json"))
@@ -167,3 +170,29 @@ def test_names_come_from_a_server_that_ignores_their_case(cluster):
         assert result("restore-table", "ORDERS", *past, "--as", "Orders")["table"] == "orders"
         assert judge.query(session, "TABLE shop.orders") == [(1,), (2,), (3,)]
     cluster.must("clusters", "delete", "folded")
+
+
+@pytest.mark.long
+def test_a_cut_over_is_refused_after_another_result(cluster):
+    """The results of these statements depend on more than the binary log carries."""
+    with plain_mysql() as source:
+        source.reset({})
+        source.run("CREATE TABLE t (name varchar(20))", "CREATE TABLE u (id int PRIMARY KEY, text text)")
+        cluster.must(*seeds.import_arguments(cluster, source, "unequal"))
+        with source.root() as root:
+            run(root, "BEGIN", "INSERT shop.t VALUES ('first')")
+            source.run("INSERT t VALUES ('second')")
+            run(root, "COMMIT", "SET binlog_format = STATEMENT", "INSERT shop.u VALUES (1, uuid())")
+        source.run("ALTER TABLE t ADD id bigint AUTO_INCREMENT PRIMARY KEY")
+        source.run("SET default_week_format = 3", "CREATE VIEW v AS SELECT week('2021-01-01')")
+        refusal = cluster.run("cut-over", "unequal")
+        assert refusal.returncode == 1
+        for difference in ("rows of shop.t", "rows of shop.u", "view shop.v"):
+            assert difference in refusal.stdout
+    cluster.must("clusters", "delete", "unequal")
+
+
+@pytest.mark.parametrize("version", by_version(*VERSIONS))
+def test_a_generated_database_survives_import_undo_and_upgrade(cluster, version):
+    with plain_mysql(version) as source:
+        seeds.commands(cluster, source, VERSIONS.index(version))

@@ -9,8 +9,9 @@ from db_instance.engines.mysql.replication.statement_gate import RESTRICT_APPLIE
 from db_instance.engines.mysql.sessions import SqlSession
 from runtime.sql.mysql import connect_async
 from tests.exact.mysql_servers import plain_mysql
+from tests.harness.versions import by_version
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900), pytest.mark.filterwarnings("ignore:Data truncated")]
+pytestmark = pytest.mark.filterwarnings("ignore:Data truncated")
 
 _SESSION = "SET div_precision_increment = 0, innodb_ft_enable_stopword = OFF"
 _ELEMENTS = {
@@ -36,7 +37,7 @@ _SMALL = (
 )
 
 
-@pytest.fixture(scope="module", params=["8.0", "8.4", "9.6"])
+@pytest.fixture(scope="module", params=by_version("8.0", "8.4", "9.6"))
 def servers(request):
     with plain_mysql(request.param) as writer, plain_mysql(request.param, "--server-id=8") as reader:
         yield writer, reader

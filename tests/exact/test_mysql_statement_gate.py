@@ -9,13 +9,12 @@ from db_instance.engines.mysql.replication.statements import Hazard
 from db_instance.engines.mysql.sessions import SqlSession
 from runtime.sql.mysql import connect_async
 from tests.exact.mysql_servers import plain_mysql, run
-
-pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+from tests.harness.versions import by_version
 
 _SKIPPED = "11111111-1111-1111-1111-111111111111:1"
 
 
-@pytest.mark.parametrize("version", ["8.0", "8.4", "9.6"])
+@pytest.mark.parametrize("version", by_version("8.0", "8.4", "9.6"))
 async def test_neither_anonymous_grants_nor_mandatory_roles_open_the_gate(version):
     with plain_mysql(version) as writer, plain_mysql(version, "--server-id=8") as reader:
 

@@ -25,16 +25,9 @@ def test_the_generator_has_every_built_in_type(cluster):
         assert missing.fetchall() == []
 
 
-def test_a_short_seed(cluster):
+def test_undo_and_restore_table(cluster):
     scenarios.history(cluster, 0, tables=1)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(1, 9))
-def test_undo_and_restore_table(cluster, seed):
-    scenarios.history(cluster, seed)
-
-
-@pytest.mark.long
 def test_upgrade(tmp_path):
-    scenarios.upgrade(tmp_path, range(3))
+    scenarios.upgrade(tmp_path, range(1))

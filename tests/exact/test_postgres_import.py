@@ -13,6 +13,6 @@ def cluster(shared_deployment):
     return reset(shared_deployment)
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(each, marks=pytest.mark.long) for each in range(1, 9))])
+@pytest.mark.parametrize("seed", [0, pytest.param(2, marks=pytest.mark.long)], ids=["following", "once"])
 def test_import(cluster, seed):
     import_seed(cluster, seed)

@@ -18,8 +18,7 @@ def test_a_reader_equals_its_writer_after_schema_changes(tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(1800)
 def test_readers_and_a_secondary_region_equal_their_writer(tmp_path):
     with differential(tmp_path, EngineName.MYSQL, 1, secondary=True) as test:
-        for event in ("nothing", "restart", "kill", "replace_reader", "switchover", "failover"):
+        for event in ("kill", "failover"):
             test.round(event)

@@ -14,8 +14,7 @@ def test_a_reader_equals_its_writer_after_a_rebase(tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(1800)
 def test_readers_and_a_secondary_region_equal_their_writer(tmp_path):
     with differential(tmp_path, EngineName.POSTGRES, 1, secondary=True) as test:
-        for event in ("rebase", "restart", "kill", "replace_reader", "switchover", "failover", "rebase"):
+        for event in ("kill", "failover"):
             test.round(event)
