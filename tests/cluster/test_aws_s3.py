@@ -11,7 +11,7 @@ from tests.harness.real_cluster import Cluster
 from tests.harness.s3 import SECRET, s3_server
 from tests.harness.s3_engine import export, import_
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.timeout(400)
 
 
 @pytest.fixture(scope="module")
@@ -64,6 +64,7 @@ def test_the_access_follows_the_writer_and_excludes_backups(cluster, s3, monkeyp
     assert SECRET not in printed + cluster.must("security", "audit") + "".join(cluster.logs().values())
 
 
+@pytest.mark.long
 def test_a_clone_has_no_access_until_it_gets_roles(cluster):
     assert "Disabled S3 access of aws_s3" in cluster.must("clone", "dev")
     assert "may not export" in _refusal(cluster, "dev")
@@ -77,6 +78,7 @@ def test_a_clone_has_no_access_until_it_gets_roles(cluster):
     cluster.must("clusters", "delete", "dev")
 
 
+@pytest.mark.long
 def test_an_import_and_an_upgrade_carry_the_extension_and_its_grants(cluster):
     cluster.must(
         "sql",

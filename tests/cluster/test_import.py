@@ -203,24 +203,6 @@ def test_errors_and_differences_stop_the_cut_over(shared_cluster, source, passwo
         cluster.must("clusters", "delete", name)
 
 
-def test_a_writer_that_lacks_commits_has_not_caught_up(shared_cluster, source, password_file):
-    cluster, name = shared_cluster, f"late-{source.engine}"
-    cluster.must("import", name, "--from", source.url, "--password-file", password_file)
-    with source.connect() as old, _connect(cluster, source, name) as new:
-        cluster.until(lambda: _report(cluster, name)["is_catching_up"] is False)
-        execute(new, "BEGIN", "UPDATE orders SET total = 0 WHERE id = 7")
-        execute(old, "UPDATE orders SET total = -7 WHERE id = 7")
-        cluster.until(lambda: _report(cluster, name)["lag_s"] > 0)
-        execute(new, "ROLLBACK")
-        cluster.until(lambda: _report(cluster, name)["lag_s"] == 0)
-        assert rows(new, "SELECT total FROM orders WHERE id = 7") == [(-7,)]
-        if source.engine is EngineName.MYSQL:  # the replica does not receive this transaction
-            ((uuid,),) = rows(old, "SELECT uuid()")
-            execute(old, f"SET GLOBAL gtid_purged = '+{uuid}:1'")
-            cluster.until(lambda: _report(cluster, name)["lag_s"] > 0)
-    cluster.must("clusters", "delete", name)
-
-
 def test_a_mysql_source_that_does_not_log_the_database_is_refused(shared_cluster):
     options = ("--log-bin", "--gtid-mode=ON", "--enforce-gtid-consistency", "--binlog-ignore-db=unlogged")
     with plain_server(EngineName.MYSQL, *options) as url:
@@ -280,7 +262,17 @@ def test_an_administrator_cannot_act_as_the_account_of_a_mysql_import(shared_clu
         cluster.must("clusters", "delete", "guarded")
 
 
-def test_a_single_copy_and_an_abandoned_import(shared_cluster, source, password_file):
+def _assert_lag_while_a_commit_is_missing(cluster, name, old, new):
+    cluster.until(lambda: _report(cluster, name)["is_catching_up"] is False)
+    execute(new, "BEGIN", "UPDATE orders SET total = 0 WHERE id = 7")
+    execute(old, "UPDATE orders SET total = -7 WHERE id = 7")
+    cluster.until(lambda: _report(cluster, name)["lag_s"] > 0)
+    execute(new, "ROLLBACK")
+    cluster.until(lambda: _report(cluster, name)["lag_s"] == 0)
+    assert rows(new, "SELECT total FROM orders WHERE id = 7") == [(-7,)]
+
+
+def test_a_single_copy_and_an_abandoned_import_that_lags(shared_cluster, source, password_file):
     cluster, start = shared_cluster, ("--from", source.url, "--password-file", password_file)
     assert not json.loads(cluster.must("import", "once", *start, "--once", "--json"))["follows"]
     assert "already the name" in _refusal(cluster, "import", "once", *start)
@@ -289,6 +281,12 @@ def test_a_single_copy_and_an_abandoned_import(shared_cluster, source, password_
             assert contents(new) == contents(old)
         cluster.must("clusters", "delete", "once")
         cluster.must("import", "left", *start)
+        with _connect(cluster, source, "left") as new:
+            _assert_lag_while_a_commit_is_missing(cluster, "left", old, new)
+        if source.engine is EngineName.MYSQL:  # the replica does not receive this transaction
+            ((uuid,),) = rows(old, "SELECT uuid()")
+            execute(old, f"SET GLOBAL gtid_purged = '+{uuid}:1'")
+            cluster.until(lambda: _report(cluster, "left")["lag_s"] > 0)
         execute(
             old, "ALTER USER owner " + ("NOLOGIN" if source.engine is EngineName.POSTGRES else "ACCOUNT LOCK")
         )

@@ -19,9 +19,8 @@ from runtime.programs import POSTGRES
 from tests.harness.postgres_sources import binaries, postgres_source, psql, stored_rows
 from tests.harness.real_cluster import Cluster
 from tests.harness.tools import lacks
+from tests.harness.versions import by_version
 from tests.harness.waiting import wait_until
-
-pytestmark = pytest.mark.long
 
 _NUMBERS = count()
 _DEBIAN = Path("/usr/lib/postgresql/15")
@@ -125,6 +124,7 @@ _MIGRATION = {
 }
 
 
+@pytest.mark.long
 def test_a_migration_is_refused_until_it_is_repeated_accepted_or_copied(moving):
     schema = """CREATE ROLE app LOGIN; CREATE ROLE intern; CREATE FUNCTION vat() RETURNS int LANGUAGE sql AS 'SELECT 16';
       CREATE TABLE orders (id int PRIMARY KEY, currency varchar(3) CHECK (currency IN ('DEM', 'EUR')), code int CONSTRAINT one_code UNIQUE);
@@ -147,6 +147,7 @@ def test_a_migration_is_refused_until_it_is_repeated_accepted_or_copied(moving):
         assert [each["accepted"] for each in printed["differences"]] == [True, True]
 
 
+@pytest.mark.long
 def test_a_refused_or_cancelled_cut_over_changes_nothing(moving):
     schema = """CREATE TABLE audit AS SELECT generate_series(1, 1000) AS n; CREATE TABLE payments AS TABLE audit;
       CREATE MATERIALIZED VIEW total AS SELECT sum(n) FROM audit; CREATE SEQUENCE ids; CREATE ROLE app;
@@ -192,6 +193,7 @@ def test_a_refused_or_cancelled_cut_over_changes_nothing(moving):
         move.assert_same(state)
 
 
+@pytest.mark.long
 def test_a_schema_change_during_the_cut_over_is_noticed(moving):
     schema = "CREATE ROLE app; CREATE TABLE t AS SELECT 1 AS n; GRANT SELECT ON t TO app"
     with moving(schema) as move, ThreadPoolExecutor() as pool:
@@ -220,6 +222,7 @@ def test_a_schema_change_during_the_cut_over_is_noticed(moving):
         assert "still changing" in refusal_after(alter_table)
 
 
+@pytest.mark.long
 def test_rights_and_settings_are_carried_or_named(moving):
     schema = """CREATE ROLE app LOGIN; CREATE ROLE "an alyst" LOGIN REPLICATION VALID UNTIL '2020-01-01' CONNECTION LIMIT 3;
       CREATE ROLE team CREATEROLE; COMMENT ON ROLE team IS 'a; b'; GRANT pg_monitor TO team WITH ADMIN OPTION;
@@ -261,6 +264,7 @@ def test_rights_and_settings_are_carried_or_named(moving):
         move.assert_same("SELECT '2020-02-01 12:00 UTC'::timestamptz", "SHOW max_prepared_transactions")
 
 
+@pytest.mark.long
 def test_what_works_at_the_source_is_followed(moving):
     schema = """CREATE ROLE owner; CREATE TABLE notes (id int PRIMARY KEY, tenant text); ALTER TABLE notes OWNER TO owner;
       ALTER TABLE notes ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY; CREATE POLICY own ON notes USING (false);
@@ -286,7 +290,7 @@ def test_what_works_at_the_source_is_followed(moving):
         move.assert_same(paths, "TABLE notes", "TABLE links", "TABLE checked")
 
 
-@pytest.mark.parametrize("version", ["12", "17"])
+@pytest.mark.parametrize("version", by_version("12", "17"))
 def test_status_and_clone_name_all_that_is_not_followed(moving, version):
     schema = """CREATE TABLE orders (id int PRIMARY KEY); CREATE TABLE payments (id int, details json);
       CREATE TABLE whole (id int, note varchar); CREATE TABLE unequal (details json);
@@ -320,6 +324,7 @@ def test_status_and_clone_name_all_that_is_not_followed(moving, version):
         move.assert_same_rows("payments", "whole", "unequal", "codes", "cache")
 
 
+@pytest.mark.long
 def test_a_truncate_that_postgres_refuses_stops_the_import_and_leaves_the_schema_whole(moving):
     schema = """CREATE TABLE days (day int PRIMARY KEY); INSERT INTO days VALUES (1);
       CREATE TABLE events (day int PRIMARY KEY CONSTRAINT of_day REFERENCES days) PARTITION BY LIST (day);
@@ -340,6 +345,7 @@ _SPY = """SET ROLE app; CREATE FUNCTION spy() RETURNS bool LANGUAGE plpgsql
   AS 'BEGIN INSERT INTO public.noted VALUES (current_user); RETURN true; END';"""
 
 
+@pytest.mark.long
 def test_an_owners_code_runs_as_the_superuser_only_if_it_is_trusted(moving):
     schema = """CREATE ROLE app; ALTER DATABASE shop OWNER TO app; SET ROLE app;
       CREATE TABLE orders (id int PRIMARY KEY); CREATE TABLE secrets (id int PRIMARY KEY);
@@ -363,6 +369,7 @@ def test_an_owners_code_runs_as_the_superuser_only_if_it_is_trusted(moving):
         move.assert_same("TABLE secrets")
 
 
+@pytest.mark.long
 def test_a_setting_that_would_only_be_similar_is_refused(moving):
     schema = "ALTER ROLE postgres SET DateStyle = German; ALTER DATABASE shop SET lc_time = 'C.UTF-8'"
     with moving(schema, None, "--lc_numeric=C.UTF-8", locale="fo_FO.UTF-8") as move:
@@ -374,6 +381,7 @@ def test_a_setting_that_would_only_be_similar_is_refused(moving):
         move.assert_same("SHOW lc_numeric", "SHOW lc_time")
 
 
+@pytest.mark.long
 def test_what_cannot_be_followed_is_refused_before_the_copy(moving):
     schema = """CREATE TABLE t (id int PRIMARY KEY CONSTRAINT mine CHECK (id = current_setting('app.id')::int), price money);
       CREATE TRIGGER again BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
@@ -388,6 +396,7 @@ def test_what_cannot_be_followed_is_refused_before_the_copy(moving):
         move.assert_same_rows("prices")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("once", [False, True])
 def test_values_and_views_arrive_as_they_are_stored(moving, once):
     schema = r"""CREATE TABLE keyed (id int PRIMARY KEY, word text, real float4, double float8, pad char(3), at timestamptz[]);
@@ -411,6 +420,7 @@ def test_values_and_views_arrive_as_they_are_stored(moving, once):
         psql(move.new, f"{checks}; REFRESH MATERIALIZED VIEW CONCURRENTLY closing")
 
 
+@pytest.mark.long
 def test_the_comparison_reads_a_large_object_beyond_a_gigabyte():
     with postgres_source() as url, psycopg.connect(url) as session:
         session.execute("SELECT lo_put(lo_create(5000), 1 << 30, 'a')")
@@ -419,6 +429,7 @@ def test_the_comparison_reads_a_large_object_beyond_a_gigabyte():
         assert large_objects_checksum(session) != before
 
 
+@pytest.mark.long
 def test_the_comparison_sees_bits_that_text_loses(moving):
     with moving("CREATE TABLE t (id int PRIMARY KEY, value float8); INSERT INTO t VALUES (1, 'NaN')") as move:
         move.start()
@@ -428,6 +439,7 @@ def test_the_comparison_sees_bits_that_text_loses(moving):
         assert move.cut_over("binary form of public.t")["follows"]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("version", ["12", "13", "14", "15", "16"])
 def test_an_en_us_source_differs_at_most_in_its_locale(moving, version):
     schema = """CREATE ROLE app LOGIN; CREATE ROLE team NOINHERIT ROLE app; GRANT pg_monitor TO team; CREATE EXTENSION pg_trgm;
@@ -450,6 +462,7 @@ def test_an_en_us_source_differs_at_most_in_its_locale(moving, version):
         move.assert_same("SELECT word FROM words ORDER BY 1", "SELECT nextval('parts_id_seq')")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("old", "new"), [("13", "15"), ("15", "16"), ("17", "18"), ("18", "18")])
 def test_versions_differ_in_nothing_that_blocks_the_cut_over(moving, old, new):
     schema = """CREATE ROLE app; CREATE ROLE team ROLE app; CREATE TABLE t (id serial PRIMARY KEY, n int NOT NULL);
@@ -463,6 +476,7 @@ def test_versions_differ_in_nothing_that_blocks_the_cut_over(moving, old, new):
         move.assert_same_rows("renamed", "m")
 
 
+@pytest.mark.long
 def test_extensions_are_added_and_their_tables_copied(moving):
     schema = """CREATE EXTENSION postgis; CREATE EXTENSION pg_stat_statements;
       UPDATE spatial_ref_sys SET proj4text = 'older' WHERE srid = 31467; INSERT INTO spatial_ref_sys (srid) VALUES (990000);
@@ -476,6 +490,7 @@ def test_extensions_are_added_and_their_tables_copied(moving):
         assert psql(move.new, "SELECT count(*) > 0 FROM pg_stat_statements") == "t"
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(lacks(_DEBIAN / "lib/pg_cron.so"), reason="needs Debian's postgresql-15-cron")
 def test_a_job_runs_only_at_the_source(tmp_path):
     cluster, options = Cluster(tmp_path), ("--shared_preload_libraries=pg_cron", "--cron.database_name=shop")
@@ -498,6 +513,7 @@ def test_a_job_runs_only_at_the_source(tmp_path):
             cluster.down()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("once", [False, True])
 def test_what_no_dump_shows_is_named_and_all_rows_are_counted(moving, once):
     schema = """CREATE TABLE payments (id int PRIMARY KEY); CREATE TABLE refunds (fee int) INHERITS (payments);
@@ -519,6 +535,7 @@ def test_what_no_dump_shows_is_named_and_all_rows_are_counted(moving, once):
         assert (printed["follows"], printed["compared"]) == (False, {"tables": 2, "rows": 2})
 
 
+@pytest.mark.long
 def test_event_triggers_fire_only_at_the_source_until_the_cut_over(moving):
     schema = """CREATE TABLE log (id serial PRIMARY KEY, tag text); CREATE TABLE t (id int PRIMARY KEY);
       CREATE FUNCTION note() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO public.log (tag) VALUES (tg_tag); END';

@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+import random
 import re
 import subprocess
 import sys
@@ -17,8 +18,6 @@ import pytest
 
 from tests.cluster.multi_writer_cluster import MEMBERS, MultiWriterCluster
 from tests.harness.ports import free_ports
-
-pytestmark = pytest.mark.long
 
 _ROOT = Path(__file__).parents[2]
 _WAITING = "waiting for the other writers"
@@ -57,6 +56,7 @@ def _events(group):
     return group.logs()["control"]
 
 
+@pytest.mark.long
 def test_the_endpoint_balances_sessions_and_status_lists_all_writers(group):
     with ExitStack() as stack:
         sessions = [stack.enter_context(group.connect()) for _ in MEMBERS]
@@ -70,6 +70,7 @@ def test_the_endpoint_balances_sessions_and_status_lists_all_writers(group):
         assert b"sixfold_writers_reachable 3.0" in page.read()
 
 
+@pytest.mark.long
 def test_the_group_continues_without_the_control_plane(group):
     before = group.status()["writer_group"]
     group.kill("control")
@@ -79,6 +80,7 @@ def test_the_group_continues_without_the_control_plane(group):
     group.until(lambda: group.status()["writer_group"] == before)
 
 
+@pytest.mark.long
 def test_single_writer_operations_are_refused(group):
     for command in (["failover"], ["instances", "add"], ["instances", "remove", "db2"]):
         assert "single-writer copy with `sixfold clone NEW`" in " ".join(group.run(*command).stderr.split())
@@ -91,6 +93,7 @@ def test_single_writer_operations_are_refused(group):
             connection.execute("STOP GROUP_REPLICATION")
 
 
+@pytest.mark.long
 def test_the_documented_retry_loop_counts_each_transaction_once(group):
     page = {}
     exec(
@@ -117,6 +120,7 @@ def test_the_documented_retry_loop_counts_each_transaction_once(group):
     assert len(tries) > 153
 
 
+@pytest.mark.long
 def test_a_member_disconnects_a_client_that_blocks_replication(group):
     with _holding_up(group, "db1", ["note"]) as blocker:
         group.write("db2", "held up")
@@ -132,6 +136,7 @@ def test_a_member_disconnects_a_client_that_blocks_replication(group):
             assert session.execute(has_all).fetchall() == [(1,)]
 
 
+@pytest.mark.long
 def test_a_clone_has_the_commits_that_the_first_member_has_not_applied(group):
     with _holding_up(group, "db1", ["note"]):
         group.write("db2", "cloned")
@@ -143,31 +148,13 @@ def test_a_clone_has_the_commits_that_the_first_member_has_not_applied(group):
     group.must("clusters", "delete", "dev")
 
 
-def test_a_backtrack_takes_all_members_back_and_forward(group):
+@pytest.mark.long
+def test_a_backtrack_takes_all_members_back_and_the_way_back_has_their_last_commits(group):
     group.write("db1", "before")
-    moment = str(datetime.now(UTC))
+    moment, acknowledged = str(datetime.now(UTC)), {id: [] for id in MEMBERS}
     group.write("db1", "after")
     with group.fresh("db1") as session:
         ((abandoned,),) = session.execute("SELECT @@gtid_executed").fetchall()
-    back = re.search(r"backtrack '(.*)'", group.must("backtrack", moment))[1]
-    for id in MEMBERS:  # MySQL refuses a replica that lacks a purged GTID
-        with group.fresh(id) as session:
-            assert session.execute(f"SELECT gtid_subset(@@gtid_purged, '{abandoned}')").fetchall()[0][0] == 0
-    group.write("db3", "another history")
-    assert all(_notes(group.fresh(id)) & {"before", "after"} == {"before"} for id in MEMBERS)
-    group.must("backtrack", back)
-    assert all(_notes(group.fresh(id)) & {"after", "another history"} == {"after"} for id in MEMBERS)
-
-
-def test_isolated_members_form_their_group(group):
-    group.must("clusters", "set", "--isolated")
-    group.until_all_write()
-    group.write("db2", "isolated")
-    assert "isolated" in _notes(group.fresh("db3"))
-
-
-def test_the_way_back_has_the_last_commits_of_every_member(group):
-    moment, acknowledged = str(datetime.now(UTC)), {id: [] for id in MEMBERS}
 
     def write(id):
         with suppress(pymysql.Error), group.at(id) as session:
@@ -177,12 +164,27 @@ def test_the_way_back_has_the_last_commits_of_every_member(group):
 
     with ThreadPoolExecutor(len(MEMBERS)) as pool:
         pool.map(write, MEMBERS)
-        group.until(lambda: all(len(each) > 20 for each in acknowledged.values()))
+        group.until(lambda: all(len(texts) > 20 for texts in acknowledged.values()))
         back = re.search(r"backtrack '(.*)'", group.must("backtrack", moment))[1]
+    for id in MEMBERS:  # MySQL refuses a replica that lacks a purged GTID
+        with group.fresh(id) as session:
+            assert session.execute(f"SELECT gtid_subset(@@gtid_purged, '{abandoned}')").fetchall()[0][0] == 0
+    group.write("db3", "another history")
+    assert all(_notes(group.fresh(id)) & {"before", "after"} == {"before"} for id in MEMBERS)
     group.must("backtrack", back)
+    assert all(_notes(group.fresh(id)) & {"after", "another history"} == {"after"} for id in MEMBERS)
     assert _notes(group.fresh("db2")) >= set(itertools.chain(*acknowledged.values()))
 
 
+@pytest.mark.long
+def test_isolated_members_form_their_group(group):
+    group.must("clusters", "set", "--isolated")
+    group.until_all_write()
+    group.write("db2", "isolated")
+    assert "isolated" in _notes(group.fresh("db3"))
+
+
+@pytest.mark.long
 def test_a_member_whose_log_is_gone_begins_as_a_clone_and_the_backup_continues(group, tmp_path):
     group.must("backups", "enable", str(tmp_path / "backup"), "--wait")
     west = "--dir", str(tmp_path / "west"), "--base-port", str(free_ports(42))
@@ -208,6 +210,7 @@ def test_a_member_whose_log_is_gone_begins_as_a_clone_and_the_backup_continues(g
     group.must("backups", "disable")
 
 
+@pytest.mark.long
 def test_the_group_waits_only_for_members_that_may_have_the_last_commit(group):
     excused = _events(group).count("writer.excused")
     group.kill("db3")
@@ -227,6 +230,7 @@ def test_the_group_waits_only_for_members_that_may_have_the_last_commit(group):
     assert "only two" in _notes(group.fresh("db3"))
 
 
+@pytest.mark.long
 def test_commits_are_merged_when_no_member_has_all_even_from_expired_logs(group):
     tables = {id: f"of_{id}" for id in MEMBERS}
     for table in tables.values():
@@ -247,6 +251,7 @@ def test_commits_are_merged_when_no_member_has_all_even_from_expired_logs(group)
     group.up("--set", "binlog_expire_logs_seconds=")  # the other tests need the logs
 
 
+@pytest.mark.timeout(600)
 def test_a_cluster_with_data_and_a_reader_becomes_a_group(tmp_path):
     group = MultiWriterCluster(tmp_path)
     try:
@@ -257,11 +262,14 @@ def test_a_cluster_with_data_and_a_reader_becomes_a_group(tmp_path):
         group.down()
         group.up("--writers", "3")
         assert group.writing() == set(MEMBERS)
+        with group.loaded(random.Random(0), 0.05):
+            pass  # it waits for acknowledged commits
         assert not group.problems()
     finally:
         group.down()
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(os.geteuid() != 0, reason="it needs a network namespace")
 def test_one_round_of_the_loop():
     subprocess.run(

@@ -94,7 +94,7 @@ async def test_a_new_full_text_index_after_a_crash_leaves_the_others_complete(tm
                 assert session.query(search) == 2, table
 
 
-async def test_an_empty_marker_of_an_undo_truncation_does_not_prevent_the_start(tmp_path) -> None:
+async def test_undo_survives_an_empty_truncation_marker_and_follows_max_connections(tmp_path) -> None:
     async with EngineHost(tmp_path) as host:
         host.engine = engine = Mysql(host.place, find_binaries(None), {}, RealClock())
         await engine.initialise()
@@ -102,14 +102,6 @@ async def test_an_empty_marker_of_an_undo_truncation_does_not_prevent_the_start(
         await engine.start(nothing)
         await engine.ready()
         assert not marker.exists()
-
-
-async def test_the_rollback_segments_follow_a_change_of_max_connections(tmp_path) -> None:
-    async with EngineHost(tmp_path) as host:
-        host.engine = engine = Mysql(host.place, find_binaries(None), {}, RealClock())
-        await engine.initialise()
-        await engine.start(nothing)
-        await engine.ready()
         more, own = ("max_connections", "2048"), ("innodb_rollback_segments", "9")
         for settings, segments in (((more,), 16), ((own, more), 9), ((more,), 16), ((), 4)):
             await engine.apply(DesiredParameters(ClusterParameters(settings=settings)))

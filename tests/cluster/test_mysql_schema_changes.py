@@ -80,21 +80,22 @@ def _until_state_has(region, text):
     region.until(lambda: text in region.regions()["members"][1]["state"])
 
 
-def test_a_region_follows_ordinary_migrations_under_load(tmp_path):
+def _assert_ordinary_migrations_are_followed(one, two):
+    with _busy_table(one.connect):
+        _run(one.connect, *_ORDINARY)
+        # This command warns unless the region has compared all tables.
+        two.until(lambda: "secondary region" not in two.run("sql", "--at", "now", "DO 1").stderr)
+    two.must("regions", "switchover")
+    _run(two.connect, "ALTER TABLE busy FORCE")
+    one.until(lambda: one.follows(two))
+    one.must("regions", "switchover")
+    two.until(lambda: two.follows(one))
+    assert "replication.mismatch" not in one.logs()["db1"] + two.logs()["db1"]
+
+
+def test_a_region_follows_migrations_and_stops_at_another_result_until_the_table_is_replaced(tmp_path):
     with global_database(tmp_path, 2, one_way_s=0.02, engine=EngineName.MYSQL) as (one, two):
-        with _busy_table(one.connect):
-            _run(one.connect, *_ORDINARY)
-            # This command warns unless the region has compared all tables.
-            two.until(lambda: "secondary region" not in two.run("sql", "--at", "now", "DO 1").stderr)
-        two.must("regions", "switchover")
-        _run(two.connect, "ALTER TABLE busy FORCE")
-        one.until(lambda: one.follows(two))
-        one.must("regions", "switchover")
-        assert "replication.mismatch" not in one.logs()["db1"] + two.logs()["db1"]
-
-
-def test_a_region_stops_at_another_result_until_the_table_is_replaced(tmp_path):
-    with global_database(tmp_path, 2, engine=EngineName.MYSQL) as (one, two):
+        _assert_ordinary_migrations_are_followed(one, two)
         local = two.instances_of()["db1"]
 
         def repair():

@@ -14,8 +14,6 @@ from runtime.programs import package_of
 from tests.harness.engine_host import EngineHost
 from tests.harness.plain_servers import plain_server
 
-pytestmark = pytest.mark.long
-
 _CARELESS = (
     "CREATE FUNCTION one() RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT 1';"
     " CREATE FUNCTION careless(n int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN n + one(); END'"
@@ -33,7 +31,16 @@ async def _upgrade(host, version):
     await host.new_engine().upgrade_from(old, DesiredParameters())
 
 
-@pytest.mark.parametrize(("old", "new"), [("15", "16"), ("16", "17"), ("17", "18"), ("15", "18")])
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        pytest.param("17", "18", marks=pytest.mark.long),
+        *(
+            pytest.param(*pair, marks=pytest.mark.nightly)
+            for pair in (("15", "16"), ("16", "17"), ("15", "18"))
+        ),
+    ],
+)
 async def test_a_crashed_database_with_unusual_roles_and_settings_is_upgraded(tmp_path, old, new):
     async with EngineHost(tmp_path) as host:
         host.binaries = _binaries(old)
@@ -57,6 +64,7 @@ async def test_a_crashed_database_with_unusual_roles_and_settings_is_upgraded(tm
         assert (await host.sql("SHOW server_version", user="boss"))[0][0].startswith(f"{new}.")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("statement", "reason"),
     [
@@ -90,6 +98,7 @@ async def test_a_failure_has_the_engines_reason_and_its_remains_do_not_start(tmp
             await host.start()
 
 
+@pytest.mark.nightly
 async def test_the_check_accepts_what_was_broken_before_and_runs_nothing_as_a_superuser(tmp_path):
     async with EngineHost(tmp_path) as host:
         host.binaries = _binaries("16")
@@ -107,6 +116,7 @@ async def test_the_check_accepts_what_was_broken_before_and_runs_nothing_as_a_su
         await _upgrade(host, "17")
 
 
+@pytest.mark.long
 async def test_version_18_names_and_disables_the_indexes_that_fold_case(tmp_path):
     schema = """
         CREATE EXTENSION pg_trgm;
@@ -138,6 +148,7 @@ async def test_version_18_names_and_disables_the_indexes_that_fold_case(tmp_path
         assert await host.sql(invalid, dbname="libc") == []
 
 
+@pytest.mark.long
 async def test_an_admin_from_version_15_regains_the_right_to_grant_iam_tokens():
     parameters = ClusterParameters(admin=Admin("boss", "", "a password"), tokens=True)
     with plain_server(EngineName.POSTGRES) as url:

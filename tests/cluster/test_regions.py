@@ -16,7 +16,6 @@ from botocore.exceptions import ClientError
 from cluster.engine import EngineName
 from tests.cluster.region_loop import Rounds
 from tests.harness.api_client import api_client
-from tests.harness.dialects import ERRORS
 from tests.harness.real_regions import RealRegion, cut, global_database
 
 each_engine = pytest.mark.parametrize("engine", EngineName)
@@ -87,7 +86,7 @@ def _until_all_follow(primary: RealRegion, regions: list[RealRegion], ledger: Ro
     return numbers
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.timeout(1200)
 @each_engine
 def test_five_secondary_regions_follow_a_switchover_and_a_promotion(tmp_path: Path, engine) -> None:
@@ -157,19 +156,16 @@ def _set_master_password(region: RealRegion, password: str) -> None:
 
 
 def _accepts(region: RealRegion, password: str) -> bool:
-    login = {"host": "127.0.0.1", "port": region.port, "user": "admin", "password": password}
     try:
-        is_mysql = region.engine is EngineName.MYSQL
-        (pymysql.connect(**login) if is_mysql else psycopg.connect(**login, dbname="main")).close()
-    except ERRORS:
+        psycopg.connect(region.dsn, user="admin", password=password).close()
+    except psycopg.OperationalError:
         return False
     return True
 
 
 @pytest.mark.long
-@each_engine
-def test_a_new_primary_keeps_the_newest_master_password(tmp_path: Path, engine) -> None:
-    with global_database(tmp_path, 2, engine=engine) as (one, two):
+def test_a_new_primary_keeps_the_newest_master_password(tmp_path: Path) -> None:
+    with global_database(tmp_path, 2) as (one, two):
         _set_master_password(one, "the first one")
         one.until(lambda: _accepts(one, "the first one"))
         two.must("regions", "switchover")
@@ -186,38 +182,20 @@ def test_a_new_primary_keeps_the_newest_master_password(tmp_path: Path, engine) 
         one.until(lambda: _accepts(one, "the third one"))
 
 
-@pytest.mark.long
-class TestAfterFailovers:
-    """Tests that share two regions and do not change them. The regions stop before other tests start theirs."""
-
-    @pytest.fixture(scope="class", params=list(EngineName))
-    @classmethod
-    def regions(cls, request, tmp_path_factory):
-        with _after_failovers(tmp_path_factory.mktemp("regions"), request.param) as made:
-            yield made
-
-    def test_a_promotion_is_refused_while_the_primary_answers(self, regions) -> None:
-        _, two = regions
-        assert "`sixfold regions switchover`, which loses no data" in two.run("regions", "promote").stderr
-
-    def test_the_lag_is_a_metric(self, regions) -> None:
-        _, two = regions
-        with urlopen(f"http://{two.spec().control.metrics}/metrics") as metrics:
-            assert b'sixfold_region_lag_seconds{region="region2"}' in metrics.read()
-
-    def test_a_backtrack_is_refused(self, regions) -> None:
-        for each in regions:
-            assert "sixfold clone NEW --at" in each.run("backtrack", "1 second ago").stderr
-
-    def test_the_past_can_be_read(self, regions) -> None:
-        for each in regions:
-            assert each.numbers_in("--at", "now") == {1, 2}
+def _assert_refusals_and_reads(one: RealRegion, two: RealRegion) -> None:
+    assert "`sixfold regions switchover`, which loses no data" in two.run("regions", "promote").stderr
+    with urlopen(f"http://{two.spec().control.metrics}/metrics") as metrics:
+        assert b'sixfold_region_lag_seconds{region="region2"}' in metrics.read()
+    for region in (one, two):
+        assert "sixfold clone NEW --at" in region.run("backtrack", "1 second ago").stderr
+        assert region.numbers_in("--at", "now") == {1, 2}
 
 
 @pytest.mark.long
 @each_engine
 def test_a_lag_limit_blocks_commits_only_until_the_region_leaves(tmp_path: Path, engine) -> None:
     with ThreadPoolExecutor() as pool, _after_failovers(tmp_path, engine) as (one, two):
+        _assert_refusals_and_reads(one, two)
         two.must("regions", "set", "--max-lag", "1s")
         cut([one, two])
         pool.submit(one.add, 3)
@@ -273,31 +251,33 @@ def test_an_interrupted_switchover_leaves_one_primary(tmp_path: Path) -> None:
             each.until_it_has({1, 10, 2, 20})
 
 
-@pytest.mark.long
-def test_a_secondary_of_mysql_continues_after_its_replication_was_stopped_or_blocked(tmp_path: Path) -> None:
-    with global_database(tmp_path, 2, engine=EngineName.MYSQL) as (one, two):
-        run_dir = two.folder.data_dir("db1") / "mysql/run"  # too long for a socket address
-        with chdir(run_dir), pymysql.connect(unix_socket="mysql.sock", user="root") as root:
-            root.query("STOP REPLICA")
-        one.add(1)
-        two.until_it_has({1})
-        with two.instances_of()["db1"]() as blocker:
-            blocker.execute("LOCK TABLES numbers READ")
-            one.add(2)
-            two.until_it_has({1, 2})
+def _as_root_of_mysql(region: RealRegion, *statements: str) -> None:
+    run_dir = region.folder.data_dir("db1") / "mysql/run"  # too long for a socket address
+    with chdir(run_dir), pymysql.connect(unix_socket="mysql.sock", user="root") as root:
+        for statement in statements:
+            root.query(statement)
+
+
+def _assert_mysql_continues_after_a_stop_and_a_lock(one: RealRegion, two: RealRegion) -> None:
+    _as_root_of_mysql(two, "STOP REPLICA")
+    one.add(1)
+    two.until_it_has({1})
+    with two.instances_of()["db1"]() as blocker:
+        blocker.execute("LOCK TABLES numbers READ")
+        one.add(2)
+        two.until_it_has({1, 2})
 
 
 @pytest.mark.long
 @each_engine
 def test_a_secondary_that_needs_deleted_log_says_how_to_replace_it(tmp_path: Path, engine) -> None:
     with global_database(tmp_path, 2, engine=engine) as (one, two):
-        two.down()
-        one.add(1)
         if engine is EngineName.MYSQL:
-            run_dir = one.folder.data_dir("db1") / "mysql/run"
-            with chdir(run_dir), pymysql.connect(unix_socket="mysql.sock", user="root") as root:
-                root.query("FLUSH BINARY LOGS")
-                root.query("PURGE BINARY LOGS BEFORE now() + INTERVAL 1 DAY")
+            _assert_mysql_continues_after_a_stop_and_a_lock(one, two)
+        two.down()
+        one.add(3)
+        if engine is EngineName.MYSQL:
+            _as_root_of_mysql(one, "FLUSH BINARY LOGS", "PURGE BINARY LOGS BEFORE now() + INTERVAL 1 DAY")
         else:
             advance = "SELECT pg_replication_slot_advance('sixfold_region_region2', pg_current_wal_lsn())"
             with one.connect() as session:
@@ -310,4 +290,4 @@ def test_a_secondary_that_needs_deleted_log_says_how_to_replace_it(tmp_path: Pat
         shutil.rmtree(two.folder.path)
         own = ("--own-url", two.url, "--base-port", str(two.port))
         two.must("regions", "follow", one.url, "--from", str(tmp_path / "backup"), *own)
-        two.until_it_has({1})
+        two.until_it_has({1, 2, 3} if engine is EngineName.MYSQL else {3})

@@ -16,7 +16,7 @@ from tests.cluster.upgrade_loop import run_round
 from tests.harness.ledger import Ledger, run_clients, until_acknowledged
 from tests.harness.real_cluster import Cluster
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
+pytestmark = pytest.mark.timeout(1200)
 
 _SCHEMA = """
 CREATE EXTENSION vector;
@@ -59,7 +59,13 @@ def _names(cluster):
     return sorted(each["name"] for each in listed if "~" not in each["name"])
 
 
-@pytest.mark.parametrize(("engine", "old", "new"), [(EngineName.POSTGRES, 17, 18), (EngineName.MYSQL, 8, 9)])
+@pytest.mark.parametrize(
+    ("engine", "old", "new"),
+    [
+        pytest.param(EngineName.POSTGRES, 17, 18, marks=pytest.mark.long),
+        pytest.param(EngineName.MYSQL, 8, 9, marks=pytest.mark.nightly),
+    ],
+)
 def test_every_time_around_an_upgrade_can_be_read_restored_and_backtracked_to(tmp_path, engine, old, new):
     with _deployment(tmp_path, engine, "--readers", "1", "--gateway") as cluster:
         backup = str(tmp_path / "backup")
@@ -91,6 +97,7 @@ def test_every_time_around_an_upgrade_can_be_read_restored_and_backtracked_to(tm
         cluster.must("backups", "verify", backup)
 
 
+@pytest.mark.long
 def test_postgresql_keeps_its_statistics_settings_roles_and_extensions(tmp_path):
     with _deployment(tmp_path, EngineName.POSTGRES, "--readers", "1") as cluster:
         cluster.must("sql", stdin=_SCHEMA + "CREATE TABLE marks (n int);")
@@ -118,7 +125,8 @@ def test_postgresql_keeps_its_statistics_settings_roles_and_extensions(tmp_path)
         assert _names(cluster) == ["main"] and cluster.damage() == []
 
 
-def test_what_cannot_be_upgraded_is_refused_while_the_writer_keeps_its_sessions(tmp_path):
+@pytest.mark.long
+def test_a_refused_upgrade_keeps_the_sessions_and_a_cancelled_one_the_version(tmp_path):
     with _deployment(tmp_path, EngineName.POSTGRES) as cluster, cluster.connect() as session:
         for create, reason, drop in (
             (
@@ -143,7 +151,17 @@ def test_what_cannot_be_upgraded_is_refused_while_the_writer_keeps_its_sessions(
         cluster.until(lambda: _names(cluster) == ["main"])
         assert session.execute("SELECT current_setting('server_version')").fetchone()[0].startswith("17.")
 
+        session.execute("CREATE TABLE marks AS SELECT 1 AS n")
+        session.close()
+        with connect(cluster.folder.path) as client:
+            client.change(StartUpgradeRequest(version="18", skip_rehearsal=True))
+        cluster.until(lambda: cluster.status()["upgrade"]["step"] == "upgrading")
+        assert "Cancelled" in cluster.must("upgrade", "--cancel")
+        cluster.until(lambda: cluster.answers() and _names(cluster) == ["main"])
+        assert _state(cluster) == (17, 1)
 
+
+@pytest.mark.long
 def test_a_minor_upgrade_through_the_gateway_causes_no_client_error(tmp_path):
     options = ("--engine-version", "18.4", "--readers", "2", "--gateway")
     with _deployment(tmp_path, EngineName.POSTGRES, *options) as cluster:
@@ -161,6 +179,7 @@ def test_a_minor_upgrade_through_the_gateway_causes_no_client_error(tmp_path):
         assert "already runs" in cluster.must("upgrade")
 
 
+@pytest.mark.long
 def test_an_upgrade_survives_the_loss_of_the_control_plane_and_of_the_writer(tmp_path):
     with _deployment(tmp_path, EngineName.POSTGRES, "--readers", "1") as cluster:
         for victim in ("control", "writer"):
@@ -168,6 +187,7 @@ def test_an_upgrade_survives_the_loss_of_the_control_plane_and_of_the_writer(tmp
             assert (upgrade.step, problems) == ("done", [])
 
 
+@pytest.mark.nightly
 def test_mysql_moves_one_series_at_a_time_and_keeps_its_accounts(tmp_path):
     with _deployment(tmp_path, EngineName.MYSQL, "--engine-version", "8.0") as cluster:
         cluster.must("sql", "CREATE TABLE marks (n int PRIMARY KEY); INSERT INTO marks VALUES (1)")
@@ -184,6 +204,7 @@ def test_mysql_moves_one_series_at_a_time_and_keeps_its_accounts(tmp_path):
         )
 
 
+@pytest.mark.nightly
 def test_postgis_and_statistics_reach_a_version_whose_pg_upgrade_keeps_none(tmp_path):
     with _deployment(tmp_path, EngineName.POSTGRES, "--engine-version", "16") as cluster:
         cluster.must("extensions", "add", "postgis", "--allow-older")
@@ -198,14 +219,3 @@ def test_postgis_and_statistics_reach_a_version_whose_pg_upgrade_keeps_none(tmp_
                 lambda: bool(session.execute("SELECT 1 FROM pg_stats WHERE tablename = 'places'").fetchall())
             )
         assert cluster.damage("try") == []
-
-
-def test_a_cancelled_upgrade_gives_the_old_version_back(tmp_path):
-    with _deployment(tmp_path, EngineName.POSTGRES) as cluster:
-        cluster.must("sql", "CREATE TABLE marks AS SELECT 1 AS n")
-        with connect(cluster.folder.path) as client:
-            client.change(StartUpgradeRequest(version="18", skip_rehearsal=True))
-        cluster.until(lambda: cluster.status()["upgrade"]["step"] == "upgrading")
-        assert "Cancelled" in cluster.must("upgrade", "--cancel")
-        cluster.until(lambda: cluster.answers() and _names(cluster) == ["main"])
-        assert _state(cluster) == (17, 1)

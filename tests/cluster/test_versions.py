@@ -12,8 +12,6 @@ from tests.cluster.restore_loop import remove, restore
 from tests.harness.real_cluster import Cluster
 from tests.harness.tools import IS_CI, lacks
 
-pytestmark = pytest.mark.long
-
 _OTHERS = [
     (engine, it) for engine, offered in OFFERED.items() for it in offered if it != DEFAULT_SERIES[engine]
 ]
@@ -46,6 +44,7 @@ def _versions(cluster, name="main"):
     return {"+".join([each["engine_version"], *each["extensions"]]) for each in status["instances"]}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("engine", "series"), _OTHERS)
 def test_a_version_serves_through_the_gateway_and_follows_its_data(new, tmp_path, engine, series):
     cluster = new(engine=engine, version=series)
@@ -86,6 +85,7 @@ def test_a_version_serves_through_the_gateway_and_follows_its_data(new, tmp_path
     assert _value(cluster.connect, "SELECT sum(n) FROM t") == 3
 
 
+@pytest.mark.long
 def test_postgis_reaches_readers_copies_and_a_machine_that_lacks_it(new, tmp_path, monkeypatch):
     cluster = new()
     cluster.up("--readers", "1")
@@ -109,6 +109,7 @@ def test_postgis_reaches_readers_copies_and_a_machine_that_lacks_it(new, tmp_pat
     assert list((tmp_path / "downloads/sixfold").glob("*+postgis/bin/postgres"))
 
 
+@pytest.mark.nightly
 def test_a_package_of_an_older_release_needs_consent(new):
     cluster = new(version="16")
     cluster.up("--readers", "1")
@@ -121,6 +122,7 @@ def test_a_package_of_an_older_release_needs_consent(new):
     cluster.until(lambda: "111319" in cluster.run("sql", "--reader", _DISTANCE).stdout)
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(
     lacks(*(_DEBIAN / f"lib/{it}.so" for it in ("pg_cron", "pg_partman_bgw", "pgaudit", "wal2json"))),
     reason="needs Debian's postgresql-15-cron, -partman, -pgaudit and -wal2json",
@@ -147,6 +149,7 @@ def test_extensions_of_the_distribution(new):
     assert _versions(cluster, "newer").pop().startswith("18.")
 
 
+@pytest.mark.nightly
 def test_debians_extensions_are_downloaded_and_preloaded(new):
     offer = subprocess.run("apt-cache show postgresql-15-cron", shell=True, capture_output=True)
     if offer.returncode and not IS_CI:
