@@ -14,6 +14,7 @@ pytest_plugins = ["tests.harness.history_seeds", "tests.harness.shared_deploymen
 
 _CLIENTS: Final = "tests/clients/"
 _AWS: Final = "tests/aws/"
+_CONSOLE: Final = f"{_AWS}test_console"
 _SLOW_FIRST: Final = tuple(
     f"tests/{name}/" for name in ("testing", "readers", "cluster", "simulation", "exact", "machines")
 )
@@ -80,7 +81,7 @@ class _GroupScheduling(LoadFileScheduling):
 
     def _split_scope(self, nodeid: str) -> str:
         if nodeid.startswith(_AWS) and "terraform" not in nodeid.partition("::")[0]:
-            return _AWS
+            return _CONSOLE if nodeid.startswith(_CONSOLE) else _AWS
         group = next((each for each in _TOGETHER if nodeid.startswith(each)), None)
         return group[0] if group else super()._split_scope(nodeid)
 

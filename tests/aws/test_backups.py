@@ -40,6 +40,7 @@ def test_a_restore_into_a_new_directory_keeps_master_user_parameters_and_tokens(
         elsewhere.down()
 
 
+@pytest.mark.long
 def test_a_restored_mysql_has_the_gateway_that_its_tokens_need(cluster, rds, tmp_path):
     def current_user(own, user, password):
         found = own.described()

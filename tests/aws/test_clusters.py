@@ -2,7 +2,6 @@
 
 import http.client
 import socket
-from contextlib import contextmanager
 
 import psycopg
 import pytest
@@ -55,89 +54,74 @@ def add_group(rds, name, family="aurora-postgresql17"):
     )
 
 
-@contextmanager
-def cluster_with_reader(rds, name):
-    """A cluster with a parameter group of the same name, the instances NAME-a and NAME-b, and a table."""
-    add_group(rds, name)
+def test_the_life_of_a_cluster_with_a_reader(cluster, rds):
+    add_group(rds, name := "pair")
     rds.create_db_cluster(DBClusterIdentifier=name.title(), DBClusterParameterGroupName=name, **NEW)
     wait(rds, "db_cluster_available", DBClusterIdentifier=name.upper())
-    add_instance(rds, name, f"{name}-a")
-    add_instance(rds, name, f"{name}-b", AvailabilityZone="us-west-2c", PromotionTier=7)
+    add_instance(rds, name, "pair-a")
+    add_instance(rds, name, "pair-b", AvailabilityZone="us-west-2c", PromotionTier=7)
     wait(rds, "db_instance_available", Filters=[{"Name": "db-cluster-id", "Values": [arn("cluster", name)]}])
     with connect(rds, name) as writer:
         writer.execute("CREATE TABLE kept AS SELECT 42 AS answer")
-    yield name
+    lines = cluster.must("status", "--cluster", name).splitlines()
+    assert any("pair-b" in line and "az3" in line for line in lines)
+    members = described(rds, name)["DBClusterMembers"]
+    assert [(each["IsClusterWriter"], each["PromotionTier"]) for each in members] == [(True, 1), (False, 7)]
+
+    check_a_static_parameter_applies_after_a_reboot(rds, name)
+    check_a_copy_has_only_the_parameters_of_its_request(rds, name)
+    check_what_is_in_use_or_protected_cannot_be_deleted(rds, name)
+    check_a_new_password_reaches_the_successor_of_a_deleted_writer(cluster, rds, name)
+
     rds.delete_db_cluster(DBClusterIdentifier=name, SkipFinalSnapshot=True, DeleteDBInstances=True)
     wait(rds, "db_cluster_deleted", DBClusterIdentifier=name)
     rds.delete_db_cluster_parameter_group(DBClusterParameterGroupName=name)
 
 
-@pytest.fixture(scope="module")
-def pair(rds):
-    with cluster_with_reader(rds, "pair") as name:
-        yield name
-
-
-def test_an_instance_gets_the_zone_and_the_tier_of_its_request(cluster, rds, pair):
-    lines = cluster.must("status", "--cluster", pair).splitlines()
-    assert any("pair-b" in line and "az3" in line for line in lines)
-    members = described(rds, pair)["DBClusterMembers"]
-    assert [(each["IsClusterWriter"], each["PromotionTier"]) for each in members] == [(True, 1), (False, 7)]
-
-
-def test_a_static_parameter_applies_after_a_reboot(rds, pair):
-    set_parameter(rds, pair, "max_connections", "123")
-    wait(rds, "db_cluster_available", DBClusterIdentifier=pair)
-    assert described(rds, pair)["DBClusterMembers"][0]["DBClusterParameterGroupStatus"] == "pending-reboot"
+def check_a_static_parameter_applies_after_a_reboot(rds, name):
+    set_parameter(rds, name, "work_mem", "7MB")
+    set_parameter(rds, name, "max_connections", "123")
+    wait(rds, "db_cluster_available", DBClusterIdentifier=name)
+    assert described(rds, name)["DBClusterMembers"][0]["DBClusterParameterGroupStatus"] == "pending-reboot"
     rds.reboot_db_instance(DBInstanceIdentifier="pair-a")
     wait(rds, "db_instance_available", DBInstanceIdentifier="pair-a")
-    with connect(rds, pair) as writer:
+    with connect(rds, name) as writer:
         assert writer.execute("SHOW max_connections").fetchone() == ("123",)
 
 
-def test_a_group_or_a_cluster_that_is_in_use_cannot_be_deleted(rds, pair):
-    with refused("InvalidDBParameterGroupState", pair):
-        rds.delete_db_cluster_parameter_group(DBClusterParameterGroupName=pair)
-    with refused("InvalidDBClusterStateFault", "pair-a, pair-b"):
-        rds.delete_db_cluster(DBClusterIdentifier=pair, SkipFinalSnapshot=True)
-
-
-def test_a_protected_cluster_cannot_be_deleted(rds, pair):
-    rds.modify_db_cluster(DBClusterIdentifier=pair, DeletionProtection=True)
-    with refused("InvalidParameterCombination", "deletion protection"):
-        rds.delete_db_cluster(DBClusterIdentifier=pair, SkipFinalSnapshot=True, DeleteDBInstances=True)
-    rds.modify_db_cluster(DBClusterIdentifier=pair, DeletionProtection=False)
-
-
-def test_a_new_password_reaches_the_successor_of_a_deleted_writer_and_is_not_stored(cluster, rds):
-    with cluster_with_reader(rds, "heir") as name:
-        rds.delete_db_instance(DBInstanceIdentifier="heir-a")
-        wait(rds, "db_instance_deleted", DBInstanceIdentifier="heir-a")
-        rds.modify_db_cluster(DBClusterIdentifier=name, MasterUserPassword="another one")
-        wait(rds, "db_instance_available", DBInstanceIdentifier="heir-b")
-        with connect(rds, name, "another one") as writer:
-            assert writer.execute("UPDATE kept SET answer = answer + 1 RETURNING answer").fetchone() == (43,)
-        stored = b"".join(
-            file.read_bytes() for file in cluster.folder.data_dir("control").glob("metadata.db*")
-        )
-        assert b"keeper" in stored and PASSWORD.encode() not in stored and b"another one" not in stored
-
-
-def test_a_copy_has_only_the_parameters_that_its_request_names(cluster, rds):
-    add_group(rds, "tuned")
-    set_parameter(rds, "tuned", "work_mem", "7MB")
-    rds.create_db_cluster(DBClusterIdentifier="tuned", DBClusterParameterGroupName="tuned", **NEW)
-    add_instance(rds, "tuned", "tuned-a")
-    wait(rds, "db_instance_available", DBInstanceIdentifier="tuned-a")
+def check_a_copy_has_only_the_parameters_of_its_request(rds, name):
     rds.restore_db_cluster_to_point_in_time(
-        DBClusterIdentifier="untuned", SourceDBClusterIdentifier="tuned", UseLatestRestorableTime=True
+        DBClusterIdentifier="untuned", SourceDBClusterIdentifier=name, UseLatestRestorableTime=True
     )
     add_instance(rds, "untuned", "untuned-a")
     wait(rds, "db_instance_available", DBInstanceIdentifier="untuned-a")
-    for name, size in (("tuned", "7MB"), ("untuned", "4MB")):
-        with connect(rds, name) as writer:
+    for asked, size in ((name, "7MB"), ("untuned", "4MB")):
+        with connect(rds, asked) as writer:
             assert writer.execute("SHOW work_mem").fetchone() == (size,)
+    rds.delete_db_cluster(DBClusterIdentifier="untuned", SkipFinalSnapshot=True, DeleteDBInstances=True)
+
+
+def check_what_is_in_use_or_protected_cannot_be_deleted(rds, name):
+    with refused("InvalidDBParameterGroupState", name):
+        rds.delete_db_cluster_parameter_group(DBClusterParameterGroupName=name)
+    with refused("InvalidDBClusterStateFault", "pair-a, pair-b"):
+        rds.delete_db_cluster(DBClusterIdentifier=name, SkipFinalSnapshot=True)
+    rds.modify_db_cluster(DBClusterIdentifier=name, DeletionProtection=True)
+    with refused("InvalidParameterCombination", "deletion protection"):
         rds.delete_db_cluster(DBClusterIdentifier=name, SkipFinalSnapshot=True, DeleteDBInstances=True)
+    rds.modify_db_cluster(DBClusterIdentifier=name, DeletionProtection=False)
+
+
+def check_a_new_password_reaches_the_successor_of_a_deleted_writer(cluster, rds, name):
+    wait(rds, "db_instance_available", DBInstanceIdentifier="pair-b")
+    rds.delete_db_instance(DBInstanceIdentifier="pair-a")
+    wait(rds, "db_instance_deleted", DBInstanceIdentifier="pair-a")
+    rds.modify_db_cluster(DBClusterIdentifier=name, MasterUserPassword="another one")
+    wait(rds, "db_instance_available", DBInstanceIdentifier="pair-b")
+    with connect(rds, name, "another one") as writer:
+        assert writer.execute("UPDATE kept SET answer = answer + 1 RETURNING answer").fetchone() == (43,)
+    stored = b"".join(file.read_bytes() for file in cluster.folder.data_dir("control").glob("metadata.db*"))
+    assert b"keeper" in stored and PASSWORD.encode() not in stored and b"another one" not in stored
 
 
 def test_the_api_describes_and_modifies_a_cluster_of_the_command_line(cluster, rds):

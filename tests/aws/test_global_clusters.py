@@ -1,6 +1,7 @@
 """A global cluster on two real regions, each with its own api process."""
 
 import psycopg
+import pytest
 
 from tests.aws.aws_tools import client_of, refused
 from tests.aws.own_cluster import ADMIN, PASSWORD, own_cluster
@@ -51,6 +52,7 @@ def test_a_deleted_proxys_host_returns_only_to_its_name(rds):
     assert hosts[0] == hosts[2] != hosts[1]
 
 
+@pytest.mark.long
 def test_a_cluster_of_the_api_gets_a_secondary_region_and_switches_over(cluster, rds, tmp_path):
     west, backup, named = Cluster(tmp_path), str(tmp_path / "backup"), {"GlobalClusterIdentifier": "earth"}
     other = "arn:aws:rds:west:000000000000:cluster:main"
@@ -97,6 +99,7 @@ def test_a_cluster_of_the_api_gets_a_secondary_region_and_switches_over(cluster,
     rds.delete_global_cluster(**named)
 
 
+@pytest.mark.long
 def test_switchover_failover_and_removal_change_who_writes(tmp_path):
     with global_database(tmp_path, 2) as (one, two):
         rds = client_of(one, "rds")

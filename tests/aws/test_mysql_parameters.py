@@ -106,15 +106,8 @@ def test_the_admin_has_the_defaults_and_procedures_of_aurora(own):
         _sql(own, "CALL mysql.rds_kill_query(connection_id())")
 
 
-def test_a_setting_that_is_fixed_at_creation_is_ignored(own):
-    own.choose(lower_case_table_names="1")
-    own.fail_over()
-    assert all("lower_case_table_names=1 is ignored" in each["options_problem"] for each in own.reports())
-    _sql(own, "CREATE TABLE t (a int PRIMARY KEY)")
-
-
 @pytest.mark.usefixtures("fresh_wrapper")
-def test_awss_wrapper_sees_a_plain_mysql(own):
+def test_awss_wrapper_follows_a_failover_that_ignores_a_setting_fixed_at_creation(own):
     found = own.described()
     place = {"host": found["Endpoint"], "port": found["Port"], "user": ADMIN, "password": PASSWORD}
     connect = partial(
@@ -124,11 +117,14 @@ def test_awss_wrapper_sees_a_plain_mysql(own):
         assert _read_only(usual) == 0
     with connect(plugins="failover") as reconnecting:
         assert _read_only(reconnecting) == 0
-        own.choose()
+        own.choose(lower_case_table_names="1")
         own.fail_over()
         with pytest.raises(FailoverSuccessError):
             _read_only(reconnecting)
         assert _read_only(reconnecting) == 0
+    assert all("lower_case_table_names=1 is ignored" in each["options_problem"] for each in own.reports())
+    _sql(own, "CREATE TABLE t (a int PRIMARY KEY)")
+    own.choose()
 
 
 def _read_only(session):

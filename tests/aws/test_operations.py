@@ -159,13 +159,9 @@ def test_a_restore_has_the_rows_of_its_time(rds, shop):
         rds.restore_db_cluster_to_point_in_time(**restore, RestoreToTime=then + timedelta(days=1))
     with refused("InvalidParameterCombination"):
         rds.restore_db_cluster_to_point_in_time(**restore)
-    for when, rows in (
-        ({"RestoreToTime": then}, [1]),
-        ({"RestoreType": "copy-on-write", "UseLatestRestorableTime": True}, [1, 2]),
-    ):
-        copy = opened(rds, rds.restore_db_cluster_to_point_in_time(**restore, **when))
-        assert sql(copy, "SELECT n FROM timed ORDER BY n") == rows
-        delete(rds, "ops-past")
+    copy = opened(rds, rds.restore_db_cluster_to_point_in_time(**restore, RestoreToTime=then))
+    assert sql(copy, "SELECT n FROM timed") == [1]
+    delete(rds, "ops-past")
 
 
 def test_branches_are_independent_and_expire(rds, shop, cluster):
@@ -396,6 +392,7 @@ def test_a_restored_cluster_gets_an_automated_snapshot_and_new_names(aws, shop):
     sql(shop, "CREATE TABLE renamed AS SELECT 1 AS n")
     rds = aws("rds", region_name="eu-west-1")
     clone = {"SourceDBClusterIdentifier": shop["DBClusterArn"], "UseLatestRestorableTime": True}
+    clone["RestoreType"] = "copy-on-write"
     before = opened(rds, rds.restore_db_cluster_to_point_in_time(DBClusterIdentifier="ops-new", **clone))
     instance = rds.describe_db_instances(DBInstanceIdentifier="ops-new-one")["DBInstances"][0]
     assert instance["AvailabilityZone"] in before["AvailabilityZones"] == [f"eu-west-1{it}" for it in "abc"]

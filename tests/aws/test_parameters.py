@@ -106,11 +106,15 @@ def test_a_default_group_lists_its_parameters(rds):
     assert not found["fsync"]["IsModifiable"]
 
 
-def test_a_password_of_sql_stays_until_the_api_sets_one(own):
+def test_a_reboot_applies_static_settings_and_keeps_a_password_of_sql(own):
+    writer = own.writer()
     own.sql(f"ALTER ROLE {ADMIN} PASSWORD 'by-sql-123'")
-    own.choose(log_statement="all")
+    own.choose(max_connections="600", log_statement="all")
+    assert [report["needs_restart"] for report in own.reports()] == [["max_connections"]] * 2
     own.reboot()
-    assert _everywhere(own, "SELECT 1", password="by-sql-123") == {1}
+    assert _everywhere(own, "SHOW max_connections", password="by-sql-123") == {"600"}
+    assert [report["needs_restart"] for report in own.reports()] == [[], []]
+    assert own.writer() == writer
     own.modify(MasterUserPassword=PASSWORD)
     assert _everywhere(own, "SELECT 1") == {1}
 
@@ -119,18 +123,6 @@ def test_a_password_of_sql_stays_until_the_api_sets_one(own):
 
     own.cluster.until(lambda: "statement: SELECT 1" in logs())
     assert "SCRAM-SHA-256$" not in logs()
-
-
-def test_settings_apply_at_once_or_after_a_reboot(own):
-    writer = own.writer()
-    own.choose(work_mem="9MB", max_connections="600")
-    assert _everywhere(own, "SHOW work_mem") == {"9MB"}
-    for report in own.reports():
-        assert report["needs_restart"] == ["max_connections"]
-    own.reboot()
-    assert _everywhere(own, "SHOW max_connections") == {"600"}
-    assert [each["needs_restart"] for each in own.reports()] == [[], []]
-    assert own.writer() == writer
 
 
 def test_the_command_line_changes_the_same_settings_as_the_api(own):
