@@ -9,6 +9,7 @@ The test runs outside the namespaces, and reaches every host that is not cut off
 `hosts(3, disk=CLOUD_DISK, memory_bytes=GIB)` also gives each host a disk (tests/harness/disks.py) and a memory limit.
 """
 
+import ctypes
 import json
 import os
 import secrets
@@ -18,13 +19,16 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final
 
 import psycopg
 import pytest
 
+from sixfold.testing.command_server import CommandServer, RunningCommand
 from tests.harness.chaos.network import FROM_HOST, TO_HOST, Network, Undo
 from tests.harness.disks import Disk, DiskLimits, disks
 from tests.harness.memory_limit import MemoryLimit
@@ -40,11 +44,22 @@ _NAMED: Final = ("unshare", "--uts", "sh", "-c", 'echo "$0" >/proc/sys/kernel/ho
 _KILL_AT_EOF: Final = (
     'read _; for signal in STOP KILL; do for it; do ip netns pids "$it" | xargs -r kill -$signal; done; done'
 )
+_CLONE_NEWNET: Final = 0x40000000
+_START_A_MACHINE: Final = {("machines", "join"), ("machines", "take-over"), ("regions", "follow")}
+"""Like `up`, these start processes, which need the host's name and its own mounts."""
 
 needs_root: Final = pytest.mark.skipif(
     os.geteuid() != 0 or lacks("ip", "tc"),
     reason="needs root and iproute2, for network namespaces",
 )
+
+poll_until: Final = partial(wait_until, interval_s=1.0)
+"""For a condition that runs a command. More frequent commands would take a core from the deployment."""
+
+
+@cache
+def _command_server(environment: frozenset[tuple[str, str]]) -> CommandServer:
+    return CommandServer(dict(environment))
 
 
 class Host:
@@ -84,17 +99,35 @@ class Host:
     def run(
         self, *arguments: str, stdin: str = "", env: Mapping[str, str] | None = None
     ) -> subprocess.CompletedProcess[str]:
-        """Run `sixfold` with these arguments."""
+        """Run `sixfold` with these arguments. Under pytest, an ordinary command is a fork of a command server."""
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("SIXFOLD_")}
+        inherited["PYTHONPATH"] = str(self.code)
+        if inherited.pop("PYTEST_CURRENT_TEST", "") and not self.memory:
+            inherited["SIXFOLD_MEMORY_BYTES"] = os.environ.get("SIXFOLD_MEMORY_BYTES", "")
+            starts_machine = arguments[0] == "up" or arguments[:2] in _START_A_MACHINE
+            if self.code == _ROOT and not (starts_machine or stdin or env):
+                return self._fork(_command_server(frozenset(inherited.items())), arguments).result(DEADLINE_S)
         return subprocess.run(
             self.inside(sys.executable, "-m", "sixfold", *arguments),
             cwd=self.home,
-            env={**inherited, "PYTHONPATH": str(self.code), **(env or {})},
+            env={**inherited, **(env or {})},
             input=stdin,
             capture_output=True,
             text=True,
             timeout=DEADLINE_S,
         )
+
+    def _fork(self, server: CommandServer, arguments: Sequence[str]) -> RunningCommand:
+        """The fork gets the network of the thread that asks for it. That thread ends, so nothing else runs there."""
+
+        def start() -> RunningCommand:
+            with Path("/run/netns", self._namespace).open() as network:
+                failed = ctypes.CDLL(None).setns(network.fileno(), _CLONE_NEWNET)
+            assert not failed
+            return server.start(arguments, self.home)
+
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(start).result()
 
     def must(self, *arguments: str, stdin: str = "", env: Mapping[str, str] | None = None) -> str:
         """Run a command that has to succeed. Returns what it prints."""
