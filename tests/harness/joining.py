@@ -2,8 +2,7 @@
 
 from collections.abc import Sequence
 
-from tests.harness.hosts import Host
-from tests.harness.waiting import wait_until
+from tests.harness.hosts import Host, poll_until
 
 
 def create_deployment(first: Host, *options: str) -> str:
@@ -36,5 +35,5 @@ def grow(hosts: Sequence[Host], *up_options: str, join_options: Sequence[str] = 
     password = create_deployment(hosts[0], *up_options)
     for number, host in enumerate(hosts[1:], 1):
         join(hosts[0], host, f"az{number % 3 + 1}", *join_options)
-    wait_until(lambda: is_settled(hosts[0], len(hosts)), "the copies to move", interval_s=1.0)
+    poll_until(lambda: is_settled(hosts[0], len(hosts)), "the copies to move")
     return password

@@ -8,11 +8,10 @@ import pytest
 
 from runtime.aws.signature import REGION, read_access_key
 from tests.harness.global_member import PASSWORD, Member
-from tests.harness.hosts import connect, hosts, needs_root
+from tests.harness.hosts import connect, hosts, needs_root, poll_until
 from tests.harness.joining import grow
 from tests.harness.s3 import s3_with_private_ca
 from tests.harness.s3_engine import export, import_
-from tests.harness.waiting import wait_until
 
 pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(900)]
 
@@ -23,10 +22,9 @@ def deployment(tmp_path_factory):
     with hosts(4, tmp_path_factory.mktemp("logs")) as (*machines, runner):
         first = machines[0]
         password = grow(machines, "--api", f"{first.address}:5457")
-        wait_until(
+        poll_until(
             lambda: len((first.status().get("metadata") or {}).get("members", ())) == 3,
             "etcd",
-            interval_s=1.0,
         )
         yield machines, runner, password
 
@@ -77,7 +75,7 @@ def _until_instance_has(member, rows):
     login = {"user": "keeper", "password": PASSWORD, "dbname": "shop", "autocommit": True}
     with psycopg.connect(host=place["Address"], port=place["Port"], **login) as session:
         query = "SELECT count(*), pg_is_in_recovery() FROM numbers"
-        wait_until(lambda: session.execute(query).fetchone() == (rows, True), "the new row")
+        poll_until(lambda: session.execute(query).fetchone() == (rows, True), "the new row")
 
 
 def test_a_global_cluster_switches_over_and_back(deployment):
@@ -98,8 +96,8 @@ def test_a_global_cluster_switches_over_and_back(deployment):
     two = Member(other, name, engine, SourceRegion=REGION, Port=6100)
     two.add_instance()
     for number, (primary, secondary) in enumerate([(two, one), (one, two)], 1):
-        wait_until(primary.is_connected, "replication", interval_s=1.0)
+        poll_until(primary.is_connected, "replication")
         rds.switchover_global_cluster(GlobalClusterIdentifier=name, TargetDbClusterIdentifier=primary.arn)
-        wait_until(secondary.is_connected, "the switchover", interval_s=1.0)
+        poll_until(secondary.is_connected, "the switchover")
         primary.sql(f"INSERT INTO numbers VALUES ({number})")
         _until_instance_has(secondary, number + 1)

@@ -60,7 +60,7 @@ def test_a_stalled_disk_is_private_and_goes_with_its_process(tmp_path, is_killed
 
 
 @needs_root
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("engine", list(EngineName))
 def test_clients_do_not_wait_for_a_stalled_disk(engine):

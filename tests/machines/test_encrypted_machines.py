@@ -6,10 +6,9 @@ import secrets
 import psycopg
 import pytest
 
-from tests.harness.hosts import connect, hosts, needs_root
+from tests.harness.hosts import connect, hosts, needs_root, poll_until
 from tests.harness.joining import create_deployment, is_settled, join
 from tests.harness.plaintext import MARK, places_with_mark
-from tests.harness.waiting import wait_until
 
 pytestmark = [needs_root, pytest.mark.long]
 
@@ -37,20 +36,20 @@ def test_machines_join_with_the_key_and_change_it_one_by_one(tmp_path) -> None:
         assert "wrong master key" in b.run(*joining, "--master-key-file", str(new), env=token).stderr
         b.must(*joining, "--master-key-command", f"cat {old}", env=token)
         join(a, c, "az3", "--master-key-file", str(old))
-        wait_until(
+        poll_until(
             lambda: is_settled(a, 3) and a.status()["metadata"]["store"] == "etcd", "etcd", interval_s=2.0
         )
 
         b.must("security", "rotate-key", "--master-key-file", str(new))
-        wait_until(lambda: "rotate-key" in a.must("status"), "a warning about different keys")
+        poll_until(lambda: "rotate-key" in a.must("status"), "a warning about different keys")
         c.must("security", "rotate-key", "--master-key-file", str(new))
-        wait_until(
+        poll_until(
             lambda: len(a.status()["metadata"]["members"]) == 3, "three control planes", interval_s=2.0
         )
         a.kill()
-        wait_until(lambda: _can_insert([b, c], password), "a writer")
+        poll_until(lambda: _can_insert([b, c], password), "a writer")
         b.must("backups", "show", "--wait")
-        wait_until(
+        poll_until(
             lambda: (now := b.status())["backup"]["master_key"] == now["master_key"], "the backup's new key"
         )
         checked = c.must("backups", "verify", backup, "--no-restore", "--json")

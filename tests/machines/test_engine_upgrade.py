@@ -7,12 +7,11 @@ import pytest
 from clients.deployment.engines import fetch
 from cluster.engine import EngineName
 from cluster.engines.software import Software
-from tests.harness.hosts import connect, hosts, needs_root
+from tests.harness.hosts import connect, hosts, needs_root, poll_until
 from tests.harness.joining import grow
 from tests.harness.plaintext import MARK, places_with_mark
-from tests.harness.waiting import wait_until
 
-pytestmark = [pytest.mark.long, needs_root]
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900), needs_root]
 
 
 def _series(host):
@@ -30,8 +29,8 @@ def test_the_new_version_and_its_extensions_reach_every_machine(tmp_path):
         with connect([a, b, c], password) as session:
             session.execute("CREATE TABLE places AS SELECT %s::text AS name, ST_Point(3, 4) AS at", [MARK])
         assert json.loads(b.must("upgrade", "18", "--json"))["step"] == "done"
-        wait_until(lambda: _series(c) == ["18"] * 3, "an instance of 18 on each machine", 120, interval_s=1.0)
-        wait_until(lambda: c.run("failover").returncode == 0, "a failover", 120)
+        poll_until(lambda: _series(c) == ["18"] * 3, "an instance of 18 on each machine", 120)
+        poll_until(lambda: c.run("failover").returncode == 0, "a failover", 120)
         with connect([a, b, c], password) as session:
             found = session.execute("SELECT name, ST_Distance(at, ST_Point(0, 0)) FROM places").fetchall()
         assert found == [(MARK, 5)]

@@ -6,9 +6,8 @@ import shutil
 
 import pytest
 
-from tests.harness.hosts import hosts, needs_root
+from tests.harness.hosts import hosts, needs_root, poll_until
 from tests.harness.joining import grow, is_settled
-from tests.harness.waiting import wait_until
 
 pytestmark = [needs_root, pytest.mark.long]
 
@@ -21,7 +20,7 @@ def boot_with_empty_disk(host):
     assert refused.returncode == 1 and "--existing creates no" in refused.stderr
     assert not host.folder.exists()
     host.run("up", "--detach", "--listen", host.address)
-    wait_until(lambda: not host.pids(), "the second deployment to stop")
+    poll_until(lambda: not host.pids(), "the second deployment to stop")
     assert "conflict.txt" in host.run("up", "--detach").stderr
     return host.run("status").stderr
 
@@ -35,7 +34,7 @@ def advised(pattern, text):
 def test_the_first_of_three_machines_is_replaced_at_its_address():
     with hosts(3) as (a, b, c):
         grow([a, b, c])
-        wait_until(lambda: len(b.status()["metadata"]["members"]) == 3, "three control planes")
+        poll_until(lambda: len(b.status()["metadata"]["members"]) == 3, "three control planes")
         b.must("sql", "CREATE TABLE t AS SELECT 'first' AS word")
         assert "belongs to a machine of its own deployment" in boot_with_empty_disk(a)
         assert c.status()["foreign_hosts"] == [a.address]
@@ -44,8 +43,8 @@ def test_the_first_of_three_machines_is_replaced_at_its_address():
         steps = b.must(*advised(r"To replace it, run `sixfold (machines remove .*?)`", b.must("status")))
         shutil.rmtree(a.folder)
         a.must(*advised(r"sixfold (machines join .*?) #", steps), stdin=b.must("machines", "invite"))
-        wait_until(lambda: is_settled(b, 3), "the copies to move", interval_s=2.0)
-        wait_until(
+        poll_until(lambda: is_settled(b, 3), "the copies to move", interval_s=2.0)
+        poll_until(
             lambda: len(b.status()["metadata"]["members"]) == 3, "three control planes", interval_s=2.0
         )
         assert b.status()["foreign_hosts"] == []
@@ -57,11 +56,11 @@ def test_a_machine_without_a_control_plane_claims_the_address():
     with hosts(2) as (a, b):
         grow([a, b])
         assert f"because {b.address} says" in boot_with_empty_disk(a)
-        wait_until(lambda: b.status().get("foreign_hosts") == [a.address], "the status to name the address")
+        poll_until(lambda: b.status().get("foreign_hosts") == [a.address], "the status to name the address")
         assert "Another deployment has answered" in b.must("status")
 
         (a.folder / "conflict.txt").unlink()  # the operator keeps the new deployment
         a.must("up", "--detach")
-        wait_until(lambda: a.status()["claimed_by"] == [b.address], "another claim")
+        poll_until(lambda: a.status()["claimed_by"] == [b.address], "another claim")
         assert "42" in a.must("sql", "SELECT 42")
         assert not (a.folder / "conflict.txt").exists()

@@ -145,25 +145,7 @@ def test_writers_outlive_the_loss_of_one_machine_and_of_all(tmp_path):
         assert not _secrets_shown(group)
 
 
-def test_a_writer_rejoins_after_a_partition_and_moves_to_the_replacement_of_its_machine(tmp_path):
-    with _on_three_machines(tmp_path / "logs") as group:
-        a, b, c = group.machines
-        with group.loaded():
-            reconnect = c.cut_from([a, b])
-            group.until_writing([a, b])
-            until_acknowledged(group.ledger, 20)
-            reconnect()
-        with group.loaded():
-            c.kill()
-            shutil.rmtree(c.folder)
-            a.must("machines", "remove", "m3", "--lost")
-            until_acknowledged(group.ledger, 20)
-            join(a, c, "az3")
-        assert "fixes the number of writers" in a.run("up", "--detach", "--writers", "5").stderr
-        assert "neither readers nor failover" in b.run("instances", "add").stderr
-
-
-def test_an_encrypted_group_is_copied_backed_up_and_backtracked(tmp_path):
+def test_an_encrypted_group_is_copied_backtracked_and_repaired(tmp_path):
     key, backup = ("--master-key-file", str(tmp_path / "key")), str(tmp_path / "backup")
     with _on_three_machines(tmp_path / "logs", *key) as group:
         a, b, c = group.machines
@@ -179,6 +161,24 @@ def test_an_encrypted_group_is_copied_backed_up_and_backtracked(tmp_path):
         a.must("backtrack", before)
         with group.loaded():
             pass
+        _check_a_writer_rejoins_after_a_partition_and_moves_to_a_new_machine(group, key)
+
+
+def _check_a_writer_rejoins_after_a_partition_and_moves_to_a_new_machine(group, key):
+    a, b, c = group.machines
+    with group.loaded():
+        reconnect = c.cut_from([a, b])
+        group.until_writing([a, b])
+        until_acknowledged(group.ledger, 20)
+        reconnect()
+    with group.loaded():
+        c.kill()
+        shutil.rmtree(c.folder)
+        a.must("machines", "remove", "m3", "--lost")
+        until_acknowledged(group.ledger, 20)
+        join(a, c, "az3", *key)
+    assert "fixes the number of writers" in a.run("up", "--detach", "--writers", "5").stderr
+    assert "neither readers nor failover" in b.run("instances", "add").stderr
 
 
 def test_a_group_on_loopback_gets_the_password_with_its_address(tmp_path):
@@ -191,20 +191,19 @@ def test_a_group_on_loopback_gets_the_password_with_its_address(tmp_path):
                 assert connection.execute("SELECT n FROM t").fetchall() == [(7,)]
             with pytest.raises(pymysql.OperationalError, match="Access denied"):
                 mysql_dialect.connect(*host_and_port(address), 5, "wrong")
+        _check_members_compare_their_tables_over_verified_tls(a, group)
 
 
-def test_members_compare_their_tables_over_verified_tls(tmp_path):
-    with hosts(1, tmp_path / "logs") as (host,):
-        group = _Group([host], create_deployment(host, *_OPTIONS))
-        addresses = {each["id"]: each["sql_address"] for each in host.status()["instances"]}
-        with group.fresh(addresses["db2"]) as session:
-            session.execute("SET innodb_ft_enable_stopword = OFF")
-            session.execute("CREATE TABLE t (id int PRIMARY KEY, body text, FULLTEXT (body))")
-        wait_until(
-            lambda: any(
-                "stopword settings of main.t" in each["state"] for each in host.status()["instances"]
-            ),
-            "db2 to find the difference",
-            _WAIT_S,
-            1.0,
-        )
+def _check_members_compare_their_tables_over_verified_tls(host, group):
+    addresses = {each["id"]: each["sql_address"] for each in host.status()["instances"]}
+    with group.fresh(addresses["db2"]) as session:
+        session.execute("SET innodb_ft_enable_stopword = OFF")
+        session.execute("CREATE TABLE words (id int PRIMARY KEY, body text, FULLTEXT (body))")
+    wait_until(
+        lambda: any(
+            "stopword settings of main.words" in each["state"] for each in host.status()["instances"]
+        ),
+        "db2 to find the difference",
+        _WAIT_S,
+        1.0,
+    )

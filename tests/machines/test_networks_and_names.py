@@ -12,9 +12,8 @@ import psycopg
 import pytest
 
 from cluster.routing.ports import GATEWAY_METRICS_PORT, GATEWAY_PORT, READER_PORT
-from tests.harness.hosts import SQL_PORT, hosts, needs_root
+from tests.harness.hosts import SQL_PORT, hosts, needs_root, poll_until
 from tests.harness.joining import grow
-from tests.harness.waiting import wait_until
 
 pytestmark = [pytest.mark.long, needs_root]
 
@@ -45,7 +44,7 @@ def test_only_allowed_clients_connect_and_names_follow_the_writer(tmp_path):
         with psycopg.connect(url(b, SQL_PORT)) as earlier:
             assert "invalid network" in b.run("endpoints", "set", "--allow", "10.1.2.3/16").stderr
             b.must("endpoints", "set", "--allow", f"{client.address},fd00::/8")
-            wait_until(
+            poll_until(
                 lambda: not any(admitted(host, port) for host in (a, b) for port in ports), "the refusals"
             )
             instances = json.loads(b.must("status", "--json"))["instances"]
@@ -53,7 +52,7 @@ def test_only_allowed_clients_connect_and_names_follow_the_writer(tmp_path):
                 (host, int(it["sql_address"].rpartition(":")[2]))
                 for host, it in zip((a, b), instances, strict=True)
             ]
-            wait_until(lambda: not any(admitted(*each) for each in own_ports), "the instances' refusals")
+            poll_until(lambda: not any(admitted(*each) for each in own_ports), "the instances' refusals")
             assert earlier.execute("SELECT 1").fetchone() == (1,)
         for each in [(b, port) for port in ports] + own_ports:
             subprocess.run(client.inside(sys.executable, "-c", _LOG_IN, url(*each)), check=True, timeout=60)
@@ -66,15 +65,15 @@ def test_only_allowed_clients_connect_and_names_follow_the_writer(tmp_path):
         a.must("endpoints", "set", "--allow", "all")
         copy = json.loads(a.must("status", "--json", "--cluster", "copy"))
         assert copy["allowed_networks"] == [f"{client.address}/32", "fd00::/8"]
-        wait_until(lambda: all(admitted(b, port) for port in ports), "the end of the refusals")
-        wait_until(lambda: all(admitted(*each) for each in own_ports), "the end of the instances' refusals")
+        poll_until(lambda: all(admitted(b, port) for port in ports), "the end of the refusals")
+        poll_until(lambda: all(admitted(*each) for each in own_ports), "the end of the instances' refusals")
         assert not admitted(b, int(copy["endpoint"].rpartition(":")[2]))
 
         (address,) = _resolved(b, "cluster.copy.sixfold")
         port = copy["instances"][0]["sql_address"].rpartition(":")[2]
         verified = {"sslmode": "verify-full", "sslrootcert": str(a.folder / "tls/authority.crt")}
         a.must("endpoints", "set", "--allow", "all", "--cluster", "copy")
-        wait_until(lambda: admitted({a.address: a, b.address: b}[address], port), "the copy's instance")
+        poll_until(lambda: admitted({a.address: a, b.address: b}[address], port), "the copy's instance")
         psycopg.connect(url(a, port), host="cluster.copy.sixfold", hostaddr=address, **verified).close()
 
         def has_gateway_session():
@@ -86,12 +85,12 @@ def test_only_allowed_clients_connect_and_names_follow_the_writer(tmp_path):
                 return json.loads(a.must("status", "--json", "--cluster", "copy"))["gateway"]["sessions"]
 
         a.must("clusters", "set", "copy", "--gateway")
-        wait_until(has_gateway_session, "a verified session at the copy's gateway")
+        poll_until(has_gateway_session, "a verified session at the copy's gateway")
 
         def names():
             return [_resolved(each, f"{name}.sixfold") for each in (a, b) for name in ("cluster", "reader")]
 
-        wait_until(lambda: names() == 2 * [[a.address], [b.address]], "the names")
+        poll_until(lambda: names() == 2 * [[a.address], [b.address]], "the names")
         assert _resolved(a, "db2.sixfold") == [b.address]
-        wait_until(lambda: a.run("failover").returncode == 0, "a failover")
-        wait_until(lambda: names() == 2 * [[b.address], [a.address]], "the names after the failover")
+        poll_until(lambda: a.run("failover").returncode == 0, "a failover")
+        poll_until(lambda: names() == 2 * [[b.address], [a.address]], "the names after the failover")

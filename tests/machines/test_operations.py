@@ -1,15 +1,16 @@
-"""Stored operations on three machines with TLS, etcd and encryption."""
+"""Stored operations and drills on three machines with TLS, etcd and encryption."""
 
 import json
 import os
 import signal
+import time
 from contextlib import ExitStack
 
 import pytest
 
 from cluster.engine import EngineName
-from tests.harness.hosts import needs_root
-from tests.harness.waiting import wait_until
+from tests.harness.chaos.setup import is_complete
+from tests.harness.hosts import needs_root, poll_until
 from tests.machines.three_machines import ThreeMachines
 
 pytestmark = [needs_root, pytest.mark.long]
@@ -43,7 +44,7 @@ def _elect_another(three, leader) -> None:
             os.kill(pid, signal.SIGTERM)
         return False
 
-    wait_until(has_changed, "another leader", 90, 1.0)
+    poll_until(has_changed, "another leader", 90)
 
 
 def test_a_worker_reports_to_the_next_leader(three) -> None:
@@ -51,8 +52,8 @@ def test_a_worker_reports_to_the_next_leader(three) -> None:
     host = next(each for each in three.hosts if each is not leader)
     (script := host.home / "waits.sql").write_text(_WAITS)
     host.must("clone", "masked", "--prepare", str(script), "--no-wait")
-    wait_until(
-        lambda: _listed(host)["clone"]["step"] == "preparing", lambda: f"the script: {_listed(host)}", 90, 1.0
+    poll_until(
+        lambda: _listed(host)["clone"]["step"] == "preparing", lambda: f"the script: {_listed(host)}", 90
     )
     staging = _listed(host)["temporary-clone"]["cluster"]
     _elect_another(three, leader)
@@ -74,3 +75,23 @@ def test_an_operator_runs_a_script_only_with_the_password_of_the_database(three)
     host.must(*words, env={"SIXFOLD_TOKEN": token, "PGPASSWORD": three.password})
     printed = host.must("operations", "follow", "janes", "--json", *words[-2:], env={"SIXFOLD_TOKEN": token})
     assert json.loads(printed)["runs_in"] == "command"
+
+
+def test_the_drills_work(three) -> None:
+    poll_until(lambda: is_complete(three), "a complete cluster")
+    first, reader = three.hosts[0], min(set(three.instances) - {three.writer()})
+    first.must("sql", "CREATE TABLE t AS SELECT 1 AS n")
+    with three.connect() as writing, three.connect(reader, reads=True) as reading:
+        poll_until(lambda: reading.execute("SELECT to_regclass('t')").fetchone()[0], "the table")
+        first.must("faults", "lag", "4m")
+        first.must("faults", "slow-storage", "300ms")
+        began_s = time.monotonic()
+        writing.execute("UPDATE t SET n = 2")
+        assert time.monotonic() - began_s > 0.29
+        writing.execute("UPDATE t SET n = 3")
+        assert reading.execute("TABLE t").fetchall() == [(1,)]
+        first.must("faults", "clear", "--require-effect")
+        poll_until(lambda: reading.execute("TABLE t").fetchall() == [(3,)], "the reader")
+    old = three.writer()
+    first.must("faults", "kill", "writer", "--wait")
+    assert three.writer() != old

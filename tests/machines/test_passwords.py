@@ -12,8 +12,7 @@ import pytest
 
 from runtime.network.addresses import host_and_port
 from runtime.tls.certificates import self_signed
-from tests.harness.hosts import SQL_PORT, hosts, needs_root
-from tests.harness.waiting import wait_until
+from tests.harness.hosts import SQL_PORT, hosts, needs_root, poll_until
 
 pytestmark = [pytest.mark.long, needs_root]
 
@@ -50,10 +49,8 @@ def test_a_machine_joins_and_its_reader_follows(tmp_path, engine):
         files = ("--token-file", str(token), "--master-key-file", str(plain_key))
         b.must("machines", "join", a.address, "--az", "az2", "--detach", *files)
         b.must("sql", "CREATE TABLE t AS SELECT 4711 AS n")
-        wait_until(
-            lambda: "4711" in b.run("sql", "--reader", "SELECT n FROM t").stdout, "the reader", interval_s=1.0
-        )
-        wait_until(lambda: _logs_in(engine, b, _PASSWORD), "a login at the new machine")
+        poll_until(lambda: "4711" in b.run("sql", "--reader", "SELECT n FROM t").stdout, "the reader")
+        poll_until(lambda: _logs_in(engine, b, _PASSWORD), "a login at the new machine")
         assert not _logs_in(engine, b, _PASSWORD.strip())
 
 
@@ -68,10 +65,10 @@ def _has_table(address):
 def test_mysql_readers_keep_running_when_a_new_writer_sets_the_password(tmp_path):
     with hosts(1, tmp_path / "logs") as (a,):
         _create(a, "mysql", "--readers", "2")
-        wait_until(lambda: a.run("failover").returncode == 0, "a failover", 120)
+        poll_until(lambda: a.run("failover").returncode == 0, "a failover", 120)
         a.must("sql", "CREATE TABLE t AS SELECT 4711 AS n")
         for each in a.status()["instances"]:
-            wait_until(partial(_has_table, each["sql_address"]), f"the table on {each['id']}", 120)
+            poll_until(partial(_has_table, each["sql_address"]), f"the table on {each['id']}", 120)
         assert "replication has stopped" not in a.must("status")
         assert _logs_in("mysql", a, _PASSWORD)
         assert "denied" in a.run("sql", "DELETE FROM mysql.global_grants").stderr
@@ -96,9 +93,7 @@ def test_a_region_follows(tmp_path, engine):
         west.must(*follow, "--name", "west", env={"SIXFOLD_TOKEN": f"\ufeff{token}\r", **_GIVEN})
         west.must("sql", "--reader", "SELECT 1")
         east.must("sql", "CREATE TABLE t AS SELECT 4711 AS n")
-        wait_until(
-            lambda: "4711" in west.run("sql", "--reader", "SELECT n FROM t").stdout, "the row", interval_s=1.0
-        )
+        poll_until(lambda: "4711" in west.run("sql", "--reader", "SELECT n FROM t").stdout, "the row")
         _check_certificate_is_verified(east, west, engine, token, tmp_path)
 
 
@@ -110,11 +105,7 @@ def _check_certificate_is_verified(east, west, engine, token, folder):
     east.must("down")
     east.must("up", "--detach", *(f"--set={name}={folder / name}" for name in names))
     east.must("sql", "INSERT INTO t VALUES (4712)")
-    wait_until(
-        lambda: re.search("(?i)certificate.verify.failed", west.must("logs")), "a refusal", interval_s=1.0
-    )
+    poll_until(lambda: re.search("(?i)certificate.verify.failed", west.must("logs")), "a refusal")
     assert "4712" not in west.run("sql", "--reader", "SELECT n FROM t").stdout
     west.must("regions", "token", "region1", stdin=token)
-    wait_until(
-        lambda: "4712" in west.run("sql", "--reader", "SELECT n FROM t").stdout, "the row", interval_s=1.0
-    )
+    poll_until(lambda: "4712" in west.run("sql", "--reader", "SELECT n FROM t").stdout, "the row")

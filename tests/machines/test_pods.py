@@ -7,9 +7,8 @@ import sys
 import psycopg
 import pytest
 
-from tests.harness.hosts import SQL_PORT, hosts, needs_root
+from tests.harness.hosts import SQL_PORT, hosts, needs_root, poll_until
 from tests.harness.joining import join
-from tests.harness.waiting import wait_until
 
 pytestmark = [pytest.mark.long, needs_root]
 
@@ -30,7 +29,7 @@ def test_readiness_sizing_names_and_a_chosen_password(tmp_path):
         assert "still in one pod" in _why_not_ready(a) and "not joined" in _why_not_ready(b)
         join(a, b, "az2")
         join(a, c, "az3")
-        wait_until(lambda: not any(map(_why_not_ready, (a, b, c))), "three ready pods", 200, 1.0)
+        poll_until(lambda: not any(map(_why_not_ready, (a, b, c))), "three ready pods", 200)
 
         key = (b.folder / "api/credentials").read_text()
         (tmp_path / "secret").write_text("chosen")
@@ -45,7 +44,7 @@ def test_readiness_sizing_names_and_a_chosen_password(tmp_path):
             it["id"] for it in a.status()["processes"] if (it["role"], it["machine"]) == ("storage", "m3")
         ]
         a.must("faults", "kill", nodes[0])
-        wait_until(lambda: nodes[0] in _why_not_ready(c), "the probe to miss a copy")
+        poll_until(lambda: nodes[0] in _why_not_ready(c), "the probe to miss a copy")
         assert not _why_not_ready(b)
         a.must("faults", "restart", nodes[0])
-        wait_until(lambda: not _why_not_ready(c), "the copy to count again")
+        poll_until(lambda: not _why_not_ready(c), "the copy to count again")

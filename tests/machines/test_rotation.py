@@ -16,6 +16,7 @@ from cluster.engine import EngineName
 from cluster.routing.ports import CONTROL_PORT, ETCD_PEER_PORT, GATEWAY_PORT
 from db_instance.engines.mysql.passwords import token_password_of, token_verifier_of
 from runtime.network.addresses import host_and_port
+from tests.harness.chaos.setup import is_complete
 from tests.harness.dialects import ERRORS
 from tests.harness.hosts import needs_root
 from tests.harness.real_cluster import Cluster
@@ -107,54 +108,31 @@ def _copy_certificates(three, to):
     return to
 
 
-def test_the_ca_is_replaced_without_a_failover(three, tmp_path):
+def test_the_ca_and_the_passwords_are_replaced(three, tmp_path):
+    _check_the_ca_is_replaced_without_a_failover(three, tmp_path)
+    wait_until(lambda: is_complete(three), "a complete cluster", interval_s=1)
+    _check_passwords_are_replaced_and_older_copies_open(three, tmp_path)
+
+
+def _check_the_ca_is_replaced_without_a_failover(three, tmp_path):
     a, b, _ = three.hosts
     old, before = _copy_certificates(three, tmp_path / "old"), a.must("clusters", "events")
     token = json.loads(a.must("tokens", "create", "jane", "--json"))["token"]
     with closing(three.connect()) as session:
         new_hash = json.loads(b.must("security", "rotate-ca", "--json"))["ca_hash"]
         _check_only_new_cas(three, old)
-        _until_readers_follow(three, "t")
-        assert session.execute("SELECT n FROM t").fetchone() == (1,)
+        _until_readers_follow(three, "new_ca")
+        assert session.execute("SELECT n FROM new_ca").fetchone() == (1,)
     assert a.must("clusters", "events") == before
     status = "status", "--control", f"{a.address}:{three.sql_address(a.name)[1] + CONTROL_PORT}"
     assert "rotate-ca" in b.run(*status, env={"SIXFOLD_TOKEN": token}).stderr
     b.must(*status, env={"SIXFOLD_TOKEN": f"{token.partition('.')[0]}.{new_hash}"})
     assert a.must("machines", "invite").strip().endswith(new_hash)
     a.must("failover")
-    _until_readers_follow(three, "u")
+    _until_readers_follow(three, "new_writer")
 
 
-@pytest.mark.parametrize("three", ["postgres-encrypted"], indirect=True)
-def test_a_rotation_waits_for_a_machine_and_survives_kills(three, tmp_path):
-    a, _, c = three.hosts
-    old = _copy_certificates(three, tmp_path / "old")
-
-    def rotation():
-        return (three.status() or {}).get("rotation") or {}
-
-    assert not json.loads(a.must("security", "rotate-ca", "--prepare", "--json"))["complete"]
-    assert _ask(three, three.sql_address(a.name), authority=old / "authority.crt")
-    assert "during a rotation" in a.run("machines", "invite").stderr
-    with ThreadPoolExecutor() as pool:
-        pool.submit(a.run, "security", "rotate-ca")
-        wait_until(lambda: rotation().get("pending") == ["m2", "m3"], "m1's new certificates")
-        with three.down([c]):
-            wait_until(lambda: "m3 is unreachable" in a.run("status").stdout, "the reason", interval_s=1)
-            assert rotation().get("step") == "issue"
-        wait_until(lambda: rotation().get("step") == "drop", "the last step")
-        with three.down(three.hosts):
-            pass
-        wait_until(lambda: (it := three.status()) and not it.get("rotation"), "the end", interval_s=1)
-    _check_only_new_cas(three, old)
-    _until_readers_follow(three, "t")
-    a.must("security", "rotate-passwords")
-    old_password, three.password = three.password, (c.folder / "password").read_text().strip()
-    _until_readers_follow(three, "u")
-    assert not _ask(three, three.sql_address(a.name), password=old_password)
-
-
-def test_passwords_are_replaced_and_older_copies_open(three, tmp_path):
+def _check_passwords_are_replaced_and_older_copies_open(three, tmp_path):
     a, b, c = three.hosts
     is_mysql, old = three.engine is EngineName.MYSQL, three.password
     old_key = (a.folder / "api/credentials").read_text()
@@ -210,3 +188,32 @@ def _check_restore_elsewhere(three, folder):
         assert restored.unequal_readers() == []
     finally:
         restored.down()
+
+
+@pytest.mark.parametrize("three", ["postgres-encrypted"], indirect=True)
+def test_a_rotation_waits_for_a_machine_and_survives_kills(three, tmp_path):
+    a, _, c = three.hosts
+    old = _copy_certificates(three, tmp_path / "old")
+
+    def rotation():
+        return (three.status() or {}).get("rotation") or {}
+
+    assert not json.loads(a.must("security", "rotate-ca", "--prepare", "--json"))["complete"]
+    assert _ask(three, three.sql_address(a.name), authority=old / "authority.crt")
+    assert "during a rotation" in a.run("machines", "invite").stderr
+    with ThreadPoolExecutor() as pool:
+        pool.submit(a.run, "security", "rotate-ca")
+        wait_until(lambda: rotation().get("pending") == ["m2", "m3"], "m1's new certificates")
+        with three.down([c]):
+            wait_until(lambda: "m3 is unreachable" in a.run("status").stdout, "the reason", interval_s=1)
+            assert rotation().get("step") == "issue"
+        wait_until(lambda: rotation().get("step") == "drop", "the last step")
+        with three.down(three.hosts):
+            pass
+        wait_until(lambda: (it := three.status()) and not it.get("rotation"), "the end", interval_s=1)
+    _check_only_new_cas(three, old)
+    _until_readers_follow(three, "t")
+    a.must("security", "rotate-passwords")
+    old_password, three.password = three.password, (c.folder / "password").read_text().strip()
+    _until_readers_follow(three, "u")
+    assert not _ask(three, three.sql_address(a.name), password=old_password)

@@ -15,10 +15,9 @@ import pytest
 
 from runtime.programs import POSTGRES
 from sixfold.temporary.commands import SIXFOLD
-from tests.harness.hosts import hosts, needs_root
+from tests.harness.hosts import hosts, needs_root, poll_until
 from tests.harness.joining import grow, is_settled
 from tests.harness.real_cluster import Cluster
-from tests.harness.waiting import wait_until
 from volume.limits import GIB, MIB, RESERVE_BYTES
 
 pytestmark = pytest.mark.long
@@ -67,13 +66,11 @@ def other(tmp_path: Path) -> Iterator[Cluster]:
 def test_a_lost_machine(tmp_path):
     with hosts(3, tmp_path / "logs") as (a, b, c):
         grow([a, b, c])
-        wait_until(
-            lambda: len(b.status()["metadata"]["members"]) == 3, "three control planes", interval_s=1.0
-        )
+        poll_until(lambda: len(b.status()["metadata"]["members"]) == 3, "three control planes")
         b.must("sql", _CREATE)
         a.kill()
         shutil.rmtree(a.folder)
-        wait_until(lambda: b.status().get("control_plane") == "running", "a leader", interval_s=1.0)
+        poll_until(lambda: b.status().get("control_plane") == "running", "a leader")
 
         printed = _run(b.inside(*_script("A lost machine", {})), b.home)
         token = re.search(r"SIXFOLD_TOKEN=(\S+)", printed)[1]
@@ -83,7 +80,7 @@ def test_a_lost_machine(tmp_path):
         ):
             assert problem in a.run("machines", "join", b.address, "--replace", name, stdin=given).stderr
         _run(a.inside(*_script("A lost machine", {"10.0.0.2": b.address}, 1)), a.home, SIXFOLD_TOKEN=token)
-        wait_until(lambda: is_settled(b, 3), "the copies to be rebuilt", interval_s=1.0)
+        poll_until(lambda: is_settled(b, 3), "the copies to be rebuilt")
         assert {each["az"] for each in b.status()["machines"]} == {"az1", "az2", "az3"}
         assert "before+after" in a.must("sql", _CHECK)
 
@@ -95,7 +92,7 @@ def test_a_lost_quorum(cluster, tmp_path):
     for node in ("s1", "s2", "s3", "s4"):
         cluster.kill(node)
         shutil.rmtree(cluster.folder.data_dir(node))
-    wait_until(lambda: cluster.status()["without_read_quorum"], "the lost quorum", interval_s=1.0)
+    poll_until(lambda: cluster.status()["without_read_quorum"], "the lost quorum")
     _run(_script("A lost quorum", {}), tmp_path, SIXFOLD_DIR=cluster.folder.path)
     cluster.until(cluster.answers)
     assert "before+after" in cluster.must("sql", _CHECK)
@@ -165,9 +162,9 @@ def test_a_full_disk(cluster, tmp_path):
         found = os.statvfs(disk)
         size = (found.f_blocks - found.f_bfree) * found.f_frsize + RESERVE_BYTES - 16 * MIB
         subprocess.run(["mount", "-o", f"remount,size={size}", disk], check=True)
-        wait_until(lambda: not add_rows("t"), "a full disk")
+        poll_until(lambda: not add_rows("t"), "a full disk", interval_s=0.1)
         _run(_script("A full disk", {}), tmp_path, SIXFOLD_DIR=disk)
-        wait_until(lambda: add_rows("t"), "free space", interval_s=1.0)
+        poll_until(lambda: add_rows("t"), "free space")
 
 
 def test_a_lost_key(cluster, other, tmp_path):

@@ -5,9 +5,8 @@ from contextlib import suppress
 import psycopg
 import pytest
 
-from tests.harness.hosts import connect, hosts, needs_root
+from tests.harness.hosts import connect, hosts, needs_root, poll_until
 from tests.harness.joining import grow
-from tests.harness.waiting import wait_until
 
 pytestmark = [needs_root, pytest.mark.long]
 
@@ -23,7 +22,7 @@ def test_a_new_instance_replaces_the_writer_of_a_lost_machine():
 
     with hosts(3) as machines:
         password = grow(machines, join_options=["--no-reader"])
-        wait_until(lambda: len(machines[0].status()["metadata"]["members"]) == 3, "three control planes")
+        poll_until(lambda: len(machines[0].status()["metadata"]["members"]) == 3, "three control planes")
         machines[0].must("sql", "CREATE TABLE t (n int)")
         for count in 1, 2:
             (writer,) = instances()
@@ -31,7 +30,7 @@ def test_a_new_instance_replaces_the_writer_of_a_lost_machine():
             lost.must("sql", "INSERT INTO t VALUES (1)")
             lost.pause()
             lost.kill()
-            assert wait_until(rows, "a new writer") == (count,)
+            assert poll_until(rows, "a new writer") == (count,)
             lost.must("up", "--detach")
-            wait_until(lambda: len(instances()) == 1, "the removal of the old writer")
+            poll_until(lambda: len(instances()) == 1, "the removal of the old writer")
             assert instances()[0]["id"] != writer["id"]
