@@ -12,7 +12,7 @@ from tests.harness.old_releases import build_c_modules, is_in_history, source_of
 from tests.harness.real_cluster import Cluster
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("release", ["9c14e26", "8da9920"])
 def test_the_examples_of_a_release_have_an_empty_plan_after_the_upgrade(release, moto, tmp_path):

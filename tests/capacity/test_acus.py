@@ -8,12 +8,10 @@ import pytest
 from db_instance.capacity.own_processes import is_ours
 from db_instance.capacity.parent_cgroup import find_parent
 from runtime.data_directory import DataDirectory
-from sixfold.testing import temporary_cluster
 from sixfold.testing.drivers import rows
 from tests.capacity.cpu_load import load_on
+from tests.capacity.polled_cluster import polled_cluster
 from tests.harness.waiting import wait_until
-
-pytestmark = pytest.mark.long
 
 BUFFERS = {
     "postgres": "SELECT pg_size_bytes(current_setting('shared_buffers'))",
@@ -36,9 +34,10 @@ def quota_us(group):
     return file.read_text().split()[0]
 
 
-@pytest.mark.parametrize("engine", ["postgres", "mysql"])
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("engine", ["postgres", pytest.param("mysql", marks=pytest.mark.long)])
 def test_limits_follow_load_and_range_without_a_restart_and_leave_nothing_behind(engine):
-    with temporary_cluster("--engine", engine, "--readers", "0", "--max-acu", "1") as cluster:
+    with polled_cluster("--engine", engine, "--readers", "0", "--max-acu", "1") as cluster:
         wait_until(lambda: any(map(capacity_of(cluster).get, ("limited", "why_not"))), "a verdict")
         assert all(is_ours(str(each["pid"])) for each in cluster.status()["processes"])
         if not capacity_of(cluster)["limited"]:
@@ -51,7 +50,7 @@ def test_limits_follow_load_and_range_without_a_restart_and_leave_nothing_behind
             with load_on(cluster):
                 wait_until(lambda: quota_us(group) == "25000", "the maximum")
                 wait_until(lambda: "nr_throttled 0" not in (group / "cpu.stat").read_text(), "throttling")
-                wait_until(lambda: "db1 1 ACU" in cluster.run("status"), "the new capacity in the status")
+                wait_until(lambda: "db1 1 ACU" in cluster.run("status"), "the new capacity", interval_s=1)
                 cluster.run("clusters", "set", "--max-acu", "2")
                 wait_until(lambda: quota_us(group) == "50000", "the new maximum")
             metrics = DataDirectory(cluster.folder).load().process("db1").metrics

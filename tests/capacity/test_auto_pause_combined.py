@@ -1,4 +1,4 @@
-"""Auto-pause combined with the other operations of a cluster, with each engine."""
+"""Auto-pause combined with the other operations of a cluster. What depends on the engine runs with both."""
 
 import json
 import os
@@ -22,9 +22,9 @@ from sixfold.commands.extensions.extensions import open_writer
 from sixfold.commands.extensions.reindex import rebuild_stale_indexes
 from sixfold.commands.upgrade.upgrade_report import upgrade_cluster
 from sixfold.options import Deployment
-from sixfold.testing import temporary_cluster
 from sixfold.testing.drivers import DRIVERS, rows
 from tests.capacity.auto_pause import SOON, instance_pids, until_paused
+from tests.capacity.polled_cluster import polled_cluster
 from tests.harness.waiting import wait_until
 
 pytestmark = pytest.mark.long
@@ -32,21 +32,29 @@ pytestmark = pytest.mark.long
 
 @contextmanager
 def _running(engine):
-    with temporary_cluster("--engine", engine, "--readers", "1", *SOON) as made:
+    with polled_cluster("--engine", engine, "--readers", "1", *SOON) as made:
         made.run("sql", "CREATE TABLE t (n int PRIMARY KEY)")
         yield made
 
 
-@pytest.fixture(scope="module", params=["postgres", "mysql"])
+@pytest.fixture(scope="module")
+def postgres():
+    with _running("postgres") as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def mysql():
+    with _running("mysql") as made:
+        yield made
+
+
+@pytest.fixture
 def cluster(request):
-    with _running(request.param) as made:
-        yield made
+    return request.getfixturevalue(getattr(request, "param", "postgres"))
 
 
-@pytest.fixture(params=["postgres", "mysql"])
-def unshared(request):
-    with _running(request.param) as made:
-        yield made
+with_both_engines = pytest.mark.parametrize("cluster", ["postgres", "mysql"], indirect=True)
 
 
 def ask(cluster, statement, address=""):
@@ -64,6 +72,7 @@ def until_put_off(cluster, why):
     wait_until(lambda: why in cluster.status()["capacity"]["awake_because"], f"the reason {why!r}")
 
 
+@with_both_engines
 def test_copies_and_a_restart_of_everything_leave_it_paused(cluster):
     insert(cluster, 1)
     until_paused(cluster)
@@ -102,6 +111,7 @@ def test_commands_and_the_reader_endpoint_wake_it(cluster):
         assert 'sixfold_cluster_wakes_total{cluster="main"}' in answer.read().decode()
 
 
+@with_both_engines
 def test_a_failover_waits_for_the_readers_of_a_cluster_that_a_client_has_just_woken(cluster):
     until_paused(cluster)
     before = cluster.status()["writer"]
@@ -135,8 +145,6 @@ def test_sql_waits_for_a_reader_that_is_resuming(cluster):
 
 
 def test_extensions_wait_for_a_cluster_that_is_resuming(cluster):
-    if cluster.engine == "mysql":
-        pytest.skip("MySQL has no extensions")
     with resuming(cluster), open_writer(Deployment(cluster.folder), "main") as (_, status, writer):
         assert writer.instance == status.writer
     with resuming(cluster):
@@ -164,11 +172,12 @@ def test_a_paused_clone_is_deleted(cluster):
     def paused():
         return {each["name"]: each["paused"] for each in json.loads(cluster.run("clusters", "--json"))}
 
-    wait_until(lambda: paused()["idle"], "the clone's pause")
+    wait_until(lambda: paused()["idle"], "the clone's pause", interval_s=1)
     cluster.run("clusters", "delete", "idle")
     assert "idle" not in paused()
 
 
+@with_both_engines
 def test_sessions_that_a_pause_would_end_keep_it_awake(cluster):
     with cluster.connect() as session:
         session.cursor().execute("CREATE TEMPORARY TABLE mine AS SELECT 5 AS n")
@@ -186,6 +195,7 @@ def test_sessions_that_a_pause_would_end_keep_it_awake(cluster):
     until_paused(cluster)
 
 
+@with_both_engines
 def test_a_statement_that_arrives_during_an_auto_pause_is_answered(cluster):
     folder = DataDirectory(cluster.folder)
     with cluster.connect() as session:
@@ -226,8 +236,9 @@ def test_backup_scrub_and_the_move_of_a_copy_need_no_instance(cluster, tmp_path)
     assert cluster.status()["capacity"] == before
 
 
-def test_a_session_lives_through_a_reboot_and_the_removal_of_its_writer(unshared):
-    cluster = unshared
+@with_both_engines
+def test_a_session_lives_through_a_reboot_and_the_removal_of_its_writer(cluster):
+    """It comes last, because it leaves neither a reader nor auto-pause."""
     until_paused(cluster)
     cluster.run("clusters", "set", "--min-acu", "0.5", "--gateway")
     wait_until(lambda: all(it["state"] == "ok" for it in cluster.status()["instances"]), "the reader")

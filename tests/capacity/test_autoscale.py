@@ -8,12 +8,10 @@ from contextlib import ExitStack
 import pytest
 
 from cluster.errors import CommandFailed
-from sixfold.testing import temporary_cluster
 from sixfold.testing.drivers import DRIVERS, rows
 from tests.capacity.cpu_load import load_on
+from tests.capacity.polled_cluster import polled_cluster
 from tests.harness.waiting import wait_until
-
-pytestmark = pytest.mark.long
 
 QUICKLY = ("--out-cooldown", "2s", "--in-cooldown", "2s")
 
@@ -30,8 +28,9 @@ def reader_session(cluster):
     return DRIVERS[cluster.engine].connect(cluster.url.replace(f":{cluster.port}", f":{cluster.port + 1}"))
 
 
+@pytest.mark.timeout(300)
 def test_an_added_reader_leaves_after_its_sessions_even_with_a_new_control_plane():
-    with temporary_cluster("--readers", "1") as cluster, ExitStack() as first:
+    with polled_cluster("--readers", "1") as cluster, ExitStack() as first:
         with pytest.raises(CommandFailed, match="above the maximum"):
             cluster.run("clusters", "set", "--min-readers", "3", "--max-readers", "2")
         cluster.run("clusters", "set", "--max-readers", "2", "--target", "connections 3", *QUICKLY)
@@ -65,8 +64,9 @@ def test_an_added_reader_leaves_after_its_sessions_even_with_a_new_control_plane
         assert "Auto scaling is disabled" in cluster.run("clusters", "set", "--no-autoscaling")
 
 
+@pytest.mark.long
 def test_mysql_gets_its_first_reader_by_cpu_and_loses_it_again():
-    with temporary_cluster("--engine", "mysql", "--readers", "0", "--max-acu", "1") as cluster:
+    with polled_cluster("--engine", "mysql", "--readers", "0", "--max-acu", "1") as cluster:
         cluster.run("clusters", "set", "--max-readers", "1", "--target", "cpu 50%", *QUICKLY)
         with load_on(cluster):
             until(cluster, "db2", "state", "ok")

@@ -210,16 +210,16 @@ def test_the_same_tls_clients_are_accepted(cluster):
 
 
 @pytest.mark.parametrize("engine", list(EngineName))
-def test_the_gateway_follows_the_instances_tls_settings(engine, tmp_path):
+def test_the_gateway_follows_tls_settings_and_backtracks(engine, tmp_path):
     with _running(engine, tmp_path, "--set", _KINDS[engine].newest_tls) as cluster:
         clients = _tls_clients()
         expected = _accepted(cluster, cluster.port, clients)
         assert expected and all(each.startswith("TLSv1_3") for each in expected)
         cluster.until(lambda: _accepted(cluster, cluster.gateway_port, clients) == expected)
+        _check_a_backtrack_ends_sessions_also_in_a_paused_cluster(cluster)
 
 
-@pytest.mark.parametrize("engine", list(EngineName))
-def test_a_backtrack_ends_sessions_also_in_a_paused_cluster(engine, tmp_path):
+def _check_a_backtrack_ends_sessions_also_in_a_paused_cluster(cluster):
     def backtrack(meanwhile):
         before = int(time.time()) + 1
         cluster.until(lambda: time.time() > before + 1)
@@ -236,7 +236,6 @@ def test_a_backtrack_ends_sessions_also_in_a_paused_cluster(engine, tmp_path):
         cluster.must("clusters", "set", "--min-acu", "0", "--pause-after", "2s")
         cluster.until(lambda: cluster.status()["paused"])
 
-    with _running(engine, tmp_path) as cluster:
-        cluster.administer("CREATE TABLE undone (n int)")
-        backtrack(lambda: None)
-        backtrack(pause)
+    cluster.administer("CREATE TABLE undone (n int)")
+    backtrack(lambda: None)
+    backtrack(pause)

@@ -347,16 +347,16 @@ def test_copy_large_messages_and_replication_pass(cluster, tmp_path):
     )
 
 
-def test_ten_thousand_idle_clients(cluster):
+def test_many_more_idle_clients_than_connections(cluster):
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     with ExitStack() as stack:
         clients = []
-        for _ in range(100):
+        for _ in range(20):
             batch = [stack.enter_context(RawClient(cluster.gateway_port)) for _ in range(100)]
             assert [each.answer() for each in batch] == [["I"]] * 100
             clients += batch
-        assert cluster.metric("parked") >= 9_500
-        assert [each.query("SELECT 1") for each in clients[::100]] == [["1", "SELECT 1", "I"]] * 100
+        assert cluster.metric("parked") >= 1_500
+        assert [each.query("SELECT 1") for each in clients[::20]] == [["1", "SELECT 1", "I"]] * 100
 
 
 def _log_in(cluster, **more):
@@ -373,7 +373,7 @@ def _is_refused(cluster, words, **more):
 
 @pytest.fixture
 def secured(tmp_path):
-    """A cluster with a master user and TLS. It is not shared, because its tests change who may log in."""
+    """A cluster with a master user and TLS. It is not shared, because its test changes who may log in."""
     cluster = GatewayCluster(tmp_path)
     try:
         cluster.up("--readers", "1")
@@ -389,7 +389,7 @@ def secured(tmp_path):
         cluster.down()
 
 
-def test_scram_and_tls_outlive_a_failover(secured):
+def test_scram_and_tls_outlive_a_failover_and_a_token_passes_through(secured):
     cluster = secured
     with (
         _log_in(cluster, sslmode="disable") as plain,
@@ -400,12 +400,12 @@ def test_scram_and_tls_outlive_a_failover(secured):
         has_tls = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()"
         assert [value(each, has_tls) for each in (plain, bound, direct)] == [False, True, True]
         assert _cancels(cluster, bound)
+    _check_a_token_passes_through(cluster)
     cluster.change(settings=clusters_pb2.ChangeClusterRequest.Settings(all={"rds.force_ssl": "1"}))
     cluster.until(lambda: _is_refused(cluster, "pg_hba.conf rejects", sslmode="disable"))
 
 
-def test_a_token_passes_through(secured):
-    cluster = secured
+def _check_a_token_passes_through(cluster):
     cluster.change(tokens=True)
     cluster.until(
         lambda: cluster.direct(

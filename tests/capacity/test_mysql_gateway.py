@@ -23,8 +23,6 @@ from runtime.programs import MYSQL
 from tests.harness.dialects import version_under_test
 from tests.harness.real_cluster import Cluster
 
-pytestmark = pytest.mark.long
-
 _SCHEMA = """
 CREATE DATABASE shop; CREATE TABLE shop.place (name text); INSERT INTO shop.place VALUES ('shop');
 CREATE TABLE place (name text); INSERT INTO place VALUES ('main');
@@ -132,6 +130,7 @@ class Statement:
 
 
 @pytest.mark.skipif(version_under_test(EngineName.MYSQL) == "8.0", reason="FLUSH PRIVILEGES needs RELOAD")
+@pytest.mark.long
 def test_the_writer_decides_each_login(cluster):
     for tls in ({"ssl_disabled": True}, {"ssl": {"check_hostname": False}}):
         cluster.admin("FLUSH PRIVILEGES")  # the server forgets the passwords that it has seen
@@ -148,6 +147,7 @@ def test_the_writer_decides_each_login(cluster):
         cluster.session("strict", database=None, ssl_disabled=True)
 
 
+@pytest.mark.long
 def test_mysqls_programs_work(cluster, tmp_path):
     (tmp_path / "rows").write_text("".join(f"{n}\n" for n in range(100_000)))
     script = f"CREATE TABLE l (a int PRIMARY KEY); LOAD DATA LOCAL INFILE '{tmp_path}/rows' INTO TABLE l"
@@ -162,6 +162,7 @@ def test_mysqls_programs_work(cluster, tmp_path):
     assert b"CREATE TABLE" in cluster.program("mysqlbinlog", "-usixfold", "-R", log).stdout
 
 
+@pytest.mark.long
 def test_connector_prepares_resets_and_changes_the_user(cluster):
     place = {"host": "127.0.0.1", "port": cluster.port, "use_pure": True}
     with mysql.connector.connect(user="sixfold", database="main", **place) as session:
@@ -176,12 +177,14 @@ def test_connector_prepares_resets_and_changes_the_user(cluster):
 
 
 @pytest.mark.parametrize("size", [0xFFFFFF - 12, 0xFFFFFF - 10, 0xFFFFFF - 4, 20 << 20])
+@pytest.mark.long
 def test_packets_above_16_mb_pass(cluster, size):
     with cluster.session() as session:
         assert ask(session, f"SELECT '{'a' * size}'") == [("a" * size,)]
         assert ask(session, "SELECT 1") == [(1,)]
 
 
+@pytest.mark.long
 def test_kill_takes_the_id_of_the_greeting(cluster):
     with cluster.session() as victim, cluster.session() as other, ThreadPoolExecutor() as pool:
         sleeping = pool.submit(ask, victim, "SELECT SLEEP(300)")
@@ -198,6 +201,7 @@ def test_kill_takes_the_id_of_the_greeting(cluster):
             assert has_ended(fresh)
 
 
+@pytest.mark.long
 def test_garbage_and_half_packets_end_only_their_own_connection(cluster):
     def is_closed(connection):
         with suppress(ConnectionResetError):
@@ -225,6 +229,7 @@ def test_garbage_and_half_packets_end_only_their_own_connection(cluster):
         assert all(map(is_closed, waiting))
 
 
+@pytest.mark.timeout(300)
 def test_a_switchover_takes_the_state_along_or_ends_the_session(cluster):
     cluster.until(lambda: not cluster.unequal_readers())
     with ExitStack() as stack:
@@ -255,6 +260,7 @@ def test_a_switchover_takes_the_state_along_or_ends_the_session(cluster):
         cluster.until(lambda: cluster.counts()["ended"] == ended + len(_STAYS))
 
 
+@pytest.mark.long
 def test_a_switchover_costs_busy_clients_no_error(cluster):
     def insert(who):
         with cluster.session(autocommit=bool(who % 2)) as session:
@@ -279,6 +285,7 @@ def test_a_switchover_costs_busy_clients_no_error(cluster):
     assert cluster.admin("SELECT who, n FROM acknowledged ORDER BY 1, 2") == acknowledged
 
 
+@pytest.mark.long
 def test_only_a_session_with_captured_state_survives_a_killed_writer(cluster):
     with ExitStack() as stack, ThreadPoolExecutor() as pool:
         fresh, known, locking, halfway, waiting = (stack.enter_context(cluster.session()) for _ in range(5))
@@ -305,6 +312,7 @@ def test_only_a_session_with_captured_state_survives_a_killed_writer(cluster):
         assert ask(fresh, "SELECT count(note) FROM numbered") == [(0,)]
 
 
+@pytest.mark.long
 def test_a_frozen_writer_keeps_no_session_waiting(cluster):
     cluster.until(lambda: not cluster.unequal_readers())
     with cluster.session() as fresh, cluster.session() as writing:
@@ -318,6 +326,7 @@ def test_a_frozen_writer_keeps_no_session_waiting(cluster):
             cluster.resume(writer)
 
 
+@pytest.mark.long
 def test_a_token_opens_only_a_marked_account(cluster):
     keys = read_access_key(cluster.folder.path / "api/credentials")
     rds = botocore.session.get_session().create_client(
@@ -357,6 +366,7 @@ def test_a_token_opens_only_a_marked_account(cluster):
     assert "X-Amz-Signature" not in "".join(cluster.logs().values())
 
 
+@pytest.mark.long
 def test_a_session_outlives_a_pause_and_only_a_login_or_a_statement_wakes(cluster):
     def is_paused():
         return cluster.status()["paused"]

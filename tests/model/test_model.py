@@ -16,15 +16,22 @@ def test_a_short_seed_agrees_with_the_ledger(tmp_path):
     assert failure is None, f"{failure.violation}\nTo reproduce it: {plan.command()}"
 
 
-def _at_every_step(operation: str) -> list[tuple[Step, ...]]:
-    steps = tuple(Step(operation, 0, Interrupt.KILL_WORKER, at=each) for each in STORED_STEPS[operation])
-    return [(each,) for each in steps] if operation == "follow" else [steps]  # a run has one secondary region
+def _at_every_step(*operations: str) -> tuple[Step, ...]:
+    return tuple(
+        Step(name, 0, Interrupt.KILL_WORKER, at=step) for name in operations for step in STORED_STEPS[name]
+    )
+
+
+_RUNS = [
+    _at_every_step(*(name for name in STORED_STEPS if name not in ("prepare", "reset", "follow"))),
+    _at_every_step("prepare"),  # these two leave clones, which each later step would have to check
+    _at_every_step("reset"),
+    *((step,) for step in _at_every_step("follow")),  # a run has one secondary region
+]
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "steps", [it for name in STORED_STEPS for it in _at_every_step(name)], ids=lambda it: it[0].operation
-)
+@pytest.mark.parametrize("steps", _RUNS, ids=lambda it: it[0].operation)
 def test_a_stored_operation_completes_after_its_worker_is_killed_at_any_step(tmp_path, steps):
     plan = Plan(Configuration.parse("postgres"), steps)
     failure = run(plan, tmp_path, print)
