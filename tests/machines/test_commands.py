@@ -103,6 +103,7 @@ def _check_all_machines_stop_and_start_with_new_credentials_and_one_leaves(a, b,
     assert "last machine of az3" in c.run("machines", "remove").stderr
     left = c.must("machines", "remove", "--temporary-nodes")
     assert "Removed m3" in left and "sixfold security rotate-passwords" in left
-    assert not c.pids() and "was removed" in c.run("up").stderr
+    poll_until(lambda: not c.pids(), "the end of the fork server, which follows that of its agent", 20)
+    assert "was removed" in c.run("up").stderr
     with connect([c, b], "new") as session:
         assert session.execute("SELECT word FROM t").fetchall() == [("kept",)]
