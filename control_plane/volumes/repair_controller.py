@@ -111,6 +111,7 @@ class RepairController:
         self._watching_since_s = self._acted_s = clock.monotonic()
         self._bad_since_s: dict[Key, float] = {}
         self._fences: dict[tuple[VolumeId, GroupId], Fence] = {}
+        self._loss_accepted_s: dict[tuple[VolumeId, GroupId], float] = {}
 
     async def reconcile(self) -> None:
         """Run one round. Whatever fails is planned again in the next round."""
@@ -164,6 +165,8 @@ class RepairController:
             for id in in_turn(irregular_on(volume, node, one.report), len(volume.groups), now)
         }
         self._note_bad(irregular, reports, now)
+        lost = [(volume.id, group.id) for volume in volumes for group in volume.placement.with_accepted_loss]
+        self._loss_accepted_s = {key: self._loss_accepted_s.get(key, now) for key in lost}
         unfit = [node.id for node in nodes if node.id not in seen or disk_failure(seen[node.id].report)]
         refusing = self._node_poller.refusing()
         return RepairInputs(
@@ -177,6 +180,7 @@ class RepairController:
             refusing,
             irregular,
             at_once,
+            loss_accepted_s=self._loss_accepted_s,
         )
 
     def _silent_s(self, ago_s: float | None, now: float) -> float:

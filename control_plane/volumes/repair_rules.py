@@ -124,7 +124,7 @@ class _Planner:
 
     def _steps(self, volume: PlacedVolume, group: Group) -> list[Step]:
         if group.loss_accepted and self._healthy_votes(volume, group) >= READ_QUORUM:
-            return [EndLoss(volume, group)]
+            return [EndLoss(volume, group)] if self._has_quorum_since_loss(volume, group) else []
         if self._needs_no_step(volume, group):
             return []
         change = self._change(volume, group)
@@ -282,6 +282,16 @@ class _Planner:
 
     def _healthy_votes(self, volume: PlacedVolume, group: Group) -> int:
         return group.votes(lambda member: self._is_healthy(volume, group, member))
+
+    def _has_quorum_since_loss(self, volume: PlacedVolume, group: Group) -> bool:
+        """Has a read quorum responded since the loss was accepted? A node that has just died still looks healthy."""
+        accepted_s = self._inputs.loss_accepted_s.get((volume.id, group.id), 0.0)
+
+        def is_back(member: SlotHolder) -> bool:
+            answered_s = self._inputs.now_s - self._silent_s(member.node)
+            return answered_s >= accepted_s and self._is_healthy(volume, group, member)
+
+        return group.votes(is_back) >= READ_QUORUM
 
     def _repair(self, volume: PlacedVolume, group: Group, slot: int, why: str) -> Begin | None:
         """Replace the slot's segment.

@@ -56,6 +56,8 @@ class RepairInputs:
     """Planning stops after this many steps."""
     copies: int = COPIES
     """How many copies each group should have."""
+    loss_accepted_s: Mapping[tuple[VolumeId, GroupId], float] = field(default_factory=dict)
+    """By group: when the controller first saw its accepted loss."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -62,6 +62,7 @@ class Scenario:
     fences: dict[int, Fence] = field(default_factory=dict)
     unfit: set[str] = field(default_factory=set)
     refusing: set[str] = field(default_factory=set)
+    loss_accepted_ago_s: float = 10.0
 
     def silent(self, **seconds: float) -> "Scenario":
         self.silent_s |= seconds
@@ -110,6 +111,7 @@ class Scenario:
             {(_VOLUME, GroupId(id)): fence for id, fence in self.fences.items()},
             {NodeId(node) for node in self.unfit},
             {NodeId(node) for node in self.refusing},
+            loss_accepted_s={(_VOLUME, GroupId(0)): _NOW_S - self.loss_accepted_ago_s},
         )
         volume = PlacedVolume(_VOLUME, "main", 1 << 20, Epoch(1), "w1", tuple(self.groups))
         return plan_membership([volume], facts, RepairTimeouts())
@@ -280,6 +282,12 @@ def test_a_loss_that_is_accepted_leaves_one_to_fill_from() -> None:
 def test_an_accepted_loss_is_cleared_once_three_segments_are_healthy(away: str) -> None:
     lost = dict.fromkeys(away, 99.0)
     assert scene(_SIX, loss_accepted=True, g="az3").silent(**lost).plan() == ["pg0: its loss is over"]
+
+
+def test_responses_from_before_an_accepted_loss_do_not_clear_it() -> None:
+    just_lost = replace(scene(_SIX, loss_accepted=True), loss_accepted_ago_s=0.3)
+    assert just_lost.silent(c=0.5, d=0.5, e=0.5, f=0.5).plan() == []
+    assert just_lost.silent(c=0.1).plan() == ["pg0: its loss is over"]
 
 
 def test_two_suspects_of_a_group_are_replaced_one_after_the_other() -> None:
