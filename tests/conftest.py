@@ -18,7 +18,7 @@ _SLOW_FIRST: Final = tuple(
     f"tests/{name}/" for name in ("testing", "readers", "cluster", "simulation", "exact", "machines")
 )
 _WITH_FAULTS: Final = (
-    "cancelling clones corruption durability fencing file_sizes losing_nodes readers recovery_time"
+    "cancelling clones corruption durability fencing file_sizes isolation losing_nodes readers recovery_time"
 )
 _TOGETHER: Final = (
     (_CLIENTS, "tests/exact/test_postgres", "tests/cluster/test_commands", "tests/cluster/test_scripts"),

@@ -17,6 +17,14 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield made
 
 
+@pytest.fixture
+def one_copy(tmp_path: Path) -> Iterator[Cluster]:
+    """The cheapest deployment, for a test that is not about quorums and changes more than `reused` restores."""
+    with Cluster(tmp_path) as made:
+        made.up("--copies=1")
+        yield made
+
+
 @pytest.fixture(scope="module")
 def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """For a file whose tests change more than `reused` restores."""

@@ -34,15 +34,14 @@ def _both_readers_answer(cluster: Cluster, sslmode: str) -> bool:
 
 @pytest.fixture(scope="module")
 def cluster(
-    sslmode: str, request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+    sslmode: str, shared_deployment: Cluster, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Cluster]:
     with ExitStack() as stack:
         if sslmode == "disable":
-            made = reset(request.getfixturevalue("shared_deployment"))
+            made = reset(shared_deployment)
         else:
-            made = Cluster(tmp_path_factory.mktemp("cancelling"))
-            stack.callback(made.down)
-            made.up("--set", "ssl=on")
+            made = stack.enter_context(Cluster(tmp_path_factory.mktemp("cancelling")))
+            made.up("--copies=1", "--set", "ssl=on")
         for _ in range(2):
             made.must("instances", "add")
         made.until(lambda: _both_readers_answer(made, sslmode))

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from clients.deployment.cluster_status import status_of
 from cluster.deployment_spec import DeploymentSpec
@@ -49,7 +49,10 @@ _servers: Final[list[CommandServer]] = []
 
 
 class Cluster:
-    """A deployment in its own data directory and port range, driven through the command line."""
+    """A deployment in its own data directory and port range, driven through the command line.
+
+    The end of a `with` block stops it.
+    """
 
     ALWAYS_FORKS = False
     """Its commands are forks of the command server outside pytest too."""
@@ -70,6 +73,12 @@ class Cluster:
         """Where the cluster endpoint listens; the other addresses follow."""
         self.dsn = f"host=127.0.0.1 port={self.port} user=sixfold dbname=main connect_timeout=5"
         """For PostgreSQL's drivers."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.down()
 
     def run(
         self, *arguments: str, stdin: str | None = None, timeout_s: float = 0.0
@@ -223,10 +232,7 @@ class Cluster:
 @contextmanager
 def running(folder: Path, control: tuple[str, ...] = ()) -> Iterator[Cluster]:
     """`control`: more words for the command line of the control plane."""
-    cluster = Cluster(folder)
-    cluster.configure(control=control)
-    try:
+    with Cluster(folder) as cluster:
+        cluster.configure(control=control)
         cluster.up()
         yield cluster
-    finally:
-        cluster.down()
