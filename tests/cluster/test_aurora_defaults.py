@@ -8,8 +8,6 @@ from cluster.engine import EngineName
 from runtime.network.addresses import host_and_port
 from tests.harness.real_cluster import Cluster
 
-pytestmark = pytest.mark.long
-
 
 def _value(connect, statement):
     with connect() as session:
@@ -18,21 +16,10 @@ def _value(connect, statement):
 
 @pytest.fixture(scope="module")
 def mysql(tmp_path_factory):
-    cluster = Cluster(tmp_path_factory.mktemp("aurora"), engine=EngineName.MYSQL)
-    try:
-        cluster.up(
-            "--aurora-defaults",
-            "--readers",
-            "1",
-            "--gateway",
-            "--set",
-            "log_output=TABLE",
-            "--set",
-            "general_log=ON",
-        )
+    with Cluster(tmp_path_factory.mktemp("aurora"), engine=EngineName.MYSQL) as cluster:
+        logging = ("--set=log_output=TABLE", "--set=general_log=ON")
+        cluster.up("--copies=1", "--aurora-defaults", "--readers=1", "--gateway", *logging)
         yield cluster
-    finally:
-        cluster.down()
 
 
 def _login(cluster, user, password):
@@ -42,6 +29,7 @@ def _login(cluster, user, password):
     )
 
 
+@pytest.mark.long
 def test_a_native_password_passes_the_gateway_and_survives_a_failover(mysql):
     mysql.must(
         "sql",
@@ -61,6 +49,7 @@ def test_a_native_password_passes_the_gateway_and_survives_a_failover(mysql):
     mysql.until(lambda: _value(mysql.connect, purges_after) == 72 * 3600)
 
 
+@pytest.mark.long
 def test_readers_get_every_row_after_a_reset_of_the_binary_log(mysql):
     mysql.must("sql", "CREATE TABLE t (a int PRIMARY KEY) ENGINE=MEMORY; INSERT INTO t VALUES (0)")
     assert mysql.unequal_readers() == []
@@ -71,6 +60,7 @@ def test_readers_get_every_row_after_a_reset_of_the_binary_log(mysql):
     assert mysql.unequal_readers() == []
 
 
+@pytest.mark.long
 def test_a_rotation_moves_the_log_and_reaches_no_reader(mysql):
     logged = "SELECT count(*) FROM mysql.{} WHERE argument = 'DO 42'"
     with mysql.connect() as session:
@@ -84,6 +74,7 @@ def test_a_rotation_moves_the_log_and_reaches_no_reader(mysql):
     ]
 
 
+@pytest.mark.long
 def test_rds_kill_ends_a_client_but_not_the_instance(mysql):
     own = "SELECT min(id) FROM performance_schema.processlist WHERE user = 'root'"
     with mysql.connect() as session, mysql.connect() as victim:
@@ -94,6 +85,7 @@ def test_rds_kill_ends_a_client_but_not_the_instance(mysql):
             victim.execute("DO sleep(60)")
 
 
+@pytest.mark.long
 def test_a_clone_has_the_defaults_and_another_cluster_does_not(mysql):
     mysql.must("clone", "copy")
     mysql.must("clusters", "create", "plain")
@@ -104,9 +96,9 @@ def test_a_clone_has_the_defaults_and_another_cluster_does_not(mysql):
 
 
 def test_postgres_gets_the_defaults_only_when_a_cluster_is_created(tmp_path):
-    cluster, libraries = Cluster(tmp_path), "SHOW shared_preload_libraries"
-    try:
-        cluster.up("--require-passwords", "--readers", "1")
+    libraries = "SHOW shared_preload_libraries"
+    with Cluster(tmp_path) as cluster:
+        cluster.up("--copies=1", "--require-passwords", "--readers", "1")
         assert "already running" in cluster.must("up", "--require-passwords")
         assert "only to a new cluster" in cluster.run("up", "--aurora-defaults").stderr
         cluster.must("clusters", "create", "shop", "--aurora-defaults")
@@ -122,5 +114,3 @@ def test_postgres_gets_the_defaults_only_when_a_cluster_is_created(tmp_path):
             session.execute("SET session_replication_role = replica; SELECT aurora_version()")
         with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
             psycopg.connect(place, password="wrong")
-    finally:
-        cluster.down()

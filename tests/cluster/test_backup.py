@@ -29,8 +29,8 @@ def _write(cluster: Cluster) -> None:
         )
 
 
-def test_a_backup_survives_store_errors_and_a_kill_and_leaks_no_key(cluster: Cluster, monkeypatch) -> None:
-    url = f"{BUCKET}/{cluster.port}"
+def test_a_backup_survives_store_errors_and_a_kill_and_leaks_no_key(one_copy: Cluster, monkeypatch) -> None:
+    cluster, url = one_copy, f"{BUCKET}/{one_copy.port}"
     with s3_server() as s3:
         for name, value in s3.environment.items():
             monkeypatch.setenv(name, value)
@@ -75,27 +75,18 @@ def test_a_backup_survives_store_errors_and_a_kill_and_leaks_no_key(cluster: Clu
         assert [path.name for path, data in files.items() if secret.encode() in data] == ["object-keys.json"]
 
 
-def test_wait_includes_a_commit_made_just_before(cluster: Cluster, tmp_path: Path) -> None:
-    cluster.must("backups", "enable", backup := str(tmp_path / "backup"), "--wait")
-    for rounds in range(1, 4):
-        cluster.must("backups", "show", "--wait")
-        _write(cluster)
-        cluster.must("backups", "show", "--wait")
-        cluster.must("restore", "--from", backup, "copy")
-        with cluster.writer_of("copy")() as copy:
-            assert copy.execute("SELECT count(*) FROM t").fetchone() == (1000 * rounds,)
-        cluster.must("clusters", "delete", "copy")
+def _restored_rows(cluster: Cluster, backup: str) -> int:
+    cluster.must("backups", "show", "--wait")
+    cluster.must("restore", "--from", backup, "copy")
+    with cluster.writer_of("copy")() as copy:
+        (rows,) = copy.execute("SELECT count(*) FROM t").fetchone()
+    cluster.must("clusters", "delete", "copy")
+    return rows
 
 
-def test_wait_needs_no_write_quorum(cluster: Cluster, tmp_path: Path) -> None:
-    _write(cluster)
-    cluster.must("backups", "enable", str(tmp_path / "backup"), "--wait")
-    for node in ("s1", "s3", "s5"):
-        cluster.kill(node)
-    assert json.loads(cluster.must("backups", "show", "--wait", "--json"))["restorable"]
-
-
-def test_wait_fails_while_no_storage_node_can_send_the_last_commits(cluster: Cluster, tmp_path: Path) -> None:
+def test_wait_includes_the_last_commit_or_fails_and_needs_no_write_quorum(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     nodes = [f"s{number}" for number in range(1, 7)]
     cluster.must("backups", "enable", backup := str(tmp_path / "backup"), "--wait")
     cluster.pause("control")  # so that it uploads nothing
@@ -110,13 +101,21 @@ def test_wait_fails_while_no_storage_node_can_send_the_last_commits(cluster: Clu
 
     for node in nodes:
         cluster.start(node)
+    assert _restored_rows(cluster, backup) == 1000
+
+    cluster.until(cluster.answers)
     cluster.must("backups", "show", "--wait")
-    cluster.must("restore", "--from", backup, "copy")
-    with cluster.writer_of("copy")() as copy:
-        assert copy.execute("SELECT count(*) FROM t").fetchone() == (1000,)
+    _write(cluster)
+    assert _restored_rows(cluster, backup) == 2000
+
+    cluster.must("backups", "show", "--wait")
+    for node in ("s1", "s3", "s5"):
+        cluster.kill(node)
+    assert json.loads(cluster.must("backups", "show", "--wait", "--json"))["restorable"]
 
 
-def test_each_cluster_needs_its_own_backup_location(cluster: Cluster, tmp_path: Path) -> None:
+def test_each_cluster_needs_its_own_backup_location(one_copy: Cluster, tmp_path: Path) -> None:
+    cluster = one_copy
     assert "No backup is configured" in cluster.must("status")
     cluster.must("backups", "enable", "./first")
     cluster.must("clone", "dev")

@@ -6,6 +6,7 @@ import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,8 @@ from tests.harness.waiting import wait_until
 
 pytestmark = pytest.mark.long
 
+_until = partial(wait_until, interval_s=2.0)  # each poll starts a process
+
 
 def _backup(*words: str, status: int = 0) -> str:
     done = subprocess.run([*SIXFOLD, "backups", *words], capture_output=True, text=True, timeout=300)
@@ -27,7 +30,7 @@ def _backup(*words: str, status: int = 0) -> str:
 
 def test_backup_commands_work_without_the_cluster(tmp_path: Path) -> None:
     url = str(tmp_path / "backup")
-    with temporary_cluster() as cluster, cluster.connect() as session:
+    with temporary_cluster("--copies=1") as cluster, cluster.connect() as session:
         session.execute("CREATE TABLE t AS SELECT 'early' AS word")
         cluster.run("snapshots", "create", "first")
         assert (
@@ -38,15 +41,13 @@ def test_backup_commands_work_without_the_cluster(tmp_path: Path) -> None:
         )
         session.execute("UPDATE t SET word = 'late'")
         cluster.run("backups", "show", "--wait")
-        wait_until(
-            lambda: json.loads(cluster.run("backups", "snapshots", "--json"))["snapshots"], "the snapshot"
-        )
+        _until(lambda: json.loads(cluster.run("backups", "snapshots", "--json"))["snapshots"], "the snapshot")
     assert "first" in _backup("snapshots", url)
     assert "answered a query" in _backup("verify", url)
     with reserved_ports() as port, temporary_folder() as commands:
-        commands.run("restore", "--from", url, "--base-port", str(port), "first", "main")
+        commands.run("restore", "--from", url, "--copies=1", "--base-port", str(port), "first", "main")
         assert "early" in commands.run("sql", stdin="TABLE t;")
-        wait_until(
+        _until(
             lambda: json.loads(commands.run("status", "--json"))["restore"]["state"] == "complete", "all data"
         )
     assert "it has: first" in _backup("delete-snapshot", url, "second", status=1)
@@ -66,7 +67,7 @@ def _status(commands, *options) -> dict:
 
 def test_schedules_and_the_takeover_of_an_encrypted_backup(tmp_path: Path) -> None:
     url, key = str(tmp_path / "backup"), ("--master-key-file", str(tmp_path / "key"))
-    with temporary_cluster(*key) as old, reserved_ports() as port, temporary_folder() as new:
+    with temporary_cluster("--copies=1", *key) as old, reserved_ports() as port, temporary_folder() as new:
         old.run("sql", stdin="CREATE TABLE t AS SELECT 'early' AS word;")
         old.run(
             "backups",
@@ -80,8 +81,8 @@ def test_schedules_and_the_takeover_of_an_encrypted_backup(tmp_path: Path) -> No
             "7 days",
             "--wait",
         )
-        wait_until(lambda: _status(old)["snapshot_schedule"]["last_s"], "the first scheduled snapshot")
-        wait_until(lambda: _status(old)["verify_schedule"]["last_s"], "the first verification")
+        _until(lambda: _status(old)["snapshot_schedule"]["last_s"], "the first scheduled snapshot")
+        _until(lambda: _status(old)["verify_schedule"]["last_s"], "the first verification")
         shown = old.run("backups", "set", "--keep-weekly", "4", "--snapshot-at", "1:30")
         assert (
             "1 scheduled snapshot   keeps 7 daily, 4 weekly, 12 monthly" in shown and "problem" not in shown
@@ -89,7 +90,9 @@ def test_schedules_and_the_takeover_of_an_encrypted_backup(tmp_path: Path) -> No
         assert _status(old)["snapshot_schedule"]["next_s"] % 86_400 == 5400
 
         with old.connect() as session, _writing(session), pytest.raises(CommandFailed, match="still writing"):
-            new.run("restore", "--from", url, "--base-port", str(port), "--take-over", *key, "main")
+            new.run(
+                "restore", "--from", url, "--copies=1", f"--base-port={port}", "--take-over", *key, "main"
+            )
         old.run("backups", "disable")
         new.run("sql", stdin="INSERT INTO t VALUES ('successor');")
         new.run("backups", "enable", url, "--take-over", "--verify-every", "1 day", "--wait")
@@ -97,7 +100,7 @@ def test_schedules_and_the_takeover_of_an_encrypted_backup(tmp_path: Path) -> No
             old.run("backups", "enable", url)
         old.run("down")
 
-        wait_until(lambda: _status(new)["verify_schedule"]["last_s"], "the successor's verification")
+        _until(lambda: _status(new)["verify_schedule"]["last_s"], "the successor's verification")
         assert _status(new)["verify_schedule"]["problems"] == 0 and _status(new)["gaps"] == 1
         (snapshot,) = json.loads(new.run("backups", "snapshots", "--json"))["snapshots"]
         result = new.run("restore", "--from", url, snapshot["name"], "before")
@@ -112,7 +115,7 @@ def test_schedules_and_the_takeover_of_an_encrypted_backup(tmp_path: Path) -> No
 
         shutil.rmtree(Path(url, "bases", "0"))
         new.run("backups", "set", "--verify-every", "1 day")
-        wait_until(lambda: "The last verification found" in new.run("status"), "the damage")
+        _until(lambda: "The last verification found" in new.run("status"), "the damage")
         assert _status(new, "--verify-every", "off")["verify_schedule"] is None
 
 

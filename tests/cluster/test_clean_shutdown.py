@@ -69,16 +69,19 @@ async def test_stuck_clients_and_a_stuck_archiver_leave_the_shutdown_clean(host_
         assert await host.sql(f"SELECT count(*) FROM {changes}") == [(1,)]
 
 
+@pytest.fixture(scope="module")
+def deployment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(tmp_path_factory.mktemp("shutdown")) as made:
+        made.up("--copies=1", "--readers=1", "--set=wal_level=logical")
+        yield made
+
+
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    cluster = Cluster(tmp_path)
-    try:
-        cluster.up("--readers", "1", "--set", "wal_level=logical")
-        with cluster.connect() as session:
-            session.execute(_UNLOGGED)
-        yield cluster
-    finally:
-        cluster.down()
+def cluster(deployment: Cluster) -> Cluster:
+    deployment.until(lambda: all(each["state"] == "ok" for each in deployment.status()["instances"]))
+    with deployment.connect() as session:
+        session.execute(f"DROP TABLE IF EXISTS carts; {_UNLOGGED}")
+    return deployment
 
 
 def _value(cluster: Cluster, query: str) -> object:
@@ -116,21 +119,27 @@ def test_a_cdc_consumer_is_disconnected_and_named(cluster: Cluster) -> None:
             cluster.until(lambda: _value(cluster, _SENDERS) == 1)
             assert "'feed'" in _shut_down(cluster, command), command
         assert _value(cluster, "SELECT count(*) FROM carts") == 1000, command
+    cluster.must("sql", "SELECT pg_drop_replication_slot('feed')")
 
 
-@pytest.mark.long
-def test_a_shutdown_that_makes_progress_outlasts_every_timeout(cluster: Cluster) -> None:
-    for command in _COMMANDS:
-        writer = cluster.status()["writer"]
-        pid, files = cluster.pids()[writer], ShutdownFiles(cluster.folder.data_dir(writer))
-        with slow_session(cluster.connect, 62, writes=True), ThreadPoolExecutor() as pool:
-            running = pool.submit(_shut_down, cluster, command)
-            wait_until(files.state)
-            cluster.until(lambda: "waiting for PostgreSQL's sessions" in str(cluster.status()["instances"]))
-            if command == "down":
-                os.kill(pid, signal.SIGTERM)  # as a second `down` does
-            assert "crash" not in running.result(), command
-        assert _value(cluster, "SELECT count(*) FROM carts") == 1000, command
+@pytest.mark.parametrize(
+    "command",
+    [
+        pytest.param(line, marks=pytest.mark.long if line == "down" else pytest.mark.nightly)
+        for line in _COMMANDS
+    ],
+)
+def test_a_shutdown_that_makes_progress_outlasts_every_timeout(cluster: Cluster, command: str) -> None:
+    writer = cluster.status()["writer"]
+    pid, files = cluster.pids()[writer], ShutdownFiles(cluster.folder.data_dir(writer))
+    with slow_session(cluster.connect, 62, writes=True), ThreadPoolExecutor() as pool:
+        running = pool.submit(_shut_down, cluster, command)
+        wait_until(files.state)
+        cluster.until(lambda: "waiting for PostgreSQL's sessions" in str(cluster.status()["instances"]))
+        if command == "down":
+            os.kill(pid, signal.SIGTERM)  # as a second `down` does
+        assert "crash" not in running.result()
+    assert _value(cluster, "SELECT count(*) FROM carts") == 1000
 
 
 @pytest.mark.long
@@ -142,7 +151,7 @@ def test_a_stalled_shutdown_is_killed_and_reported(cluster: Cluster) -> None:
             )
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_a_region_switchover_waits_for_a_slow_shutdown(tmp_path: Path) -> None:
     with global_database(tmp_path, 2) as (one, two):
         with slow_session(one.connect, 85, writes=True):
@@ -159,15 +168,15 @@ def test_a_reader_says_that_it_waits_for_a_transaction(cluster: Cluster) -> None
         cluster.until(lambda: "savepoints" in str(cluster.status()["instances"]))
         session.execute("COMMIT; CHECKPOINT")
         assert adding.result().returncode == 0
+    cluster.must("instances", "remove", "db3")
 
 
 @pytest.mark.long
 def test_mysql_waits_for_a_rollback_but_for_no_consumer_and_reports_a_kill(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, engine=EngineName.MYSQL)
     rows = "INSERT INTO t WITH RECURSIVE n (i) AS (SELECT 1 UNION SELECT i + 1 FROM n WHERE i < 400)"
     rows += " SELECT repeat('x', 100) FROM n, n AS m"
-    try:
-        cluster.up()
+    with Cluster(tmp_path, engine=EngineName.MYSQL) as cluster:
+        cluster.up("--copies=1")
         consumer = pymysql.connect(host="127.0.0.1", port=cluster.port, user="sixfold")
         consumer.query("SET @master_binlog_checksum = 'CRC32', @source_binlog_checksum = 'CRC32'")
         consumer._execute_command(_COM_BINLOG_DUMP, struct.pack("<IHI", 4, 0, 99))
@@ -186,8 +195,6 @@ def test_mysql_waits_for_a_rollback_but_for_no_consumer_and_reports_a_kill(tmp_p
         os.kill(*mysqld(cluster.pids()["db1"]), signal.SIGSTOP)
         assert "MySQL did not shut down cleanly" in _shut_down(cluster, "clusters stop main")
         assert _value(cluster, "SELECT count(*) FROM t") == 400 * 400
-    finally:
-        cluster.down()
 
 
 def _go_back(cluster: Cluster, name: str, result: dict) -> None:
@@ -208,3 +215,4 @@ def test_a_way_back_has_the_unlogged_tables(cluster: Cluster) -> None:
             assert session.execute("SELECT count(*) FROM carts").fetchone() == (1000,)
     cluster.must("sql", "DROP TABLE carts; CREATE TABLE later AS SELECT 1 AS n")  # a reader cannot compare it
     assert cluster.unequal_readers("main") == []
+    cluster.must("clusters", "delete", "dev")

@@ -23,7 +23,6 @@ _NODES = {f"s{n}": (f"az{(n + 1) // 2}", f"127.28.1.{n}") for n in range(1, 7)}
 _CONTROL, _DB1, _MACHINE = "127.28.0.10", "127.28.1.11", "127.28.1.20"
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.timeout(400),
     pytest.mark.skipif(not is_in_history(_RELEASE), reason="needs the git history"),
 ]
@@ -77,6 +76,7 @@ def _convert(folder: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(words, capture_output=True, text=True)
 
 
+@pytest.mark.nightly
 def test_the_volumes_open_with_their_clone(tmp_path: Path) -> None:
     with own_network_or_skip(), ExitStack() as stack:
         cluster = Cluster(tmp_path)
@@ -100,6 +100,7 @@ def test_the_volumes_open_with_their_clone(tmp_path: Path) -> None:
         wait_until(lambda: {it["state"] for it in cluster.status()["segments"]} == {"ok"}, "six copies")
 
 
+@pytest.mark.long
 def test_the_metadata_of_0_1_0_gets_every_process(tmp_path: Path) -> None:
     unpack(Path(__file__).parents[1] / "stored" / "018d316.tar.xz", tmp_path)
     before = (folder := DataDirectory(tmp_path / "stored")).load()

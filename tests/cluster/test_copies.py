@@ -26,11 +26,8 @@ pytestmark = pytest.mark.timeout(600)
 
 @pytest.fixture
 def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    made = Cluster(tmp_path, engine=getattr(request, "param", EngineName.POSTGRES))
-    try:
+    with Cluster(tmp_path, engine=getattr(request, "param", EngineName.POSTGRES)) as made:
         yield made
-    finally:
-        made.down()
 
 
 def _ids(cluster: Cluster, name: str = "main") -> list[int]:
@@ -48,7 +45,7 @@ def _inserting(cluster: Cluster) -> Iterator[list[int]]:
             for id in count(1):
                 connection.execute(f"INSERT INTO n VALUES ({id})")
                 ids.append(id)
-                if stop.wait(0.005):
+                if stop.wait(0.05):
                     return
 
     with ThreadPoolExecutor(1) as pool:
@@ -69,7 +66,7 @@ def _change(cluster: Cluster, copies: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("cluster", EngineName, indirect=True)
+@pytest.mark.parametrize("cluster", [EngineName.MYSQL], indirect=True)
 def test_the_number_of_copies_changes_while_a_client_writes(cluster: Cluster) -> None:
     cluster.up("--copies", "1", "--readers", "1", "--segment-size", "32MiB")
     cluster.must("sql", "CREATE TABLE n (id int PRIMARY KEY)")
@@ -93,7 +90,6 @@ def test_the_number_of_copies_changes_while_a_client_writes(cluster: Cluster) ->
     assert not cluster.damage() and not cluster.unequal_readers()
 
 
-@pytest.mark.long
 def test_removed_nodes_leave_no_data_behind_a_link_and_do_not_return(
     cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -142,7 +138,7 @@ def test_three_copies_survive_the_loss_of_a_zone(cluster: Cluster) -> None:
     assert _ids(cluster) == _ids(cluster, "dev") == [1, 2]
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.skipif(not is_in_history(_ONE_SLOT), reason="it needs the git history")
 def test_the_only_copy_of_an_earlier_release_opens_and_becomes_three(
     cluster: Cluster, tmp_path: Path

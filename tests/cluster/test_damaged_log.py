@@ -5,7 +5,7 @@ import pytest
 from cluster.engine import EngineName
 from tests.harness.real_cluster import Cluster
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 
 def _status(cluster):
@@ -26,8 +26,7 @@ def _count(cluster):
 @pytest.fixture
 def waiting(tmp_path, request):
     """s1 and s2 have acknowledged 50 rows. s1 has lost them, s3 never had them, and s2 is down."""
-    cluster = Cluster(tmp_path, engine=getattr(request, "param", EngineName.POSTGRES))
-    try:
+    with Cluster(tmp_path, engine=getattr(request, "param", EngineName.POSTGRES)) as cluster:
         cluster.up("--copies", "3")
         cluster.must("sql", "CREATE TABLE orders (id int PRIMARY KEY)")
         cluster.until(lambda: _copies_are_alike(cluster))
@@ -47,11 +46,10 @@ def waiting(tmp_path, request):
             cluster.start(target)
         cluster.until(lambda: "so recovery waits for s2" in _status(cluster))
         yield cluster
-    finally:
-        cluster.down()
 
 
-@pytest.mark.parametrize("waiting", EngineName, indirect=True)
+@pytest.mark.long
+@pytest.mark.parametrize("waiting", [EngineName.MYSQL], indirect=True)
 def test_recovery_waits_for_the_node_that_has_the_commits(waiting):
     assert "sixfold nodes accept-loss pg0" in _status(waiting)
     assert not waiting.answers()

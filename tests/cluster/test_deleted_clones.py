@@ -120,7 +120,11 @@ def _use_and_delete(cluster: Cluster, names):
 @pytest.mark.long
 def test_deleted_clones_leave_nothing_behind(cluster: Cluster, tmp_path: Path) -> None:
     metered = ("control", "series", "sixfold_usage_writes_total", "main")
-    wait_until(lambda: metered in _resources(cluster, tmp_path / "copy.db"), "the first usage of main")
+    wait_until(
+        lambda: metered in _resources(cluster, tmp_path / "copy.db"),
+        "the first usage of main",
+        interval_s=3.0,
+    )
     allowed = _resources(cluster, tmp_path / "copy.db")
     allowed.update({key: _SLACK[key[-1]] for key in allowed if key[-1] in _SLACK})
     instance_pids = _use_and_delete(cluster, ["one", "two", "three"])
@@ -128,5 +132,5 @@ def test_deleted_clones_leave_nothing_behind(cluster: Cluster, tmp_path: Path) -
     def left() -> dict:
         return dict(_resources(cluster, tmp_path / "copy.db") - allowed)
 
-    wait_until(lambda: not left(), lambda: f"the removal of {left()}", _DEADLINE_S, 1.0)
+    wait_until(lambda: not left(), lambda: f"the removal of {left()}", _DEADLINE_S, 5.0)
     assert not _cgroups(instance_pids)

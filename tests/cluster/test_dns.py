@@ -11,8 +11,6 @@ from sixfold.testing import temporary_cluster
 from tests.harness.ports import free_ports
 from tests.harness.waiting import wait_until
 
-pytestmark = pytest.mark.long
-
 
 def test_names_follow_a_failover_and_a_used_port_does_not_stop_the_endpoints():
     port = free_ports(1)
@@ -24,7 +22,7 @@ def test_names_follow_a_failover_and_a_used_port_does_not_stop_the_endpoints():
     def names():
         return resolved("cluster.sixfold") + resolved("reader.sixfold")
 
-    with temporary_cluster("--readers", "1", "--dns", str(port)) as cluster:
+    with temporary_cluster("--copies=1", "--readers", "1", "--dns", str(port)) as cluster:
         assert "already running" in cluster.run("up", "--detach", "--dns", str(port))
         with pytest.raises(CommandFailed, match="up --listen"):
             cluster.run("endpoints", "set", "--allow", "10.0.0.0/8")

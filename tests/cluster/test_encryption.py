@@ -6,7 +6,6 @@ import secrets
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
@@ -15,8 +14,6 @@ from cluster.engine import EngineName
 from runtime.encryption.encrypted_disk import HEAD_BYTES
 from tests.harness.plaintext import MARK, places_with_mark
 from tests.harness.real_cluster import Cluster
-
-pytestmark = pytest.mark.long
 
 ROWS = 2**13
 PLACES = {"storage", "cache", "unnamed", "tmp", "backup"}
@@ -74,14 +71,19 @@ def clusters(tmp_path: Path, engine: EngineName) -> Iterator[tuple[Cluster, Clus
         each.run("down")
 
 
-@pytest.mark.parametrize("encrypted", [True, False], ids=["encrypted", "plain"])
-@pytest.mark.parametrize("engine", list(EngineName))
+@pytest.mark.parametrize(
+    ("engine", "encrypted"),
+    [
+        pytest.param(EngineName.POSTGRES, True, id="postgres-encrypted"),
+        pytest.param(EngineName.POSTGRES, False, id="postgres-plain", marks=pytest.mark.long),
+        pytest.param(EngineName.MYSQL, True, id="mysql-encrypted", marks=pytest.mark.long),
+        pytest.param(EngineName.MYSQL, False, id="mysql-plain", marks=pytest.mark.long),
+    ],
+)
 def test_text_of_a_table_is_only_in_plain_directories(tmp_path, clusters, engine, encrypted) -> None:
     (cluster, restored), backup = clusters, str(tmp_path / "backup")
     key = ["--master-key-file", str(tmp_path / "master.key")] if encrypted else []
-    cluster.must(
-        "up", "--detach", "--engine", engine, "--base-port", str(cluster.port), "--readers", "1", *key
-    )
+    cluster.up("--copies=1", "--readers=1", *key)
     assert cluster.status()["encrypted"] is encrypted
     cluster.must("backups", "enable", backup)
     with closing(cluster.connect()) as connection:
@@ -105,7 +107,7 @@ def test_text_of_a_table_is_only_in_plain_directories(tmp_path, clusters, engine
     assert _count(cluster.connect) == ROWS
     cluster.must("down")
 
-    restored.must("restore", "--from", backup, "--base-port", str(restored.port), "main", *key)
+    restored.must("restore", "--from", backup, "--copies=1", "--base-port", str(restored.port), "main", *key)
     assert _count(restored.connect) == ROWS
     assert restored.status()["encrypted"] is encrypted
     found |= places_with_mark(tmp_path, restored)
@@ -126,19 +128,10 @@ def _files(folder: Path) -> dict[Path, bytes]:
     }
 
 
-class Rotated(NamedTuple):
-    """An encrypted cluster with rows and a backup, after a change of its master key."""
-
-    cluster: Cluster
-    backup: str
-    old: list[str]
-    """The options that name the old key."""
-    new: list[str]
-
-
-@pytest.fixture
-def rotated(tmp_path, clusters) -> Rotated:
-    cluster, backup = clusters[0], str(tmp_path / "backup")
+@pytest.mark.long
+@pytest.mark.parametrize("engine", [EngineName.POSTGRES])
+def test_only_the_new_key_opens_a_deployment_and_its_backup_after_a_rotation(tmp_path, clusters) -> None:
+    (cluster, other), backup = clusters, str(tmp_path / "backup")
     old, new = (["--master-key-file", str(tmp_path / "old.key")], ["--master-key-command", "cat ../new.key"])
     (tmp_path / "new.key").write_text(secrets.token_hex(32))
     cluster.must("up", "--detach", "--base-port", str(cluster.port), *old)
@@ -149,12 +142,37 @@ def rotated(tmp_path, clusters) -> Rotated:
     before = cluster.status()["master_key"]
     assert "needs the new key" in cluster.must("security", "rotate-key", *new)
     assert before != cluster.status()["master_key"] == cluster.status()["backup"]["master_key"]
-    return Rotated(cluster, backup, old, new)
+    cluster.until(lambda: all(segment["delta_layers"] for segment in cluster.status()["segments"]))
+
+    _check_a_start_with_a_wrong_or_missing_key_changes_nothing(cluster, tmp_path, old, new)
+    _check_corrupt_layers_are_repaired(cluster, tmp_path)
+    _check_the_backup_opens_only_with_the_new_key(cluster, other, backup, old, new)
 
 
-@pytest.mark.parametrize("engine", [EngineName.POSTGRES])
-def test_a_backup_opens_only_with_the_new_key(rotated, clusters) -> None:
-    (cluster, backup, old, new), other = rotated, clusters[1]
+def _check_a_start_with_a_wrong_or_missing_key_changes_nothing(cluster, tmp_path, old, new) -> None:
+    cluster.must("down")
+    stored, file = _files(cluster.folder.path), cluster.folder.encryption_file
+    assert "wrong master key" in _refused(cluster, "up", "--detach", *old)
+    file.rename(tmp_path / "kept.json")
+    for options in ([], new):
+        assert "encryption.json is missing" in _refused(cluster, "up", "--detach", *options)
+    assert _files(cluster.folder.path) == stored
+    (tmp_path / "kept.json").rename(file)
+    cluster.must("up", "--detach")
+
+
+def _check_corrupt_layers_are_repaired(cluster, tmp_path) -> None:
+    for node, offset in (("s1", 20), ("s3", HEAD_BYTES + 5000)):
+        layer = max(cluster.folder.data_dir(node).glob("segments/*/*.layer"), key=lambda p: p.stat().st_size)
+        with layer.open("r+b") as damaged:
+            os.pwrite(damaged.fileno(), bytes([os.pread(damaged.fileno(), 1, offset)[0] ^ 1]), offset)
+    told = cluster.run("nodes", "scrub").stdout
+    assert told.count("replaced by a peer's layers") == 2, told
+    assert _count(cluster.connect) == ROWS
+    assert not places_with_mark(tmp_path, cluster)
+
+
+def _check_the_backup_opens_only_with_the_new_key(cluster, other, backup, old, new) -> None:
     assert "is encrypted: specify its master key" in _refused(other, "restore", "--from", backup, "main")
     assert "wrong master key" in _refused(other, "backups", "verify", backup, *old)
     follow = ("regions", "follow", f"postgresql://127.0.0.1:{cluster.port}", "--from", backup)
@@ -165,35 +183,3 @@ def test_a_backup_opens_only_with_the_new_key(rotated, clusters) -> None:
     other.must("down")
     cluster.must("down")
     assert json.loads(other.must("backups", "verify", backup, "--json", *new))["restored_s"]
-
-
-@pytest.mark.parametrize("engine", [EngineName.POSTGRES])
-def test_a_start_with_a_wrong_or_missing_key_changes_nothing(rotated, tmp_path) -> None:
-    cluster, _, old, new = rotated
-    cluster.must("down")
-    stored, file = _files(cluster.folder.path), cluster.folder.encryption_file
-    assert "wrong master key" in _refused(cluster, "up", "--detach", *old)
-    file.rename(tmp_path / "kept.json")
-    for options in ([], new):
-        assert "encryption.json is missing" in _refused(cluster, "up", "--detach", *options)
-    assert _files(cluster.folder.path) == stored
-    (tmp_path / "kept.json").rename(file)
-
-    cluster.must("up", "--detach")
-    assert _count(cluster.connect) == ROWS
-
-
-@pytest.mark.parametrize("engine", [EngineName.POSTGRES])
-def test_corrupt_encrypted_layers_are_repaired(rotated, tmp_path) -> None:
-    cluster = rotated.cluster
-    cluster.until(lambda: all(it["delta_layers"] for it in cluster.status()["segments"]))
-    cluster.must("down")
-    cluster.must("up", "--detach")
-    for node, offset in (("s1", 20), ("s3", HEAD_BYTES + 5000)):
-        layer = max(cluster.folder.data_dir(node).glob("segments/*/*.layer"), key=lambda p: p.stat().st_size)
-        with layer.open("r+b") as damaged:
-            os.pwrite(damaged.fileno(), bytes([os.pread(damaged.fileno(), 1, offset)[0] ^ 1]), offset)
-    told = cluster.run("nodes", "scrub").stdout
-    assert told.count("replaced by a peer's layers") == 2, told
-    assert _count(cluster.connect) == ROWS
-    assert not places_with_mark(tmp_path, cluster)

@@ -44,12 +44,12 @@ def test_rewritten_rows_survive_kills_and_a_bad_cache_disk(tmp_path, engine, is_
         cluster.kill_at_once([cluster.pids()["db1"]])
         cluster.until(cluster.answers)
 
-    try:
-        cluster.up("--set", cluster.dialect.LEAST_MEMORY, *key, *direct)
+    with cluster:
+        cluster.up("--copies=1", "--set", cluster.dialect.LEAST_MEMORY, *key, *direct)
         with cluster.connect() as connection:
             table.set_up(connection)
-        restart()
         for damage in (None, _corrupt, _lose):
+            restart()  # so that the kernel has no page of the table
             with ThreadPoolExecutor(1) as pool:
                 if damage:
                     damage(cluster.folder.data_dir("db1") / "cache" / "pages")
@@ -63,7 +63,4 @@ def test_rewritten_rows_survive_kills_and_a_bad_cache_disk(tmp_path, engine, is_
                 rewriting.result()
             with cluster.connect() as connection:
                 assert not table.wrong_rows(connection)
-            assert not cluster.damage()
-            restart()  # so that the kernel has no page of the table
-    finally:
-        cluster.down()
+        assert not cluster.damage()

@@ -14,19 +14,19 @@ from runtime.programs import POSTGRES
 from sixfold.testing.drivers import DRIVERS
 from tests.harness.dialects import ERRORS
 from tests.harness.real_cluster import Cluster
+from tests.harness.waiting import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 
-@pytest.fixture(scope="module", params=list(EngineName))
+@pytest.fixture(
+    scope="module", params=[EngineName.POSTGRES, pytest.param(EngineName.MYSQL, marks=pytest.mark.long)]
+)
 def deployment(request, tmp_path_factory):
-    cluster = Cluster(tmp_path_factory.mktemp("faults"), engine=request.param)
-    try:
-        cluster.up("--aurora-defaults", "--readers", "1")
+    with Cluster(tmp_path_factory.mktemp("faults"), engine=request.param) as cluster:
+        cluster.up("--copies=1", "--aurora-defaults", "--readers", "1")
         cluster.must("sql", "CREATE TABLE t (id int PRIMARY KEY)")
         yield cluster
-    finally:
-        cluster.down()
 
 
 @pytest.fixture
@@ -103,6 +103,7 @@ def test_a_reader_lags_by_the_given_time_also_over_a_schema_change(cluster):
     assert _effects(cluster) == [1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("deployment", [EngineName.MYSQL], indirect=True)
 def test_a_lag_of_mysql_is_not_rounded_and_covers_checked_values(cluster):
     cluster.must(
@@ -123,6 +124,7 @@ def test_a_lag_of_mysql_is_not_rounded_and_covers_checked_values(cluster):
         writer.execute("DROP TABLE dated")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["lag 2s", "stop-replay", "stale-endpoint 2s", ""])
 def test_a_drill_without_an_effect_fails_and_is_removed(cluster, fault):
     if fault:
@@ -132,6 +134,8 @@ def test_a_drill_without_an_effect_fails_and_is_removed(cluster, fault):
     assert not _kinds(cluster)
 
 
+@pytest.mark.long
+@only_postgres
 def test_a_stale_endpoint_waits_for_the_only_reader(cluster):
     """The crashed writer needs longer than the stale time to return as a reader."""
     cluster.must("faults", "stale-endpoint", "1s")
@@ -143,6 +147,8 @@ def test_a_stale_endpoint_waits_for_the_only_reader(cluster):
     assert _effects(cluster)[0] >= 1
 
 
+@pytest.mark.long
+@only_postgres
 def test_the_roles_of_a_clone_are_killed_and_return(cluster):
     def pids(name):
         status = json.loads(cluster.must("status", "--json", "--cluster", name))
@@ -162,20 +168,21 @@ def test_the_roles_of_a_clone_are_killed_and_return(cluster):
     cluster.must("clusters", "delete", "victim")
 
 
+@pytest.mark.long
 def test_a_stopped_reader_stays_in_its_endpoint_and_catches_up(cluster):
     """MySQL's reader would otherwise restart when it is 60 s behind."""
     lag_ms = 65_000 if cluster.engine is EngineName.MYSQL else 12_000
     cluster.must("faults", "stop-replay", "--instance", _reader(cluster)["id"])
     with cluster.connect() as writer, _at_reader_endpoint(cluster) as reader:
         writer.execute("INSERT INTO t VALUES (1)")
-        for part in (0.5, 1):
-            cluster.until(lambda part=part: _reader(cluster)["lag_ms"] > part * lag_ms)
+        wait_until(lambda: _reader(cluster)["lag_ms"] > lag_ms, "the lag", interval_s=2.0)
         with _at_reader_endpoint(cluster) as later:
             assert _is_reader(cluster, later) and _rows(later) == _rows(reader) == 0
         assert _effects(cluster) == [1]
         cluster.until(lambda: _rows(reader) == 1)
 
 
+@pytest.mark.long
 def test_a_stopped_reader_is_promoted_with_every_commit(cluster):
     cluster.must("faults", "stop-replay")
     cluster.must("sql", "INSERT INTO t VALUES (1)")
@@ -198,6 +205,8 @@ def test_connections_to_a_stale_endpoint_stay_on_a_reader(cluster):
             stale.execute("INSERT INTO t VALUES (2)")
 
 
+@pytest.mark.long
+@only_postgres
 def test_the_endpoint_is_stale_only_for_the_given_time_after_a_crash(cluster):
     cluster.must("faults", "stale-endpoint", "2s")
     cluster.kill(writer := cluster.status()["writer"])
@@ -206,6 +215,7 @@ def test_the_endpoint_is_stale_only_for_the_given_time_after_a_crash(cluster):
     cluster.start(writer)
 
 
+@pytest.mark.long
 def test_slow_storage_delays_only_its_cluster(cluster):
     cluster.must("faults", "slow-storage", "300ms")
     with cluster.connect() as writer:
@@ -218,6 +228,7 @@ def test_slow_storage_delays_only_its_cluster(cluster):
     assert _effects(cluster)[0] >= 3
 
 
+@pytest.mark.long
 @only_postgres
 def test_slow_storage_delays_uncached_reads(cluster):
     cluster.must("sql", "CREATE TABLE cold AS SELECT 1 AS id; CHECKPOINT")
@@ -228,6 +239,8 @@ def test_slow_storage_delays_uncached_reads(cluster):
         assert _took_s(writer, "SELECT * FROM cold") > 0.19
 
 
+@pytest.mark.long
+@only_postgres
 def test_faults_end_while_the_control_plane_is_down(cluster):
     cluster.must("faults", "stale-endpoint", "25s", "--for", "25s")
     cluster.must("failover")
@@ -245,6 +258,7 @@ def test_faults_end_while_the_control_plane_is_down(cluster):
     assert "Removed the fault: stopped replay" in cluster.must("clusters", "events")
 
 
+@pytest.mark.long
 @only_postgres
 def test_a_fault_that_a_reader_cannot_apply_is_refused(cluster):
     with _at_reader_endpoint(cluster) as reader:
@@ -256,6 +270,7 @@ def test_a_fault_that_a_reader_cannot_apply_is_refused(cluster):
     assert not _kinds(cluster)
 
 
+@pytest.mark.long
 @only_postgres
 def test_only_the_master_user_may_inject_faults_with_sql(cluster):
     with cluster.connect() as session:
@@ -281,6 +296,7 @@ def test_only_the_master_user_may_inject_faults_with_sql(cluster):
     assert _kinds(cluster) == ["slow-storage"]
 
 
+@pytest.mark.long
 @only_postgres
 def test_the_query_for_a_replica_failure_takes_a_server_id(cluster):
     readers = "FROM aurora_replica_status() WHERE session_id <> 'MASTER_SESSION_ID'"
@@ -292,6 +308,7 @@ def test_the_query_for_a_replica_failure_takes_a_server_id(cluster):
         cluster.until(lambda: _value(reader, waits) == 1)
 
 
+@pytest.mark.long
 @only_postgres
 def test_a_disk_failure_blocks_commits_until_it_ends(cluster):
     with cluster.connect() as writer, ThreadPoolExecutor() as threads:
@@ -304,6 +321,7 @@ def test_a_disk_failure_blocks_commits_until_it_ends(cluster):
         assert _rows(writer) == 2
 
 
+@pytest.mark.long
 @only_postgres
 @pytest.mark.parametrize("port", [0, 1], ids=["writer", "reader"])
 def test_the_crash_query_restarts_its_engine_without_a_failover(cluster, port):
@@ -321,6 +339,7 @@ def test_the_crash_query_restarts_its_engine_without_a_failover(cluster, port):
     assert "a crash of the engine of" in cluster.must("clusters", "events") and cluster.damage() == []
 
 
+@pytest.mark.long
 @only_postgres
 def test_an_older_database_gets_the_queries_and_a_dump_lacks_them(cluster):
     with cluster.connect() as session:

@@ -87,16 +87,16 @@ def test_full_disks_fail_a_statement_but_not_the_server(cluster: Cluster) -> Non
             cluster.until(lambda number=number: _fits(cluster, connection, number))
         assert _rows(connection) == (refused + 50) * _BATCH
     assert cluster.damage() + cluster.unequal_readers() == []
+    if cluster.engine is EngineName.MYSQL:
+        _check_a_new_index_of_a_compressed_table(cluster, next_batch=refused + 50)
 
 
-@pytest.mark.parametrize("cluster", [EngineName.MYSQL], indirect=True)
-def test_a_new_index_of_a_compressed_table_does_not_crash_the_server(cluster: Cluster) -> None:
+def _check_a_new_index_of_a_compressed_table(cluster: Cluster, next_batch: int) -> None:
     """In an empty table, the file must grow right after InnoDB has allocated the index's root, which it cannot undo."""
     with cluster.connect() as connection:
-        connection.execute("CREATE TABLE large (id bigint PRIMARY KEY, content text)")
         connection.execute("CREATE TABLE packed (id int PRIMARY KEY, a int, b int, KEY (a)) KEY_BLOCK_SIZE=4")
         _leave_free(cluster, RESERVE_BYTES // 2)
-        assert not all(_fits(cluster, connection, number) for number in range(_BATCHES_MAX))
+        assert not all(_fits(cluster, connection, next_batch + number) for number in range(_BATCHES_MAX))
 
         with suppress(*ERRORS):
             connection.execute("CREATE INDEX by_b ON packed (b)")

@@ -67,17 +67,14 @@ def test_a_standby_of_a_reader_turns_them_on(tmp_path):
         with psycopg.connect(cluster.dsn) as writer:
             return writer.execute("SHOW full_page_writes").fetchone()[0]
 
-    cluster = Cluster(tmp_path)
-    try:
-        cluster.up("--readers", "1")
+    with Cluster(tmp_path) as cluster:
+        cluster.up("--copies=1", "--readers=1")
         assert setting() == "off"
         (folder := tmp_path / "wal").mkdir()
         source = f"postgresql://sixfold@{cluster.spec().process('db2').sql}"
         program = find_binaries(None).program("pg_receivewal")
         with subprocess.Popen([program, "-d", source, "-D", folder]) as receiver:
             try:
-                wait_until(lambda: setting() == "on")
+                wait_until(lambda: setting() == "on", interval_s=0.5)
             finally:
                 receiver.kill()
-    finally:
-        cluster.down()

@@ -11,7 +11,7 @@ from tests.harness.ports import free_ports
 from tests.harness.wheel import build_wheel
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_the_wheel_runs_a_cluster_beside_proto_plus(tmp_path: Path) -> None:
     environment = {**os.environ, "XDG_DATA_HOME": str(tmp_path / "data")}
     for name in ("PYTHONPATH", "SIXFOLD_DIR", "SIXFOLD_CLUSTER"):

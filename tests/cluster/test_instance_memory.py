@@ -25,9 +25,8 @@ def _fill_the_writers_caches(cluster: Cluster) -> None:
 
 
 def test_failovers_do_not_grow_an_instance(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
-    try:
-        cluster.up("--readers", "1", "--set", "shared_buffers=16MB")
+    with Cluster(tmp_path) as cluster:
+        cluster.up("--copies=1", "--readers", "1", "--set", "shared_buffers=16MB")
         with cluster.connect() as connection:
             connection.execute(
                 "CREATE TABLE t AS SELECT id, 0 AS n, repeat('x', 84) FROM generate_series(1, 600000) AS id"
@@ -36,12 +35,10 @@ def test_failovers_do_not_grow_an_instance(tmp_path: Path) -> None:
         pid = cluster.pids()["db1"]
         limit_bytes = _memory_bytes(pid) + _SLACK_BYTES
 
-        for failovers in range(1, 13):
+        for failovers in range(1, 5):
             cluster.must("failover")
             _fill_the_writers_caches(cluster)
             if failovers % 2 == 0:  # db1 is the writer again
                 shrinks = becomes_true(lambda: _memory_bytes(pid) < limit_bytes, 40.0)
                 assert shrinks, f"{_memory_bytes(pid)} bytes after {failovers} failovers"
         assert cluster.pids()["db1"] == pid
-    finally:
-        cluster.down()

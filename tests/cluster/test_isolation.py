@@ -115,8 +115,7 @@ def test_every_kind_of_copy_is_isolated_and_still_replicates(reused, tmp_path):
 
 @pytest.mark.long
 def test_a_copy_of_mysql_ignores_inherited_events_and_federated_tables(tmp_path):
-    mysql = Cluster(tmp_path, engine=EngineName.MYSQL)
-    try:
+    with Cluster(tmp_path, engine=EngineName.MYSQL) as mysql:
         mysql.up("--copies=1", "--readers=0", "--set=federated=FORCE", "--set=loose_event_scheduler=ON")
         mysql.must("clusters", "set", "main", "--set", "event_scheduler=ON")
         source = f"mysql://sixfold@{mysql.spec().endpoint_of('main')}/main/audit"
@@ -143,5 +142,3 @@ def test_a_copy_of_mysql_ignores_inherited_events_and_federated_tables(tmp_path)
         assert _rows(mysql, "dev", "SELECT @@event_scheduler") == ["ON"]
         _rows(mysql, "dev", "INSERT INTO far VALUES (2)")
         assert _rows(mysql, "main", "SELECT id FROM audit") == [2]
-    finally:
-        mysql.down()

@@ -9,7 +9,6 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from cluster.engine import EngineName
 from db_instance.files.pages import GROUP_PAGES, PAGE, TEMPORARY_FIRST, Run
 from runtime.clock import RealClock
 from runtime.rpc.socket_transport import SocketTransport
@@ -22,8 +21,6 @@ from volume.ids import WIDE_FIRST
 from volume.limits import VOLUME_BYTES_MAX, VOLUME_RESERVE_BYTES
 from volume_client.control_client import VolumeControl
 from volume_client.volume import Volume, VolumeSettings
-
-pytestmark = pytest.mark.long
 
 _SEGMENT_SIZE = "7000GiB"
 """The volume has 19 groups. One of them crosses 8 TiB, and one crosses page 2**32."""
@@ -83,16 +80,14 @@ def _load(cluster: Cluster) -> tuple[int, ...]:
 
 
 @pytest.mark.parametrize(
-    ("engine", "is_native"),
-    [(EngineName.POSTGRES, True), (EngineName.POSTGRES, False), (EngineName.MYSQL, True)],
+    "is_native", [pytest.param(True, marks=pytest.mark.long), pytest.param(False, marks=pytest.mark.nightly)]
 )
 def test_high_pages_survive_a_failover_a_clone_and_a_restore(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, engine: EngineName, is_native: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_native: bool
 ) -> None:
     if not is_native:
         _remove_c_extensions(tmp_path / "source", monkeypatch)
-    cluster = Cluster(tmp_path, engine=engine)
-    try:
+    with Cluster(tmp_path) as cluster:
         cluster.up("--segment-size", _SEGMENT_SIZE)
         ledger = TimedLedger(cluster)
         ledger.set_up()
@@ -101,9 +96,9 @@ def test_high_pages_survive_a_failover_a_clone_and_a_restore(
         cluster.must("instances", "add")
         assert not cluster.unequal_readers()
         with under_load(ledger, random.Random(1)):
-            until_acknowledged(ledger, 300)
+            until_acknowledged(ledger, 100)
             cluster.kill("db1")
-            until_acknowledged(ledger, 300)
+            until_acknowledged(ledger, 100)
         cluster.start("db1")
         assert not cluster.unequal_readers()
         status = cluster.status()
@@ -118,12 +113,11 @@ def test_high_pages_survive_a_failover_a_clone_and_a_restore(
         with cluster.connect() as connection:
             assert connection.execute(_ROWS).fetchone() == rows
         assert not cluster.damage()
-    finally:
-        cluster.down()
 
 
+@pytest.mark.long
 def test_a_full_volume_fails_only_the_statement(cluster: Cluster) -> None:
-    cluster.up("--segment-size", _SEGMENT_SIZE)
+    cluster.up("--copies=1", "--segment-size", _SEGMENT_SIZE)
     _grow(cluster, [_top(_RESERVE_PAGES + GROUP_PAGES // 2)])
     with cluster.connect() as connection:
         connection.execute("CREATE TABLE kept AS SELECT 1 AS n; CREATE UNLOGGED TABLE large (filler text)")

@@ -20,21 +20,33 @@ _BATCH_ROWS = 4096
 _BATCH_S_MAX = 0.8
 """A batch has about 8 MB of log. If it takes longer, the reader does not count it as a load."""
 
+_BATCH_S_MIN = 0.4
+"""A faster load only costs more."""
+
 _ROWS = "SELECT count(*), sum(id) FROM t"
 
 
-@pytest.fixture(params=list(EngineName))
-def cluster(request, tmp_path):
-    made = Cluster(tmp_path, deadline_s=120, engine=request.param)
-    try:
-        made.up("--readers", "1")
+@pytest.fixture(scope="module", params=list(EngineName))
+def deployment(request, tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("skipping"), deadline_s=120, engine=request.param) as made:
+        made.up("--copies=1", "--readers=1")
         with made.connect() as writer:
-            writer.execute("CREATE TABLE t (id bigint PRIMARY KEY, body text)")
             writer.execute("CREATE TABLE numbers (n int PRIMARY KEY)")
             writer.execute(f"INSERT INTO numbers VALUES {','.join(f'({n})' for n in range(_BATCH_ROWS))}")
         yield made
-    finally:
-        made.down()
+
+
+@pytest.fixture
+def cluster(deployment):
+    """The table `t` is empty, and the reader is in service."""
+    with deployment.connect() as writer:
+        writer.execute("DROP TABLE IF EXISTS t")
+        writer.execute("CREATE TABLE t (id bigint PRIMARY KEY, body text)")
+    deployment.until(
+        lambda: [instance["state"] for instance in deployment.status()["instances"]] == ["ok", "ok"]
+    )
+    assert deployment.unequal_readers() == []
+    return deployment
 
 
 @contextmanager
@@ -45,7 +57,9 @@ def _loading(cluster):
     def load():
         with cluster.connect() as writer:
             (first,) = writer.execute("SELECT coalesce(max(id) + 1, 0) FROM t").fetchone()
-            while not stop.is_set():
+            due_s = 0.0
+            while not stop.wait(due_s - time.monotonic()):
+                due_s = time.monotonic() + _BATCH_S_MIN
                 start = first + len(batches) * _BATCH_ROWS
                 writer.execute(f"INSERT INTO t SELECT {start} + n, repeat('x', 1900) FROM numbers")
                 batches.append(time.monotonic())
@@ -118,11 +132,13 @@ def test_a_reader_that_skips_can_take_over(cluster):
         cluster.kill(writer)
     assert _first_answer(cluster, cluster.connect)[0] >= len(batches) * _BATCH_ROWS
     assert cluster.status()["writer"] == reader
+    cluster.start(writer)
 
 
 def _stays_during_a_load(cluster, on_poll):
     """The load lasts until it is larger, and the reader older, than skipping needs."""
     reader, polls = _reader(cluster)["id"], []
+    skipped = cluster.logs()[reader].count("reader.skips_load")
 
     def has_lasted():
         polls.append(on_poll())
@@ -130,7 +146,7 @@ def _stays_during_a_load(cluster, on_poll):
 
     with _loading(cluster) as batches:
         cluster.until(has_lasted)
-    return "reader.skips_load" not in cluster.logs()[reader]
+    return cluster.logs()[reader].count("reader.skips_load") == skipped
 
 
 def test_short_sessions_keep_the_reader_in_service(cluster):
@@ -138,9 +154,13 @@ def test_short_sessions_keep_the_reader_in_service(cluster):
     assert _stays_during_a_load(cluster, lambda: reader().close())
 
 
-@pytest.mark.parametrize("cluster", [EngineName.POSTGRES], indirect=True)
+@pytest.mark.parametrize("deployment", [EngineName.POSTGRES], indirect=True)
 def test_a_synchronous_standby_stays_in_service(cluster):
     with cluster.connect() as writer:
         writer.execute("ALTER SYSTEM SET synchronous_standby_names = '*'")
         writer.execute("SELECT pg_reload_conf()")
-    assert _stays_during_a_load(cluster, lambda: None)
+        try:
+            assert _stays_during_a_load(cluster, lambda: None)
+        finally:
+            writer.execute("ALTER SYSTEM RESET synchronous_standby_names")
+            writer.execute("SELECT pg_reload_conf()")

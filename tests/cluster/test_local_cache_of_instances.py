@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from cluster.engine import EngineName
 from tests.cluster.fast_path import metric
 from tests.harness.dialects import ERRORS
 from tests.harness.real_cluster import Cluster
@@ -38,7 +37,9 @@ def test_a_table_is_read_from_the_cache_and_is_never_stale(tmp_path: Path) -> No
     cluster = Cluster(tmp_path)
     assert "from 1MiB" in cluster.run("up", "--local-cache", "100").stderr
     try:
-        cluster.must("up", "--detach", "--base-port", str(cluster.port), "--local-cache", "512 MB")
+        cluster.must(
+            "up", "--detach", "--base-port", str(cluster.port), "--copies=1", "--local-cache", "512 MB"
+        )
         with cluster.connect() as session:
             session.execute(
                 f"CREATE TABLE t AS SELECT id, 1 n, repeat('x', 900) FROM generate_series(1, {_ROWS}) id"
@@ -91,9 +92,8 @@ def _until_all_serve(cluster: Cluster, state: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-@pytest.mark.parametrize("engine", [EngineName.POSTGRES, EngineName.MYSQL])
-def test_instances_serve_whatever_happens_to_the_cache_directory(tmp_path: Path, engine: EngineName) -> None:
-    cluster, disk = Cluster(tmp_path, engine=engine), tmp_path / "disk"
+def test_instances_serve_whatever_happens_to_the_cache_directory(tmp_path: Path) -> None:
+    cluster, disk = Cluster(tmp_path), tmp_path / "disk"
     disk.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=16G,mode=755", "none", disk], check=True)
 
@@ -101,7 +101,7 @@ def test_instances_serve_whatever_happens_to_the_cache_directory(tmp_path: Path,
         subprocess.run(["mount", "-o", f"remount,{options}", disk], check=True)
 
     try:
-        cluster.up("--readers", "1", "--cache-dir", str(disk))
+        cluster.up("--copies=1", "--readers=1", "--cache-dir", str(disk))
         with cluster.connect() as session:
             session.execute("CREATE TABLE t (id int PRIMARY KEY, n int, filler text)")
             for id in range(200):

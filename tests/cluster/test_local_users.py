@@ -98,8 +98,8 @@ def test_only_root_and_the_owner_get_in_without_a_password(engine):
         cluster = Cluster(Path(folder), engine=engine)
         cluster.folder.path.mkdir()
         os.chown(cluster.folder.path, _OWNER, _OWNER)
-        try:
-            cluster.up("--readers", "1")
+        with cluster:
+            cluster.up("--copies=1", "--readers=1")
             cluster.must("backups", "enable", f"{folder}/backup")
             _check_ports(cluster)
             cluster.must("sql", "CREATE TABLE t AS SELECT 4711 AS n")
@@ -110,8 +110,6 @@ def test_only_root_and_the_owner_get_in_without_a_password(engine):
             )
             assert not found.stdout
             _check_sql(cluster, Path(folder, "chosen"))
-        finally:
-            cluster.down()
 
 
 def _check_sql(cluster, password_file):

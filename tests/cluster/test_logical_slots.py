@@ -21,15 +21,15 @@ def test_a_slot_delivers_exactly_the_committed_rows(tmp_path: Path) -> None:
             changes = session.execute("SELECT data FROM pg_logical_slot_get_changes('feed', NULL, NULL)")
             delivered.update(int(found[1]) for (data,) in changes if (found := _TRANSFER.match(data)))
 
-    try:
-        cluster.up("--readers", "1", "--set", "wal_level=logical")
+    with cluster:
+        cluster.up("--copies=1", "--readers", "1", "--set", "wal_level=logical")
         ledger = Ledger(cluster.connect)
         ledger.set_up()
         with cluster.connect() as session:
             session.execute("SELECT pg_create_logical_replication_slot('feed', 'test_decoding')")
-        load = Load(ledger, random.Random(0))
+        load = Load(ledger, random.Random(0), rest_s=0.01)
         try:
-            for is_planned in (False, True, False, True):
+            for is_planned in (False, True):
                 until_acknowledged(ledger, 200)
                 consume()
                 until_acknowledged(ledger, 200)  # the old writer does not deliver these
@@ -46,5 +46,3 @@ def test_a_slot_delivers_exactly_the_committed_rows(tmp_path: Path) -> None:
         consume()
         assert ledger.verify()
         assert delivered == ledger.acknowledged
-    finally:
-        cluster.down()

@@ -34,9 +34,8 @@ def test_the_data_opens_as_another_user_and_then_as_root_again():
         pytest.skip("another user cannot run Python here")
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "devices").mkdir()
-        cluster = Cluster(Path(folder))
-        try:
-            cluster.up()
+        with Cluster(Path(folder)) as cluster:
+            cluster.up("--copies=1")
             cluster.must("sql", "CREATE TABLE a AS SELECT 'root' AS word")
             cluster.must("down")
             _start_as(cluster, 64001)
@@ -44,5 +43,3 @@ def test_the_data_opens_as_another_user_and_then_as_root_again():
             cluster.must("down")
             cluster.up()
             assert "root+user" in cluster.must("sql", "TABLE b")
-        finally:
-            cluster.down()

@@ -19,8 +19,6 @@ from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until_async
 from volume.limits import MIB
 
-pytestmark = pytest.mark.long
-
 
 @pytest.fixture
 async def host(tmp_path):
@@ -55,6 +53,7 @@ async def _is_valid(host):
     return await host.sql(state) == [("reserved", "physical", None)]
 
 
+@pytest.mark.long
 async def test_the_slot_has_a_limit_and_gives_way_to_users(host, monkeypatch):
     monkeypatch.setattr(reader_slot, "KEPT_BYTES_MAX", 8 * MIB)
     await _restart(host, max_replication_slots="2")
@@ -79,6 +78,7 @@ async def test_the_slot_has_a_limit_and_gives_way_to_users(host, monkeypatch):
         assert not await _slots(host, 1)
 
 
+@pytest.mark.long
 async def test_the_slot_returns_after_a_user_has_dropped_taken_or_invalidated_it(host):
     await _restart(host, wal_level="logical")
     drop = "SELECT pg_drop_replication_slot('sixfold_readers')"
@@ -103,6 +103,7 @@ async def test_the_slot_returns_after_a_user_has_dropped_taken_or_invalidated_it
     assert not await _problem(host)
 
 
+@pytest.mark.long
 async def test_feedback_that_a_client_leaves_in_the_slot_is_removed(host):
     await _restart(host)
     assert await _slots(host, 1)
@@ -120,6 +121,7 @@ async def test_feedback_that_a_client_leaves_in_the_slot_is_removed(host):
     assert not await _problem(host) and await _is_valid(host)
 
 
+@pytest.mark.long
 async def test_the_writer_starts_although_the_slot_is_damaged_or_one_too_many(host):
     await _restart(host, max_replication_slots="30")
     assert await _slots(host, 1)
@@ -135,6 +137,7 @@ async def test_the_writer_starts_although_the_slot_is_damaged_or_one_too_many(ho
     assert await _slots(host, 1)
 
 
+@pytest.mark.nightly
 async def test_the_slot_does_not_expire_while_a_reader_is_stuck(host):
     package = package_of("postgres", "18")
     await asyncio.to_thread(subprocess.run, package.fetch_command(), check=True)
@@ -150,6 +153,7 @@ async def test_the_slot_does_not_expire_while_a_reader_is_stuck(host):
     assert "idle_replication_slot_timeout" in await _problem(host) and await _is_valid(host)
 
 
+@pytest.mark.long
 async def test_feedback_is_on_only_in_the_primary_region_of_a_new_database(host):
     await _restart(host)
     await _restart(host)
@@ -163,19 +167,16 @@ async def test_feedback_is_on_only_in_the_primary_region_of_a_new_database(host)
 
 @pytest.fixture
 def cluster(tmp_path):
-    made = Cluster(tmp_path)
-    try:
-        settings = ("--set", "wal_level=logical", "--set", "max_replication_slots=4")
-        made.must("up", "--detach", "--base-port", str(made.port), "--readers", "0", *settings)
+    with Cluster(tmp_path) as made:
+        made.up("--copies=1", "--set=wal_level=logical", "--set=max_replication_slots=4")
         yield made
-    finally:
-        made.down()
 
 
 def _report(cluster, role):
     return next(each for each in cluster.status()["instances"] if each.get("role") == role)
 
 
+@pytest.mark.long
 async def test_the_slot_exists_before_a_new_reader_gets_its_read_point(cluster):
     transport = SocketTransport()
     try:
@@ -189,6 +190,7 @@ async def test_the_slot_exists_before_a_new_reader_gets_its_read_point(cluster):
         ]
 
 
+@pytest.mark.long
 async def test_a_new_reader_gets_the_start_of_a_record_that_is_only_partly_durable(cluster):
     """A reader streams from the start of its snapshot's last record, even if that is several files back."""
     transport, address = SocketTransport(), cluster.spec().process("db1").address
@@ -211,6 +213,7 @@ async def test_a_new_reader_gets_the_start_of_a_record_that_is_only_partly_durab
         await transport.close()
 
 
+@pytest.mark.long
 @pytest.mark.timeout(600)
 def test_a_logical_slot_on_a_reader_holds_back_only_the_catalogs_or_is_reported(cluster):
     with psycopg.connect(cluster.dsn, autocommit=True) as writer, ThreadPoolExecutor() as pool:

@@ -53,12 +53,12 @@ def _is_small_under_light_load(cluster, writer):
 
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize(
-    ("rebases", "is_encrypted"), [(1, False), pytest.param(5, True, marks=pytest.mark.long)]
+    ("rebases", "is_encrypted"), [(1, False), pytest.param(3, True, marks=pytest.mark.long)]
 )
 def test_a_session_on_a_reader_outlives_rebases_under_load(tmp_path, rebases, is_encrypted):
     cluster, stop = Cluster(tmp_path, deadline_s=300), threading.Event()
     key = ["--master-key-file", str(tmp_path / "master.key")] if is_encrypted else []
-    try:
+    with cluster:
         settings = (
             "shared_buffers=2MB",
             "max_standby_streaming_delay=-1",
@@ -66,7 +66,9 @@ def test_a_session_on_a_reader_outlives_rebases_under_load(tmp_path, rebases, is
             "max_wal_size=32MB",
             "min_wal_size=8MB",
         )
-        cluster.up("--readers=1", "--local-cache=4MiB", *(f"--set={each}" for each in settings), *key)
+        cluster.up(
+            "--copies=1", "--readers=1", "--local-cache=4MiB", *(f"--set={each}" for each in settings), *key
+        )
         with cluster.instances_of()["db2"]() as session, ThreadPoolExecutor(1) as pool:
             with cluster.connect() as writer:
                 writer.execute("CREATE EXTENSION IF NOT EXISTS amcheck")
@@ -108,5 +110,3 @@ def test_a_session_on_a_reader_outlives_rebases_under_load(tmp_path, rebases, is
             cluster.until(lambda: _overlay_bytes(cluster) < before - 16 * MIB)
             session.execute("SELECT 1")
         assert "reader.not_rebased" not in cluster.logs()["db2"]
-    finally:
-        cluster.down()

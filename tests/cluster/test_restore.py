@@ -29,7 +29,7 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A backup with 777 in its log, and a snapshot with 555."""
     source = Cluster(folder := tmp_path_factory.mktemp("source"))
     try:
-        source.must("up", "--detach", "--base-port", str(source.port), "--set", "work_mem=13MB")
+        source.must("up", "--detach", "--base-port", str(source.port), "--copies=1", "--set", "work_mem=13MB")
         source.must("sql", "CREATE TABLE t AS SELECT 555 AS n")
         source.must("snapshots", "create", "monday")
         source.must("backups", "enable", str(folder / "backup"), "--wait")
@@ -62,7 +62,9 @@ def _damage(file: Path) -> None:
 
 
 @pytest.mark.long
-def test_restored_clusters_and_their_clones_outlive_the_backup(empty: Cluster, backup: Path) -> None:
+def test_restored_clusters_and_their_clones_outlive_a_crash_and_the_backup(
+    empty: Cluster, backup: Path, tmp_path: Path
+) -> None:
     restore(empty, backup)
     empty.must("clone", "copy")
     restored = json.loads(
@@ -71,25 +73,24 @@ def test_restored_clusters_and_their_clones_outlive_the_backup(empty: Cluster, b
     assert (restored["cluster"], restored["disabled"], restored["isolated"]) == ("old", [], False)
     assert json.loads(empty.must("clusters", "show", "--json"))["isolated"]
     assert "already the name" in empty.run("restore", "--from", str(backup), "copy").stderr
-    empty.kill_everything()
+    _kill_everything_while_a_restore_is_prepared(empty, backup)
     empty.up()
     empty.until(
-        lambda: {status_of(empty.folder, each).restore.state for each in ("main", "old")} == {"complete"}
+        lambda: (
+            {status_of(empty.folder, name).restore.state for name in ("main", "old", "next")} == {"complete"}
+        )
     )
     empty.must("down")
     shutil.rmtree(backup)
     empty.up()
     assert "13MB" in empty.must("sql", "SHOW work_mem")
-    for name, value in {"again": "777", "copy": "777", "old": "555"}.items():
+    for name, value in {"again": "777", "copy": "777", "old": "555", "next": "777"}.items():
         empty.until(lambda: value in empty.run("sql", "--cluster", name, "TABLE t").stdout)  # noqa: B023
     empty.must("nodes", "scrub")
+    _check_a_lost_quorum_offers_the_restore_first(empty, tmp_path)
 
 
-@pytest.mark.long
-def test_a_restore_continues_after_everything_was_killed_while_it_was_prepared(
-    empty: Cluster, backup: Path
-) -> None:
-    restore(empty, backup)
+def _kill_everything_while_a_restore_is_prepared(empty: Cluster, backup: Path) -> None:
     empty.pause("az1")
     empty.pause("s3")
     with ThreadPoolExecutor() as pool:
@@ -98,8 +99,14 @@ def test_a_restore_continues_after_everything_was_killed_while_it_was_prepared(
         assert empty.run("sql", "--cluster", "next", "SELECT 1").returncode == 1
         empty.kill_everything()
         assert command.result().returncode == 1
-    empty.up()
-    empty.until(lambda: "777" in empty.run("sql", "--cluster", "next", "TABLE t").stdout)
+
+
+def _check_a_lost_quorum_offers_the_restore_first(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.must("backups", "enable", str(tmp_path / "second"), "--wait")
+    cluster.kill("az1")
+    cluster.kill("az2")
+    assert "sixfold restore --from" in cluster.must("status")
+    assert "sixfold restore --from" in cluster.run("nodes", "accept-loss", "pg0", stdin="no\n").stdout
 
 
 @pytest.mark.long
@@ -118,7 +125,7 @@ def test_a_failed_restore_leaves_no_cluster_and_can_be_repeated(
 @pytest.mark.long
 def test_missing_layers_are_named_and_can_be_put_back(empty: Cluster, backup: Path) -> None:
     (backup / "layers").rename(backup / "away")
-    failed = empty.run("restore", "--from", str(backup), "--base-port", str(empty.port), "first")
+    failed = empty.run("restore", "--from", str(backup), "--copies=1", f"--base-port={empty.port}", "first")
     assert "is missing" in failed.stderr
     (backup / "away").rename(backup / "layers")
     empty.until(lambda: "777" in empty.run("sql", "TABLE t").stdout)
@@ -144,19 +151,10 @@ def test_an_incomplete_backup_is_refused_before_anything_starts(empty: Cluster, 
 
 
 @pytest.mark.long
-def test_a_lost_quorum_offers_the_restore_first(cluster: Cluster, tmp_path: Path) -> None:
-    cluster.must("backups", "enable", str(tmp_path / "backup"), "--wait")
-    cluster.kill("az1")
-    cluster.kill("az2")
-    assert "sixfold restore --from" in cluster.must("status")
-    assert "sixfold restore --from" in cluster.run("nodes", "accept-loss", "pg0", stdin="no\n").stdout
-
-
-@pytest.mark.long
 def test_bulk_data_comes_back_from_s3_and_the_keys_are_forgotten(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    one_copy: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    url, question = f"{BUCKET}/restore", "SELECT sum(hashtext(v)) FROM t"
+    cluster, url, question = one_copy, f"{BUCKET}/restore", "SELECT sum(hashtext(v)) FROM t"
     cluster.must(
         "sql", "CREATE TABLE t AS SELECT md5(n::text) AS v FROM generate_series(1, 400000) n; CHECKPOINT"
     )

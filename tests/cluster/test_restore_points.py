@@ -11,8 +11,6 @@ from sixfold.testing import temporary_cluster
 from tests.harness.real_regions import RealRegion, cut, global_database
 from tests.harness.tools import lacks
 
-pytestmark = pytest.mark.long
-
 _OTHER_POSTGRES = Path("/usr/lib/postgresql/15/bin")
 
 
@@ -23,10 +21,13 @@ def _restored(region: RealRegion, *source: str) -> set[int]:
     return numbers
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("engine", EngineName)
 def test_copies_of_a_region_have_its_rows_after_each_change_of_role(tmp_path: Path, engine) -> None:
     first, second = (("--from", str(tmp_path / name)) for name in ("backup", "second"))
     with global_database(tmp_path, 2, engine=engine) as (one, two):
+        if engine is EngineName.MYSQL:
+            _check_a_snapshot_waits_for_the_relay_log(one, two)
         assert "region2 has no backup" in one.run("regions", "switchover").stderr
         two.add(1)
         one.must("backups", "show", "--wait")
@@ -56,17 +57,24 @@ def test_copies_of_a_region_have_its_rows_after_each_change_of_role(tmp_path: Pa
         assert _restored(two, "lost-3") == {1, 2}
 
 
-def test_a_snapshot_of_a_mysql_secondary_waits_for_its_relay_log(tmp_path: Path) -> None:
-    with global_database(tmp_path, 2, engine=EngineName.MYSQL) as (one, two):
-        with two.instances_of()["db1"]() as blocker:
-            blocker.execute("LOCK TABLES numbers READ")  # the instance disconnects it after a while
-            one.add(1)
-            warning = two.run("snapshots", "create", "late").stderr
-        assert _restored(two, "late") == {1} or "may lack" in warning
+def _check_a_snapshot_waits_for_the_relay_log(primary: RealRegion, secondary: RealRegion) -> None:
+    with secondary.instances_of()["db1"]() as blocker:
+        blocker.execute("LOCK TABLES numbers READ")  # the instance disconnects it after a while
+        primary.add(9)
+        warning = secondary.run("snapshots", "create", "late").stderr
+    assert _restored(secondary, "late") == {9} or "may lack" in warning
+    secondary.until_it_has({9})
+    primary.must("sql", "DELETE FROM numbers")
+    secondary.until_it_has(set())
+    secondary.until(lambda: secondary.follows(primary))
 
 
+@pytest.mark.long
 def test_a_copy_that_cannot_replay_its_whole_wal_does_not_serve(tmp_path: Path) -> None:
-    with temporary_cluster("--set", "checkpoint_timeout=1h") as cluster, cluster.connect() as session:
+    with (
+        temporary_cluster("--copies=1", "--set", "checkpoint_timeout=1h") as cluster,
+        cluster.connect() as session,
+    ):
         cluster.run("backups", "enable", str(tmp_path / "backup"))
         session.execute("CREATE TABLE t (n int)")
         files = []
@@ -80,8 +88,9 @@ def test_a_copy_that_cannot_replay_its_whole_wal_does_not_serve(tmp_path: Path) 
                 cluster.run(*command)
 
 
+@pytest.mark.long
 def test_verify_notices_that_the_newest_log_is_missing(tmp_path: Path) -> None:
-    with temporary_cluster() as cluster, cluster.connect() as session:
+    with temporary_cluster("--copies=1") as cluster, cluster.connect() as session:
         cluster.run("backups", "enable", str(tmp_path / "backup"), "--wait")
         session.execute("CREATE TABLE t (n int)")
         cluster.run("backups", "show", "--wait")
@@ -93,6 +102,7 @@ def test_verify_notices_that_the_newest_log_is_missing(tmp_path: Path) -> None:
             cluster.run("backups", "verify", "--no-restore")
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(lacks(_OTHER_POSTGRES), reason="needs Debian's PostgreSQL 15")
 def test_restores_use_the_binaries_of_the_deployment(tmp_path: Path) -> None:
     url = str(tmp_path / "backup")

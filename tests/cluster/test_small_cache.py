@@ -19,7 +19,7 @@ _ROWS = 100_000
 @pytest.mark.parametrize("engine", [EngineName.POSTGRES, EngineName.MYSQL])
 def test_rows_from_storage_are_current(tmp_path, engine):
     cluster, table = Cluster(tmp_path, engine=engine), LargeTable(_ROWS)
-    options = ["--set", cluster.dialect.LEAST_MEMORY, "--local-cache", "8MB"]
+    options = ["--copies=3", "--set", cluster.dialect.LEAST_MEMORY, "--local-cache", "8MB"]
     if engine is EngineName.MYSQL:
         options += ["--set", "innodb_flush_method=O_DIRECT"]
     else:
@@ -28,7 +28,7 @@ def test_rows_from_storage_are_current(tmp_path, engine):
     def remote_reads():
         return counter(cluster, "db1", "fast_path_remote_reads")
 
-    try:
+    with cluster:
         cluster.up(*options)
         with cluster.connect() as connection:
             table.set_up(connection)
@@ -50,5 +50,3 @@ def test_rows_from_storage_are_current(tmp_path, engine):
         with cluster.connect() as connection:
             assert not table.wrong_rows(connection)
         assert not cluster.damage()
-    finally:
-        cluster.down()

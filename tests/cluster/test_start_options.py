@@ -15,8 +15,6 @@ from runtime.programs import MYSQL
 from tests.harness.engine_host import EngineHost, nothing
 from tests.harness.real_cluster import Cluster
 
-pytestmark = pytest.mark.long
-
 _NEWER_MYSQL = os.environ.get("SIXFOLD_TEST_NEWER_MYSQL", "")
 """The `bin` directory of MySQL 9 or newer, such as conda-forge's mysql-server."""
 
@@ -50,13 +48,14 @@ def _value(cluster, statement, *options):
     return cluster.must("sql", *options, statement).splitlines()[-1]
 
 
+@pytest.mark.long
 def test_an_option_that_fails_the_start_is_not_saved(new_deployment):
     cluster, bad = new_deployment(EngineName.POSTGRES), ("--set", "shared_preload_libraries=missing")
     first = cluster.run("up", "--detach", "--base-port", str(cluster.port), "--locale", "sv", *bad)
     assert "missing" in first.stderr and not cluster.folder.exists()
     assert cluster.folder.log_file("db1").exists()
 
-    cluster.up("--locale", "C", "--set", "work_mem=7MB")
+    cluster.up("--copies=1", "--locale", "C", "--set", "work_mem=7MB")
     cluster.must("sql", "CREATE TABLE t AS SELECT 4711")
     cluster.down()
     before = cluster.spec()
@@ -68,9 +67,10 @@ def test_an_option_that_fails_the_start_is_not_saved(new_deployment):
     assert "4711" in cluster.must("sql", "TABLE t")
 
 
+@pytest.mark.long
 def test_lower_case_table_names_follows_the_volume_into_copies(new_deployment, tmp_path):
     source, restored, backup = new_deployment(), new_deployment(), str(tmp_path / "backup")
-    source.up("--set", "lower_case_table_names=1")
+    source.up("--copies=1", "--set", "lower_case_table_names=1")
     source.must("sql", "CREATE TABLE Mixed (a int PRIMARY KEY); INSERT MIXED VALUES (7)")
     source.down()
     source.up("--set", "lower_case_table_names=", "--readers", "1")
@@ -81,14 +81,15 @@ def test_lower_case_table_names_follows_the_volume_into_copies(new_deployment, t
     source.down()
 
     other = ("--set", "lower_case_table_names=0")
-    restored.must("restore", "--from", backup, "new", "--base-port", str(restored.port), *other)
+    restored.must("restore", "--from", backup, "new", "--copies=1", "--base-port", str(restored.port), *other)
     assert _value(restored, "TABLE mIXED") == "7"
     restored.until(lambda: "lower_case_table_names=0 is ignored" in restored.must("status"))
 
 
+@pytest.mark.long
 def test_tables_that_a_writer_group_cannot_change_are_named(new_deployment):
     cluster = new_deployment()
-    cluster.up()
+    cluster.up("--copies=1")
     cluster.must("sql", _TABLES)
     cluster.down()
     before = cluster.spec()
@@ -112,6 +113,7 @@ def test_tables_that_a_writer_group_cannot_change_are_named(new_deployment):
     assert len(cluster.status()["writer_group"]["writing"]) == 3
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(not _NEWER_MYSQL, reason="SIXFOLD_TEST_NEWER_MYSQL names no binaries")
 def test_an_upgrade_of_mysql_leaves_a_snapshot_that_the_old_version_opens(new_deployment):
     cluster, old = new_deployment(), str(Path(MYSQL.installed, "bin"))
@@ -133,6 +135,7 @@ def test_an_upgrade_of_mysql_leaves_a_snapshot_that_the_old_version_opens(new_de
     assert re.fullmatch(r"7\t8\.4\..*", _value(cluster, "SELECT a, version() FROM t", "--cluster", "earlier"))
 
 
+@pytest.mark.long
 async def test_a_volume_of_an_earlier_release_learns_its_lower_case_table_names(tmp_path) -> None:
     async with EngineHost(tmp_path) as host:
 

@@ -20,6 +20,7 @@ def crash(cluster, id):
 
 @pytest.mark.long
 def test_the_control_plane_and_its_agent_restart_each_other(cluster):
+    _check_a_kill_without_a_control_plane_lasts_until_it_is_undone(cluster)
     writer = pid_of(cluster, "db1")
     for id in ("control", LOOPBACK_AGENT, "control"):
         crash(cluster, id)
@@ -41,8 +42,7 @@ def test_the_control_plane_and_its_agent_restart_each_other(cluster):
     assert pids.search_all(cluster.folder, cluster.spec().ids) == {}
 
 
-@pytest.mark.long
-def test_a_kill_without_a_control_plane_lasts_until_it_is_undone(cluster):
+def _check_a_kill_without_a_control_plane_lasts_until_it_is_undone(cluster):
     def state_of(id):
         return next(each["state"] for each in cluster.status()["processes"] if each["id"] == id)
 

@@ -44,13 +44,12 @@ def _tables(session):
 
 @pytest.fixture
 def deployment(tmp_path):
-    made = Cluster(tmp_path)
-    yield made
-    made.down()
+    with Cluster(tmp_path) as made:
+        yield made
 
 
 def test_schema_changes_survive_kills_as_on_an_ordinary_server(deployment):
-    deployment.up("--readers=1")
+    deployment.up("--copies=1", "--readers=1")
     with plain_server(EngineName.POSTGRES) as url, psycopg.connect(url, autocommit=True) as plain:
         for seed in range(3):
             writer = deployment.pids()[deployment.status()["writer"]]
@@ -76,7 +75,7 @@ def test_schema_changes_survive_kills_as_on_an_ordinary_server(deployment):
 @pytest.mark.parametrize("level", ["replica", "minimal"])
 def test_a_clone_has_working_unlogged_tables_right_after_their_creation(deployment, level):
     deployment.up(
-        "--set", f"wal_level={level}", "--set", "checkpoint_timeout=1h", "--set", "max_wal_size=100GB"
+        "--copies=1", f"--set=wal_level={level}", "--set=checkpoint_timeout=1h", "--set=max_wal_size=100GB"
     )
     with deployment.connect() as session:
         session.execute(
@@ -90,7 +89,7 @@ def test_a_clone_has_working_unlogged_tables_right_after_their_creation(deployme
 
 
 def test_logical_decoding_spills_and_decodes_again_after_a_kill(deployment):
-    deployment.up("--set", "wal_level=logical", "--set", "logical_decoding_work_mem=64kB")
+    deployment.up("--copies=1", "--set", "wal_level=logical", "--set", "logical_decoding_work_mem=64kB")
     peek = "SELECT data FROM pg_logical_slot_peek_changes('s', NULL, NULL) WHERE data LIKE 'table public.t:%'"
     expected = [(f"table public.t: INSERT: n[integer]:{n}",) for n in range(2000)]
     with deployment.connect() as session:

@@ -81,8 +81,8 @@ def test_a_clone_a_failover_and_a_backtrack_start_warm(tmp_path, engine, is_encr
     cluster, table = Cluster(tmp_path, engine=engine), LargeTable()
     key = ["--master-key-file", str(tmp_path / "master.key")] if is_encrypted else []
     direct = ["--set", "innodb_flush_method=O_DIRECT"] if engine is EngineName.MYSQL else []  # no read-ahead
-    try:
-        cluster.up("--set", cluster.dialect.LEAST_MEMORY, *key, *direct)
+    with cluster:
+        cluster.up("--copies=1", "--set", cluster.dialect.LEAST_MEMORY, *key, *direct)
         _load(cluster, table)
         loaded_s = time.time()
         cluster.must("instances", "add")
@@ -101,5 +101,3 @@ def test_a_clone_a_failover_and_a_backtrack_start_warm(tmp_path, engine, is_encr
         with cluster.connect() as connection:
             assert not table.wrong_rows(connection)
         assert not cluster.damage() and not cluster.unequal_readers()
-    finally:
-        cluster.down()
