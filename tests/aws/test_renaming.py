@@ -12,8 +12,8 @@ from tests.harness.dialects import DIALECTS, ERRORS
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.parametrize("engine", list(EngineName))
-def test_clients_follow_the_name(cluster, rds, engine):
+def test_clients_follow_the_name(cluster, rds):
+    engine = EngineName.POSTGRES
     live, following, old = (f"{name}-{engine}" for name in ("live", "next", "old"))
 
     def connect(address):

@@ -56,7 +56,8 @@ KILLS = (
 """After which action which process is killed. The next requests are then under way."""
 
 
-@pytest.mark.long
+@pytest.mark.nightly
+@pytest.mark.timeout(900)
 @pytest.mark.usefixtures("healthy_afterwards")
 def test_the_next_apply_finishes(cluster, rds, tmp_path):
     terraform = Terraform(cluster, tmp_path, TEXT)

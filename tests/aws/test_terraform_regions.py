@@ -20,7 +20,7 @@ resource "aws_rds_global_cluster" "it" {
 """
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.timeout(1200)
 def test_the_global_example_is_applied_and_destroyed(cluster, tmp_path):
     terraform = Terraform(cluster, tmp_path, (EXAMPLE.parent / "global/main.tf").read_text(), provider=6)
@@ -39,7 +39,8 @@ def test_the_global_example_is_applied_and_destroyed(cluster, tmp_path):
     assert "atlas" not in str(client_of(cluster, "rds").describe_global_clusters())
 
 
-@pytest.mark.long
+@pytest.mark.nightly
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("provider", [5, 6])
 def test_an_upgrade_finishes_or_fails_with_its_reason(cluster, aws, rds, tmp_path, provider):
     name, engine = f"versions-{provider}", "aurora-postgresql"

@@ -155,7 +155,7 @@ resource "aws_db_proxy_endpoint" "readers" {
 """
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.timeout(1200)
 def test_each_resource_of_the_production_example_is_updated(cluster, tmp_path):
     text = (EXAMPLE.parent / "production/main.tf").read_text()

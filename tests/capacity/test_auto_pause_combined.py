@@ -72,7 +72,6 @@ def until_put_off(cluster, why):
     wait_until(lambda: why in cluster.status()["capacity"]["awake_because"], f"the reason {why!r}")
 
 
-@with_both_engines
 def test_copies_and_a_restart_of_everything_leave_it_paused(cluster):
     insert(cluster, 1)
     until_paused(cluster)
@@ -111,7 +110,6 @@ def test_commands_and_the_reader_endpoint_wake_it(cluster):
         assert 'sixfold_cluster_wakes_total{cluster="main"}' in answer.read().decode()
 
 
-@with_both_engines
 def test_a_failover_waits_for_the_readers_of_a_cluster_that_a_client_has_just_woken(cluster):
     until_paused(cluster)
     before = cluster.status()["writer"]

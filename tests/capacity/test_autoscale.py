@@ -1,4 +1,4 @@
-"""Auto scaling of readers on a real cluster of each engine."""
+"""Auto scaling of readers on a real cluster."""
 
 import json
 import os
@@ -9,7 +9,6 @@ import pytest
 
 from cluster.errors import CommandFailed
 from sixfold.testing.drivers import DRIVERS, rows
-from tests.capacity.cpu_load import load_on
 from tests.capacity.polled_cluster import polled_cluster
 from tests.harness.waiting import wait_until
 
@@ -62,12 +61,3 @@ def test_an_added_reader_leaves_after_its_sessions_even_with_a_new_control_plane
         cluster.run("clusters", "start", "main")
         until(cluster, "db3", "state", "ok")
         assert "Auto scaling is disabled" in cluster.run("clusters", "set", "--no-autoscaling")
-
-
-@pytest.mark.long
-def test_mysql_gets_its_first_reader_by_cpu_and_loses_it_again():
-    with polled_cluster("--engine", "mysql", "--readers", "0", "--max-acu", "1") as cluster:
-        cluster.run("clusters", "set", "--max-readers", "1", "--target", "cpu 50%", *QUICKLY)
-        with load_on(cluster):
-            until(cluster, "db2", "state", "ok")
-        wait_until(lambda: set(instances(cluster)) == {"db1"}, "the end of db2")

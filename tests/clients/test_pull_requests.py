@@ -114,6 +114,7 @@ def test_a_masked_source_a_new_token_and_a_privileged_role(cluster, tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("cluster", ["postgres"], indirect=True)
 def test_the_password_works_through_the_gateway_on_a_reader_and_after_a_failover(cluster):
     made = json.loads(cluster.must("clone", "pr-1", "--login", "ci_app", "--gateway", "--json"))
     cluster.must("instances", "add", "--cluster", "pr-1")

@@ -19,7 +19,7 @@ from tests.harness.joining import create_deployment, is_settled, join
 from tests.harness.ledger import Ledger, Load, until_acknowledged
 from tests.harness.waiting import wait_until
 
-pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(1200)]
+pytestmark = [needs_root, pytest.mark.timeout(1200)]
 
 _PORT = 3340
 _OPTIONS = ("--writers", "3", "--set", mysql_dialect.LITTLE_MEMORY)
@@ -109,6 +109,7 @@ def _on_three_machines(logs, *key):
         yield group
 
 
+@pytest.mark.nightly
 def test_writers_outlive_the_loss_of_one_machine_and_of_all(tmp_path):
     with _on_three_machines(tmp_path / "logs") as group:
         a, b, c = group.machines
@@ -145,6 +146,7 @@ def test_writers_outlive_the_loss_of_one_machine_and_of_all(tmp_path):
         assert not _secrets_shown(group)
 
 
+@pytest.mark.nightly
 def test_an_encrypted_group_is_copied_backtracked_and_repaired(tmp_path):
     key, backup = ("--master-key-file", str(tmp_path / "key")), str(tmp_path / "backup")
     with _on_three_machines(tmp_path / "logs", *key) as group:
@@ -181,6 +183,7 @@ def _check_a_writer_rejoins_after_a_partition_and_moves_to_a_new_machine(group, 
     assert "neither readers nor failover" in b.run("instances", "add").stderr
 
 
+@pytest.mark.long
 def test_a_group_on_loopback_gets_the_password_with_its_address(tmp_path):
     with hosts(1, tmp_path / "logs") as (a,):
         a.must("up", "--detach", *_OPTIONS)

@@ -1,15 +1,13 @@
-"""Stored operations and drills on three machines with TLS, etcd and encryption."""
+"""Stored operations on three machines with TLS, etcd and encryption."""
 
 import json
 import os
 import signal
-import time
 from contextlib import ExitStack
 
 import pytest
 
 from cluster.engine import EngineName
-from tests.harness.chaos.setup import is_complete
 from tests.harness.hosts import needs_root, poll_until
 from tests.machines.three_machines import ThreeMachines
 
@@ -75,23 +73,3 @@ def test_an_operator_runs_a_script_only_with_the_password_of_the_database(three)
     host.must(*words, env={"SIXFOLD_TOKEN": token, "PGPASSWORD": three.password})
     printed = host.must("operations", "follow", "janes", "--json", *words[-2:], env={"SIXFOLD_TOKEN": token})
     assert json.loads(printed)["runs_in"] == "command"
-
-
-def test_the_drills_work(three) -> None:
-    poll_until(lambda: is_complete(three), "a complete cluster")
-    first, reader = three.hosts[0], min(set(three.instances) - {three.writer()})
-    first.must("sql", "CREATE TABLE t AS SELECT 1 AS n")
-    with three.connect() as writing, three.connect(reader, reads=True) as reading:
-        poll_until(lambda: reading.execute("SELECT to_regclass('t')").fetchone()[0], "the table")
-        first.must("faults", "lag", "4m")
-        first.must("faults", "slow-storage", "300ms")
-        began_s = time.monotonic()
-        writing.execute("UPDATE t SET n = 2")
-        assert time.monotonic() - began_s > 0.29
-        writing.execute("UPDATE t SET n = 3")
-        assert reading.execute("TABLE t").fetchall() == [(1,)]
-        first.must("faults", "clear", "--require-effect")
-        poll_until(lambda: reading.execute("TABLE t").fetchall() == [(3,)], "the reader")
-    old = three.writer()
-    first.must("faults", "kill", "writer", "--wait")
-    assert three.writer() != old

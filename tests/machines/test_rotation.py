@@ -24,7 +24,7 @@ from tests.harness.waiting import wait_until
 from tests.machines.three_machines import ThreeMachines
 from tests.machines.write_probe import WriteProbe
 
-pytestmark = [pytest.mark.long, needs_root]
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900), needs_root]
 
 
 @pytest.fixture(params=["postgres", "mysql"])

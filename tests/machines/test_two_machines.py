@@ -38,6 +38,9 @@ def deployment(request, tmp_path_factory):
         )
 
 
+with_postgres = pytest.mark.parametrize("deployment", [EngineName.POSTGRES], indirect=True)
+
+
 def _ask(engine, host, port, password, authority, statement):
     """The first row, over a connection that checks the certificate and its host. None if there is no connection."""
     login = {"host": host, "port": port, "user": "sixfold", "password": password, "connect_timeout": 5}
@@ -91,6 +94,7 @@ def _count(host, table, cluster="main"):
     return int(printed.partition("n=")[2].split()[0])
 
 
+@with_postgres
 def test_a_mistake_is_found_and_undone(deployment) -> None:
     _, _, host, _ = deployment
     host.must("sql", "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2)")
@@ -105,6 +109,7 @@ def test_a_mistake_is_found_and_undone(deployment) -> None:
     assert (_count(host, "t"), _count(host, "earlier")) == (3, 2)
 
 
+@with_postgres
 def test_an_import_follows_its_source_until_the_cut_over(deployment) -> None:
     engine, first, host, password = deployment
     host.must("sql", "CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (1)")

@@ -24,17 +24,16 @@ def test_times_and_ways_back_have_every_acknowledged_commit(tmp_path, engine):
     _check(tmp_path, f"{engine},single", _SHORT)
 
 
+@pytest.mark.nightly
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("engine", list(EngineName))
-@pytest.mark.parametrize(
-    "steps",
-    [pytest.param("cut", marks=pytest.mark.long), pytest.param("upgrade-busy", marks=pytest.mark.nightly)],
-)
+@pytest.mark.parametrize("steps", ["cut", "upgrade-busy"])
 def test_the_slow_operations_agree_with_the_ledger(tmp_path, engine, steps):
     _check(tmp_path, engine, steps)
 
 
-@pytest.mark.long
+@pytest.mark.nightly
+@pytest.mark.timeout(900)
 @needs_root
 def test_three_machines_agree_with_the_ledger(tmp_path):
     _check(tmp_path, "postgres,machines", _SHORT)

@@ -30,7 +30,8 @@ _RUNS = [
 ]
 
 
-@pytest.mark.long
+@pytest.mark.nightly
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("steps", _RUNS, ids=lambda it: it[0].operation)
 def test_a_stored_operation_completes_after_its_worker_is_killed_at_any_step(tmp_path, steps):
     plan = Plan(Configuration.parse("postgres"), steps)
