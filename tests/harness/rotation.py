@@ -1,7 +1,7 @@
 """A pytest plugin that fits the `long` tests into CI's time.
 
 `--changed-first` begins with the tests of the folders that have changed, and continues with the other files in an order
-that differs for each commit. `--minutes` skips the tests that have not begun in that time.
+that changes each day, by the date of the newest commit. `--minutes` skips the tests that have not begun in that time.
 """
 
 import hashlib
@@ -43,28 +43,28 @@ def _git(repository: Path, *words: str) -> list[str]:
     return subprocess.check_output(["git", *words], cwd=repository, text=True).split()
 
 
-def changed_files(repository: Path) -> set[str]:
-    """Return the files of the commits in the day before the newest one. So a commit always gets the same answer."""
-    (newest_s,) = _git(repository, "log", "-1", "--no-show-signature", "--format=%ct")
-    since = f"--since=@{int(newest_s) - _DAY_S}"
+def changed_files(repository: Path, newest_s: int) -> set[str]:
+    """Return the files of the commits in the day before the newest one."""
+    since = f"--since=@{newest_s - _DAY_S}"
     return set(_git(repository, "log", since, "--no-show-signature", "--format=", "--name-only"))
 
 
-def rank(test_file: str, changed: Collection[str], commit: str) -> tuple[bool, bytes]:
+def rank(test_file: str, changed: Collection[str], day: int) -> tuple[bool, bytes]:
     """Return the key by which test files are sorted."""
     folders = {path.partition("/")[0] + "/" for path in changed}
     prefixes = tuple(
         f"tests/{prefix}" for folder in folders for prefix in (f"unit/{folder}", *TESTS_OF.get(folder, ()))
     )
     is_affected = test_file in changed or test_file.startswith(prefixes)
-    return not is_affected, hashlib.sha256(f"{commit} {test_file}".encode()).digest()
+    return not is_affected, hashlib.sha256(f"{day} {test_file}".encode()).digest()
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if config.getoption("changed_first"):
-        changed, (commit,) = changed_files(config.rootpath), _git(config.rootpath, "rev-parse", "HEAD")
-        ranks = {file: rank(file, changed, commit) for file in {item.location[0] for item in items}}
+        newest_s = int(*_git(config.rootpath, "log", "-1", "--no-show-signature", "--format=%ct"))
+        changed, day = changed_files(config.rootpath, newest_s), newest_s // _DAY_S
+        ranks = {file: rank(file, changed, day) for file in {item.location[0] for item in items}}
         items.sort(key=lambda item: ranks[item.location[0]])
 
 

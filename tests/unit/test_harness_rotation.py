@@ -19,8 +19,8 @@ def test_the_table_names_only_folders_and_tests_that_exist():
         assert all(any(_ROOT.glob(f"tests/{prefix}*")) for prefix in prefixes), folder
 
 
-def test_without_a_change_each_file_comes_first_for_some_commit():
-    firsts = {min(_FILES, key=lambda file: rank(file, (), str(commit))) for commit in range(30)}
+def test_without_a_change_each_file_comes_first_on_some_day():
+    firsts = {min(_FILES, key=lambda file: rank(file, (), day)) for day in range(30)}
     assert firsts == set(_FILES)
 
 
