@@ -3,6 +3,8 @@
  * The kernel takes any read after a cached page for a scan, so a range of three blocks would fetch twenty, each perhaps
  * from another layer. These are only hints: no read returns other bytes.
  */
+#include "preload/temporary_tables.h"
+
 #include <fcntl.h>
 #include <stdarg.h>
 #include <stdbool.h>
@@ -112,9 +114,10 @@ static int names_postgres_table(const char *path) {
 }
 
 int postgres_open(const char *path, int flags, ...) {
+    char room[TEMPORARY_PATH_BYTES];
     va_list more;
     va_start(more, flags);
-    int file = open_file(path, flags, more, names_postgres_table);
+    int file = open_file(local_path(path, room), flags, more, names_postgres_table);
     va_end(more);
     return file;
 }

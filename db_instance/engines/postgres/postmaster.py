@@ -139,7 +139,7 @@ class Postmaster:
             folders |= self._hold_back_subscriptions()
         self._process = await self.sandbox.launch_server(
             f"exec {server}",
-            options.variables,
+            {**options.variables, "LOCAL_TEMPORARY_TABLES": "1"},  # see native/preload/temporary_tables.c
             folders,
             env,
             folder,
