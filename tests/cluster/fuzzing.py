@@ -52,6 +52,8 @@ _ONLY_UNDECODABLE: Final = {
     "AddInstance",
     "SetBackup",
     "Restore",
+    "Crash",
+    "StepDown",
 }
 """These methods accept an empty message and act on it, which is correct. SetBackup would write to
 any location that the message names."""
