@@ -61,6 +61,7 @@ def test_a_new_reader_and_a_restarted_writer_have_the_copied_rows(tmp_path):
         assert _count(secondary, "db2", "shop") == 100
         secondary.must("faults", "kill", "db1")
         secondary.until(lambda: secondary.status()["writer"] == "db2" and secondary.follows(primary))
+        secondary.start("db1")  # the reader endpoint waits for a reader
         primary.add(3)
         secondary.until_it_has({1, 2, 3})
         assert (_count(secondary, "db2", "shop"), _count(secondary, "db2", "seed")) == (100, 0)
