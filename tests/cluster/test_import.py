@@ -329,7 +329,8 @@ def _try_rows(cluster, source, name, query):
 
 def _start_copy(cluster, source, name, password_file, *options):
     words = ("import", name, "--from", source.url, "--password-file", password_file, "--no-wait", "--json")
-    id = json.loads(cluster.must(*words, *options))["operation"]
+    trust = ["--accept=code of owner"] if source.engine is EngineName.POSTGRES else []  # that of the gates
+    id = json.loads(cluster.must(*words, *trust, *options))["operation"]
     cluster.until(lambda: bool(cluster.spec().instances_of(name)))
     return id
 
