@@ -52,6 +52,8 @@ _ONLY_UNDECODABLE: Final = {
     "AddInstance",
     "SetBackup",
     "Restore",
+    "AddNode",
+    "SetCopies",
     "Crash",
     "StepDown",
 }
